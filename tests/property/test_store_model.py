@@ -170,7 +170,8 @@ def replayed(batches: list[Batch]) -> api.StoreSnapshot:
 def tables_equal(one: Store, two: Store) -> list[bool]:
     """Compare the tables and their indexes. A restored store must have the same ones."""
     return [
-        one._tables[kind.type].indexes == two._tables[kind.type].indexes
+        [index.read() for index in one._tables[kind.type].indexes.values()]
+        == [index.read() for index in two._tables[kind.type].indexes.values()]
         and one._tables[kind.type].names == two._tables[kind.type].names
         and one._tables[kind.type].ids == two._tables[kind.type].ids
         for kind in KINDS

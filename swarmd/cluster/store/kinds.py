@@ -88,7 +88,6 @@ def _waiting(task: api.Task) -> Keys:
     return (number(state),) if state < api.TaskState.ASSIGNED else ()
 
 
-# Every write updates all indexes of its kind, so there are only those that are used.
 _NODE: Mapping[str, Indexer] = {
     "role": lambda node: (number(node.role),),
     "attachment": lambda node: _attached(node.attachments),

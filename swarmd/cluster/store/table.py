@@ -9,7 +9,47 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from typing import Any
 
-from swarmd.cluster.store.kinds import Keys, Kind
+from swarmd.cluster.store.kinds import Indexer, Keys, Kind
+
+
+class _Index:
+    """The ids of a table's objects by key.
+
+    It is brought up to date only when it is read. A task changes several times before it runs, and
+    most indexes are not read meanwhile.
+    """
+
+    def __init__(self, indexer: Indexer) -> None:
+        self._indexer = indexer
+        self._ids: dict[str, list[str]] = {}
+        self._keys: dict[str, Keys] = {}  # by id; only for objects that have any
+        self.changed: dict[str, Any] = {}
+        """The objects that were added or replaced since the last `read`, by id."""
+
+    def read(self) -> dict[str, list[str]]:
+        """Return the sorted ids by key."""
+        for id, obj in self.changed.items():
+            keys = self._indexer(obj)
+            if keys != self._keys.get(id, ()):
+                self._move(id, keys)
+        self.changed.clear()
+        return self._ids
+
+    def remove(self, id: str) -> None:
+        """Forget an object."""
+        self.changed.pop(id, None)
+        self._move(id, ())
+
+    def _move(self, id: str, keys: Keys) -> None:
+        for key in self._keys.pop(id, ()):
+            ids = self._ids[key]
+            ids.pop(bisect_left(ids, id))
+            if not ids:
+                del self._ids[key]
+        for key in keys:
+            insort(self._ids.setdefault(key, []), id)
+        if keys:
+            self._keys[id] = keys
 
 
 class Table:
@@ -20,53 +60,32 @@ class Table:
         self.objects: dict[str, Any] = {}
         self.ids: list[str] = []
         self.names: dict[str, str] = {}  # lower-case name -> id
-        self._indexes: dict[str, dict[str, list[str]]] = {name: {} for name in kind.indexes}
-        self._outdated: set[str] = set()  # ids that changed since the indexes were last read
-        # The index keys of each object, in the order of the indexes.
-        self._keys: dict[str, list[Keys]] = {}
-        self._nowhere: list[Keys] = [()] * len(kind.indexes)
+        self.indexes = {name: _Index(indexer) for name, indexer in kind.indexes.items()}
 
-    def put(self, obj: Any) -> Any | None:
-        """Add or replace an object; returns the one it replaced."""
-        old = self.objects.get(obj.id)
-        self.objects[obj.id] = obj
+    def put(self, obj: Any) -> None:
+        """Add or replace an object."""
+        id = obj.id
+        old = self.objects.get(id)
+        self.objects[id] = obj
         if old is None:
-            insort(self.ids, obj.id)
-        self._rename(obj.id, old, obj)
-        self._outdated.add(obj.id)
-        return old
+            insort(self.ids, id)
+        self._rename(id, old, obj)
+        for index in self.indexes.values():
+            index.changed[id] = obj
 
-    def remove(self, id: str) -> Any:
-        """Remove an object, which must exist, and return it."""
-        old = self.objects.pop(id)
+    def remove(self, id: str) -> None:
+        """Remove an object, which must exist."""
+        self._rename(id, self.objects.pop(id), None)
         self.ids.pop(bisect_left(self.ids, id))
-        self._rename(id, old, None)
-        self._outdated.add(id)
-        return old
-
-    @property
-    def indexes(self) -> dict[str, dict[str, list[str]]]:
-        """For each index, the sorted ids of the objects by key.
-
-        Only this read brings the indexes up to date. So an object that changed several times before
-        it is indexed once: after a restart, when the whole log is applied, this saves much time.
-        """
-        while self._outdated:
-            id = self._outdated.pop()
-            obj = self.objects.get(id)
-            if obj is None:
-                self._index(id, self._nowhere)
-                del self._keys[id]
-            else:
-                self._index(id, [indexer(obj) for indexer in self.kind.indexes.values()])
-        return self._indexes
+        for index in self.indexes.values():
+            index.remove(id)
 
     def find(self, index: str, key: str) -> list[str]:
         """Return the ids that the index named `index` lists under `key`, sorted.
 
         The caller must not change the list.
         """
-        return self.indexes[index].get(key, [])
+        return self.indexes[index].read().get(key, [])
 
     def _rename(self, id: str, old: Any | None, new: Any | None) -> None:
         if not self.kind.named:
@@ -77,24 +96,3 @@ class Table:
             del self.names[before]
         if after is not None:
             self.names[after] = id
-
-    def _index(self, id: str, after: list[Keys]) -> None:
-        """Update the indexes for an object whose keys are now `after`."""
-        before = self._keys.get(id, self._nowhere)
-        self._keys[id] = after
-        if before != after:
-            for index, old, new in zip(self._indexes.values(), before, after, strict=True):
-                if old != new:
-                    self._move(index, id, old, new)
-
-    @staticmethod
-    def _move(index: dict[str, list[str]], id: str, before: Keys, after: Keys) -> None:
-        for key in before:
-            if key not in after:
-                ids = index[key]
-                ids.pop(bisect_left(ids, id))
-                if not ids:
-                    del index[key]
-        for key in after:
-            if key not in before:
-                insort(index.setdefault(key, []), id)
