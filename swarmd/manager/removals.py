@@ -45,11 +45,11 @@ class Removals:
         return frozenset(node.id for node in found)
 
     def _hear(self, batch: Batch) -> None:
-        if batch.restored or any(isinstance(event.object, api.Cluster) for event in batch.events):
+        if batch.restored or api.Cluster in batch.kinds:
             before, self._removed = self._removed, self._listed()
             for node_id in sorted(self._removed - before):
                 self._end(node_id, "was removed from swarm", lambda method: True)
-        if batch.restored or any(map(_changes_role, batch.events)):
+        if batch.restored or (api.Node in batch.kinds and any(map(_changes_role, batch.events))):
             before, self._managers = self._managers, self._stored_managers()
             for node_id in sorted(before - self._managers - self._removed):
                 self._end(node_id, "is not a manager any more", _is_for_managers)

@@ -146,7 +146,7 @@ class Ring:
 
     def _hear(self, batch: Batch) -> None:
         """Use new gossip keys from the time when the dispatcher sends them to the nodes."""
-        if batch.restored or any(isinstance(event.object, api.Cluster) for event in batch.events):
+        if batch.restored or api.Cluster in batch.kinds:
             self._take_keys()
 
     def _take_keys(self) -> None:

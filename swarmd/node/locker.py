@@ -75,7 +75,7 @@ class Locker:
                 self._stir.clear()
 
     def _hear(self, batch: Batch) -> None:
-        if batch.restored or any(isinstance(event.object, api.Cluster) for event in batch.events):
+        if batch.restored or api.Cluster in batch.kinds:
             self._stir.set()
 
     async def _follow(self) -> None:

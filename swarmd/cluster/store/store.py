@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from hashlib import blake2b
 from typing import Any
 
@@ -14,7 +15,7 @@ from swarmd import api
 from swarmd.base.errors import SwarmError, invariant
 from swarmd.base.listeners import Listeners
 from swarmd.cluster.store.errors import StoreError
-from swarmd.cluster.store.kinds import BY_TARGET, KINDS, edit
+from swarmd.cluster.store.kinds import BY_TARGET, KINDS, Object, edit
 from swarmd.cluster.store.table import Table
 from swarmd.cluster.store.transaction import Action, Event, Transaction
 from swarmd.cluster.store.view import Applied, View
@@ -22,7 +23,7 @@ from swarmd.cluster.store.view import Applied, View
 log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Batch:
     """Changes that subscribers get together: those of one log entry or restored snapshot.
 
@@ -34,6 +35,11 @@ class Batch:
     events: tuple[Event, ...]
     version: int | None
     restored: bool = False
+
+    @cached_property
+    def kinds(self) -> frozenset[type[Object]]:
+        """The types of the changed objects. Most subscribers can skip a batch of tasks."""
+        return frozenset({type(event.object) for event in self.events})
 
 
 Subscriber = Callable[[Batch], None]

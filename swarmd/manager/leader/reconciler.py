@@ -264,7 +264,7 @@ class Reconciler:
                 self._mark_all(queue)
         while self._batches:
             batch = self._batches.popleft()
-            only_tasks = all(isinstance(event.object, api.Task) for event in batch.events)
+            only_tasks = batch.kinds == {api.Task}
             for queue in self._running:
                 if queue.planner.sees_tasks or not only_tasks:
                     self._mark_for(queue, batch)
@@ -273,9 +273,9 @@ class Reconciler:
     def _mark_for(self, queue: _PlannerQueue, batch: Batch) -> None:
         view, now = self._store.view(), self._now()
         try:
-            for event in batch.events:
-                for key in queue.planner.keys_for(event, view):
-                    queue.mark(key, now, urgent=False)
+            keys_for = queue.planner.keys_for
+            for key in {key: None for event in batch.events for key in keys_for(event, view)}:
+                queue.mark(key, now, urgent=False)
         except InvariantViolation:
             raise
         except Exception:
