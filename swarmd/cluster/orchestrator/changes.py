@@ -7,9 +7,10 @@ still made. Only a task and its replacement are changed together.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import cached_property
 
 from swarmd import api
-from swarmd.cluster.orchestrator.tasks import is_lost, new_task
+from swarmd.cluster.orchestrator.tasks import is_lost, task_template
 from swarmd.cluster.planning import (
     Change,
     Create,
@@ -50,7 +51,6 @@ class ServiceChanges:
         self.view = view
         self.moment = moment
         self.now = moment.now
-        self.cluster = view.cluster()
         self.wake_at: float | None = None
         self._changes: list[Change] = []
         self._service: api.Service | None = None
@@ -111,12 +111,17 @@ class ServiceChanges:
         `slot` is for replicated services, `node_id` for global ones. `desired` is the first desired
         state; without it, the task is to run (a job's task: to complete).
         """
-        task = new_task(
-            self.service, self.cluster, self.moment, slot=slot, node_id=node_id, desired=desired
-        )
+        task = edit(self._template)
+        task.id, task.slot, task.node_id = self.moment.new_id(), slot, node_id
+        if desired is not None:
+            task.desired_state = desired
         stops = [_desired(old, SHUTDOWN) for old in instead_of if old.desired_state < SHUTDOWN]
         self._changes.append(Together((Create(task), *stops)) if stops else Create(task))
         return task
+
+    @cached_property
+    def _template(self) -> api.Task:
+        return task_template(self.service, self.view.cluster(), self.now)
 
     def desire(self, tasks: Iterable[api.Task], state: api.TaskState) -> None:
         """Raise the desired state of `tasks` to `state`, or of as many as one plan may change.

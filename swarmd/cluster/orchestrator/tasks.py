@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from swarmd import api
 from swarmd.base.timestamps import seconds, timestamp
-from swarmd.cluster.planning import Moment
 from swarmd.cluster.store import View
 
 CREATED = "created"
@@ -27,29 +26,17 @@ def running_state(service: api.Service) -> api.TaskState:
     return _State.COMPLETE if is_job(service) else _State.RUNNING
 
 
-def new_task(
-    service: api.Service,
-    cluster: api.Cluster | None,
-    moment: Moment,
-    *,
-    slot: int = 0,
-    node_id: str = "",
-    desired: api.TaskState | None = None,
-) -> api.Task:
-    """Return a task made from the service's current spec. It is not stored yet.
+def task_template(service: api.Service, cluster: api.Cluster | None, now: float) -> api.Task:
+    """Return what all tasks have in common that are made now from the service's current spec.
 
-    `slot` is for replicated services, `node_id` for global ones. Without `desired`, the task is to
-    run (a job's task: to complete). `cluster` has the default log driver.
+    Id, slot and node are missing. `cluster` has the default log driver.
     """
     task = api.Task(
-        id=moment.new_id(),
         spec=service.spec.task,
         service_id=service.id,
-        slot=slot,
-        node_id=node_id,
         service_annotations=service.spec.annotations,
-        desired_state=running_state(service) if desired is None else desired,
-        status=api.TaskStatus(state=_State.NEW, timestamp=timestamp(moment.now), message=CREATED),
+        desired_state=running_state(service),
+        status=api.TaskStatus(state=_State.NEW, timestamp=timestamp(now), message=CREATED),
     )
     if service.HasField("spec_version"):
         task.spec_version.CopyFrom(service.spec_version)
