@@ -95,7 +95,7 @@ class Ledger:
         claims = _claims_of(obj)
         key = (type(obj).__name__, obj.id)
         before = self._claims.get(key, _NOTHING)
-        if claims == before:
+        if claims is before or claims == before:
             return
         self._count(before, -1)
         self._count(claims, +1)
@@ -187,14 +187,15 @@ def vxlan_ids(options: Mapping[str, str]) -> tuple[int, ...]:
 
 def _claims_of(obj: Object) -> _Claims:
     match obj:
+        case api.Task():
+            attached = obj.networks or obj.spec.networks
+            return _task_claims(obj) if attached and not has_ended(obj) else _NOTHING
         case api.Network():
             return _network_claims(obj) if is_allocated(obj) else _NOTHING
         case api.Node():
             addr = parse_address(obj.status.addr)
             hosts = () if addr is None else (Block(ip_network(addr), None),)
             return _Claims(addresses=_attached(obj.attachments), hosts=hosts)
-        case api.Task():
-            return _NOTHING if has_ended(obj) else _task_claims(obj)
         case api.Service():
             vips = ((vip.network_id, parse_address(vip.addr)) for vip in obj.endpoint.virtual_ips)
             return _Claims(

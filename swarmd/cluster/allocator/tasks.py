@@ -42,11 +42,12 @@ def admit(
     except CannotAllocate:
         desk.undo_to(mark)
         raise
-    del draft.networks[:]
-    draft.networks.extend(attachments)
-    draft.status.state, draft.status.message = api.TaskState.PENDING, PENDING
-    draft.status.err = ""
-    draft.status.timestamp.CopyFrom(timestamp(now))
+    draft.ClearField("networks")
+    if attachments:
+        draft.networks.extend(attachments)
+    status = draft.status
+    status.state, status.message, status.err = api.TaskState.PENDING, PENDING, ""
+    status.timestamp.CopyFrom(timestamp(now))
     return draft
 
 
@@ -58,7 +59,7 @@ def after_newest_tasks(view: View) -> NextAddresses:
     """
     newest: dict[str, tuple[float, str]] = {}
     for task in view.all(api.Task):
-        for attachment in task.networks:
+        for attachment in task.networks or ():
             found = (
                 seconds(task.meta.created_at),
                 attachment.addresses[0] if attachment.addresses else "",
@@ -97,7 +98,7 @@ def _attachments(
             raise CannotAllocate("there is no ingress network")
         found.append(_attach(ingress, api.NetworkAttachmentConfig(), desk))
     targets = task.spec.networks or (service.spec.networks if service is not None else ())
-    for target in targets:
+    for target in targets or ():
         network = view.get(api.Network, target.target)
         if network is None:
             raise CannotAllocate(f"network {target.target} not found")

@@ -48,17 +48,18 @@ class Free:
 
     def take(self, task: api.Task) -> None:
         """Subtract what a task on this node has reserved."""
-        wanted = task.spec.resources.reservations
-        self.cpus -= wanted.nano_cpus
-        self.memory -= wanted.memory_bytes
-        self._change(task.assigned_generic_resources, -1)
+        self._count(task, -1)
 
     def give_back(self, task: api.Task) -> None:
         """Add what a task on this node had reserved, because the task no longer needs it."""
+        self._count(task, +1)
+
+    def _count(self, task: api.Task, by: int) -> None:
         wanted = task.spec.resources.reservations
-        self.cpus += wanted.nano_cpus
-        self.memory += wanted.memory_bytes
-        self._change(task.assigned_generic_resources, +1)
+        self.cpus += by * wanted.nano_cpus
+        self.memory += by * wanted.memory_bytes
+        if generic := task.assigned_generic_resources:
+            self._change(generic, by)
 
     def _has(self, wanted: api.DiscreteGenericResource) -> bool:
         left = self._counts.get(wanted.kind, 0) + len(self._names.get(wanted.kind, ()))

@@ -79,7 +79,10 @@ def filters_for(task: api.Task) -> list[Filter]:
 
 def first_refusal(filters: Sequence[Filter], info: NodeInfo) -> Filter | None:
     """The first of the `filters` that refuses a node; None if the node can run the task."""
-    return next((each for each in filters if not each.accepts(info)), None)
+    for each in filters:
+        if not each.accepts(info):
+            return each
+    return None
 
 
 def explanation(refusals: Iterable[tuple[Filter, int]]) -> str:

@@ -27,9 +27,11 @@ Version: TypeAlias = tuple[str, int]  # a service and the version of its spec
 
 def host_ports(task: api.Task) -> list[Port]:
     """The ports that a task occupies on its node: those published there with a fixed number."""
+    if not (ports := task.endpoint.ports):
+        return []
     return [
         (port.protocol, port.published_port)
-        for port in task.endpoint.ports
+        for port in ports
         if port.publish_mode == _HOST and port.published_port
     ]
 
@@ -113,7 +115,7 @@ class NodeInfo:
         The result is 0 if they are too few to avoid the node.
         """
         found = self._failures.get(version, ())
-        recent = sum(at > now - FAILURE_SECONDS for at in found)
+        recent = sum(at > now - FAILURE_SECONDS for at in found) if found else 0
         return recent if recent >= FAILURES_MAX else 0
 
 

@@ -173,6 +173,7 @@ class _Work:
         self._filled: Counter[Filter] = Counter()
         self._view = view
         self._now = moment.now
+        self._timestamp = timestamp(moment.now)
         self._occupancy = occupancy
         self._assigned: list[tuple[NodeInfo, api.Task]] = []
         self._order: Order | None = None
@@ -338,8 +339,9 @@ class _Work:
         node: api.Node | None = None,
     ) -> None:
         """Write the state of a task, provided that `node` is still as it was for this plan."""
-        draft.status.state, draft.status.message, draft.status.err = state, message, err
-        draft.status.timestamp.CopyFrom(timestamp(self._now))
+        status = draft.status
+        status.state, status.message, status.err = state, message, err
+        status.timestamp.CopyFrom(self._timestamp)
         provided = None if node is None else partial(_is_as_before, node)
         self.changes.append(Update(draft, provided))
 
