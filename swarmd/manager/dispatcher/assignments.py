@@ -75,6 +75,8 @@ def differs(a: api.Task, b: api.Task) -> bool:
     """
     if a is b:
         return False
+    if a.desired_state != b.desired_state:
+        return True
     stripped = []
     for task in (a, b):
         copy = api.Task()
@@ -182,9 +184,9 @@ class AssignmentSet:
         return None
 
     def _tell_task(self, task: api.Task) -> None:
-        self._changes[Key(TASK, task.id)] = api.AssignmentChange(
-            assignment=api.Assignment(task=task), action=api.AssignmentChange.UPDATE
-        )
+        change = api.AssignmentChange(action=api.AssignmentChange.UPDATE)
+        change.assignment.task.CopyFrom(task)
+        self._changes[Key(TASK, task.id)] = change
 
     def _tell_volume(self, volume: api.Volume, status: api.VolumePublishStatus) -> None:
         leaving = status.state == PENDING_NODE_UNPUBLISH
@@ -215,6 +217,9 @@ class AssignmentSet:
         return True
 
     def _use_for_task(self, view: View, task: api.Task) -> None:
+        spec = task.spec
+        if not (spec.resource_references or spec.container.secrets or spec.container.configs):
+            return
         needs = needs_of(task)
         for key in needs.all():
             # Stock managers send a container's secrets again with each new task, because a driver

@@ -242,8 +242,8 @@ class Dispatcher:
             sequence = 1
             while True:
                 await self._gather(tenure, told, listener, session_id)
-                if told.task_updates:
-                    await tenure.wait_to_send(told.task_updates)
+                if tenure.table.is_crowded and (count := told.task_updates):
+                    await tenure.wait_to_send(count)
                     self._look(tenure, told, listener, session_id)
                 yield api.AssignmentsMessage(
                     type=api.AssignmentsMessage.INCREMENTAL,

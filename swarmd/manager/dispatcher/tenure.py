@@ -266,14 +266,13 @@ class Tenure:
             await asyncio.sleep(min(tick_seconds_max, max(tick_seconds_min, wait)))
 
     async def wait_to_send(self, tasks: int) -> None:
-        """Return when a node may be sent that many new or changed tasks.
+        """Return when a node of a crowded swarm may be sent that many new or changed tasks.
 
-        This takes no time, except in a crowded swarm. There, if thousands of nodes started tasks at
-        once, their reports would delay the heartbeats so much that all sessions end.
+        If thousands of nodes started tasks at once, their reports would delay the heartbeats so
+        much that all sessions end.
         """
-        if self.table.is_crowded:
-            async with self._sending:
-                await asyncio.sleep(0 if self.closed else tasks * task_seconds)
+        async with self._sending:
+            await asyncio.sleep(0 if self.closed else tasks * task_seconds)
 
     # Queues ------------------------------------------------------------------------
 

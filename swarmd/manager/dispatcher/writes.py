@@ -200,15 +200,6 @@ def shortened(status: api.TaskStatus) -> api.TaskStatus:
     )
 
 
-def reported(status: api.TaskStatus, applied_by: str, now: float) -> api.TaskStatus:
-    """Return a copy of a node's report, with the leader's id and time."""
-    copy = api.TaskStatus()
-    copy.CopyFrom(status)
-    copy.applied_by = applied_by
-    copy.applied_at.CopyFrom(timestamp(now))
-    return copy
-
-
 def says_more(task: api.Task, status: api.TaskStatus) -> bool:
     """Whether a report tells something new about a task. An earlier state is nothing new."""
     if task.status.state != status.state:
@@ -230,7 +221,7 @@ def set_statuses(
 
     Returns when the tasks were created that run now and did not run before.
     """
-    begun = []
+    begun, applied_at = [], timestamp(now)
     for task_id, status in statuses:
         task = tx.get(api.Task, task_id)
         if task is None or not says_more(task, status):
@@ -238,7 +229,10 @@ def set_statuses(
         if task.status.state < status.state == api.TaskState.RUNNING:
             begun.append(seconds(task.meta.created_at))
         draft = edit(task)
-        draft.status.CopyFrom(reported(status, leader_id, now))
+        stored = draft.status
+        stored.CopyFrom(status)
+        stored.applied_by = leader_id
+        stored.applied_at.CopyFrom(applied_at)
         tx.update(draft)
     return begun
 
