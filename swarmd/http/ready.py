@@ -103,14 +103,17 @@ class Ready(web.StreamResponse):
 
 def _portions(pieces: Sequence[bytes]) -> Iterator[bytes]:
     """Split a body into portions of at least `_PORTION_BYTES`, the last one excepted."""
-    waiting: list[bytes | memoryview] = []
+    waiting: list[bytes] = []
     size = 0
     for piece in pieces:
-        for start in range(0, len(piece), _PORTION_BYTES):
-            part = memoryview(piece)[start : start + _PORTION_BYTES]
+        for part in (piece,) if len(piece) <= _PORTION_BYTES else _parts(piece):
             waiting.append(part)
             size += len(part)
             if size >= _PORTION_BYTES:
                 yield b"".join(waiting)
                 waiting, size = [], 0
     yield b"".join(waiting)
+
+
+def _parts(piece: bytes) -> Iterator[bytes]:
+    return (piece[start : start + _PORTION_BYTES] for start in range(0, len(piece), _PORTION_BYTES))

@@ -95,10 +95,13 @@ def matches_service(filters: api.ListServicesRequest.Filters, service: api.Servi
     )
 
 
-def task_matcher(filters: api.ListTasksRequest.Filters) -> Callable[[api.Task], bool]:
-    """Return a function that tells if a task passes all filters, except the filter `up_to_date`."""
+def matching_tasks(
+    filters: api.ListTasksRequest.Filters, tasks: Iterable[api.Task]
+) -> list[api.Task]:
+    """Return those `tasks` that pass all filters, except the filter `up_to_date`."""
+    runtimes = list(filters.runtimes)  # nearly every request has them, and a list is read faster
     given: list[tuple[object, Callable[[api.Task], bool]]] = [
-        (filters.runtimes, lambda task: in_runtimes(task.spec, filters.runtimes)),
+        (runtimes, lambda task: in_runtimes(task.spec, runtimes)),
         (filters.service_ids, lambda task: task.service_id in filters.service_ids),
         (filters.node_ids, lambda task: task.node_id in filters.node_ids),
         (filters.desired_states, lambda task: task.desired_state in filters.desired_states),
@@ -107,8 +110,10 @@ def task_matcher(filters: api.ListTasksRequest.Filters) -> Callable[[api.Task], 
         (filters.id_prefixes, lambda task: begins(task.id, filters.id_prefixes)),
         (filters.labels, lambda task: labelled(task.service_annotations.labels, filters.labels)),
     ]
-    checks = [check for wanted, check in given if wanted]
-    return lambda task: all(check(task) for check in checks)
+    for wanted, check in given:
+        if wanted:
+            tasks = filter(check, tasks)
+    return list(tasks)
 
 
 def in_runtimes(spec: api.TaskSpec, wanted: Sequence[str]) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from swarmd import api
 from swarmd.cluster.model.freshness import is_up_to_date
 from swarmd.cluster.store import View
-from swarmd.manager.controlapi.filters import task_matcher, unique
+from swarmd.manager.controlapi.filters import matching_tasks, unique
 from swarmd.manager.controlapi.objects import ObjectCalls, demand
 
 
@@ -24,7 +24,7 @@ class TaskCalls(ObjectCalls):
     ) -> api.ListTasksResponse:
         """Return all tasks that match; uses an index if one of the filters has one."""
         view, filters = self.needs.store.view(), request.filters
-        found = list(filter(task_matcher(filters), _candidates(view, filters)))
+        found = matching_tasks(filters, _candidates(view, filters))
         if filters.up_to_date:
             found = [task for task in found if _is_current(view, task)]
         return api.ListTasksResponse(tasks=found)
