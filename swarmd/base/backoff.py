@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from swarmd.base.entropy import Entropy
 
 
-@dataclass(frozen=True, slots=True)
-class Backoff:
+class Backoff(Struct, frozen=True):
     """How long to wait between retries.
 
     Retry n waits a random time of at most min(cap, base * factor**n + step * n) seconds.

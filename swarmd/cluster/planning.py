@@ -18,8 +18,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
-from typing import Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
+
+from msgspec import Struct
 
 from swarmd.base.errors import Conflict, InvariantViolation, SwarmError, invariant
 from swarmd.cluster.store import Event, Object, Transaction, View
@@ -33,15 +34,13 @@ BURST_SECONDS_MAX = 1.0
 changes_per_plan_max = 1024
 
 
-@dataclass(frozen=True, slots=True)
-class Create:
+class Create(Struct, frozen=True):
     """A change of the store: add this object."""
 
     object: Object
 
 
-@dataclass(frozen=True, slots=True)
-class Update:
+class Update(Struct, frozen=True):
     """A change of the store: replace an object by this one.
 
     Its `meta.version` is the version that the planner has read. `provided` is for a change that
@@ -50,11 +49,14 @@ class Update:
     """
 
     object: Object
-    provided: Callable[[View], bool] | None = field(default=None, compare=False)
+    provided: Callable[[View], bool] | None = None
+
+    def __eq__(self, other: Any) -> bool:
+        """Ignore `provided`: each plan makes new functions."""
+        return isinstance(other, Update) and self.object == other.object
 
 
-@dataclass(frozen=True, slots=True)
-class Delete:
+class Delete(Struct, frozen=True):
     """A change of the store: remove an object.
 
     It is only removed if it still has the version that the planner has read.
@@ -65,8 +67,7 @@ class Delete:
     version: int
 
 
-@dataclass(frozen=True, slots=True)
-class Together:
+class Together(Struct, frozen=True):
     """Changes that are made in one transaction, all or none.
 
     They must fit into one entry of the log.
@@ -78,11 +79,11 @@ class Together:
 Change: TypeAlias = Create | Update | Delete | Together
 
 
-class Effect:
+class Effect(Struct, frozen=True):
     """Something to do outside the store, after the plan's changes are committed.
 
-    Effects are frozen dataclasses. They must be idempotent, because a crash may repeat one. The
-    type of an effect decides which function of the leader carries it out.
+    Effects must be idempotent, because a crash may repeat one. The type of an effect
+    decides which function of the leader carries it out.
     """
 
 
@@ -94,8 +95,7 @@ def no_chance(size: int) -> bytes:
     raise InvariantViolation(f"this moment offers no chance ({size} bytes were asked for)")
 
 
-@dataclass(frozen=True, slots=True)
-class Moment:
+class Moment(Struct, frozen=True):
     """What a planner may use besides the view: time, new ids, random bytes, and its memo.
 
     `now` is seconds since the epoch. `uptime` is seconds on a clock that nobody can set, to measure
@@ -111,8 +111,7 @@ class Moment:
     uptime: float = 0.0
 
 
-@dataclass(frozen=True, slots=True)
-class Plan:
+class Plan(Struct, frozen=True):
     """What a planner wants: changes of the store, effects outside, and when to plan again.
 
     There are at most `changes_per_plan_max` changes, of any size. A planner that wants more returns

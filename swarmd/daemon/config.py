@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass
 from pathlib import Path
+
+from msgspec import Struct
 
 from swarmd.base.errors import SwarmError
 
 
-@dataclass(frozen=True, slots=True)
-class TLSFiles:
+class TLSFiles(Struct, frozen=True):
     """Files for the REST API over TCP and for the page, which always use mutual TLS."""
 
     ca_cert: Path
@@ -18,8 +18,7 @@ class TLSFiles:
     key: Path
 
 
-@dataclass(frozen=True, slots=True)
-class Discovery:
+class Discovery(Struct, frozen=True):
     """Settings of the discovery service of Swarm v1. TLS needs both `cert` and `key`."""
 
     listen: str
@@ -28,16 +27,14 @@ class Discovery:
     insecure: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class PageWish:
+class PageWish(Struct, frozen=True):
     """Where to serve the page that shows the swarm, and whether it may change the swarm."""
 
     listen: str
     changes: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class DaemonConfig:
+class DaemonConfig(Struct, frozen=True):
     """The settings of one daemon, after merging all sources."""
 
     hosts: tuple[str, ...]

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable
-from dataclasses import fields, replace
 
 import click
+from msgspec.structs import fields, replace
 
 from swarmd.base import logs
 from swarmd.base.errors import SwarmError

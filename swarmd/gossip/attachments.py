@@ -7,7 +7,8 @@ network is dropped.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from swarmd.api import networkdb
 from swarmd.gossip import limits
@@ -31,15 +32,13 @@ class LamportClock:
         self._time = max(self._time, min(time + 1, (1 << 63) - 1))
 
 
-@dataclass(slots=True)
-class _Attachment:
+class _Attachment(Struct):
     time: int
     text: bytes  # as part of a push/pull
     left_at: float | None = None  # when the node left the network
 
 
-@dataclass(slots=True)
-class _Node:
+class _Node(Struct):
     time: int = 0
     left: bool = False  # the node announced that it leaves the ring
     networks: dict[str, _Attachment] = field(default_factory=dict)

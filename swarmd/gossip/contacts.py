@@ -7,14 +7,14 @@ a long network failure, when each half has forgotten the nodes of the other.
 from __future__ import annotations
 
 from collections.abc import Iterable, Set
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd.gossip import limits
 from swarmd.gossip.wire import Address
 
 
-@dataclass(slots=True)
-class _Contact:
+class _Contact(Struct):
     try_at: float
     pause_max: float = limits.REJOIN_SECONDS_MAX
     until: float = float("inf")  # when the address is dropped

@@ -9,7 +9,8 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from swarmd.gossip import limits
 from swarmd.gossip.wire import VERSIONS, Address, Alive, Dead, NodeState, Suspect
@@ -24,8 +25,7 @@ class State(enum.IntEnum):
     LEFT = 3
 
 
-@dataclass(slots=True)
-class RingMember:
+class RingMember(Struct):
     """A node in the ring.
 
     `since` is the time of its last change of state, `accusers` are the members that suspect it.

@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import TypeAlias
+
+from msgspec import Struct
 
 from swarmd.gossip.wire import Address, Message, write
 
 
-@dataclass(frozen=True, slots=True)
-class Packet:
+class Packet(Struct, frozen=True):
     """One datagram, before encryption."""
 
     to: Address
     text: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class GossipCall:
+class GossipCall(Struct, frozen=True):
     """A message to encrypt and send on a TCP connection of its own.
 
     Whoever sends it passes the answer to `Core.answer`, if there is one.

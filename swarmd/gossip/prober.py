@@ -6,7 +6,7 @@ ping it, because only our connection to it may be broken. If that fails, too, it
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from swarmd.base.entropy import Entropy, pick
 from swarmd.gossip import limits
@@ -15,16 +15,14 @@ from swarmd.gossip.outputs import GossipCall, Outputs
 from swarmd.gossip.wire import Ack, Address, IndirectPing, Nack, Ping, Suspect, write
 
 
-@dataclass(slots=True)
-class _Probe:
+class _Probe(Struct):
     node: str
     sequence: int
     ask_others_at: float
     answered: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class _Errand:
+class _Errand(Struct, frozen=True):
     """A ping that another member has asked this node to make."""
 
     asked_by: Address

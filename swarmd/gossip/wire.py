@@ -10,13 +10,13 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from itertools import islice
 from typing import Any, NamedTuple, TypeAlias
 
 import msgpack
+from msgspec import Struct
 
 from swarmd.gossip import limits
 from swarmd.gossip.errors import BadMessage
@@ -39,8 +39,7 @@ class Address(NamedTuple):
     port: int = limits.PORT
 
 
-@dataclass(frozen=True, slots=True)
-class Ping:
+class Ping(Struct, frozen=True):
     """Asks whether `node` is there; "" means any node.
 
     The answer goes to `source` or, if that is not given, to the sender.
@@ -51,8 +50,7 @@ class Ping:
     source: Address | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class IndirectPing:
+class IndirectPing(Struct, frozen=True):
     """Asks another member to ping `node` at `target`.
 
     With `nack`, it must report a missing answer.
@@ -64,22 +62,19 @@ class IndirectPing:
     nack: bool = True
 
 
-@dataclass(frozen=True, slots=True)
-class Ack:
+class Ack(Struct, frozen=True):
     """The answer to a ping."""
 
     sequence: int
 
 
-@dataclass(frozen=True, slots=True)
-class Nack:
+class Nack(Struct, frozen=True):
     """The answer to an `IndirectPing` whose node did not answer."""
 
     sequence: int
 
 
-@dataclass(frozen=True, slots=True)
-class Alive:
+class Alive(Struct, frozen=True):
     """News: `node` is alive at `address`. Only the node itself raises its incarnation number."""
 
     incarnation: int
@@ -89,8 +84,7 @@ class Alive:
     versions: bytes = VERSIONS
 
 
-@dataclass(frozen=True, slots=True)
-class Suspect:
+class Suspect(Struct, frozen=True):
     """News: `accuser` got no answer from `node`."""
 
     incarnation: int
@@ -98,8 +92,7 @@ class Suspect:
     accuser: str
 
 
-@dataclass(frozen=True, slots=True)
-class Dead:
+class Dead(Struct, frozen=True):
     """News: `node` failed. If it is its own accuser, it left on purpose."""
 
     incarnation: int
@@ -107,8 +100,7 @@ class Dead:
     accuser: str
 
 
-@dataclass(frozen=True, slots=True)
-class NodeState:
+class NodeState(Struct, frozen=True):
     """What a `PushPull` says about one node; `state` is 0 alive, 1 suspect, 2 dead, 3 left."""
 
     node: str
@@ -119,8 +111,7 @@ class NodeState:
     versions: bytes = VERSIONS
 
 
-@dataclass(frozen=True, slots=True)
-class PushPull:
+class PushPull(Struct, frozen=True):
     """The full state of the ring, as one node knows it. Members exchange it regularly.
 
     `join`: the sender is new in the ring. `user`: data of its network driver.
@@ -131,15 +122,13 @@ class PushPull:
     user: bytes = b""
 
 
-@dataclass(frozen=True, slots=True)
-class User:
+class User(Struct, frozen=True):
     """Data of the engines' network drivers, which memberlist only transports."""
 
     data: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Failure:
+class Failure(Struct, frozen=True):
     """The answer to a request that was refused, with the reason. Only on TCP connections."""
 
     text: str

@@ -11,8 +11,9 @@ import json
 import re
 import ssl
 from collections.abc import AsyncIterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from swarmd.http.refusal import Refusal, Unreachable
 from swarmd.http.tls import open_secured
@@ -34,8 +35,7 @@ CONNECT_SECONDS = 5.0
 REPLY_SECONDS = 60.0
 
 
-@dataclass(frozen=True, slots=True)
-class Head:
+class Head(Struct, frozen=True):
     """The status line and headers of an engine's response."""
 
     status: int

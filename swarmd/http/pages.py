@@ -9,16 +9,15 @@ JSON is not labelled as JSON, because a page may not set that header without per
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass
 from ipaddress import ip_address
 
 from aiohttp import web
+from msgspec import Struct
 
 from swarmd.http.refusal import Refusal, bad_request
 
 
-@dataclass(frozen=True, slots=True)
-class PageGuard:
+class PageGuard(Struct, frozen=True):
     """Refuses requests that a web page has made a browser send.
 
     `names`: the host names that the listener is known by; None if TLS identifies the client.

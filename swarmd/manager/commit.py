@@ -17,8 +17,9 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from typing import Any, TypeVar
+
+from msgspec import Struct, field
 
 from swarmd import api
 from swarmd.base import metrics
@@ -52,8 +53,7 @@ _loop_seconds = metrics.stock_histogram(
 )
 
 
-@dataclass(slots=True)
-class _Call:
+class _Call(Struct):
     """One caller's change, and its result or error."""
 
     change: Callable[[Transaction], Any]
@@ -77,8 +77,7 @@ class _Call:
             self.answer.set_exception(error)
 
 
-@dataclass(slots=True)
-class _Batch:
+class _Batch(Struct):
     """Changes that share one transaction.
 
     If they do not fit into one log entry, the actions from index `split` on form a second one.

@@ -6,8 +6,9 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.aio import Tasks, changes, until, until_true
@@ -64,8 +65,7 @@ FIRST_LEADER_SECONDS = 10.0
 CREDENTIALS_SECONDS = 5.0  # interval for noticing new certificates or roots
 
 
-@dataclass(frozen=True, slots=True)
-class ManagerConfig:
+class ManagerConfig(Struct, frozen=True):
     """The settings of one manager.
 
     `listen`: the "ip:port" addresses to serve. `start`: the first objects of a new cluster,

@@ -11,8 +11,9 @@ import asyncio
 import errno
 import logging
 from collections.abc import Callable
-from dataclasses import dataclass
 from ipaddress import ip_address
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.aio import Tasks, first_of
@@ -40,8 +41,7 @@ NO_MANAGER_GOSSIPS = (
 OTHERS_GOSSIP = "This manager takes no part in the gossip of overlay networks: {}."
 
 
-@dataclass(frozen=True, slots=True)
-class RingNode:
+class RingNode(Struct, frozen=True):
     """One node in the gossip. `networks`: the ids of the overlay networks it is attached to."""
 
     hostname: str

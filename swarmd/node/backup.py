@@ -9,9 +9,11 @@ one. Calls block on the disk.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from swarmd import VERSION, api
 from swarmd.base import archive
@@ -39,8 +41,7 @@ NAMES = (SNAPSHOT, ROOT, CERT, KEY, SETTINGS)
 _KINDS = tuple(field.name for field in api.StoreSnapshot.DESCRIPTOR.fields)
 
 
-@dataclass(frozen=True, slots=True)
-class Source:
+class Source(Struct, frozen=True):
     """The manager to back up: its state directory, opened key file, settings and host name."""
 
     state: StateDir
@@ -87,8 +88,7 @@ def take_away(source: Source, taken: Checkpoint, clock: Clock, entropy: Entropy)
     return archive.pack(facts, files)
 
 
-@dataclass(frozen=True, slots=True)
-class Found:
+class Found(Struct, frozen=True):
     """The contents of a valid backup."""
 
     raft_id: int

@@ -5,7 +5,7 @@ Blocks on the disk.
 
 from __future__ import annotations
 
-from dataclasses import replace
+from msgspec.structs import replace
 
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy, new_id

@@ -15,8 +15,9 @@ import contextlib
 import logging
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import dataclass
 from typing import Protocol, TypeVar
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.backoff import Backoff
@@ -66,8 +67,7 @@ class Dial(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class Request:
+class Request(Struct, frozen=True):
     """A request for a certificate: to join with a `token`, or to renew `current`."""
 
     token: str = ""
@@ -80,8 +80,7 @@ class Request:
         return JOIN_PAUSE_SECONDS if self.current is None else 0.0
 
 
-@dataclass(frozen=True, slots=True)
-class Granted:
+class Granted(Struct, frozen=True):
     """A new certificate with its key, its issuer, and the unlock key (`kek`) for the key file.
 
     `root_pem`: the roots against which the certificate was checked. If the cluster has a new root,
@@ -352,8 +351,7 @@ class IdentityClient:
             await asyncio.sleep(pause_seconds)
 
 
-@dataclass(slots=True)
-class _Connection:
+class _Connection(Struct):
     """An open connection to a manager, and what is needed to open another.
 
     `remote` is None for the local manager, which stays open.

@@ -6,8 +6,9 @@ import contextlib
 import os
 import threading
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from swarmd.base.entropy import Entropy
 from swarmd.cluster.ca import chains, keyfile, keys, pem

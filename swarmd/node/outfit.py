@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
+
+from msgspec import Struct
 
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
@@ -15,8 +16,7 @@ if TYPE_CHECKING:
     from swarmd.worker.executor import Executor
 
 
-@dataclass(frozen=True, slots=True)
-class Outfit:
+class Outfit(Struct, frozen=True):
     """What a membership needs from its machine: clock, network, container engine, and others."""
 
     clock: Clock

@@ -15,7 +15,8 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd.base.aio import until
 from swarmd.base.backoff import Backoff
@@ -53,8 +54,7 @@ def renewal_time(not_before: float, not_after: float, entropy: Entropy) -> float
     return not_before + chosen * 60.0
 
 
-@dataclass(frozen=True, slots=True)
-class Renewed:
+class Renewed(Struct, frozen=True):
     """The result of an attempt to renew the certificate: the new identity, or the error."""
 
     identity: Identity | None

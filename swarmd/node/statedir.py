@@ -22,9 +22,11 @@ import json
 import os
 import shutil
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 from typing import Any
+
+from msgspec import Struct
+from msgspec.structs import asdict, fields
 
 from swarmd.base.errors import SwarmError
 from swarmd.cluster.model.managers import Remote
@@ -40,8 +42,7 @@ class StateError(SwarmError):
     """A file of the state directory is missing or damaged."""
 
 
-@dataclass(frozen=True, slots=True)
-class NodeSettings:
+class NodeSettings(Struct, frozen=True):
     """The settings this node was started with; in `docker-state.json` under the stock names."""
 
     local_addr: str = ""

@@ -3,8 +3,7 @@
 `init`, `join`, `leave` and `unlock` are commands of an operator; the REST API calls them. At most
 one membership exists at a time, in a child task of `run`.
 
-Code that only members of a swarm need is imported inside functions, because the daemon starts a
-third faster without it.
+Code that only members of a swarm need is imported inside functions, for a faster start.
 """
 
 from __future__ import annotations
@@ -14,9 +13,11 @@ import enum
 import errno
 import logging
 from collections.abc import Callable, Coroutine, Sequence
-from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from swarmd.base.aio import Lane, Tasks, cancel_and_wait, first_of
 from swarmd.base.backoff import Backoff
@@ -73,8 +74,7 @@ class JoinGoesOn(SwarmError):
     """The join took too long to wait for; it continues in the background."""
 
 
-@dataclass(frozen=True, slots=True)
-class Start:
+class Start(Struct, frozen=True):
     """How to start this node in a cluster; for a new cluster also its first objects.
 
     `fresh`: an operator waits for the result, so the first failure ends the attempt. `alone`:

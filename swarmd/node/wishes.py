@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from msgspec import Struct
 
 from swarmd import api
+from swarmd.base.confidential import Confidential
 from swarmd.node.statedir import NodeSettings
 
 
-@dataclass(frozen=True, slots=True)
-class Wishes:
+class Wishes(Struct, frozen=True):
     """What an operator has requested with an init."""
 
     availability: api.NodeSpec.Availability = api.NodeSpec.Availability.ACTIVE
@@ -20,10 +20,9 @@ class Wishes:
     node_addr: str = ""  # address of this node, without port
 
 
-@dataclass(frozen=True, slots=True)
-class JoinWish:
+class JoinWish(Confidential, frozen=True):
     """What an operator has requested with a join; addresses are "host:port"."""
 
-    token: str = field(repr=False)
+    token: str
     settings: NodeSettings
     availability: api.NodeSpec.Availability = api.NodeSpec.Availability.ACTIVE

@@ -7,8 +7,9 @@ permissions are checked for each call.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Protocol
+
+from msgspec import Struct
 
 from swarmd.base.places import Places
 from swarmd.rpc.http2.connection import Allowance
@@ -59,8 +60,7 @@ class CrowdMember(Protocol):
         ...
 
 
-@dataclass(eq=False, slots=True)
-class Crowd:
+class Crowd(Struct, eq=False):
     """All connections of one group of clients: without a certificate, workers, or managers."""
 
     allowance: Allowance

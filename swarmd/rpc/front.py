@@ -13,8 +13,10 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
 from functools import partial
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from swarmd.base import descriptors, metrics
 from swarmd.base.clock import Clock
@@ -60,8 +62,7 @@ _REFUSED = metrics.counter(
 _RECORD_KINDS = range(20, 24)
 
 
-@dataclass(frozen=True, slots=True)
-class Limits:
+class Limits(Struct, frozen=True):
     """Limits for connections to the manager port, by what the client has proven so far.
 
     At each maximum, a new connection replaces another one: the oldest without a call, of the peer

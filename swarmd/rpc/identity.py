@@ -6,9 +6,9 @@ It only reads; `authorize` decides whether to believe it.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 from cryptography import x509
+from msgspec import Struct
 
 from swarmd.cluster.ca import chains
 from swarmd.cluster.ca.chains import Subject
@@ -21,8 +21,7 @@ REMOTE_ADDR = "remote_addr"
 REDIRECT = "redirect"
 
 
-@dataclass(frozen=True, slots=True)
-class ShownSubject(Subject):
+class ShownSubject(Subject, frozen=True):
     """The node id, cluster id and roles in the verified certificate of a connection."""
 
     not_after: float
@@ -37,8 +36,7 @@ def subject_of(der: bytes) -> ShownSubject:
     return ShownSubject(found.node_id, found.organization, found.roles, until)
 
 
-@dataclass(frozen=True, slots=True)
-class Forwarded:
+class Forwarded(Struct, frozen=True):
     """What the metadata of a forwarded call claims about its original caller."""
 
     node_id: str

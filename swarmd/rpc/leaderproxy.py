@@ -12,10 +12,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing
-from dataclasses import dataclass
 from typing import Any
 
 from google.protobuf.message import Message
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.errors import (
@@ -55,8 +55,7 @@ _OWN = frozenset(
 _RESERVED = frozenset(("user-agent", "content-type", "te", "accept-encoding"))
 
 
-@dataclass(frozen=True, slots=True)
-class Origin:
+class Origin(Struct, frozen=True):
     """Where a call came from: the caller's certificate, address and metadata, all unchecked."""
 
     metadata: Metadata

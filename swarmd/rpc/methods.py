@@ -11,12 +11,12 @@ import importlib
 import pkgutil
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, cast
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
+from msgspec import Struct
 
 from swarmd.api import pb
 from swarmd.api.pb import options_pb2
@@ -37,8 +37,7 @@ _WITHOUT_LEADER = frozenset(("RaftMembership/Join",))
 _WORD_START = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])")
 
 
-@dataclass(frozen=True, slots=True)
-class Method:
+class Method(Struct, frozen=True):
     """One gRPC method: its names, message types and permissions, and who answers it."""
 
     service: str
@@ -150,8 +149,7 @@ def _by_service() -> Mapping[str, Sequence[tuple[str, Method]]]:
     return found
 
 
-@dataclass(frozen=True, slots=True)
-class Bound:
+class Bound(Struct, frozen=True):
     """A method, and the function of a service object that handles its calls."""
 
     method: Method

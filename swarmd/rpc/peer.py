@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from google.protobuf.message import Message
+from msgspec import Struct
 
 from swarmd.base.errors import Code, SwarmError, Unavailable
 
@@ -19,8 +19,7 @@ if TYPE_CHECKING:
 Metadata: TypeAlias = Sequence[tuple[str, str]]
 
 
-@dataclass(frozen=True, slots=True)
-class Peer:
+class Peer(Struct, frozen=True):
     """The authorised caller of one call.
 
     `node_id`, `organization` and `roles` are set only if a checked certificate proves them. That is

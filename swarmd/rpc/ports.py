@@ -17,8 +17,9 @@ import logging
 import os
 import socket
 from collections.abc import Callable, Collection, Coroutine, Sequence
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from swarmd.rpc import address
 from swarmd.rpc.slowqueue import SlowQueue
@@ -31,16 +32,14 @@ RETRY_SECONDS = 4.0
 _WILDCARDS = ("", "0.0.0.0", "::")
 
 
-@dataclass(frozen=True, slots=True)
-class _Spot:
+class _Spot(Struct, frozen=True):
     """An address "ip:port" as it was requested, and as it was opened (with a real port for 0)."""
 
     text: str
     bound: str
 
 
-@dataclass(eq=False, slots=True)
-class _Port:
+class _Port(Struct, eq=False):
     """A listening socket.
 
     `covered`: if it is a wildcard, the addresses whose own sockets it replaced. `Ports.quit` opens

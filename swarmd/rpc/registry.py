@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from swarmd.rpc.identity import ShownSubject
 
 
-@dataclass(frozen=True, slots=True, eq=False)
-class PeerConnection:
+class PeerConnection(Struct, frozen=True, eq=False):
     """A client's TLS connection after the handshake: its certificate and address."""
 
     subject: ShownSubject | None

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd.base.errors import Code, InvariantViolation, SwarmError
 from swarmd.rpc.http2.request import escaped
@@ -18,8 +19,7 @@ TEXT_BYTES_MAX = 6000
 _SURE_CHARACTERS = TEXT_BYTES_MAX // 12
 
 
-@dataclass(frozen=True, slots=True)
-class CallStatus:
+class CallStatus(Struct, frozen=True):
     """The status of a failed call."""
 
     code: Code

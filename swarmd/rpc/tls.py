@@ -14,12 +14,13 @@ import os
 import ssl
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
 from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
+from msgspec.structs import replace
 
+from swarmd.base.confidential import Confidential
 from swarmd.base.tls import new_context
 from swarmd.cluster.ca import chains
 
@@ -32,8 +33,7 @@ _SUITES = ":".join(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Credentials:
+class Credentials(Confidential, frozen=True):
     """A certificate, its key, and the trusted roots, for a server or client.
 
     All PEM, keys unencrypted.
@@ -43,7 +43,7 @@ class Credentials:
     """Trusted roots; during a rotation both. None: the client does not verify."""
     cert_pem: bytes = b""
     """The own certificate, leaf first; empty for a node that has none yet."""
-    key_pem: bytes = field(default=b"", repr=False)
+    key_pem: bytes = b""
 
 
 def server_context(credentials: Credentials, now: float) -> ssl.SSLContext:

@@ -21,8 +21,7 @@ IMAGE = "sha256:" + "4d91" * 16
 PEER = object()
 
 
-@dataclass(frozen=True, slots=True)
-class FakeMember(Member):
+class FakeMember(Member, frozen=True):
     """A raft member with values set by the test."""
 
     addr: str = "10.0.0.1:2377"

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 from typing import TypeVar
+
+from msgspec.structs import replace
 
 from swarmd.base.entropy import SeededEntropy, new_id
 from swarmd.cluster.planning import Key, Moment, Plan, Planner, demand_ownership, make

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import dataclasses
 import importlib
 import re
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import fields
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/reference/limits.md"
 COLUMNS = ["door", "who", "may cost at most", "constant", "at the limit"]
@@ -36,7 +36,7 @@ def value_of(name: str) -> Any:
         owner = getattr(importlib.import_module(module), kind)
         if not isinstance(owner, type):
             return getattr(owner, rest)
-        return next(field.default for field in dataclasses.fields(owner) if field.name == rest)
+        return next(field.default for field in fields(owner) if field.name == rest)
 
 
 def test_the_table_has_its_columns() -> None:

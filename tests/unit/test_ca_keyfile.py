@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import subprocess
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,6 +13,7 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
     load_pem_private_key,
 )
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.entropy import SeededEntropy

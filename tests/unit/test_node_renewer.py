@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 import pytest
+from msgspec.structs import replace
 
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy

@@ -6,10 +6,10 @@ import asyncio
 import shutil
 import threading
 from collections.abc import AsyncIterator
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.api import raftpb

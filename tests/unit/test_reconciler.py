@@ -33,8 +33,7 @@ from tests.harness.planners import StoreCommitter, store_of
 from tests.harness.virtual import LoopClock, VirtualLoop, run_virtual
 
 
-@dataclass(frozen=True)
-class Ring(Effect):
+class Ring(Effect, frozen=True):
     """An effect for tests."""
 
     who: str

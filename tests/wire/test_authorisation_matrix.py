@@ -12,9 +12,10 @@ from __future__ import annotations
 import csv
 import pathlib
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import pytest
+from msgspec.structs import replace
 
 from swarmd.base.errors import Code, SwarmError
 from swarmd.rpc.peer import Peer

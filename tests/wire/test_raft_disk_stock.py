@@ -8,10 +8,11 @@ import re
 import shutil
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
+from msgspec import Struct
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.api import raftpb
@@ -34,8 +35,7 @@ pytestmark = pytest.mark.engine
 NEW_KEY = bytes(range(32))
 
 
-@dataclass(frozen=True)
-class Stock:
+class Stock(Struct, frozen=True):
     """The swarm state of a stock engine after kill -9."""
 
     path: Path

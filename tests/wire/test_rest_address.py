@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from swarmd.base.errors import AlreadyExists, FailedPrecondition, NotLeader, SwarmError, Unavailable
 from swarmd.faces.engineapi import addresses, texts

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import json
 import os
 import stat
@@ -11,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.errors import (
@@ -195,7 +195,7 @@ async def test_info_of_nodes_that_manage_nothing(
 
 async def test_info_tells_what_did_not_work_at_the_start(tmp_path: Path) -> None:
     text = "--advertise-addr eth0 cannot be used: interface eth0 has no usable address"
-    state = dataclasses.replace(WORKER, warning=text)
+    state = replace(WORKER, warning=text)
     async with serving(tmp_path, FakeBackend(state)) as rest:
         assert (await rest.get("/info"))["Warnings"] == [f"WARNING: {text}"]
 
@@ -327,7 +327,7 @@ async def test_join_hands_over_the_first_remote(tmp_path: Path) -> None:
     )
     assert backend.asked == [
         ("join", expected),
-        ("join", dataclasses.replace(expected, advertise_addr="")),
+        ("join", replace(expected, advertise_addr="")),
     ]
 
 
@@ -394,7 +394,7 @@ async def test_workers_leave_freely_and_managers_in_trouble_are_warned(tmp_path:
     backend = FakeBackend(WORKER)
     async with serving(tmp_path, backend) as rest:
         assert (await rest.call("POST", "/swarm/leave")).status == 200
-        backend.state = dataclasses.replace(MANAGER, control_available=False)
+        backend.state = replace(MANAGER, control_available=False)
         reply = await rest.call("POST", "/swarm/leave?force=false")
         expected = texts.LEAVE_MANAGER + texts.LEAVE_INACTIVE_MANAGER + texts.LEAVE_RESTORE
         assert reply.message == expected
@@ -612,7 +612,7 @@ async def test_a_manager_that_just_went_away_is_told_without_prefix(tmp_path: Pa
     async with serving(tmp_path, Fleeting()) as rest:
         reply = await rest.call("GET", "/nodes")
         assert (reply.status, reply.message) == (503, texts.MANAGER_PREPARING)
-        rest.backend.state = dataclasses.replace(MANAGER, control_available=False)
+        rest.backend.state = replace(MANAGER, control_available=False)
         reply = await rest.call("GET", "/swarm")
         assert (reply.status, reply.message) == (503, texts.MANAGER_PREPARING)
         rest.backend.state = LocalState(state="error", certificates_expired=True)

@@ -16,8 +16,9 @@ import io
 import json
 import tarfile
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from swarmd.base.archive.errors import Damaged, NewerFormat, NotAnArchive
 
@@ -27,8 +28,7 @@ MANIFEST_SUM = "manifest.json.sha256"
 _MODE = 0o600
 
 
-@dataclass(frozen=True, slots=True)
-class Bundle:
+class Bundle(Struct, frozen=True):
     """The content of a backup: `facts` such as its date and origin, and the files by name."""
 
     manifest: Mapping[str, Any]

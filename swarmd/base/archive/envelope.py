@@ -17,8 +17,9 @@ import hmac
 import json
 import os
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from swarmd.base.archive.errors import Damaged, NewerFormat, NotAnArchive, WrongKey
 
@@ -51,8 +52,7 @@ _ARTICLES = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Lock:
+class Lock(Struct, frozen=True):
     """What a backup's key is derived from: a passphrase or unlock key, and scrypt's cost `n`."""
 
     kind: Protection

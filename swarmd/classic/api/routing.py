@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 
 from aiohttp import web
+from msgspec import Struct
 
 from swarmd.classic.api.call import ClassicCall
 
@@ -14,8 +14,7 @@ Answer = Callable[[ClassicCall], Awaitable[web.StreamResponse]]
 _HOLE = re.compile(r"\{([a-z]+)\}")
 
 
-@dataclass(frozen=True, slots=True)
-class Route:
+class Route(Struct, frozen=True):
     """A coroutine, and the method and paths that it answers."""
 
     method: str

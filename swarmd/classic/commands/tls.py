@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import ssl
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd.base.errors import InvalidArgument
 from swarmd.base.tls import new_context
 
 
-@dataclass(frozen=True, slots=True)
-class Contexts:
+class Contexts(Struct, frozen=True):
     """The TLS settings for connections from clients and to engines; None without TLS."""
 
     server: ssl.SSLContext | None = None

@@ -7,10 +7,11 @@ import json
 import logging
 import ssl
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 from urllib.parse import quote, urlsplit
+
+from msgspec import Struct
 
 from swarmd.base.errors import (
     Aborted,
@@ -172,8 +173,7 @@ class TokenBackend:
         await self._hub.register(self._token, address, self._ttl_seconds)
 
 
-@dataclass(frozen=True, slots=True)
-class DiscoverySettings:
+class DiscoverySettings(Struct, frozen=True):
     """Settings of a client of the discovery service, besides the discovery URL."""
 
     hub_url: str = ""  # used for token://TOKEN without a host

@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from swarmd.base.descriptors import DISCOVERY, share
 from swarmd.base.places import Places
 from swarmd.http.guests import Guest
 
 
-@dataclass(frozen=True, slots=True)
-class DoorLimits:
+class DoorLimits(Struct, frozen=True):
     """Limits on the connections of one listener: in total, and from one network.
 
     Each node holds one connection, and one address may stand for many nodes.

@@ -9,8 +9,9 @@ import hashlib
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from pathlib import Path
+
+from msgspec import Struct
 
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import InvalidArgument, NotFound, ResourceExhausted, SwarmError
@@ -35,8 +36,7 @@ CREATE INDEX IF NOT EXISTS clusters_by_use ON clusters (used);
 _USED_STEP_SECONDS = 3600.0
 
 
-@dataclass(frozen=True, slots=True)
-class RegistryLimits:
+class RegistryLimits(Struct, frozen=True):
     """How much one discovery service stores, and for how long."""
 
     clusters_max: int = 10_000

@@ -7,8 +7,9 @@ import logging
 import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from pathlib import Path
+
+from msgspec import Struct
 
 from swarmd.base.aio import Lane, Tasks
 from swarmd.base.clock import Clock
@@ -38,8 +39,7 @@ line_bytes_max = 2048
 field_bytes_max = 4096
 
 
-@dataclass(frozen=True, slots=True)
-class DiscoveryListen:
+class DiscoveryListen(Struct, frozen=True):
     """Address and certificate of the discovery service.
 
     Without a certificate it listens only on loopback, unless the operator allows more.

@@ -9,8 +9,9 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from swarmd.base.aio import Channel, Tasks, cancel_and_wait, first_of
 from swarmd.base.clock import Clock
@@ -29,8 +30,7 @@ log = logging.getLogger("classic")
 RESTART_SECONDS = 60
 
 
-@dataclass(frozen=True, slots=True)
-class ClusterEvent:
+class ClusterEvent(Struct, frozen=True):
     """An event of one engine."""
 
     engine: Engine

@@ -10,8 +10,9 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
-from dataclasses import dataclass
 from typing import Any, Concatenate, ParamSpec
+
+from msgspec import Struct
 
 from swarmd.base.aio import Tasks, until
 from swarmd.base.backoff import Backoff
@@ -78,8 +79,7 @@ class EngineStatus(enum.Enum):
     DISCONNECTED = "Disconnected"
 
 
-@dataclass(frozen=True, slots=True)
-class EngineSettings:
+class EngineSettings(Struct, frozen=True):
     """How often an engine is checked, and after how many failures it counts as unhealthy.
 
     `overcommit`: the share by which containers may reserve more than the engine has.

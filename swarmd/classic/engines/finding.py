@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.engine import Engine
 
 
-@dataclass(frozen=True, slots=True)
-class FoundNetwork:
+class FoundNetwork(Struct, frozen=True):
     """A network and an engine that has it."""
 
     engine: Engine
     network: dict[str, Any]
 
 
-@dataclass(frozen=True, slots=True)
-class FoundVolume:
+class FoundVolume(Struct, frozen=True):
     """A volume and an engine that has it."""
 
     engine: Engine

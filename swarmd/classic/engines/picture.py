@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import Any
+
+from msgspec import Struct, field
 
 from swarmd.base.errors import SwarmError
 from swarmd.base.go.durations import SECOND
@@ -22,8 +23,7 @@ _FACTS = {
 }
 
 
-@dataclass(slots=True)
-class Picture:
+class Picture(Struct):
     """An engine's properties and objects, as of its last answers."""
 
     address: str

@@ -9,7 +9,8 @@ from __future__ import annotations
 import re
 import warnings
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd.classic.scheduler.errors import BadExpression
 
@@ -21,8 +22,7 @@ _VALUE = re.compile(r"[=!/]?(~)?[a-z0-9:\-_\s.*/()?+\[\]\\^$|]+", re.I | re.A)
 value_characters_max = 1024
 
 
-@dataclass(frozen=True, slots=True)
-class Expression:
+class Expression(Struct, frozen=True):
     """One condition. A soft one is dropped when no node satisfies it."""
 
     key: str

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Any
+
+from msgspec import Struct
 
 from swarmd.classic.scheduler import expressions
 from swarmd.classic.scheduler.errors import NO_HEALTHY_NODE, NO_SLOTS, BadExpression, NoNode
@@ -17,8 +18,7 @@ from swarmd.classic.scheduler.wish import ContainerConfig
 Nodes = list[Node]
 
 
-@dataclass(frozen=True, slots=True)
-class NodeFilter:
+class NodeFilter(Struct, frozen=True):
     """One rule by which nodes are excluded, with its name in the options of `swarm manage`.
 
     `keep` returns the nodes that pass. `describe` returns the container's conditions for error

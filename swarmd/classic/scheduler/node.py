@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from typing import Any
+
+from msgspec import Struct, field
 
 from swarmd.classic.scheduler.names import short_id
 from swarmd.classic.scheduler.wish import ContainerConfig
 
 
-@dataclass(slots=True)
-class EngineContainer:
+class EngineContainer(Struct):
     """A container on an engine: its list entry, its inspection and its configuration (`wish`).
 
     A container that is being created has neither id nor inspection yet.
@@ -40,8 +40,7 @@ class EngineContainer:
         return found
 
 
-@dataclass(slots=True)
-class Node:
+class Node(Struct):
     """An engine as the scheduler sees it when it chooses one."""
 
     id: str

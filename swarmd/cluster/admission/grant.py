@@ -12,12 +12,13 @@ import hashlib
 import hmac
 import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field, fields, replace
 from datetime import UTC, datetime
 from ipaddress import ip_address, ip_network
 from typing import Any
 
 from google.protobuf.any_pb2 import Any as Payload
+from msgspec import Struct, field
+from msgspec.structs import asdict, replace
 
 from swarmd import api
 from swarmd.base.entropy import id_from
@@ -34,8 +35,7 @@ WORKER, MANAGER = "worker", "manager"
 VALID, EXPIRED, USED_UP, UNKNOWN_LIMIT = "valid", "expired", "used up", "unknown limit"
 
 
-@dataclass(frozen=True, slots=True)
-class Grant:
+class Grant(Struct, frozen=True):
     """A join token with limits, without its secret. Times are seconds since the epoch."""
 
     secret_hash: str  # SHA-256 in hexadecimal
@@ -105,7 +105,7 @@ def decode(payload: Payload) -> Grant:
             availability=str(stored["availability"]),
             ephemeral_seconds=int(stored["ephemeral_seconds"]),
             description=str(stored["description"]),
-            unknown=tuple(sorted(stored.keys() - {known.name for known in fields(Grant)})),
+            unknown=tuple(sorted(stored.keys() - Grant.__struct_fields__)),
         )
         return grant if grant.role in (WORKER, MANAGER) else _UNREADABLE
     except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):

@@ -9,7 +9,6 @@ See docs/reference/behaviour.md#networks.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import (
     IPv4Address,
@@ -21,6 +20,8 @@ from ipaddress import (
     ip_network,
 )
 from typing import TypeAlias
+
+from msgspec import Struct
 
 Address: TypeAlias = IPv4Address | IPv6Address
 Subnet: TypeAlias = IPv4Network | IPv6Network
@@ -37,8 +38,7 @@ class CannotAllocate(Exception):
         self.network_id = network_id
 
 
-@dataclass(frozen=True, slots=True)
-class Span:
+class Span(Struct, frozen=True):
     """Whole numbers from `first` to `last`, both included; empty when last < first."""
 
     first: int

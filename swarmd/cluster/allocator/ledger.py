@@ -8,9 +8,10 @@ nothing is given twice.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import Any, TypeAlias
+
+from msgspec import Struct, field
 
 from swarmd import api
 from swarmd.cluster.allocator.ipam import (
@@ -33,8 +34,7 @@ VXLAN_IDS = Span(4096, (1 << 24) - 1)  # lower ids are VLAN ids, which Windows r
 NextAddresses: TypeAlias = Mapping[tuple[str, str], int]  # (network, subnet) -> next number to try
 
 
-@dataclass(frozen=True, slots=True)
-class Cursors:
+class Cursors(Struct, frozen=True):
     """What the allocator remembers between plans: where to search next, and logged failures.
 
     An empty `Cursors()` is always safe: searches start from the beginning, and failures are logged
@@ -50,8 +50,7 @@ class Cursors:
     failures: Mapping[str, str] = field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True)
-class _Claims:
+class _Claims(Struct, frozen=True):
     """The subnets, addresses, VXLAN ids and ports that one stored object uses."""
 
     blocks: tuple[tuple[str, Block], ...] = ()

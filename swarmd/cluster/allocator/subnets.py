@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd.cluster.allocator.ipam import Span, Subnet, within
 
 
-@dataclass(frozen=True, slots=True)
-class Block:
+class Block(Struct, frozen=True):
     """A subnet of a network. `range` limits the addresses that containers may get."""
 
     subnet: Subnet

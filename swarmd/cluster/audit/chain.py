@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any
+
+from msgspec import Struct
 
 from swarmd.base.go.times import show_time
 from swarmd.cluster.audit.entry import TOKEN_ROTATION, Entry
@@ -22,8 +23,7 @@ problems_max = 20
 detail_max = 500
 
 
-@dataclass(frozen=True, slots=True)
-class Tail:
+class Tail(Struct, frozen=True):
     """The last line of an audit log: its number and its hash."""
 
     number: int
@@ -33,8 +33,7 @@ class Tail:
 START = Tail(0, "0" * 64)
 
 
-@dataclass(frozen=True, slots=True)
-class Kept:
+class Kept(Struct, frozen=True):
     """The lines of an audit log as found on disk, and what its last line should be."""
 
     first: int  # number of the first line not yet deleted because of its age

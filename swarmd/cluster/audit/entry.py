@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 OK, REFUSED = "ok", "refused"
 TOKEN_ROTATION = "token-rotate"
 
 
-@dataclass(frozen=True, slots=True)
-class Entry:
+class Entry(Struct, frozen=True):
     """One entry of the audit log: what happened, when, and who asked for it, if known.
 
     No secrets.

@@ -9,7 +9,6 @@ See docs/reference/protocol.md#node-certificates.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -17,8 +16,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from msgspec import Struct
 
 from swarmd import api
+from swarmd.base.confidential import Confidential
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.ca import chains, keys, pem
 from swarmd.cluster.ca.chance import Chance
@@ -49,16 +50,14 @@ _NODE_KEY_USAGE = x509.KeyUsage(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class KeyPair:
+class KeyPair(Confidential, frozen=True):
     """A node's certificate chain and its private key, ready for TLS: PEM without headers."""
 
     cert_pem: bytes
-    key_pem: bytes = field(repr=False)
+    key_pem: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Identity:
+class Identity(Struct, frozen=True):
     """Who a node is, according to its certificate. Times are seconds since the epoch."""
 
     node_id: str

@@ -10,7 +10,6 @@ See docs/reference/protocol.md#tls.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import NoReturn, TypeVar
 
@@ -19,6 +18,7 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.cluster.ca import pem
@@ -46,8 +46,7 @@ _STRONG = (hashes.SHA256, hashes.SHA384, hashes.SHA512)
 _HOUR = 3600.0
 
 
-@dataclass(frozen=True, slots=True)
-class Subject:
+class Subject(Struct, frozen=True):
     """The identity in a certificate: node id, cluster id and roles."""
 
     node_id: str
@@ -55,16 +54,14 @@ class Subject:
     roles: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Issuer:
+class Issuer(Struct, frozen=True):
     """The signer of a certificate, as nodes report it: name and public key, both DER."""
 
     subject: bytes
     public_key: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Verified:
+class Verified(Struct, frozen=True):
     """A certificate chain after its verification, with the path to the trusted root."""
 
     certificates: tuple[x509.Certificate, ...]  # as presented, leaf first

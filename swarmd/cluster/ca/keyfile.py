@@ -16,13 +16,14 @@ import binascii
 import hashlib
 import hmac
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
 
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import padding
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.serialization import load_der_private_key, load_pem_private_key
+from msgspec.structs import replace
 
+from swarmd.base.confidential import Confidential
 from swarmd.cluster.ca import envelope, keys, pem
 from swarmd.cluster.ca.chance import Chance
 from swarmd.cluster.ca.errors import CAError, CannotDecrypt, InvalidKEK, InvalidPEM
@@ -39,28 +40,26 @@ _IV_BYTES = 16
 _VERSION_MAX = (1 << 64) - 1
 
 
-@dataclass(frozen=True, slots=True)
-class KEK:
+class KEK(Confidential, frozen=True):
     """The unlock key, with the version of the cluster object that it came from.
 
     It encrypts the key file. An empty key means that the file is not locked.
     """
 
-    key: bytes = field(default=b"", repr=False)
+    key: bytes = b""
     version: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class KeyFile:
+class KeyFile(Confidential, frozen=True):
     """The decrypted content of a node's key file: its private TLS key and the keys of the Raft log.
 
     `key_pem` is plain PKCS#8; the raft keys (`dek`, `pending_dek`) are 32 raw bytes or empty.
     """
 
-    key_pem: bytes = field(repr=False)
+    key_pem: bytes
     kek: KEK = KEK()
-    dek: bytes = field(default=b"", repr=False)
-    pending_dek: bytes = field(default=b"", repr=False)
+    dek: bytes = b""
+    pending_dek: bytes = b""
     needs_rotation: bool = False
 
     def with_kek(self, kek: KEK) -> KeyFile:

@@ -10,7 +10,8 @@ from __future__ import annotations
 import base64
 import binascii
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+
+from msgspec import Struct, field
 
 from swarmd.cluster.ca.errors import InvalidPEM
 
@@ -19,8 +20,7 @@ _LINE_LENGTH = 64
 _BEGIN, _END, _TAIL = b"-----BEGIN ", b"-----END ", b"-----"
 
 
-@dataclass(frozen=True, slots=True)
-class PemBlock:
+class PemBlock(Struct, frozen=True):
     """One PEM block: its label, headers and binary content."""
 
     label: str

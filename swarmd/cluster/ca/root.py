@@ -10,13 +10,14 @@ See docs/reference/protocol.md#root-certificate.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 from cryptography import x509
 from cryptography.x509.oid import NameOID
+from msgspec import Struct
 
 from swarmd import api
+from swarmd.base.confidential import Confidential
 from swarmd.cluster.ca import certificates, chains, keys, pem, tokens
 from swarmd.cluster.ca.chance import Chance
 from swarmd.cluster.ca.errors import ChainError, InvalidPEM, InvalidRoot, NoSigner
@@ -37,18 +38,16 @@ _ROOT_KEY_USAGE = x509.KeyUsage(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class SigningCA:
+class SigningCA(Confidential, frozen=True):
     """A private key that signs certificates, and its own certificate."""
 
     cert_pem: bytes
-    key_pem: bytes = field(repr=False)
+    key_pem: bytes
     certificate: x509.Certificate
     key: keys.PrivateKey
 
 
-@dataclass(frozen=True, slots=True)
-class RootCA:
+class RootCA(Struct, frozen=True):
     """The trusted root certificates, their digest, and the signing key if this manager has it."""
 
     pem: bytes

@@ -9,10 +9,10 @@ See docs/reference/protocol.md#root-rotation.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from typing import Protocol
 
 from swarmd import api
+from swarmd.base.confidential import Confidential
 from swarmd.base.errors import Internal, InvalidArgument
 from swarmd.cluster.ca import chains, external, pem, root
 from swarmd.cluster.ca.chance import Chance
@@ -46,14 +46,13 @@ class NoExternalCAs:
         raise CAError("no external CA URLs")
 
 
-@dataclass(frozen=True, slots=True)
-class _Wish:
+class _Wish(Confidential, frozen=True):
     """The CA configuration that an operator asks for, and the current root. PEM is normalised."""
 
     current: api.RootCA
     current_cert: bytes
     cert: bytes
-    key: bytes = field(repr=False)
+    key: bytes
     force_rotate: int
     external: Sequence[api.ExternalCA]
     now: float

@@ -11,9 +11,9 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
-from dataclasses import dataclass, field
 from functools import lru_cache
 
+from swarmd.base.confidential import Confidential
 from swarmd.base.entropy import base36
 from swarmd.cluster.ca.chance import Chance
 from swarmd.cluster.ca.errors import InvalidJoinToken
@@ -26,13 +26,12 @@ _DIGEST = re.compile(r"[0-9a-zA-Z]{50}\Z")
 _DIGEST_MAX = 1 << 256
 
 
-@dataclass(frozen=True, slots=True)
-class JoinToken:
+class JoinToken(Confidential, frozen=True):
     """The parts of a join token, such as the digest of the root certificates and the secret."""
 
     version: int
     digest: str  # SHA-256 of the root bundle, 64 hexadecimal digits
-    secret: str = field(repr=False)
+    secret: str
     fips: bool = False
 
 

@@ -11,7 +11,6 @@ See docs/reference/protocol.md#demotion.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 
 from swarmd import api
 from swarmd.cluster.model.quorum import Member, can_remove
@@ -21,8 +20,7 @@ from swarmd.cluster.store import Action, Event, View, edit
 RETRY_SECONDS = 5.0
 
 
-@dataclass(frozen=True, slots=True)
-class RemoveRaftMember(Effect):
+class RemoveRaftMember(Effect, frozen=True):
     """Remove the Raft member of the node `node_id`. Does nothing if that node is not a member.
 
     The function that carries it out first asks the other members, to be sure that they keep a
@@ -32,8 +30,7 @@ class RemoveRaftMember(Effect):
     node_id: str
 
 
-@dataclass(frozen=True, slots=True)
-class TransferLeadership(Effect):
+class TransferLeadership(Effect, frozen=True):
     """Hand leadership to another manager, because the leader itself (`node_id`) was demoted.
 
     The function that carries this out raises an error if it fails.

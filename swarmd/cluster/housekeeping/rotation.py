@@ -13,7 +13,8 @@ See docs/reference/protocol.md#root-rotation.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.timestamps import seconds
@@ -31,8 +32,7 @@ _State = api.IssuanceStatus.State
 _ON_THEIR_WAY = (_State.RENEW, _State.PENDING, _State.ROTATE)
 
 
-@dataclass(frozen=True, slots=True)
-class Round:
+class Round(Struct, frozen=True):
     """What `RootRotation` remembers: when it last told nodes to renew their certificates."""
 
     at: float

@@ -11,9 +11,9 @@ See docs/reference/protocol.md#issuing-certificates.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
 
 from swarmd import api
+from swarmd.base.confidential import Confidential
 from swarmd.cluster.ca import certificates, chains, external, keys, pem, root
 from swarmd.cluster.ca.errors import CAError, ExternalCAError, NoSigner
 from swarmd.cluster.ca.root import RootCA
@@ -28,8 +28,7 @@ _RENEW, _PENDING = _State.RENEW, _State.PENDING
 _ACCEPTED = api.NodeSpec.Membership.ACCEPTED
 
 
-@dataclass(frozen=True, slots=True)
-class SignExternally(Effect):
+class SignExternally(Confidential, Effect, frozen=True):
     """Have an external CA sign this request, then write the answer with `issued` or `failed`.
 
     `trust_pem` contains the roots for the TLS certificate of the CA's server; `intermediates` are
@@ -37,23 +36,22 @@ class SignExternally(Effect):
     """
 
     node_id: str
-    csr: bytes = field(repr=False)
+    csr: bytes
     subject: chains.Subject
     urls: tuple[str, ...]
-    trust_pem: bytes = field(repr=False)
-    intermediates: bytes = field(repr=False)
+    trust_pem: bytes
+    intermediates: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Tried:
+class Tried(Confidential, frozen=True):
     """The last request to an external CA for a node.
 
     An equal request is not sent again before the time of its retry.
     """
 
-    csr: bytes = field(repr=False)
+    csr: bytes
     subject: chains.Subject
-    root: bytes = field(repr=False)
+    root: bytes
     urls: tuple[str, ...]
     at: float
 

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
@@ -19,8 +20,7 @@ _NODE_LABEL, _ENGINE_LABEL = "node.labels.", "engine.labels."
 _ROLES: dict[int, str] = {number: name for name, number in api.NodeRole.items()}
 
 
-@dataclass(frozen=True, slots=True)
-class Constraint:
+class Constraint(Struct, frozen=True):
     """One placement constraint, such as `node.role==worker`; `equal` is False for `!=`."""
 
     key: str

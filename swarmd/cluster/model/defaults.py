@@ -13,10 +13,10 @@ See docs/reference/protocol.md#first-objects.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from swarmd import api
+from swarmd.base.confidential import Confidential
 from swarmd.cluster.model.names import DEFAULT_CLUSTER, MANAGER_KEYS
 
 HOUR_SECONDS = 3600
@@ -35,8 +35,7 @@ PREDEFINED_LABEL = "com.docker.swarm.predefined"
 PREDEFINED_NETWORKS = ("bridge", "host")
 
 
-@dataclass(frozen=True, slots=True)
-class ClusterStart:
+class ClusterStart(Confidential, frozen=True):
     """The settings, keys and tokens with which a new cluster is created.
 
     `spec` contains the operator's settings, without the defaults (see `merge_spec`). `ca_key` is
@@ -47,18 +46,18 @@ class ClusterStart:
 
     cluster_id: str
     node_id: str
-    ca_cert: bytes = field(repr=False)
-    ca_key: bytes = field(repr=False)
+    ca_cert: bytes
+    ca_key: bytes
     ca_cert_hash: str
-    worker_token: str = field(repr=False)
-    manager_token: str = field(repr=False)
+    worker_token: str
+    manager_token: str
     node_addr: str = ""  # without port; "": not known before the node registers
     spec: api.ClusterSpec | None = None
     availability: api.NodeSpec.Availability = api.NodeSpec.Availability.ACTIVE
     default_address_pool: Sequence[str] = ()
     subnet_size: int = 0
     data_path_port: int = 0
-    unlock_key: bytes = field(default=b"", repr=False)
+    unlock_key: bytes = b""
     fips: bool = False
 
 

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class Remote:
+class Remote(Struct, frozen=True, order=True):
     """The address of a manager ("host:port"), and its node id; "" if only the address is known."""
 
     node_id: str

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from swarmd.cluster.model.quorum import majority
 
 
-@dataclass(frozen=True, slots=True)
-class KnownManager:
+class KnownManager(Struct, frozen=True):
     """A manager of the swarm, as one manager knows it. `own`: it is that manager itself."""
 
     node_id: str
@@ -19,8 +18,7 @@ class KnownManager:
     own: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Outlook:
+class Outlook(Struct, frozen=True):
     """The quorum and log of a swarm as one manager sees them; indexes are those of the Raft log."""
 
     cluster_id: str

@@ -6,11 +6,11 @@ Every check before a removal uses it.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 
-@dataclass(frozen=True, slots=True)
-class Member:
+class Member(Struct, frozen=True):
     """A member of the Raft group, and whether the leader can reach it."""
 
     raft_id: int

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.cluster.model import constraints
@@ -21,8 +22,7 @@ _State = api.TaskState
 _DOWN = api.NodeStatus.State.DOWN
 
 
-@dataclass(frozen=True, slots=True)
-class Memo:
+class Memo(Struct, frozen=True):
     """What the orchestrator remembers of a service: its running update and last seen version."""
 
     run: Run | None = None

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Any, TypeAlias
+
+from msgspec import Struct, field
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.timestamps import seconds, timestamp
@@ -41,8 +43,7 @@ UNDER_WAY = (_Update.UPDATING, _Update.ROLLBACK_STARTED)
 DONE = (_Update.COMPLETED, _Update.ROLLBACK_COMPLETED)
 
 
-@dataclass(frozen=True, slots=True)
-class Work:
+class Work(Struct, frozen=True):
     """The update of one slot or node: first its new `task` must run, then the update delay passes.
 
     `rest_until` is the end of the delay, in seconds since the epoch.
@@ -52,8 +53,7 @@ class Work:
     rest_until: float | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Run:
+class Run(Struct, frozen=True):
     """The progress of one update of a service.
 
     `total` is the number of slots or nodes whose tasks were out of date at its start.
@@ -70,8 +70,7 @@ class Run:
     """Set after the last place was updated: the run is complete if no task fails until then."""
 
 
-@dataclass(frozen=True, slots=True)
-class Config:
+class Config(Struct, frozen=True):
     """How to update a service: the settings of its spec for updates or rollbacks, with defaults."""
 
     parallelism: int

@@ -6,7 +6,7 @@ their logs, so they are refused where they would come from outside.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from swarmd.api import raftpb
 from swarmd.base.errors import InvalidArgument
@@ -15,8 +15,7 @@ from swarmd.cluster.raft.progress import Progress
 from swarmd.cluster.raft.types import NONE
 
 
-@dataclass(frozen=True, slots=True)
-class Configuration:
+class Configuration(Struct, frozen=True):
     """The members of a Raft group: voters and learners, each sorted by id. Nobody is both."""
 
     voters: tuple[int, ...] = ()

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd.api import raftpb
 from swarmd.base.errors import InvalidArgument, InvariantViolation
@@ -63,8 +64,7 @@ _RESPONSES = frozenset(
 _EARLY = (raftpb.MsgApp, raftpb.MsgHeartbeat)
 
 
-@dataclass(frozen=True, slots=True)
-class _Pending:
+class _Pending(Struct, frozen=True):
     """What the next `advance` acknowledges, recorded when its `Ready` was returned."""
 
     term: int

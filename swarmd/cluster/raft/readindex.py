@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd.cluster.raft.quorum import committed_index
 
 _POSITION_BYTES = 8
 
 
-@dataclass(frozen=True, slots=True)
-class PendingRead:
+class PendingRead(Struct, frozen=True):
     """A read asked for by member `origin` when the leader's commit index was `index`."""
 
     origin: int

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass, field
 from typing import NamedTuple
+
+from msgspec import Struct, field
 
 from swarmd.api import raftpb
 from swarmd.base.errors import InvalidArgument, SwarmError
@@ -38,8 +39,7 @@ class Postponed(enum.Enum):
     """The leader asked this member to take over."""
 
 
-@dataclass(frozen=True, slots=True)
-class Config:
+class Config(Struct, frozen=True):
     """Settings of one member; times are in ticks, sizes in bytes of marshalled entries."""
 
     id: int
@@ -98,24 +98,21 @@ class Timing(NamedTuple):
                 raise InvalidArgument(f"raft: no wait of {wait[0]} to {wait[1]} ticks is possible")
 
 
-@dataclass(frozen=True, slots=True)
-class SoftState:
+class SoftState(Struct, frozen=True):
     """What need not be on disk: the leader's id (0 = unknown) and this member's role."""
 
     leader: int
     role: Role
 
 
-@dataclass(frozen=True, slots=True)
-class ReadState:
+class ReadState(Struct, frozen=True):
     """A confirmed read. It may be answered once `index` is applied; `context` identifies it."""
 
     index: int
     context: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class Ready:
+class Ready(Struct, frozen=True):
     """What the driver must do before it calls `advance()`. See `RawNode` for the order."""
 
     soft_state: SoftState | None
@@ -131,8 +128,7 @@ class Ready:
     """How many of `messages`, counted from the first, may be sent before the writes are done."""
 
 
-@dataclass(frozen=True, slots=True)
-class PeerStatus:
+class PeerStatus(Struct, frozen=True):
     """One peer as the leader sees it; `state` is probe, replicate or snapshot."""
 
     match: int
@@ -145,8 +141,7 @@ class PeerStatus:
     learner: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Status:
+class Status(Struct, frozen=True):
     """A copy of a member's state, for display and decisions.
 
     Only a leader knows the others' progress.

@@ -6,8 +6,9 @@ Filters are checked in order, and a node is counted under the first one that ref
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.cluster.model import constraints
@@ -22,8 +23,7 @@ _NO_LOG_DRIVER = ("", "none")
 _NONE: frozenset[str] = frozenset()
 
 
-@dataclass(frozen=True, slots=True)
-class Filter:
+class Filter(Struct, frozen=True):
     """A condition that a node must meet to run a task, and texts that say why nodes do not.
 
     `one` is the text for a single node, `many` for several, `text` without their number.

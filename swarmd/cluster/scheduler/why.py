@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.go.units import size_text
@@ -22,8 +23,7 @@ _State, _Availability = api.NodeStatus.State, api.NodeSpec.Availability
 _AVAILABILITIES = {_Availability.PAUSE: "paused", _Availability.DRAIN: "drained"}
 
 
-@dataclass(frozen=True, slots=True)
-class Verdict:
+class Verdict(Struct, frozen=True):
     """One node, and why it cannot run a certain task; "" if it can."""
 
     node_id: str

@@ -7,8 +7,9 @@ slots in the form of `slot_key`. Start at the table at the end.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.errors import InvariantViolation
@@ -31,8 +32,7 @@ Keys: TypeAlias = Collection[str]
 Indexer: TypeAlias = Callable[[Any], Keys]
 
 
-@dataclass(frozen=True, slots=True)
-class Kind:
+class Kind(Struct, frozen=True):
     """A type of stored objects, such as services, with its indexes and the rules for its names."""
 
     type: type[Any]

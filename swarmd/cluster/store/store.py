@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import cached_property
 from hashlib import blake2b
 from typing import Any
 
 from google.protobuf.unknown_fields import UnknownFieldSet
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.errors import SwarmError, invariant
@@ -23,8 +23,7 @@ from swarmd.cluster.store.view import Applied, View
 log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True)
-class Batch:
+class Batch(Struct, frozen=True, dict=True):
     """Changes that subscribers get together: those of one log entry or restored snapshot.
 
     `version` is the commit index after the transaction, or None for entries of another leader.

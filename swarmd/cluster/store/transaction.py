@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from google.protobuf.timestamp_pb2 import Timestamp
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.errors import Conflict, SwarmError, invariant
@@ -48,8 +48,7 @@ _WIRE = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Event:
+class Event(Struct, frozen=True):
     """One change of one object.
 
     `object` is the new state, for DELETE the last one; `old` is the state before, for

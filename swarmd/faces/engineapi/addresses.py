@@ -9,8 +9,9 @@ See docs/reference/behaviour.md#errors-of-swarm-commands.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
+
+from msgspec import Struct
 
 from swarmd.base.go.hostport import join_host_port, split_host_port
 from swarmd.base.go.strconv import quote
@@ -44,8 +45,7 @@ MUST_SAY_LISTEN = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Surroundings:
+class Surroundings(Struct, frozen=True):
     """The facts from which a node's addresses are chosen.
 
     `engine_subnets`: the subnets of the local engine's own networks. `default_advertise`: the
@@ -57,8 +57,7 @@ class Surroundings:
     default_advertise: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class Resolved:
+class Resolved(Struct, frozen=True):
     """The addresses of a node.
 
     `listen` and `advertise` have the form "host:port". `local` is an address of this machine,

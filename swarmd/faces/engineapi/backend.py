@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.cluster.model.managers import Remote
@@ -34,8 +35,7 @@ __all__ = [
 ]
 
 
-@dataclass(frozen=True, slots=True)
-class InitRequest:
+class InitRequest(Struct, frozen=True):
     """A validated request to create a swarm: every address is resolved and has a port."""
 
     listen_addr: str  # "0.0.0.0:2377"
@@ -51,8 +51,7 @@ class InitRequest:
     subnet_size: int = 0  # 0: not given
 
 
-@dataclass(frozen=True, slots=True)
-class JoinRequest:
+class JoinRequest(Struct, frozen=True):
     """A validated request to join a swarm."""
 
     listen_addr: str  # "0.0.0.0:2377"
@@ -63,8 +62,7 @@ class JoinRequest:
     availability: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class RestoreRequest:
+class RestoreRequest(Struct, frozen=True):
     """A backup to restore, and this machine's addresses as in `InitRequest`."""
 
     data: bytes
@@ -74,16 +72,14 @@ class RestoreRequest:
     data_path_addr: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class MoveRequest:
+class MoveRequest(Struct, frozen=True):
     """A validated change of this manager's address; `addresses` has the new ones."""
 
     addresses: Resolved
     force: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Explained:
+class Explained(Struct, frozen=True):
     """A task, and for each node the reason why the task cannot run there.
 
     `nodes` is empty if the task has been assigned to a node.
@@ -93,8 +89,7 @@ class Explained:
     nodes: Sequence[Verdict]
 
 
-@dataclass(frozen=True, slots=True)
-class GossipPeer:
+class GossipPeer(Struct, frozen=True):
     """One node in the gossip of overlay networks.
 
     `networks` are the ids of its overlay networks.
@@ -106,8 +101,7 @@ class GossipPeer:
     networks: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class LocalState:
+class LocalState(Struct, frozen=True):
     """The current state of this node in the swarm."""
 
     state: str = "inactive"  # inactive, pending, active, error, locked
@@ -121,8 +115,7 @@ class LocalState:
     warning: str = ""  # something that failed at the start without stopping the node
 
 
-@dataclass(frozen=True, slots=True)
-class HostFacts:
+class HostFacts(Struct, frozen=True):
     """Facts about this machine for /info, /version and the headers of a ping."""
 
     server_version: str
@@ -139,8 +132,7 @@ class HostFacts:
     root_dir: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class Changes:
+class Changes(Struct, frozen=True):
     """The changes of the store made by one entry of the Raft log.
 
     `message()` returns them as the Watch service would. It is built only when somebody needs it.

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
 from typing import Any
 
 from google.protobuf.message import Message
+from msgspec import Struct, field
 
 from swarmd import api
 from swarmd.base.clock import Clock
@@ -46,8 +46,7 @@ def why_no_manager(local: LocalState) -> Refusal:
     return unavailable(texts.NOT_IN_SWARM_MANAGER_CALL)
 
 
-@dataclass(slots=True)
-class Context:
+class Context(Struct):
     """The objects that all routes of the REST API share."""
 
     backend: Backend
@@ -60,9 +59,9 @@ class Context:
     describe_image: DescribeImage
     engine_facts: EngineFacts | None = None
     default_advertise: str = ""
-    task_texts: TaskTexts = field(default_factory=TaskTexts, init=False)
-    _seen: tuple[Caller, str] | None = field(default=None, init=False)
-    _engine: EngineLink | None = field(default=None, init=False)
+    task_texts: TaskTexts = field(default_factory=TaskTexts)
+    _seen: tuple[Caller, str] | None = None
+    _engine: EngineLink | None = None
 
     @property
     def engine(self) -> EngineLink | None:

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any
+
+from msgspec import Struct
 
 from swarmd.http.link import Connection, Head, Link
 
 __all__ = ["Connection", "EngineFacts", "EngineLink", "Head", "parse_version"]
 
 
-@dataclass(frozen=True, slots=True)
-class EngineFacts:
+class EngineFacts(Struct, frozen=True):
     """The facts in the headers of the engine's ping reply."""
 
     api_version: tuple[int, int]

@@ -10,8 +10,9 @@ import os
 import socket
 import struct
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
+
+from msgspec import Struct
 
 Address = IPv4Address | IPv6Address
 
@@ -31,8 +32,7 @@ _reply_bytes_max = 1 << 16
 _reply_seconds_max = 2.0
 
 
-@dataclass(frozen=True, slots=True)
-class Interface:
+class Interface(Struct, frozen=True):
     """One network interface. `kind` is "device" for a physical one, else "veth", "bridge", ..."""
 
     name: str

@@ -7,10 +7,10 @@ ambiguous, none as not found; both errors have no gRPC prefix.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
@@ -23,8 +23,7 @@ CALL_SECONDS = 20.0
 Obj = TypeVar("Obj", bound=Message)
 
 
-@dataclass(frozen=True, slots=True)
-class ObjectKind(Generic[Obj]):
+class ObjectKind(Struct, Generic[Obj], frozen=True):
     """One kind of object, such as nodes. `noun` is its name in the gRPC service Control."""
 
     noun: str

@@ -9,7 +9,8 @@ import os
 import ssl
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd.base import descriptors
 from swarmd.base.aio import Tasks
@@ -34,8 +35,7 @@ backlog_max = 512
 clients_max = 1024
 
 
-@dataclass(frozen=True, slots=True)
-class TcpListen:
+class TcpListen(Struct, frozen=True):
     """A TCP address and the files for mutual TLS.
 
     Clients need a certificate issued by `ca_file`.

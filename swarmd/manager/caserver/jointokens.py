@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.errors import InvalidArgument
@@ -44,8 +45,7 @@ class JoinRefused(InvalidArgument):
         self.token = token
 
 
-@dataclass(frozen=True, slots=True)
-class ShownToken:
+class ShownToken(Struct, frozen=True):
     """A valid join token that a node has sent. `limited`: its limits, as stored, if it has any."""
 
     role: api.NodeRole

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
@@ -14,8 +15,7 @@ from swarmd.cluster.store import Store
 from swarmd.manager.ports import Asking, StoreWriter, not_recorded
 
 
-@dataclass(frozen=True, slots=True)
-class Needs:
+class Needs(Struct, frozen=True):
     """The other parts of the manager that the Control service uses."""
 
     store: Store

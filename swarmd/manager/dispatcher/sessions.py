@@ -9,7 +9,7 @@ with an empty table.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from msgspec import Struct
 
 from swarmd.base.entropy import Entropy, new_id
 from swarmd.base.errors import InvalidArgument, NotFound, Unavailable
@@ -31,8 +31,7 @@ registrations_max = 3
 orphan_seconds = 24 * 3600.0
 
 
-@dataclass(slots=True)
-class Record:
+class Record(Struct):
     """What is known about a node's registration. `session_id` is empty until it opens a session."""
 
     session_id: str

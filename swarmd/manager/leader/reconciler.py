@@ -19,11 +19,12 @@ import asyncio
 import logging
 from collections import OrderedDict, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count
 from typing import Any, TypeAlias
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base import metrics
@@ -83,8 +84,7 @@ _plans = metrics.counter("plans_total", "Plans that changed something.", "planne
 _failures = metrics.counter("plan_failures_total", "Plans that failed.", "planner")
 
 
-@dataclass(slots=True)
-class _Entry:
+class _Entry(Struct):
     """The state of one key of a control loop: timer, errors, and whether a plan is in progress."""
 
     memo: object | None = None

@@ -9,7 +9,7 @@ See docs/reference/protocol.md#logs.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from msgspec import Struct, field
 
 from swarmd import api
 from swarmd.base.errors import InvalidArgument
@@ -36,8 +36,7 @@ def check_selector(request: api.SubscribeLogsRequest) -> None:
         raise InvalidArgument(SELECTOR_EMPTY)
 
 
-@dataclass(slots=True, eq=False)
-class Subscription:
+class Subscription(Struct, eq=False):
     """One client's request for logs."""
 
     id: str

@@ -12,10 +12,10 @@ import contextlib
 import os
 import shutil
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
+from msgspec import Struct, field
 
 from swarmd import api
 from swarmd.api import raftpb
@@ -35,8 +35,7 @@ ASIDE_DIR = WAL_DIR + ".before"
 LEGACY_DIRS = (("wal-v3", "snap-v3"), ("wal", "snap"))
 
 
-@dataclass(frozen=True, slots=True)
-class Loaded:
+class Loaded(Struct, frozen=True):
     """A member's raft state, decrypted, and the disk to continue with."""
 
     disk: RaftDisk
@@ -47,16 +46,14 @@ class Loaded:
     damage: tuple[Damage, ...] = ()
 
 
-@dataclass(slots=True)
-class _Rotation:
+class _Rotation(Struct):
     """A change of the encryption key that is finished by a snapshot at `index` or above."""
 
     index: int
     done: Callable[[], object]
 
 
-@dataclass(slots=True)
-class _Choice:
+class _Choice(Struct):
     """The state to start from: the newest snapshot that is valid and known to the log."""
 
     content: LogContent

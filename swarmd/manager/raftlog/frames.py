@@ -13,9 +13,9 @@ from __future__ import annotations
 
 import enum
 import struct
-from dataclasses import dataclass
 
 import google_crc32c
+from msgspec import Struct
 
 from swarmd.api import raftpb
 from swarmd.base import varint
@@ -38,8 +38,7 @@ class RecordType(enum.IntEnum):
     SNAPSHOT = 5
 
 
-@dataclass(frozen=True, slots=True)
-class LogRecord:
+class LogRecord(Struct, frozen=True):
     """One record as read: the offset of its frame, its type and its data."""
 
     offset: int
@@ -107,8 +106,7 @@ def parse_record(data: bytes) -> tuple[RecordType, int, bytes]:
     return RecordType(kind), crc, body
 
 
-@dataclass(frozen=True, slots=True)
-class SnapshotMark:
+class SnapshotMark(Struct, frozen=True):
     """A snapshot record: the log says that a snapshot of this index and term was taken."""
 
     index: int

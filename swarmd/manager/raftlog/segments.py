@@ -11,8 +11,9 @@ from __future__ import annotations
 import itertools
 import os
 import re
-from dataclasses import dataclass
 from pathlib import Path
+
+from msgspec import Struct
 
 from swarmd.api import raftpb
 from swarmd.manager.raftlog.errors import DiskDamaged
@@ -40,8 +41,7 @@ _FRAME = re.compile(rb"[^\0][\s\S]{3}\0\0\0[\0\x81-\x87]\x08[\x01-\x05]\x10")
 _HEAD = (RecordType.CRC, RecordType.METADATA)
 
 
-@dataclass(frozen=True, slots=True)
-class Damage:
+class Damage(Struct, frozen=True):
     """Damage that was found and repaired while loading. It must be reported."""
 
     path: str
@@ -53,8 +53,7 @@ class Damage:
         return f"{where}: {self.what}"
 
 
-@dataclass(frozen=True, slots=True)
-class SegmentName:
+class SegmentName(Struct, frozen=True):
     """One segment file: its number, and the lowest index that its entries can have."""
 
     path: Path
@@ -62,8 +61,7 @@ class SegmentName:
     index: int
 
 
-@dataclass(frozen=True, slots=True)
-class Segment:
+class Segment(Struct, frozen=True):
     """The content of a segment: its records, where they end, and the checksum at that point."""
 
     records: tuple[LogRecord, ...]

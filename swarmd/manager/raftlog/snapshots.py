@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import dataclass
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
+from msgspec import Struct
 
 from swarmd.api import raftpb
 from swarmd.base import varint
@@ -24,8 +24,7 @@ from swarmd.manager.raftlog.frames import Malformed, SnapshotMark, extend_crc, r
 _NAME = re.compile(r"^([0-9a-f]{16})-([0-9a-f]{16})\.snap$")
 
 
-@dataclass(frozen=True, slots=True)
-class SnapshotName:
+class SnapshotName(Struct, frozen=True):
     """One snapshot file, with the index and term in its name."""
 
     path: Path

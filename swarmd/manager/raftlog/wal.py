@@ -13,10 +13,10 @@ import logging
 import os
 import shutil
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
+from msgspec import Struct, field
 
 from swarmd.api import raftpb
 from swarmd.manager.raftlog.errors import DiskDamaged, DiskFailed
@@ -43,8 +43,7 @@ log = logging.getLogger(__name__)
 SEGMENT_BYTES = 64_000_000
 
 
-@dataclass(slots=True)
-class LogContent:
+class LogContent(Struct):
     """The content of the log after one snapshot."""
 
     start: SnapshotMark

@@ -10,7 +10,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.api import raftpb
@@ -44,8 +45,7 @@ _sent = metrics.counter("raft_messages_sent", "Raft messages sent to other manag
 _lost = metrics.counter("raft_messages_lost", "Raft messages that could not be delivered")
 
 
-@dataclass(frozen=True, slots=True)
-class Reports:
+class Reports(Struct, frozen=True):
     """The callbacks by which a link reports about its messages; each gets the peer's raft id."""
 
     unreachable: Callable[[int], None]

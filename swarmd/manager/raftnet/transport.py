@@ -6,8 +6,9 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.api import raftpb
@@ -26,8 +27,7 @@ DialNode = Callable[[str, str], Awaitable[Caller]]
 strangers_max = 16  # maximum number of unlisted members that are looked up at the same time
 
 
-@dataclass(slots=True)
-class _Found:
+class _Found(Struct):
     """A member that answered at another address than the member list says."""
 
     listed: str

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass
 
 from google.protobuf.message import DecodeError
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.api import raftpb
@@ -24,8 +24,7 @@ from swarmd.manager.raftnode.opening import (
 log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class Checkpoint:
+class Checkpoint(Struct, frozen=True):
     """The state after applying the entry at `index`. Cheap to create; `encode` takes long."""
 
     raft_id: int
@@ -44,8 +43,7 @@ class Checkpoint:
         return raftpb.Snapshot(data=data, metadata=metadata).SerializeToString()
 
 
-@dataclass(frozen=True, slots=True)
-class Restored:
+class Restored(Struct, frozen=True):
     """The state in a decoded backup, from which `put_down` creates a log."""
 
     snapshot: raftpb.Snapshot

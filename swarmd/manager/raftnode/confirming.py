@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd.base.errors import NO_LEADER, NotLeader
 from swarmd.cluster.raft import RawNode, ReadState
@@ -21,8 +22,7 @@ from swarmd.manager.raftnode.timers import PARTS
 ROUND_TICKS_MAX = 10 * PARTS
 
 
-@dataclass(slots=True)
-class Confirmation:
+class Confirmation(Struct):
     """One caller's callbacks: `on_confirm` if this member still leads, else `on_fail`.
 
     Exactly one of them is called, once.

@@ -11,10 +11,10 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from functools import partial
 
 from google.protobuf.message import DecodeError
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.api import raftpb

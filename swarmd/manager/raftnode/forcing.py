@@ -15,7 +15,8 @@ See docs/reference/protocol.md#forced-new-cluster.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.api import raftpb
@@ -23,8 +24,7 @@ from swarmd.base.errors import FailedPrecondition
 from swarmd.manager.raftnode.members import Members, raft_member
 
 
-@dataclass(frozen=True, slots=True)
-class Log:
+class Log(Struct, frozen=True):
     """A member's decrypted raft state: the member list at the snapshot, and the entries after it.
 
     `voters` may name members that `members` lacks, because a leader sends its current configuration
@@ -37,8 +37,7 @@ class Log:
     voters: Sequence[int] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class Forced:
+class Forced(Struct, frozen=True):
     """A log after `--force-new-cluster`: the entries `kept`, followed by the new ones in `changes`.
 
     All of them are committed.

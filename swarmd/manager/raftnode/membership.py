@@ -7,7 +7,8 @@ docs/reference/protocol.md#members.
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
+
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.api import raftpb

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
+from msgspec import Struct, field
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.api import raftpb
@@ -31,8 +32,7 @@ from swarmd.manager.raftnode.members import Members, raft_member
 log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class MemberFiles:
+class MemberFiles(Struct, frozen=True):
     """Where a member keeps its raft state, its identity, and the keys for the files.
 
     `joined`: the leader's answer to Join; if it is None and there is no state, a new cluster is
@@ -53,8 +53,7 @@ class MemberFiles:
     opened: Callable[[int], None] = lambda raft_id: None
 
 
-@dataclass(frozen=True, slots=True)
-class Opened:
+class Opened(Struct, frozen=True):
     """The Raft state that was opened or created.
 
     It consists of the disk, this member's raft id, the log in memory, and the members known so far.

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base import varint
@@ -34,8 +35,7 @@ class RequestIds:
         return self._last
 
 
-@dataclass(slots=True)
-class Proposal:
+class Proposal(Struct):
     """Success and failure callbacks of one proposal; exactly one is called, once."""
 
     on_commit: Callable[[int], None]  # gets the entry's index, while it is being applied

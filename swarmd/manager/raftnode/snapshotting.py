@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Coroutine, Sequence
-from dataclasses import dataclass
 from functools import partial
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.api import raftpb
@@ -44,8 +45,7 @@ IDLE_PARTS = PARTS // 2
 GAP_ENTRIES_MAX = 1024
 
 
-@dataclass(frozen=True, slots=True)
-class SnapshotSource:
+class SnapshotSource(Struct, frozen=True):
     """What a snapshot describes: the state after applying `index`."""
 
     index: int

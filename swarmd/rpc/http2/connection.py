@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd.base import limits
 from swarmd.rpc.http2 import wire
@@ -22,8 +23,7 @@ BLOCK_BYTES = 64
 Accept = Callable[[Stream, "list[Header] | None"], StreamListener]
 
 
-@dataclass(frozen=True, slots=True)
-class Allowance:
+class Allowance(Struct, frozen=True):
     """Limits for one client's connection. When one is exceeded, the call or the connection ends."""
 
     streams_max: int = 100

@@ -9,7 +9,8 @@ import base64
 import binascii
 import functools
 import re
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd.base.errors import Code
 from swarmd.base.go.strconv import quote
@@ -53,8 +54,7 @@ class Refused(Exception):
         self.http = http
 
 
-@dataclass(slots=True)
-class CallHeaders:
+class CallHeaders(Struct):
     """The headers of one call."""
 
     path: bytes

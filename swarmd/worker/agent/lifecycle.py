@@ -7,7 +7,8 @@ beyond the desired state, except that a started step is finished.
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.timestamps import timestamp
@@ -29,8 +30,7 @@ class Act(enum.Enum):
     REST = "rest"  # wait until the manager changes the desired state
 
 
-@dataclass(frozen=True, slots=True)
-class Step:
+class Step(Struct, frozen=True):
     """What to do next for a task.
 
     `state`, `message` and `error` are the new status if `act` is REPORT.

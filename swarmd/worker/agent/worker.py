@@ -10,8 +10,9 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
 from typing import Any
+
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.aio import Tasks, first_of, race, until

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import enum
 from collections.abc import AsyncIterator, Callable, Mapping
-from dataclasses import dataclass, field
 from typing import Protocol
+
+from msgspec import Struct, field
 
 from swarmd import api
 from swarmd.base.aio import first_of
@@ -39,8 +40,7 @@ class Health(enum.Enum):
     UNHEALTHY = "unhealthy"
 
 
-@dataclass(frozen=True, slots=True)
-class Container:
+class Container(Struct, frozen=True):
     """The state of a task's container: its phase, health and exit code, for example."""
 
     phase: Phase
@@ -51,8 +51,7 @@ class Container:
     ports: tuple[api.PortConfig, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class Payloads:
+class Payloads(Struct, frozen=True):
     """The secrets and configs assigned to this node, by id."""
 
     secrets: Mapping[str, api.Secret] = field(default_factory=dict)

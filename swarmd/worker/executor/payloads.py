@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
 from posixpath import isabs, join
 from typing import TypeVar
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.go.template.errors import CallTrouble
@@ -17,8 +18,7 @@ SECRETS = "/run/secrets"
 PERMISSIONS = 0o777
 
 
-@dataclass(frozen=True, slots=True)
-class File:
+class File(Struct, frozen=True):
     """One file in the container: path, owner, mode and content."""
 
     path: str

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Any
 
 from aiohttp import web
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.faces.engineapi.call import RestCall
@@ -27,8 +27,7 @@ from swarmd.faces.engineapi.routes import Route, Table
 _TEMPLATING_SINCE = (1, 37)
 
 
-@dataclass(frozen=True, slots=True)
-class _StoredRoutes:
+class _StoredRoutes(Struct, frozen=True):
     """The REST routes for secrets, or for configs. The fields hold what differs between the two."""
 
     kind: ObjectKind[Any]
