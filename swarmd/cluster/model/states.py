@@ -29,3 +29,23 @@ def takes_tasks(node: api.Node) -> bool:
     described = node.HasField("description")
     lacks_engine = described and not node.description.HasField("engine")
     return node.spec.availability == api.NodeSpec.Availability.ACTIVE and not lacks_engine
+
+
+def fits_same_tasks(old: api.Node, new: api.Node) -> bool:
+    """True if two versions of a node agree in all that a task can demand of it.
+
+    `status.state` is left to the caller: new tasks need a node that is READY, while running ones
+    stay until it is DOWN. Certificates do not count, since a root rotation changes all of them.
+    """
+    before, after = old.description, new.description
+    return (
+        old.spec == new.spec
+        and old.role == new.role
+        and old.status.addr == new.status.addr
+        and takes_tasks(old) == takes_tasks(new)
+        and before.hostname == after.hostname
+        and before.platform == after.platform
+        and before.resources == after.resources
+        and before.engine == after.engine
+        and before.csi_info == after.csi_info
+    )

@@ -8,7 +8,7 @@ from swarmd import api
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model import constraints
 from swarmd.cluster.model.resources import Free
-from swarmd.cluster.model.states import has_ended, is_wanted
+from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted
 from swarmd.cluster.planning import Key, Moment, Plan, Planner, Update, changes_per_plan_max
 from swarmd.cluster.store import Action, Event, View, edit
 
@@ -39,13 +39,7 @@ class ConstraintEnforcer(Planner):
         node, old = event.object, event.old
         if not isinstance(node, api.Node) or event.action is not Action.UPDATE:
             return []
-        same = isinstance(old, api.Node) and (
-            old.spec == node.spec
-            and old.role == node.role
-            and old.status.addr == node.status.addr
-            and old.description == node.description
-        )
-        return [] if same else [node.id]
+        return [] if isinstance(old, api.Node) and fits_same_tasks(old, node) else [node.id]
 
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Set tasks that no longer fit the node `key` to REJECTED.

@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from swarmd import api
 from swarmd.cluster.model import constraints
-from swarmd.cluster.model.states import has_ended, is_wanted, takes_tasks
+from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted, takes_tasks
 from swarmd.cluster.orchestrator import global_, jobs, replicated, rollout
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import release_at, should_restart
@@ -241,13 +241,4 @@ def _stands_as_before(old: api.Node, new: api.Node) -> bool:
     After a change of leader every node goes from UNKNOWN to READY, which has none. Large swarms
     have thousands, and a plan for a global service reads them all.
     """
-    return (
-        (old.status.state == _DOWN) == (new.status.state == _DOWN)
-        and old.status.addr == new.status.addr
-        and old.role == new.role
-        and old.spec == new.spec
-        and takes_tasks(old) == takes_tasks(new)
-        and old.description.hostname == new.description.hostname
-        and old.description.platform == new.description.platform
-        and old.description.engine.labels == new.description.engine.labels
-    )
+    return (old.status.state == _DOWN) == (new.status.state == _DOWN) and fits_same_tasks(old, new)

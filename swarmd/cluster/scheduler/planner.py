@@ -10,7 +10,7 @@ from typing import TypeAlias
 
 from swarmd import api
 from swarmd.base.timestamps import timestamp
-from swarmd.cluster.model.states import has_ended, is_wanted
+from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted
 from swarmd.cluster.planning import Change, Key, Moment, Plan, Planner, Update, changes_per_plan_max
 from swarmd.cluster.scheduler.filters import (
     Demands,
@@ -357,10 +357,5 @@ def _is_as_before(node: api.Node, view: View) -> bool:
     """
     now = view.get(api.Node, node.id)
     return now is node or (
-        now is not None
-        and now.spec == node.spec
-        and now.role == node.role
-        and now.status.state == node.status.state
-        and now.status.addr == node.status.addr
-        and now.description == node.description
+        now is not None and now.status.state == node.status.state and fits_same_tasks(node, now)
     )
