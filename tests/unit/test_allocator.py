@@ -35,6 +35,7 @@ class Lab:
         self.committer = StoreCommitter(self.store)
         self.allocator = Allocator()
         self.memo: object = None
+        self.woken = False  # whether an event has asked for a plan
         self.store.subscribe(self.hear)
         numbers = count()
         start = ClusterStart(
@@ -45,7 +46,7 @@ class Lab:
     def hear(self, batch: Batch) -> None:
         """Pass the events of a batch to the allocator, as its runner does."""
         for event in batch.events:
-            list(self.allocator.keys_for(event, self.store.view()))
+            self.woken |= KEY in self.allocator.keys_for(event, self.store.view())
 
     def change(self, change: Callable[[Transaction], object]) -> None:
         """Make a change as another writer."""
@@ -493,6 +494,38 @@ class TestNodes:
         task = lab.store.view().get(api.Task, "t5")
         assert task is not None
         assert task.status.err == "no address is left in network small"
+
+    def test_a_task_tells_that_its_node_gets_no_address(self, lab: Lab) -> None:
+        def report(id: str, state: api.TaskState) -> None:
+            task = lab.store.view().get(api.Task, id)
+            assert task is not None
+            draft = edit(task)
+            draft.node_id = "n1"
+            draft.status.CopyFrom(api.TaskStatus(state=state))
+            lab.woken = False
+            lab.change(lambda tx: tx.update(draft))
+            if lab.woken:
+                lab.settle()
+
+        def errors() -> dict[str, str]:
+            return {t.id: t.status.err for t in lab.store.view().all(api.Task) if t.status.err}
+
+        lab.network("small", subnet="10.60.0.0/29")
+        lab.network("large")
+        lab.new_task("other", "large")
+        for number in range(5):
+            lab.new_task(f"t{number}", "small")
+        lab.settle()
+        for state in (api.TaskState.ASSIGNED, api.TaskState.PREPARING):
+            report("other", state)
+            report("t0", state)
+        assert errors() == {"t0": "no address is left in network small for the task's node"}
+        report("t0", api.TaskState.PREPARING)  # repeated in a new session
+        assert list(errors()) == ["t0"]
+        report("t1", api.TaskState.SHUTDOWN)
+        assert "small" in lab.addresses("n1")
+        report("t0", api.TaskState.PREPARING)
+        assert not lab.woken
 
     def test_a_task_tells_why_its_network_has_no_addresses(self, lab: Lab) -> None:
         lab.network("one", subnet="10.60.0.0/16")

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable, Mapping
 from functools import partial
+from itertools import islice
 
 from swarmd import api
 from swarmd.base.limits import entry_bytes_max
@@ -15,7 +16,12 @@ from swarmd.cluster.allocator.desk import Desk
 from swarmd.cluster.allocator.ipam import CannotAllocate
 from swarmd.cluster.allocator.ledger import Cursors, Ledger, is_allocated
 from swarmd.cluster.allocator.networks import allocate, first_ingress, in_turn, pools_of
-from swarmd.cluster.allocator.nodes import attach, wanted_networks
+from swarmd.cluster.allocator.nodes import (
+    attach,
+    explain_waiting,
+    may_wait_for_node,
+    wanted_networks,
+)
 from swarmd.cluster.allocator.services import is_settled, networks_of, settle
 from swarmd.cluster.allocator.tasks import admit, after_newest_tasks, refuse
 from swarmd.cluster.model.networks import is_ingress
@@ -84,9 +90,12 @@ class Allocator(Planner):
         if self._stamp is None:
             return self.all_keys(view)
         self._stamp = view.stamp
-        if not _matters(event):
-            return []
         obj = event.object
+        if not _matters(event):
+            # A node that lacks an address stays a suspect, and its tasks must say why they wait.
+            if self._suspects and isinstance(obj, api.Task) and obj.node_id in self._suspects:
+                return [KEY] if may_wait_for_node(obj) and not obj.status.err else []
+            return []
         if event.action is Action.DELETE:
             self._ledger.strike(obj)
         else:
@@ -187,7 +196,11 @@ class Allocator(Planner):
             draft, trouble = None, ""
             if node is not None:
                 used = self._ledger.networks_used_on(id)
-                draft, trouble = attach(node, wanted_networks(view, used, ingress), desk)
+                draft, errors = attach(node, wanted_networks(view, used, ingress), desk)
+                trouble = "; ".join(errors.values())
+                if draft is None and not errors.keys().isdisjoint(used):
+                    room = changes_per_plan_max - len(changes)
+                    changes += map(Update, islice(explain_waiting(view, id, errors), room))
             try:
                 if draft is not None:
                     changes.append(_checked(draft))
