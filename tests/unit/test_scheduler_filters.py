@@ -9,6 +9,8 @@ import pytest
 from swarmd import api
 from swarmd.cluster.scheduler.filters import filters_for, first_refusal
 from swarmd.cluster.scheduler.nodes import NodeInfo
+from swarmd.cluster.scheduler.volumes import Volumes
+from swarmd.cluster.store import Store
 
 
 def a_node(*plugins: tuple[str, str]) -> NodeInfo:
@@ -32,13 +34,13 @@ def a_node(*plugins: tuple[str, str]) -> NodeInfo:
 )
 def test_a_log_driver_must_be_there(plugins: list[tuple[str, str]], fits: bool) -> None:
     task = api.Task(log_driver=api.Driver(name="fluentd"))
-    refusal = first_refusal(filters_for(task), a_node(*plugins))
+    refusal = first_refusal(filters_for(task, Volumes(Store().view())), a_node(*plugins))
     assert (refusal is None) == fits
     assert refusal is None or refusal.name == "plugins"
 
 
 def test_a_node_with_thousands_of_plugins_costs_no_more_per_task() -> None:
-    filters = filters_for(api.Task(log_driver=api.Driver(name="fluentd")))
+    filters = filters_for(api.Task(log_driver=api.Driver(name="fluentd")), Volumes(Store().view()))
     info = a_node(*[("Volume", f"{n}") for n in range(4000)])
     begun = time.process_time()
     for _ in range(3000):

@@ -15,6 +15,7 @@ from swarmd.cluster.model import constraints
 from swarmd.cluster.model.resources import Port
 from swarmd.cluster.model.states import takes_tasks
 from swarmd.cluster.scheduler.nodes import NodeInfo, host_ports
+from swarmd.cluster.scheduler.volumes import Volumes, cluster_mounts
 
 Check: TypeAlias = Callable[[NodeInfo], bool]
 
@@ -49,12 +50,12 @@ class Demands(NamedTuple):
     plugins: tuple[tuple[str, str], ...]
     constraints: tuple[str, ...]
     platforms: tuple[tuple[str, str], ...]
-    cluster_volumes: bool
+    cluster_volumes: tuple[tuple[str, bool], ...]  # source, and whether it is read-only
 
     @property
     def depends_on_tasks(self) -> bool:
-        """Whether it depends on a node's other tasks if the node meets these demands."""
-        return bool(self.reservations or self.ports or self.max_replicas)
+        """Whether it depends on other tasks if a node meets these demands."""
+        return bool(self.reservations or self.ports or self.max_replicas or self.cluster_volumes)
 
 
 def demands_of(task: api.Task) -> Demands:
@@ -67,14 +68,17 @@ def demands_of(task: api.Task) -> Demands:
         tuple(wanted_plugins(task)),
         tuple(placement.constraints),
         tuple((each.architecture, each.os) for each in placement.platforms),
-        _volumes(task) is not None,
+        tuple((mount.source, mount.readonly) for mount in cluster_mounts(task)),
     )
 
 
-def filters_for(task: api.Task) -> list[Filter]:
+def filters_for(task: api.Task, volumes: Volumes) -> list[Filter]:
     """The filters that apply to a task, in the order in which they are checked."""
-    made = (_ready, _resources, _plugins, _constraints, _platforms, _ports, _replicas, _volumes)
-    return [found for make in made if (found := make(task)) is not None]
+    made = (_ready, _resources, _plugins, _constraints, _platforms, _ports, _replicas)
+    filters = [found for make in made if (found := make(task)) is not None]
+    if mounts := cluster_mounts(task):
+        filters.append(_volumes(mounts, volumes))
+    return filters
 
 
 def first_refusal(filters: Sequence[Filter], info: NodeInfo) -> Filter | None:
@@ -200,12 +204,6 @@ def _replicas(task: api.Task) -> Filter | None:
     return Filter("replicas", accepts, text, text, text)
 
 
-def _volumes(task: api.Task) -> Filter | None:
-    """A filter that refuses all nodes for a task with cluster volumes.
-
-    These need a plugin that publishes them, and swarmd does not run such plugins.
-    """
-    if all(mount.type != api.Mount.Type.CLUSTER for mount in task.spec.container.mounts):
-        return None
+def _volumes(mounts: Sequence[api.Mount], volumes: Volumes) -> Filter:
     text = "cannot fulfill requested CSI volume mounts"
-    return _on_nodes("volumes", lambda _: False, text)
+    return _on_nodes("volumes", lambda info: not volumes.choose(mounts, info.node).refusal, text)

@@ -22,6 +22,7 @@ from swarmd.cluster.scheduler.filters import (
 )
 from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy, Order, version_of
 from swarmd.cluster.scheduler.spread import Rank, Spread, levels_of
+from swarmd.cluster.scheduler.volumes import Volumes
 from swarmd.cluster.store import Action, Event, View, edit
 from swarmd.cluster.store.kinds import number
 
@@ -51,7 +52,7 @@ class Scheduler(Planner):
     """
 
     name = "scheduler"
-    owns = {"Task.node_id", "Task.status", "Task.assigned_generic_resources"}
+    owns = {"Task.node_id", "Task.status", "Task.assigned_generic_resources", "Task.volumes"}
     quiet_seconds = 0.02
     burst_seconds = 0.1  # nodes can start the first tasks while others are created
 
@@ -81,6 +82,9 @@ class Scheduler(Planner):
                 self._occupancy.set_node(obj, view)
             return [KEY]
         if not isinstance(obj, api.Task):
+            if isinstance(obj, api.Volume):
+                self._reasons.clear()
+                return [KEY]
             return []
         if event.action is Action.DELETE:
             self._occupancy.drop_task(obj)
@@ -172,6 +176,7 @@ class _Work:
         self._state = object()
         self._filled: Counter[Filter] = Counter()
         self._view = view
+        self._volumes = Volumes(view)
         self._now = moment.now
         self._timestamp = timestamp(moment.now)
         self._occupancy = occupancy
@@ -188,7 +193,7 @@ class _Work:
         info = self._occupancy.nodes.get(task.node_id)
         if info is None or not self._has_room():
             return
-        refusal = first_refusal(filters_for(task), info)
+        refusal = first_refusal(filters_for(task, self._volumes), info)
         if refusal is None:
             self._assign_one(task, info, CONFIRMED)
         else:
@@ -207,7 +212,7 @@ class _Work:
             self._explain(group, reason)
             return
         self._filled.clear()
-        filters, count = filters_for(group[0]), len(group)
+        filters, count = filters_for(group[0], self._volumes), len(group)
         if not levels_of(group[0].spec.placement):
             group = self._assign_first(group, filters)
             if not group:
@@ -293,10 +298,14 @@ class _Work:
 
         levels = levels_of(group[0].spec.placement)
         spread = Spread(fitting, levels, rank, lambda info: info.by_service[service_id])
+        # A task that takes a volume can make other nodes unfit, too.
+        check_again = any(each.name == "volumes" for each in filters)
         for at, task in enumerate(group):
             if not self._has_room():
                 return []
             info = spread.pick()
+            while check_again and info is not None and self._note_filled(filters, info):
+                info = spread.pick()
             if info is None:
                 return group[at:]
             self._assign_one(task, info, ASSIGNED)
@@ -310,6 +319,7 @@ class _Work:
         wanted = task.spec.resources.reservations
         if wanted.generic:
             draft.assigned_generic_resources.extend(info.free.pick(wanted))
+        self._volumes.attach(draft, info.node)
         self._write(draft, _State.ASSIGNED, message, "", info.node)
         before = info.active
         info.put(draft)

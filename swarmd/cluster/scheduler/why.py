@@ -17,6 +17,7 @@ from swarmd.cluster.scheduler.filters import (
     wanted_plugins,
 )
 from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy
+from swarmd.cluster.scheduler.volumes import Volumes, cluster_mounts
 from swarmd.cluster.store import View
 
 _State, _Availability = api.NodeStatus.State, api.NodeSpec.Availability
@@ -39,19 +40,24 @@ def verdicts(view: View, task: api.Task) -> list[Verdict]:
     """
     if task.status.state > api.TaskState.PENDING:
         return []
-    filters = filters_for(task)
+    volumes = Volumes(view)
+    filters = filters_for(task, volumes)
     occupancy = Occupancy(view)
     if task.node_id:
         own = occupancy.nodes.get(task.node_id)
-        return [] if own is None else [_verdict(filters, task, own)]
-    return [_verdict(filters, task, info) for info in occupancy.all()]
+        return [] if own is None else [_verdict(filters, task, own, volumes)]
+    return [_verdict(filters, task, info, volumes) for info in occupancy.all()]
 
 
-def _verdict(filters: Iterable[Filter], task: api.Task, info: NodeInfo) -> Verdict:
+def _verdict(
+    filters: Iterable[Filter], task: api.Task, info: NodeInfo, volumes: Volumes
+) -> Verdict:
     refusal = first_refusal(list(filters), info)
     reason = "" if refusal is None else refusal.text
     if refusal is not None and refusal.name in _DETAILS:
         reason += f": {_DETAILS[refusal.name](task, info)}"
+    elif refusal is not None and refusal.name == "volumes":
+        reason += f": {volumes.choose(cluster_mounts(task), info.node).refusal}"
     return Verdict(info.node.id, info.node.description.hostname, reason)
 
 
