@@ -210,6 +210,7 @@ def test_a_page_that_may_only_read_names_the_command_that_removes_a_node(
         ((a_task("rejected", Err="No such image: web:9"),), "No such image: web:9."),
         ((a_task("failed", ContainerStatus={"ExitCode": 137}),), "it was killed (SIGKILL)"),
         ((a_task("preparing"),), "Its node pulls the image"),
+        ((a_task("preparing", Err="no address is left in network a"),), "No address is left"),
     ],
     ids=lambda value: value[0]["Status"]["State"] if isinstance(value, tuple) else "",
 )

@@ -99,7 +99,7 @@ export function reason(task: Task, failed: Task | null, now: number): string {
     case "accepted":
       return `Its node has not started it${waited}.`;
     case "preparing":
-      return `Its node pulls the image ${image(task.image)}${waited}.`;
+      return task.error ? sentence(task.error) : `Its node pulls the image ${image(task.image)}${waited}.`;
     case "running":
       return "It runs.";
     case "unknown":
