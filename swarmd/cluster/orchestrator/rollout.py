@@ -306,7 +306,7 @@ def _go_on(changes: ServiceChanges, run: Run, config: Config, places: TasksByPla
                     # that reaches RUNNING does not cause a new plan.
                     changes.wake(changes.now + QUIET_UPDATE_SECONDS)
                 continue
-            if config.start_first:
+            if config.start_first and (task is None or not has_ended(task)):
                 if not changes.has_room():
                     continue
                 _stop_others(changes, places.get(place, ()), item.task)
