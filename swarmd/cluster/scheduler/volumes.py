@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import cached_property
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.cluster.model.states import has_ended
@@ -24,19 +25,19 @@ _Availability = api.VolumeSpec.VolumeAvailability
 
 def cluster_mounts(task: api.Task) -> list[api.Mount]:
     """Return the mounts of a task that need a cluster volume."""
-    return [mount for mount in task.spec.container.mounts if mount.type == api.Mount.Type.CLUSTER]
+    if not (mounts := task.spec.container.mounts):
+        return []
+    return [mount for mount in mounts if mount.type == api.Mount.Type.CLUSTER]
 
 
-@dataclass(frozen=True, slots=True)
-class Choice:
+class Choice(Struct, frozen=True):
     """A volume for each cluster mount of a task, or the reason why a mount gets none."""
 
     attachments: Sequence[api.VolumeAttachment] = ()
     refusal: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class _Use:
+class _Use(Struct, frozen=True):
     """On which nodes tasks use a volume, and whether one of them writes."""
 
     nodes: frozenset[str] = frozenset()
