@@ -111,10 +111,7 @@ export class Swarm {
   }
 
   listServices(services: readonly Service[], asked?: ReadonlySet<string>): void {
-    // The blocks of tasks show the name of their service.
-    for (const id of replace(this.services, services, asked)) {
-      for (const task of this.tasksOf(id)) this.#touch(task.node);
-    }
+    replace(this.services, services, asked);
   }
 
   listNetworks(networks: readonly Network[], asked?: ReadonlySet<string>): void {
@@ -189,11 +186,12 @@ function same(before: Stored, after: Stored): boolean {
   return one.leader === other.leader && one.reachability === other.reachability;
 }
 
+// Made once: `localeCompare` with options makes one for each comparison.
+const NAMES = new Intl.Collator("en", { numeric: true });
+
 /** Return the objects in the order of their names. */
 export function byName<T extends { readonly name: string; readonly id: string }>(
   found: ReadonlyMap<string, T>,
 ): T[] {
-  return [...found.values()].sort(
-    (a, b) => a.name.localeCompare(b.name, "en", { numeric: true }) || order(a.id, b.id),
-  );
+  return [...found.values()].sort((a, b) => NAMES.compare(a.name, b.name) || order(a.id, b.id));
 }

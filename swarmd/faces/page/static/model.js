@@ -75,10 +75,7 @@ export class Swarm {
         }
     }
     listServices(services, asked) {
-        for (const id of replace(this.services, services, asked)) {
-            for (const task of this.tasksOf(id))
-                this.#touch(task.node);
-        }
+        replace(this.services, services, asked);
     }
     listNetworks(networks, asked) {
         replace(this.networks, networks, asked);
@@ -139,6 +136,7 @@ function same(before, after) {
     const [one, other] = [before, after];
     return one.leader === other.leader && one.reachability === other.reachability;
 }
+const NAMES = new Intl.Collator("en", { numeric: true });
 export function byName(found) {
-    return [...found.values()].sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }) || order(a.id, b.id));
+    return [...found.values()].sort((a, b) => NAMES.compare(a.name, b.name) || order(a.id, b.id));
 }
