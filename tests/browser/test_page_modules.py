@@ -18,23 +18,23 @@ SITE = "http://page.example"
 NOW = 1_800_000_000_000
 # Calls a function of a module with a swarm that is built from the daemon's JSON.
 CONCLUDE = """async ([module, name, given, now]) => {
-  const read = await import("/objects.js");
-  const swarm = new (await import("/model.js")).Swarm();
+  const read = modules.objects;
+  const swarm = new modules.model.Swarm();
   swarm.listNodes(given.nodes.map(read.node));
   swarm.listServices(given.services.map(read.service));
   swarm.listTasks(given.tasks.map(read.task));
-  const { validity } = await import("/certificate.js");
+  const { validity } = modules.certificate;
   swarm.certificates = new Map(given.certificates.map(([id, pem]) => [id, validity(pem)]));
   swarm.warnings = given.warnings;
-  return (await import(module))[name](swarm, now);
+  return modules[module][name](swarm, now);
 }"""
-CALL = "async ([module, name, given]) => (await import(module))[name](...given)"
+CALL = "async ([module, name, given]) => modules[module][name](...given)"
 Json = dict[str, Any]
 
 
 @pytest.fixture(scope="module")
 def page() -> Iterator[Page]:
-    """Return an empty page that can import the modules."""
+    """Return an empty page that has the modules in `window.modules`."""
     require_browser()
 
     def answer(route: Route) -> None:
@@ -47,12 +47,13 @@ def page() -> Iterator[Page]:
         found = browser.profile().new_page()
         found.route(f"{SITE}/**", answer)
         found.goto(SITE)
+        found.evaluate("async () => { window.modules = await import('/page.js'); }")
         yield found
 
 
 def call(page: Page, module: str, name: str, *given: Any) -> Any:
     """Call a function of a module."""
-    return page.evaluate(CALL, [f"/{module}.js", name, given])
+    return page.evaluate(CALL, [module, name, given])
 
 
 def a_node(name: str, manager: str = "", **more: Any) -> Json:
@@ -111,7 +112,7 @@ def conclude(
         "certificates": certificates,
         "warnings": warnings,
     }
-    return page.evaluate(CONCLUDE, ["/attention.js", name, given, now])
+    return page.evaluate(CONCLUDE, ["attention", name, given, now])
 
 
 def notices(page: Page, nodes: list[Json], *services: Json, tasks: tuple[Json, ...] = ()) -> Any:
@@ -170,8 +171,8 @@ def test_tasks_left_on_a_node_that_is_down_do_not_count_as_running(page: Page) -
 
 def test_tasks_are_known_again_when_their_node_is_back(page: Page) -> None:
     states = """async ([nodes, task]) => {
-      const read = await import("/objects.js");
-      const swarm = new (await import("/model.js")).Swarm();
+      const read = modules.objects;
+      const swarm = new modules.model.Swarm();
       swarm.listTasks([read.task(task)]);
       return nodes.map((node) => {
         swarm.listNodes([read.node(node)]);
@@ -344,9 +345,7 @@ def test_a_new_role_is_asked_for_with_what_follows(
 
 # Shows the topology with tasks that are made here, because their JSON would be 10 MB.
 CROWDED = """async ([nodes, service, task, number]) => {
-  const load = (name) => import(`/${name}.js`);
-  const [read, { Swarm }, { TOPOLOGY }, { patch }] =
-    await Promise.all(["objects", "model", "topology", "dom"].map(load));
+  const { objects: read, model: { Swarm }, topology: { TOPOLOGY }, dom: { patch } } = modules;
   const swarm = new Swarm();
   swarm.listNodes(nodes.map(read.node));
   swarm.listServices([read.service(service)]);
@@ -373,7 +372,7 @@ def test_the_topology_of_very_many_tasks_stays_small(page: Page) -> None:
 
 def test_a_changed_list_keeps_its_elements_and_the_focus(page: Page) -> None:
     script = """async () => {
-      const { h, patch } = await import("/dom.js");
+      const { h, patch } = modules.dom;
       const main = document.querySelector("main");
       const show = (...names) => patch(main, names.map((name) => h("button", {key: name}, name)));
       show("a", "b", "c");
@@ -408,7 +407,7 @@ def test_the_changes_of_an_update_are_named_without_values_of_variables(page: Pa
 def test_a_log_is_read_whatever_its_pieces(page: Page) -> None:
     """Frames of a log arrive cut at any byte, also within a letter."""
     script = """async (size) => {
-      const { frames } = await import("/logs.js");
+      const { frames } = modules.logs;
       const words = [[1, "größer\\n"], [2, ""], [1, "x".repeat(300)]];
       const bytes = words.flatMap(([stream, text]) => {
         const data = new TextEncoder().encode(text);
@@ -428,7 +427,7 @@ def test_a_log_is_read_whatever_its_pieces(page: Page) -> None:
 
 def test_the_log_of_a_terminal_may_have_endless_lines(page: Page) -> None:
     script = """async () => {
-      const { plainLines } = await import("/logs.js");
+      const { plainLines } = modules.logs;
       const split = plainLines();
       const bytes = (text) => new TextEncoder().encode(text);
       const found = [...split(bytes("a\\nb")), ...split(bytes("c\\n"))];

@@ -51,6 +51,11 @@ def test_the_page_is_small_and_loads_nothing_from_elsewhere() -> None:
         assert not re.search(rb"""(src|href|from|import|url)[=( ]*["']?(https?:)?//""", file.plain)
 
 
+def test_the_page_is_one_script_and_one_style_sheet() -> None:
+    """Each further file delays the first view."""
+    assert sorted(path.suffix for path in FOLDER.iterdir()) == [".css", ".html", ".js", ".svg"]
+
+
 async def test_every_answer_keeps_scripts_of_others_out(browser: Browser) -> None:
     for target in ("/", "/session", "/api/v1.41/nodes", "/nothing", "/api/v1.41/configs"):
         answer = await browser.ask(target)

@@ -32,12 +32,7 @@ const PAUSE_MAX = 100; // milliseconds that a change may wait for others
 const REST = 4; // how much longer the page rests than it works, while much changes
 const NEWS = 8000; // milliseconds for which a message is shown
 
-const element = (id: string): HTMLElement => {
-  const found = document.getElementById(id);
-  if (!found) throw new Error(`index.html has no element ${id}`);
-  return found;
-};
-const [top, nav, main, news] = ["top", "nav", "main", "news"].map(element) as [
+const [top, nav, main, news] = ["top", "nav", "main", "news"].map((id) => document.getElementById(id)) as [
   HTMLElement,
   HTMLElement,
   HTMLElement,
@@ -207,15 +202,18 @@ function over(): void {
   );
 }
 
-try {
-  const session = await openSession();
-  lend(session);
-  await new Page(session).run().catch((error) => {
-    // Loaded again, the page opens a new session by its certificate. Without one, a stranger may answer.
-    if (!(error instanceof SessionOver) || session.identity) throw error;
-    location.reload();
-  });
-} catch (error) {
-  if (!(error instanceof SessionOver)) throw error;
-  over();
+/** Show the swarm until the session is over. */
+export async function start(): Promise<void> {
+  try {
+    const session = await openSession();
+    lend(session);
+    await new Page(session).run().catch((error) => {
+      // Loaded again, the page opens a new session by its certificate. Without one, a stranger may answer.
+      if (!(error instanceof SessionOver) || session.identity) throw error;
+      location.reload();
+    });
+  } catch (error) {
+    if (!(error instanceof SessionOver)) throw error;
+    over();
+  }
 }

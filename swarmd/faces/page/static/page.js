@@ -1,0 +1,3118 @@
+var __defProp = Object.defineProperty;
+var __export = (target, all) => {
+  for (var name in all)
+    __defProp(target, name, { get: all[name], enumerable: true });
+};
+
+// src/api.ts
+var SessionOver = class extends Error {
+};
+var Refused = class extends Error {
+  constructor(status, message2) {
+    super(message2);
+    this.status = status;
+  }
+  status;
+};
+var KEPT = "session";
+var BORROW_MAX = 1e3;
+var NEWEST = 50;
+var OLDEST = 41;
+var READ_MAX = 1e4;
+var CHANGE_MAX = 3e4;
+async function openSession() {
+  const key = /^#key=(.+)$/.exec(location.hash)?.[1];
+  if (key !== void 0) {
+    history.replaceState(null, "", location.pathname + location.search);
+    const session2 = await ask("POST", key);
+    if (session2) return session2;
+  }
+  const token = sessionStorage.getItem(KEPT);
+  const session = token && await ask("GET", token) || await ask("POST", "") || await ask("GET", await borrow());
+  if (!session) throw new SessionOver();
+  return session;
+}
+async function borrow() {
+  const tabs = new BroadcastChannel(KEPT);
+  const found = new Promise((done) => {
+    tabs.onmessage = ({ data }) => data && done(String(data));
+    window.setTimeout(() => done(""), BORROW_MAX);
+  });
+  tabs.postMessage("");
+  return found.finally(() => tabs.close());
+}
+function lend({ identity, token }) {
+  const tabs = new BroadcastChannel(KEPT);
+  tabs.onmessage = async ({ data }) => {
+    if (!data && identity && await isServer(identity).catch(() => false)) tabs.postMessage(token);
+  };
+}
+async function ask(method, secret) {
+  const headers = { Authorization: `Bearer ${secret}` };
+  const answer = await fetch("/session", { method, headers });
+  if (!answer.ok) return null;
+  const session = { token: secret, ...await answer.json() };
+  sessionStorage.setItem(KEPT, session.token);
+  return session;
+}
+var Api = class {
+  constructor(session) {
+    this.session = session;
+  }
+  session;
+  #version = `1.${OLDEST}`;
+  #connected = false;
+  /** Check who answers, and choose the newest API version that the daemon and this page know. */
+  async connect() {
+    if (this.session.identity && !await isServer(this.session.identity)) throw new SessionOver();
+    this.#connected = true;
+    const answer = await this.#fetch("/api/_ping", {}, READ_MAX);
+    const minor = Number(/^1\.(\d+)$/.exec(answer.headers.get("Api-Version") ?? "")?.[1]);
+    if (minor) this.#version = `1.${Math.max(OLDEST, Math.min(NEWEST, minor))}`;
+  }
+  disconnect() {
+    this.#connected = false;
+  }
+  async get(path, query = {}, signal) {
+    const answer = await this.#fetch(this.#address(path, query), signal ? { signal } : {}, READ_MAX);
+    return await answer.json();
+  }
+  async list(path, query = {}, signal) {
+    const found = await this.get(path, query, signal);
+    return Array.isArray(found) ? found : [];
+  }
+  /** Send a change. The server refuses it unless the session allows changes. */
+  async post(path, body, query = {}) {
+    const headers = { "Content-Type": "application/json" };
+    const init = { method: "POST", body: JSON.stringify(body), headers };
+    const answer = await (await this.#fetch(this.#address(path, query), init, CHANGE_MAX)).text();
+    return answer.trim() ? JSON.parse(answer) : {};
+  }
+  async delete(path) {
+    await this.#fetch(this.#address(path, {}), { method: "DELETE" }, CHANGE_MAX);
+  }
+  /** Start to read an answer that may not end. Returns once its headers have arrived. */
+  open(path, query = {}, signal) {
+    return this.#fetch(this.#address(path, query), signal ? { signal } : {});
+  }
+  #address(path, query) {
+    const words2 = Object.entries(query).map(
+      ([name, value]) => [name, typeof value === "string" ? value : JSON.stringify(value)]
+    );
+    const search2 = new URLSearchParams(words2.map(([name, value]) => [name, value])).toString();
+    return `/api/v${this.#version}${path}${search2 ? `?${search2}` : ""}`;
+  }
+  /** Make a call. If `limit` is given, the answer must begin within so many milliseconds. */
+  async #fetch(address, init, limit) {
+    if (!this.#connected) throw new Refused(503, "The connection was lost.");
+    const headers = { ...init.headers, Authorization: `Bearer ${this.session.token}` };
+    const late = new AbortController();
+    const signal = init.signal ? AbortSignal.any([init.signal, late.signal]) : late.signal;
+    const timer = limit && window.setTimeout(() => late.abort(silence(limit)), limit);
+    const answer = await fetch(address, { ...init, headers, signal, cache: "no-store" }).finally(() => clearTimeout(timer));
+    if (answer.status === 401) throw new SessionOver();
+    if (!answer.ok) throw new Refused(answer.status, message(await answer.text(), answer.status));
+    return answer;
+  }
+};
+function silence(limit) {
+  const rest = limit === CHANGE_MAX ? " The change may still be made." : " Do more than half of the managers run?";
+  return new Refused(503, `The daemon has not answered for ${limit / 1e3} seconds.${rest}`);
+}
+async function isServer(identity) {
+  const hex = (bytes3) => Array.from(bytes3, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  const bytes2 = new TextEncoder();
+  const number3 = hex(crypto.getRandomValues(new Uint8Array(16)));
+  const answer = await fetch(`/session/proof?of=${number3}`, { cache: "no-store" });
+  if (!answer.ok) return false;
+  const hash = { name: "HMAC", hash: "SHA-256" };
+  const key = await crypto.subtle.importKey("raw", bytes2.encode(identity), hash, false, ["sign"]);
+  const proof = await crypto.subtle.sign("HMAC", key, bytes2.encode(number3));
+  return (await answer.json().catch(() => ({})))["proof"] === hex(new Uint8Array(proof));
+}
+function message(body, status) {
+  try {
+    return String(JSON.parse(body)["message"]).replace(/^rpc error: code = \w+ desc = /, "");
+  } catch {
+    return body.trim().slice(0, 500) || `The daemon answered with status ${status}.`;
+  }
+}
+async function* lines(answer) {
+  const reader = answer.body?.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = "";
+  while (reader) {
+    const { done, value } = await reader.read();
+    if (done) return;
+    const parts = (rest + value).split("\n");
+    rest = parts.pop() ?? "";
+    for (const part of parts) if (part.trim()) yield JSON.parse(part);
+  }
+}
+
+// src/attention.ts
+var attention_exports = {};
+__export(attention_exports, {
+  notices: () => notices,
+  taskCounts: () => taskCounts
+});
+
+// src/certificate.ts
+var certificate_exports = {};
+__export(certificate_exports, {
+  validity: () => validity
+});
+function validity(pem) {
+  const body = /-----BEGIN CERTIFICATE-----([^-]+)-----END/.exec(pem)?.[1];
+  if (body === void 0) return null;
+  try {
+    const data = Uint8Array.from(atob(body.replace(/\s/g, "")), (letter) => letter.charCodeAt(0));
+    return read(data);
+  } catch {
+    return null;
+  }
+}
+function element(data, at) {
+  const tag = data[at] ?? 0;
+  let length = data[at + 1] ?? 0;
+  let start2 = at + 2;
+  if (length > 128) {
+    const size = length & 127;
+    length = 0;
+    for (const byte of data.subarray(start2, start2 + size)) length = length * 256 + byte;
+    start2 += size;
+  }
+  return { tag, start: start2, end: start2 + length };
+}
+function read(data) {
+  const signed = element(data, element(data, 0).start);
+  let field2 = element(data, signed.start);
+  if (field2.tag === 160) field2 = element(data, field2.end);
+  const algorithm = element(data, field2.end);
+  const issuer = element(data, algorithm.end);
+  const first = element(data, element(data, issuer.end).start);
+  const [start2, end] = [time(data, first), time(data, element(data, first.end))];
+  return start2 && end ? { start: start2, end } : null;
+}
+function time(data, { tag, start: start2, end }) {
+  const digits = String.fromCharCode(...data.subarray(start2, end));
+  const century = Number(digits.slice(0, 2)) < 50 ? "20" : "19";
+  const full = tag === 23 ? century + digits : digits;
+  const [, year, month, day2, hour, minute, second] = /^(\d{4})(\d\d)(\d\d)(\d\d)(\d\d)(\d\d)Z$/.exec(full) ?? [];
+  return Date.parse(`${year}-${month}-${day2}T${hour}:${minute}:${second}Z`) || 0;
+}
+
+// src/facts.ts
+var ENDED = /* @__PURE__ */ new Set(["complete", "shutdown", "failed", "rejected", "remove", "orphaned", "unknown"]);
+var BROKEN = /* @__PURE__ */ new Set(["failed", "rejected", "orphaned"]);
+var hasEnded = (task2) => ENDED.has(task2.state);
+var isLeft = (task2) => task2.state === "unknown";
+var isBroken = (task2) => BROKEN.has(task2.state);
+var isWanted = (task2) => task2.desired === "running" || task2.desired === "ready" || task2.desired === "complete";
+var isHeld = (task2) => !hasEnded(task2) && task2.node !== "";
+function progress(service2, tasks2) {
+  if (service2.mode.endsWith("job")) return jobProgress(service2, tasks2);
+  const live = tasks2.filter((task2) => task2.desired === "running" || task2.desired === "ready");
+  const running2 = live.filter((task2) => task2.state === "running").length;
+  if (service2.mode === "replicated") return { running: running2, wanted: service2.replicas };
+  return { running: running2, wanted: new Set(live.map((task2) => task2.node)).size };
+}
+function jobProgress(service2, tasks2) {
+  const wanted = tasks2.filter((task2) => isWanted(task2) && task2.iteration === service2.iteration);
+  const done = wanted.filter((task2) => task2.state === "complete").length;
+  const all = service2.mode === "global-job" ? new Set(wanted.map((t) => t.node)).size : null;
+  return { running: done, wanted: all ?? service2.replicas };
+}
+function isUpdating(service2) {
+  return service2.update?.state === "updating" || service2.update?.state === "rollback_started";
+}
+function isSettled(service2, tasks2) {
+  const { running: running2, wanted } = progress(service2, tasks2);
+  if (running2 !== wanted || isUpdating(service2)) return false;
+  return !tasks2.some((task2) => !isWanted(task2) && !hasEnded(task2));
+}
+function updated(service2, tasks2) {
+  const started = service2.update?.started ?? 0;
+  const live = tasks2.filter((task2) => task2.desired === "running" || task2.desired === "ready");
+  const renewed = live.filter((task2) => task2.created >= started && task2.state === "running");
+  return { running: renewed.length, wanted: progress(service2, tasks2).wanted };
+}
+function quorum(nodes2) {
+  const members = [...nodes2].filter((node2) => node2.reachability !== "");
+  const reachable = members.filter((node2) => node2.reachability === "reachable").length;
+  const needed = Math.floor(members.length / 2) + 1;
+  const leader = members.find((node2) => node2.leader) ?? null;
+  return { managers: members.length, reachable, spare: reachable - needed, leader };
+}
+function removal(swarm, node2, ours) {
+  const program = ours ? "swarmctl node" : "docker node";
+  const isClear = /^\w[\w.-]*$/.test(node2.name) && [...swarm.nodes.values()].filter(({ name: name2 }) => name2 === node2.name).length === 1;
+  const name = isClear ? node2.name : node2.id;
+  return `${node2.manager ? `${program} demote ${name} && ` : ""}${program} rm ${name}`;
+}
+function capacity(node2, tasks2) {
+  const held = tasks2.filter(isHeld);
+  return {
+    cpus: node2.cpus,
+    cpusReserved: held.reduce((sum, task2) => sum + task2.cpus, 0),
+    memory: node2.memory,
+    memoryReserved: held.reduce((sum, task2) => sum + task2.memory, 0)
+  };
+}
+var isOpen = (node2) => node2.state === "ready" && node2.availability === "active";
+function totalCapacity(swarm) {
+  const sum = { cpus: 0, cpusReserved: 0, memory: 0, memoryReserved: 0 };
+  for (const node2 of swarm.nodes.values()) {
+    if (!isOpen(node2)) continue;
+    const own = capacity(node2, swarm.tasksOn(node2.id));
+    for (const name of Object.keys(sum)) sum[name] += own[name];
+  }
+  return sum;
+}
+function visibleTasks(tasks2) {
+  return tasks2.filter((task2) => !hasEnded(task2) || isLeft(task2) || isBroken(task2) && isWanted(task2));
+}
+function codes(services2) {
+  const taken = /* @__PURE__ */ new Set();
+  const found = /* @__PURE__ */ new Map();
+  for (const { id, name } of services2) {
+    const code = proposals(name).find((text2) => !taken.has(text2)) ?? name.slice(0, 2);
+    taken.add(code);
+    found.set(id, code);
+  }
+  return found;
+}
+function proposals(name) {
+  const words2 = name.toLowerCase().split(/[^\p{L}\p{N}]+/u).filter(Boolean);
+  const last3 = words2.at(-1) ?? "?";
+  const initials = words2.map((word) => word[0]).join("").slice(0, 2);
+  const others = [...last3.slice(1)].map((letter) => last3.slice(0, 1) + letter);
+  const numbered = [..."123456789abcdefghijklmnopqrstuvwxyz"].map((letter) => last3.slice(0, 1) + letter);
+  const ending = /\d$/.test(last3) ? [last3.slice(-2)] : [];
+  return [...ending, ...others, ...initials.length === 2 ? [initials] : [], ...numbered];
+}
+
+// src/model.ts
+var model_exports = {};
+__export(model_exports, {
+  Swarm: () => Swarm,
+  byName: () => byName
+});
+var HAPPENINGS_MAX = 2e3;
+var Swarm = class {
+  nodes = /* @__PURE__ */ new Map();
+  services = /* @__PURE__ */ new Map();
+  tasks = /* @__PURE__ */ new Map();
+  networks = /* @__PURE__ */ new Map();
+  happenings = [];
+  cluster = null;
+  /** The nodes' certificates by node id, as far as the daemon tells them. */
+  certificates = /* @__PURE__ */ new Map();
+  /** The id of the node whose daemon answers, and what it warns of. */
+  self = "";
+  warnings = [];
+  /** Why the daemon tells nothing new; empty while it does. */
+  lost = "";
+  /** When it last told something. */
+  heard = 0;
+  #revision = 0;
+  #revisions = /* @__PURE__ */ new Map();
+  #byNode = new Groups();
+  #byService = new Groups();
+  /** Return a number that changes when the node or one of its tasks changes. */
+  revisionOf(node2) {
+    return this.#revisions.get(node2) ?? 0;
+  }
+  /** Return the tasks of a node, or of no node for "", by service and slot. The same list until one changes. */
+  tasksOn(node2) {
+    return this.#byNode.get(node2);
+  }
+  /** Return the tasks of a service, the newest of each slot first. The same list until one changes. */
+  tasksOf(service2) {
+    return this.#byService.get(service2);
+  }
+  putTask(task2) {
+    const before2 = this.tasks.get(task2.id);
+    if (before2 && before2.version > task2.version) return;
+    if (before2 && before2.version === task2.version && before2.since === task2.since) return;
+    this.#store(this.#judge(task2));
+  }
+  /** Return a task with the state that is shown. What runs on a node that is down is not known. */
+  #judge(task2) {
+    const told = task2.told ?? task2.state;
+    const isLeft2 = this.nodes.get(task2.node)?.state === "down" && !hasEnded({ ...task2, state: told });
+    const state2 = isLeft2 ? "unknown" : told;
+    return state2 === task2.state ? task2 : { ...task2, state: state2, told };
+  }
+  #store(task2) {
+    this.removeTask(task2.id);
+    this.tasks.set(task2.id, task2);
+    this.#byNode.add(task2.node, task2);
+    this.#byService.add(task2.service, task2);
+    this.#touch(task2.node);
+  }
+  removeTask(id) {
+    const before2 = this.tasks.get(id);
+    if (!before2) return;
+    this.tasks.delete(id);
+    this.#byNode.remove(before2.node, id);
+    this.#byService.remove(before2.service, id);
+    this.#touch(before2.node);
+  }
+  /** Take a list of tasks. Those in its scope that are not listed are gone. */
+  listTasks(tasks2, inScope = () => true) {
+    const listed = new Set(tasks2.map((task2) => task2.id));
+    for (const task2 of [...this.tasks.values()]) {
+      if (inScope(task2) && !listed.has(task2.id)) this.removeTask(task2.id);
+    }
+    for (const task2 of tasks2) this.putTask(task2);
+  }
+  listNodes(nodes2, asked) {
+    for (const id of replace(this.nodes, nodes2, asked)) {
+      this.#touch(id);
+      for (const task2 of this.tasksOn(id)) {
+        const judged = this.#judge(task2);
+        if (judged !== task2) this.#store(judged);
+      }
+    }
+  }
+  listServices(services2, asked) {
+    replace(this.services, services2, asked);
+  }
+  listNetworks(networks, asked) {
+    replace(this.networks, networks, asked);
+  }
+  happened(happening) {
+    this.happenings.push(happening);
+    if (this.happenings.length > HAPPENINGS_MAX) this.happenings.shift();
+  }
+  #touch(node2) {
+    this.#revision += 1;
+    this.#revisions.set(node2, this.#revision);
+  }
+};
+var order = (a, b) => a < b ? -1 : a > b ? 1 : 0;
+var Groups = class {
+  #groups = /* @__PURE__ */ new Map();
+  #sorted = /* @__PURE__ */ new Map();
+  add(key, task2) {
+    const group = this.#groups.get(key) ?? /* @__PURE__ */ new Map();
+    this.#groups.set(key, group.set(task2.id, task2));
+    this.#sorted.delete(key);
+  }
+  remove(key, id) {
+    this.#groups.get(key)?.delete(id);
+    this.#sorted.delete(key);
+  }
+  get(key) {
+    const found = this.#sorted.get(key);
+    if (found) return found;
+    const sorted = [...this.#groups.get(key)?.values() ?? []].sort(
+      (a, b) => order(a.service, b.service) || a.slot - b.slot || b.created - a.created
+    );
+    this.#sorted.set(key, sorted);
+    return sorted;
+  }
+};
+function replace(kept2, listed, asked) {
+  const changed2 = [];
+  const found = new Set(listed.map((item) => item.id));
+  for (const id of asked ?? [...kept2.keys()]) {
+    if (!found.has(id) && kept2.delete(id)) changed2.push(id);
+  }
+  for (const item of listed) {
+    const before2 = kept2.get(item.id);
+    if (before2?.version !== void 0 && before2.version > (item.version ?? 0)) continue;
+    if (before2 && same(before2, item)) continue;
+    kept2.set(item.id, item);
+    changed2.push(item.id);
+  }
+  return changed2;
+}
+function same(before2, after) {
+  if (before2.version === void 0 || before2.version !== after.version) return false;
+  const [one2, other] = [before2, after];
+  return one2.leader === other.leader && one2.reachability === other.reachability;
+}
+var NAMES = new Intl.Collator("en", { numeric: true });
+function byName(found) {
+  return [...found.values()].sort((a, b) => NAMES.compare(a.name, b.name) || order(a.id, b.id));
+}
+
+// src/reasons.ts
+var reasons_exports = {};
+__export(reasons_exports, {
+  advice: () => advice,
+  failure: () => failure,
+  grouped: () => grouped,
+  pauseCause: () => pauseCause,
+  reason: () => reason,
+  sentence: () => sentence,
+  troubles: () => troubles
+});
+
+// src/words.ts
+var HIDDEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]/g;
+var COLOURS = /\u001b\[[0-9;:]*[A-Za-z]/g;
+function harmless(text2) {
+  return text2.replace(HIDDEN, (character) => {
+    const code = character.charCodeAt(0);
+    if (code < 32) return String.fromCharCode(9216 + code);
+    return `<U+${code.toString(16).toUpperCase().padStart(4, "0")}>`;
+  });
+}
+function plainLine(text2) {
+  return text2.replace(COLOURS, "").replace(/\r$/, "");
+}
+function count(number3, one2, many = `${one2}s`) {
+  return `${number3} ${number3 === 1 ? one2 : many}`;
+}
+function list(names2, most = 3) {
+  const first = names2.slice(0, most);
+  const rest = names2.length - first.length;
+  if (rest > 0) return `${first.join(", ")} and ${rest} more`;
+  const last3 = first.pop() ?? "";
+  return first.length > 0 ? `${first.join(", ")} and ${last3}` : last3;
+}
+var STEPS = [
+  [365 * 86400, "year"],
+  [30 * 86400, "month"],
+  [86400, "day"],
+  [3600, "hour"],
+  [60, "minute"]
+];
+function span(milliseconds) {
+  const seconds = Math.max(0, Math.round(milliseconds / 1e3));
+  for (const [size, unit] of STEPS) {
+    if (seconds >= 2 * size || size >= 86400 && seconds >= size) {
+      return count(Math.floor(seconds / size), unit);
+    }
+  }
+  return count(seconds, "second");
+}
+function ago(then, now) {
+  if (then <= 0) return "";
+  return now - then < 2e3 ? "just now" : `${span(now - then)} ago`;
+}
+var two = (number3) => String(number3).padStart(2, "0");
+function clock(then, now) {
+  const date = new Date(then);
+  const time3 = `${two(date.getHours())}:${two(date.getMinutes())}:${two(date.getSeconds())}`;
+  return new Date(now).toDateString() === date.toDateString() ? time3 : `${day(then)} ${time3}`;
+}
+function day(then) {
+  const date = new Date(then);
+  return `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())}`;
+}
+var short = (number3) => number3 >= 100 ? String(Math.round(number3)) : String(Math.round(number3 * 10) / 10);
+function bytes(number3) {
+  const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
+  let at = 0;
+  let size = number3;
+  while (size >= 1024 && at < units.length - 1) {
+    size /= 1024;
+    at += 1;
+  }
+  return `${short(size)} ${units[at]}`;
+}
+function cpus(nanos) {
+  return short(nanos / 1e9);
+}
+function image(name) {
+  return name.replace(/@sha256:[0-9a-f]+$/, "");
+}
+
+// src/reasons.ts
+var PATIENCE = 1e4;
+var RECENT = 10 * 6e4;
+var EXITS = {
+  125: "the engine could not start the container",
+  126: "its command cannot be executed",
+  127: "its command was not found in the image",
+  134: "it aborted itself (SIGABRT)",
+  137: "it was killed (SIGKILL), often because it used too much memory",
+  139: "it crashed (SIGSEGV)",
+  143: "it was asked to end (SIGTERM)"
+};
+function troubles(swarm, now) {
+  const found = [];
+  for (const service2 of byName(swarm.services)) {
+    const tasks2 = swarm.tasksOf(service2.id);
+    if (tasks2.length > 0 && tasks2.every(isRunning)) continue;
+    const cases = [...slots(tasks2)].flatMap((slot) => examine(slot, service2.updated, now));
+    if (cases.length > 0) found.push({ service: service2, cases, summary: summary(cases) });
+    else if (isMissing(service2, tasks2, now)) {
+      const text2 = "No tasks were made for it yet. Is there a leader?";
+      found.push({ service: service2, cases: [], summary: text2 });
+    }
+  }
+  return found;
+}
+var isRunning = (task2) => task2.state === "running" && task2.desired === "running";
+function isMissing(service2, tasks2, now) {
+  const { wanted } = progress(service2, tasks2);
+  return tasks2.length === 0 && wanted > 0 && now - service2.updated > PATIENCE;
+}
+function slots(tasks2) {
+  return Map.groupBy(tasks2, (task2) => task2.slot > 0 ? String(task2.slot) : task2.node).values();
+}
+function examine(slot, changed2, now) {
+  const newest = [...slot].sort((a, b) => b.created - a.created);
+  const task2 = newest.find((one2) => isWanted(one2) && !hasEnded(one2)) ?? newest.find(isWanted);
+  if (!task2 || task2.state === "complete") return [];
+  const failures = newest.filter((one2) => isBroken(one2) && now - one2.since < RECENT);
+  const failed = newest.find(isBroken) ?? null;
+  if (task2.state === "running") {
+    const isUnmended = failures.some((one2) => one2.image === task2.image && one2.since > changed2);
+    if (!isUnmended || now - task2.since > RECENT / 10) return [];
+  }
+  if (!isBroken(task2) && failures.length === 0 && now - task2.created < PATIENCE) return [];
+  return [{ task: task2, failed, failures: failures.length, reason: reason(task2, failed, now) }];
+}
+function reason(task2, failed, now) {
+  if (isBroken(task2)) return failure(task2);
+  if (failed && task2.state !== "pending") {
+    const again = task2.desired === "ready" ? " It is started again after a pause." : "";
+    return failure(failed) + again;
+  }
+  const waited = now - task2.since >= 6e4 ? ` for ${span(now - task2.since)}` : "";
+  switch (task2.state) {
+    case "new":
+      return task2.error ? sentence(task2.error) : "It waits for its addresses.";
+    case "pending":
+    case "allocated":
+      return task2.error ? sentence(task2.error) : "It waits for a node.";
+    case "assigned":
+    case "accepted":
+      return `Its node has not started it${waited}.`;
+    case "preparing":
+      return task2.error ? sentence(task2.error) : `Its node pulls the image ${image(task2.image)}${waited}.`;
+    case "running":
+      return "It runs.";
+    case "unknown":
+      return "Its node is down.";
+    default:
+      return `Its node starts it${waited}.`;
+  }
+}
+function failure(task2) {
+  if (task2.state === "orphaned") return "Its node was away too long.";
+  const known2 = EXITS[task2.exit];
+  if (task2.exit !== 0) return `It ended with exit code ${task2.exit}${known2 ? `: ${known2}` : ""}.`;
+  return task2.error ? sentence(task2.error) : "It ended, although it should run.";
+}
+function pauseCause(service2, tasks2) {
+  const message2 = service2.update?.message ?? "";
+  const broken = tasks2.filter(isBroken);
+  const cause = broken.find(({ id }) => message2.includes(id)) ?? broken.find((task2) => task2.image === service2.image);
+  return cause ? failure(cause) : sentence(message2);
+}
+function sentence(text2) {
+  const trimmed = text2.trim();
+  const end = /[.!?)]$/.test(trimmed) ? "" : ".";
+  return trimmed.charAt(0).toUpperCase() + trimmed.slice(1) + end;
+}
+function grouped(cases) {
+  const groups = [...Map.groupBy(cases, (one2) => one2.reason)].map(([text2, own]) => ({ reason: text2, cases: own }));
+  return groups.sort((a, b) => b.cases.length - a.cases.length);
+}
+function summary(cases) {
+  const [first, ...rest] = grouped(cases);
+  if (!first) return "";
+  return rest.length > 0 ? `${first.reason} (${count(rest.length, "other reason")})` : first.reason;
+}
+var ADVICE = [
+  [
+    /no such image|manifest|pull access/i,
+    "Check the image's name. If its registry asks for a login, update the service with --with-registry-auth."
+  ],
+  [/constraint/i, "Give a node the label that the service asks for, or change the service's constraint."],
+  [/resources|reserved/i, "Reserve less for the service, or add a node."],
+  [/port .*already|address already/i, "The port is taken on every node. Publish another one, or run fewer tasks than there are nodes."],
+  [/bind source|failed to mount/i, "Create the folder on the nodes, or use a volume."],
+  [/code 137/, "Look at the log. If memory ran out, raise the service's limit."],
+  [/exit code|non-zero/i, "Its log tells more."],
+  [/addresses/, "Its network may have no address left."]
+];
+function advice(why) {
+  return ADVICE.find(([pattern]) => pattern.test(why))?.[1] ?? "";
+}
+
+// src/attention.ts
+var ROOT_WARNING = 90 * 864e5;
+function notices(swarm, now, ours) {
+  const found = [
+    ...swarm.lost ? [{ level: "bad", text: sentence(swarm.lost) }] : [],
+    ...aboutManagers(swarm),
+    ...aboutNodes(swarm, ours),
+    ...aboutServices(swarm, now),
+    ...aboutNodeCertificates(swarm, now),
+    ...aboutCertificates(swarm, now),
+    ...swarm.warnings.filter((text2) => !text2.includes("two-manager")).map((text2) => ({ level: "warn", text: text2.replace(/^WARNING: /, "") }))
+  ];
+  const levels = ["bad", "warn", "note"];
+  return found.sort((a, b) => levels.indexOf(a.level) - levels.indexOf(b.level));
+}
+function aboutManagers(swarm) {
+  const { managers, reachable, spare, leader } = quorum(swarm.nodes.values());
+  const away = [...swarm.nodes.values()].filter((node2) => node2.reachability === "unreachable");
+  if (managers > 0 && spare < 0) {
+    const text2 = `Only ${reachable} of ${managers} managers answer: nothing can be changed until more are back.`;
+    return [{ level: "bad", text: text2 }];
+  }
+  if (managers > 0 && !leader) return [{ level: "bad", text: "The managers have no leader." }];
+  const found = [];
+  if (away.length > 0) {
+    const verb = away.length === 1 ? "does" : "do";
+    const rest = spare === 0 ? "No other may be lost." : `${count(spare, "other")} may be lost.`;
+    const text2 = `${count(away.length, "manager")} ${verb} not answer: ${names(away)}. ${rest}`;
+    found.push({ level: spare === 0 ? "bad" : "warn", text: text2, href: `#/topology/${away[0]?.id}` });
+  } else if (managers === 1 && swarm.nodes.size > 1) {
+    const text2 = "There is one manager. Without it nothing can be changed; three can lose one.";
+    found.push({ level: "note", text: text2, href: "#/join" });
+  } else if (managers === 2) {
+    const text2 = "Nothing can be changed without both of the two managers; three can lose one.";
+    found.push({ level: "warn", text: text2, href: "#/join" });
+  } else if (managers > 1 && managers % 2 === 0) {
+    const text2 = `${managers} managers can lose no more than ${managers - 1} can.`;
+    found.push({ level: "note", text: text2 });
+  }
+  return found;
+}
+var names = (nodes2) => list(nodes2.map((node2) => node2.name));
+function aboutNodes(swarm, ours) {
+  const nodes2 = byName(swarm.nodes);
+  const found = [];
+  const down = nodes2.filter((node2) => node2.state === "down" && node2.reachability !== "unreachable");
+  const [first] = down;
+  if (first) {
+    const verb = down.length === 1 ? "is" : "are";
+    const way = `If ${down.length === 1 ? "it" : first.name} will not return: ${removal(swarm, first, ours)}`;
+    const text2 = `${count(down.length, "node")} ${verb} down: ${names(down)}. ${way}`;
+    const place = down.length === 1 ? `/${first.id}` : "";
+    found.push({ level: "warn", text: text2, href: `#/topology${place}` });
+  }
+  if (nodes2.length > 0 && swarm.services.size > 0 && !nodes2.some(isOpen)) {
+    const text2 = "No node takes new tasks: all are down, paused or drained.";
+    found.push({ level: "bad", text: text2, href: "#/join" });
+  }
+  return found;
+}
+function aboutServices(swarm, now) {
+  const found = [];
+  const troubled = new Map(troubles(swarm, now).map((trouble) => [trouble.service.id, trouble]));
+  for (const service2 of byName(swarm.services)) {
+    const state2 = service2.update?.state ?? "";
+    const trouble = troubled.get(service2.id);
+    const tasks2 = swarm.tasksOf(service2.id);
+    const { running: running2, wanted } = progress(service2, tasks2);
+    if (state2 === "paused" || state2 === "rollback_paused") {
+      const what = state2 === "paused" ? "update" : "rollback";
+      const text2 = `The ${what} of ${service2.name} is paused. ${pauseCause(service2, tasks2)}`;
+      found.push({ level: "bad", text: text2, href: `#/services/${service2.id}` });
+    } else if (trouble) {
+      const text2 = `${service2.name} runs ${running2} of ${wanted} tasks. ${trouble.summary}`;
+      const level = running2 === 0 && wanted > 0 ? "bad" : "warn";
+      found.push({ level, text: text2, href: `#/why/${service2.id}` });
+    } else if (state2 === "rollback_completed") {
+      const text2 = `${service2.name} was rolled back to its previous version.`;
+      found.push({ level: "note", text: text2, href: `#/services/${service2.id}` });
+    }
+  }
+  return found;
+}
+function aboutNodeCertificates(swarm, now) {
+  const late = byName(swarm.nodes).filter((node2) => {
+    const own = swarm.certificates.get(node2.id);
+    return node2.state === "ready" && own !== void 0 && own.end - now < (own.end - own.start) / 10;
+  });
+  const [first] = late;
+  if (!first) return [];
+  const rest = span(Math.min(...late.map((node2) => swarm.certificates.get(node2.id)?.end ?? now)) - now);
+  const text2 = late.length === 1 ? `The certificate of ${first.name} was not renewed. It ends in ${rest}.` : `The certificates of ${names(late)} were not renewed. The first ends in ${rest}.`;
+  return [{ level: "warn", text: text2, href: `#/topology/${first.id}` }];
+}
+function aboutCertificates(swarm, now) {
+  const { cluster: cluster2 } = swarm;
+  if (!cluster2) return [];
+  if (cluster2.rotating) {
+    const nodes2 = [...swarm.nodes.values()];
+    const done = nodes2.filter((node2) => node2.issuer === cluster2.issuer).length;
+    const text3 = `The root certificate is being replaced: ${done} of ${nodes2.length} nodes have a new certificate.`;
+    return [{ level: "note", text: text3 }];
+  }
+  const end = validity(cluster2.root)?.end ?? 0;
+  if (end === 0 || end - now > ROOT_WARNING) return [];
+  const text2 = end < now ? "The root certificate has expired: no node can connect." : `The root certificate expires in ${span(end - now)}. Replace it with: swarmctl ca --rotate`;
+  return [{ level: end < now ? "bad" : "warn", text: text2 }];
+}
+function taskCounts(swarm) {
+  const sum = { running: 0, wanted: 0 };
+  for (const service2 of swarm.services.values()) {
+    const tasks2 = swarm.tasksOf(service2.id);
+    const own = progress(service2, tasks2);
+    const isJob = service2.mode.endsWith("job");
+    sum.running += isJob ? tasks2.filter((task2) => task2.state === "running").length : own.running;
+    sum.wanted += isJob ? own.wanted - own.running : own.wanted;
+  }
+  return sum;
+}
+
+// src/dom.ts
+var dom_exports = {};
+__export(dom_exports, {
+  h: () => h,
+  patch: () => patch
+});
+var shown = /* @__PURE__ */ new WeakMap();
+function h(tag, props, ...children) {
+  const [name = "div", ...classes] = tag.split(".");
+  const own = props ?? {};
+  if (classes.length === 0) return { tag: name, props: own, children: flat(children) };
+  const all = own["class"] ? [...classes, own["class"]] : classes;
+  return { tag: name, props: { ...own, class: all.join(" ") }, children: flat(children) };
+}
+function flat(children, into = []) {
+  for (const child of children) {
+    if (child === null || child === void 0 || child === false || child === "") continue;
+    if (Array.isArray(child)) flat(child, into);
+    else if (typeof child === "number") into.push(String(child));
+    else into.push(child);
+  }
+  return into;
+}
+function patch(parent, ...children) {
+  const focused = document.activeElement;
+  patchChildren(parent, shown.get(parent) ?? [], flat(children));
+  if (focused instanceof HTMLElement && focused !== document.activeElement && focused.isConnected) {
+    focused.focus({ preventScroll: true });
+  }
+}
+function keyOf(item) {
+  return typeof item === "string" ? void 0 : item.props.key;
+}
+function sameKind(before2, after) {
+  if (typeof before2 === "string" || typeof after === "string") return typeof before2 === typeof after;
+  return before2.tag === after.tag && before2.props.key === after.props.key;
+}
+function patchChildren(parent, before2, after) {
+  shown.set(parent, after);
+  const nodes2 = Array.from(parent.childNodes);
+  const from = matches(before2, after);
+  const kept2 = new Set(from);
+  nodes2.forEach((node2, at) => {
+    if (!kept2.has(at)) node2.remove();
+  });
+  let place = parent.firstChild;
+  after.forEach((item, at) => {
+    const old = from[at] ?? -1;
+    const node2 = nodes2[old];
+    const was = before2[old];
+    if (node2 === void 0 || was === void 0) {
+      parent.insertBefore(create(item), place);
+      return;
+    }
+    if (was !== item) change(node2, was, item);
+    if (node2 === place) place = node2.nextSibling;
+    else parent.insertBefore(node2, place);
+  });
+}
+function matches(before2, after) {
+  const keyed = /* @__PURE__ */ new Map();
+  const free = [];
+  before2.forEach((item, at) => {
+    const key = keyOf(item);
+    if (key === void 0) free.push(at);
+    else keyed.set(key, at);
+  });
+  let next = 0;
+  return after.map((item) => {
+    const key = keyOf(item);
+    const at = key === void 0 ? free[next] : keyed.get(key);
+    const old = at === void 0 ? void 0 : before2[at];
+    if (at === void 0 || old === void 0 || !sameKind(old, item)) return -1;
+    if (key === void 0) next += 1;
+    else keyed.delete(key);
+    return at;
+  });
+}
+function create(item) {
+  if (typeof item === "string") return document.createTextNode(harmless(item));
+  const element2 = document.createElement(item.tag);
+  for (const [name, value] of Object.entries(item.props)) set(element2, name, void 0, value);
+  shown.set(element2, item.children);
+  for (const child of item.children) element2.appendChild(create(child));
+  return element2;
+}
+function change(node2, before2, after) {
+  if (typeof after === "string" || typeof before2 === "string") {
+    if (before2 !== after) node2.data = harmless(String(after));
+    return;
+  }
+  const element2 = node2;
+  for (const name of Object.keys(before2.props)) {
+    if (!(name in after.props)) set(element2, name, before2.props[name], void 0);
+  }
+  for (const [name, value] of Object.entries(after.props)) {
+    set(element2, name, before2.props[name], value);
+  }
+  patchChildren(element2, before2.children, after.children);
+}
+function set(element2, name, before2, after) {
+  if (name === "key") return;
+  if (name === "value" || name === "checked") {
+    const input = element2;
+    if (before2 !== after) Object.assign(input, { [name]: after });
+  } else if (before2 === after) {
+    return;
+  } else if (name === "style") {
+    const rules = after ?? {};
+    for (const rule of Object.keys(before2 ?? {})) {
+      if (!(rule in rules)) element2.style.removeProperty(rule);
+    }
+    for (const [rule, value] of Object.entries(rules)) element2.style.setProperty(rule, value);
+  } else if (name.startsWith("on")) {
+    Object.assign(element2, { [name]: after ?? null });
+  } else if (after === null || after === void 0 || after === false) {
+    element2.removeAttribute(name);
+  } else {
+    element2.setAttribute(name, after === true ? "" : harmless(String(after)));
+  }
+}
+
+// src/objects.ts
+var objects_exports = {};
+__export(objects_exports, {
+  cluster: () => cluster,
+  items: () => items,
+  network: () => network,
+  node: () => node,
+  service: () => service,
+  sub: () => sub,
+  task: () => task,
+  text: () => text,
+  time: () => time2
+});
+var sub = (value, name) => {
+  const found = value?.[name];
+  return typeof found === "object" && found !== null ? found : {};
+};
+var text = (value, name) => {
+  const found = value[name];
+  return typeof found === "string" ? found : "";
+};
+var number = (value, name) => {
+  const found = value[name];
+  return typeof found === "number" ? found : 0;
+};
+var items = (value, name) => {
+  const found = value[name];
+  return Array.isArray(found) ? found : [];
+};
+function time2(value, name) {
+  const found = text(value, name);
+  return found === "" || found.startsWith("0001-") ? 0 : Date.parse(found) || 0;
+}
+var version = (value) => number(sub(value, "Version"), "Index");
+function node(json) {
+  const spec = sub(json, "Spec");
+  const description = sub(json, "Description");
+  const status = sub(json, "Status");
+  const manager2 = sub(json, "ManagerStatus");
+  const platform = sub(description, "Platform");
+  const resources = sub(description, "Resources");
+  const tls = sub(description, "TLSInfo");
+  const id = text(json, "ID");
+  return {
+    id,
+    version: version(json),
+    name: text(description, "Hostname") || id.slice(0, 12),
+    manager: text(spec, "Role") === "manager",
+    leader: manager2["Leader"] === true,
+    reachability: text(manager2, "Reachability"),
+    availability: text(spec, "Availability") || "active",
+    state: text(status, "State") || "unknown",
+    message: text(status, "Message"),
+    address: text(status, "Addr"),
+    managerAddress: text(manager2, "Addr"),
+    cpus: number(resources, "NanoCPUs"),
+    memory: number(resources, "MemoryBytes"),
+    platform: [text(platform, "OS"), text(platform, "Architecture")].filter(Boolean).join(" "),
+    engine: text(sub(description, "Engine"), "EngineVersion"),
+    labels: sub(spec, "Labels"),
+    root: text(tls, "TrustRoot"),
+    issuer: text(tls, "CertIssuerPublicKey") + text(tls, "CertIssuerSubject"),
+    created: time2(json, "CreatedAt"),
+    spec
+  };
+}
+function service(json) {
+  const spec = sub(json, "Spec");
+  const template = sub(spec, "TaskTemplate");
+  const endpoint = sub(json, "Endpoint");
+  const networks = [...items(template, "Networks"), ...items(spec, "Networks")];
+  return {
+    id: text(json, "ID"),
+    version: version(json),
+    name: text(spec, "Name"),
+    ...mode(sub(spec, "Mode")),
+    iteration: number(sub(sub(json, "JobStatus"), "JobIteration"), "Index"),
+    image: text(sub(template, "ContainerSpec"), "Image"),
+    ports: items(endpoint, "Ports").map(port),
+    networks: networks.map((item) => text(item, "Target")),
+    addresses: items(endpoint, "VirtualIPs").map((ip) => [text(ip, "NetworkID"), text(ip, "Addr")]),
+    created: time2(json, "CreatedAt"),
+    updated: time2(json, "UpdatedAt"),
+    update: update(sub(json, "UpdateStatus")),
+    spec,
+    previous: json["PreviousSpec"] ? sub(json, "PreviousSpec") : null
+  };
+}
+function mode(json) {
+  if (json["Global"]) return { mode: "global", replicas: 0 };
+  if (json["GlobalJob"]) return { mode: "global-job", replicas: 0 };
+  const job = sub(json, "ReplicatedJob");
+  if (json["ReplicatedJob"]) {
+    return { mode: "replicated-job", replicas: number(job, "TotalCompletions") };
+  }
+  return { mode: "replicated", replicas: number(sub(json, "Replicated"), "Replicas") };
+}
+function port(json) {
+  const published = number(json, "PublishedPort");
+  const target = `${number(json, "TargetPort")}/${text(json, "Protocol") || "tcp"}`;
+  return published ? `${published} \u2192 ${target}` : target;
+}
+function update(json) {
+  const state2 = text(json, "State");
+  if (state2 === "") return null;
+  const started = time2(json, "StartedAt");
+  return { state: state2, started, completed: time2(json, "CompletedAt"), message: text(json, "Message") };
+}
+function task(json) {
+  const spec = sub(json, "Spec");
+  const status = sub(json, "Status");
+  const reserved = sub(sub(spec, "Resources"), "Reservations");
+  return {
+    id: text(json, "ID"),
+    version: version(json),
+    service: text(json, "ServiceID"),
+    node: text(json, "NodeID"),
+    slot: number(json, "Slot"),
+    iteration: number(sub(json, "JobIteration"), "Index"),
+    state: text(status, "State"),
+    desired: text(json, "DesiredState"),
+    since: time2(status, "Timestamp"),
+    created: time2(json, "CreatedAt"),
+    message: text(status, "Message"),
+    error: text(status, "Err"),
+    exit: number(sub(status, "ContainerStatus"), "ExitCode"),
+    image: text(sub(spec, "ContainerSpec"), "Image"),
+    cpus: number(reserved, "NanoCPUs"),
+    memory: number(reserved, "MemoryBytes"),
+    addresses: items(json, "NetworksAttachments").flatMap(attached)
+  };
+}
+function attached(json) {
+  const network2 = text(sub(json, "Network"), "ID");
+  const found = json["Addresses"];
+  return Array.isArray(found) ? found.map((address) => [network2, String(address)]) : [];
+}
+function network(json) {
+  return {
+    id: text(json, "Id"),
+    name: text(json, "Name"),
+    driver: text(json, "Driver"),
+    ingress: json["Ingress"] === true,
+    internal: json["Internal"] === true,
+    attachable: json["Attachable"] === true,
+    encrypted: "encrypted" in sub(json, "Options"),
+    subnets: items(sub(json, "IPAM"), "Config").map((part) => {
+      return { subnet: text(part, "Subnet"), gateway: text(part, "Gateway") };
+    }),
+    created: time2(json, "Created")
+  };
+}
+function cluster(json) {
+  const spec = sub(json, "Spec");
+  const tls = sub(json, "TLSInfo");
+  const tokens2 = sub(json, "JoinTokens");
+  return {
+    id: text(json, "ID"),
+    created: time2(json, "CreatedAt"),
+    root: text(tls, "TrustRoot"),
+    issuer: text(tls, "CertIssuerPublicKey") + text(tls, "CertIssuerSubject"),
+    rotating: json["RootRotationInProgress"] === true,
+    certificateLife: number(sub(spec, "CAConfig"), "NodeCertExpiry") / 1e6,
+    locked: sub(spec, "EncryptionConfig")["AutoLockManagers"] === true,
+    workerToken: text(tokens2, "Worker"),
+    managerToken: text(tokens2, "Manager")
+  };
+}
+
+// src/parts.ts
+function state(tone, text2) {
+  return h("span.state", { class: tone }, text2);
+}
+function meter(label, part, whole, text2) {
+  const share = whole > 0 ? Math.min(1, part / whole) : 0;
+  const full = whole > 0 && part / whole > 0.9 ? "full" : "";
+  return h(
+    "div.meter",
+    { class: full },
+    h("span.label", null, label),
+    h("span.number", null, text2),
+    h("span.bar", { "aria-hidden": "true" }, h("span", { style: { width: `${share * 100}%` } }))
+  );
+}
+function changeList(changes2) {
+  if (changes2.length === 0) return h("p.quiet", null, "No setting differs, but tasks are replaced.");
+  return h("ul.changes", null, changes2.map(changed));
+}
+function changed({ setting, before: before2, after }) {
+  const none = h("span.quiet", null, "not set");
+  return h(
+    "li",
+    { key: setting },
+    h("span.quiet", null, setting),
+    before2 ? h("del", null, before2) : none,
+    after ? h("ins", null, after) : none
+  );
+}
+var ROWS_MAX = 1e3;
+function table(caption, columns2, rows, keyOf2) {
+  const head = columns2.map(({ title, class: kind }) => {
+    return h("th", { scope: "col", class: kind }, title || h("span.unseen", null, "Actions"));
+  });
+  const body = rows.slice(0, ROWS_MAX).map((row) => {
+    const cells = columns2.map(({ cell, class: kind }, at) => {
+      return h(at === 0 ? "th" : "td", { scope: at === 0 ? "row" : null, class: kind }, cell(row));
+    });
+    return h("tr", { key: keyOf2(row) }, cells);
+  });
+  return h(
+    "div.scroll",
+    { tabindex: 0, role: "group", "aria-label": caption },
+    h("table", null, h("caption.unseen", null, caption), h("thead", null, h("tr", null, head)), h("tbody", null, body)),
+    rows.length > ROWS_MAX && h("p.quiet", null, `The first ${ROWS_MAX} of ${rows.length} are shown.`)
+  );
+}
+function facts(...pairs) {
+  const shown2 = pairs.filter(([, value]) => value !== "" && value !== null && value !== void 0);
+  return h("dl.facts", null, shown2.map(([name, value]) => h("div", { key: name }, h("dt", null, name), h("dd", null, value))));
+}
+function link(href, ...text2) {
+  return h("a", { href }, h("bdi", null, text2));
+}
+function empty(title, ...text2) {
+  return h("div.empty", null, h("p", null, h("strong", null, title)), text2.length > 0 && h("p", null, text2));
+}
+function nodeState(node2) {
+  if (node2.state !== "ready") {
+    return state(node2.state === "down" ? "bad" : "warn", node2.state);
+  }
+  if (node2.availability === "drain") return state("idle", "drained");
+  if (node2.availability === "pause") return state("idle", "paused");
+  return state("good", "ready");
+}
+function taskTone(task2) {
+  if (task2.state === "running" || task2.state === "complete") return "good";
+  if (["failed", "rejected", "orphaned"].includes(task2.state)) return "bad";
+  if (task2.state === "pending" || task2.state === "new") return "warn";
+  return ["shutdown", "remove", "unknown"].includes(task2.state) ? "idle" : "busy";
+}
+var hasSlot = (task2, service2) => task2.slot > 0 || service2?.mode === "replicated-job";
+function taskPlace(task2, service2, node2) {
+  return hasSlot(task2, service2) ? String(task2.slot) : node2?.name ?? "no node";
+}
+function taskName(task2, service2, node2) {
+  const own = service2?.name ?? "(removed service)";
+  return `${own}${hasSlot(task2, service2) ? "." : " on "}${taskPlace(task2, service2, node2)}`;
+}
+
+// src/audit.ts
+var SHOWN_MAX = 200;
+var KEPT_MAX = 5e3;
+var PAUSE = 3e3;
+var filter = "";
+var source = "";
+var log = [];
+var problem = "";
+var refusal = "";
+var reading = false;
+var nextReading = 0;
+function show(app) {
+  const all = entries(app.swarm);
+  const found = matching(all, filter, source);
+  const columns2 = [
+    { title: "Time", cell: (entry) => h("time", { datetime: new Date(entry.time).toISOString() }, clock(entry.time, app.now)) },
+    { title: "What", cell: (entry) => entry.refused ? state("bad", `${entry.action} refused`) : entry.action },
+    { title: "Details", class: "text", cell: (entry) => entry.detail },
+    { title: "From", class: "wide", cell: (entry) => entry.source === "audit" ? "audit log" : "events" }
+  ];
+  const shown2 = found.slice(0, SHOWN_MAX);
+  const number3 = found.length > shown2.length ? `The newest ${shown2.length} of ${found.length}` : `${found.length} of ${all.length}`;
+  return [
+    h("h1", null, "Audit and events"),
+    search(app),
+    (problem || refusal) && h("p.problem", null, problem || refusal),
+    !app.feed.ours && h("p.quiet", null, "Stock engines keep no audit log, so these are their events."),
+    h("p.quiet", { role: "status" }, `${number3} shown.`),
+    shown2.length > 0 ? table("Audit and events", columns2, shown2, (entry) => entry.key) : empty(all.length > 0 ? "Nothing matches" : "Nothing happened since yesterday", all.length > 0 && "Remove a word from the filter.")
+  ];
+}
+function search(app) {
+  const typed = (event) => {
+    filter = event.target.value;
+    app.refresh();
+  };
+  const chosen = (event) => {
+    source = event.target.value;
+    app.refresh();
+  };
+  const sources = [["", "Everything"], ["audit", "Audit log"], ["event", "Events"]];
+  return h(
+    "div.fields",
+    { role: "search" },
+    h(
+      "label",
+      null,
+      h("span", null, "Filter"),
+      h("input", { type: "search", name: "filter", value: filter, oninput: typed, placeholder: "node join refused", autocomplete: "off" })
+    ),
+    h(
+      "label",
+      null,
+      h("span", null, "Show"),
+      h("select", { name: "source", onchange: chosen }, sources.map(([value, words2]) => h("option", { value, selected: value === source }, words2)))
+    )
+  );
+}
+function matching(all, asked, from) {
+  const words2 = asked.toLowerCase().split(/\s+/).filter(Boolean);
+  return all.filter((entry) => {
+    const line = `${entry.action} ${entry.refused ? "refused" : ""} ${entry.detail}`.toLowerCase();
+    return (from === "" || from === entry.source) && words2.every((word) => line.includes(word));
+  });
+}
+function entries(swarm) {
+  const events = swarm.happenings.map((event) => ({
+    key: `event ${event.time} ${event.id} ${event.action}`,
+    time: event.time,
+    source: "event",
+    action: `${event.kind} ${event.action}`,
+    refused: false,
+    detail: [event.name || event.id.slice(0, 12), event.detail].filter(Boolean).join(", ")
+  }));
+  return [...log.map((entry) => audited(entry, swarm)), ...events].sort((a, b) => b.time - a.time);
+}
+function audited(entry, swarm) {
+  const named = (id) => swarm.nodes.get(id)?.name ?? id;
+  const by = text(entry, "By");
+  const address = text(entry, "Address");
+  const node2 = text(entry, "Node");
+  return {
+    key: `audit ${String(entry["Number"])}`,
+    time: time2(entry, "Time"),
+    source: "audit",
+    action: text(entry, "Action"),
+    refused: text(entry, "Result") !== "ok",
+    detail: [node2 && named(node2), text(entry, "Detail"), by && `by ${named(by)}`, address && `from ${address}`].filter(Boolean).join(", ")
+  };
+}
+async function read2(app) {
+  reading = true;
+  try {
+    const answer = await app.api.get("/swarmd/audit", { after: String(log.at(-1)?.["Number"] ?? 0) });
+    log = [...log, ...items(answer, "Entries")].slice(-KEPT_MAX);
+    const problems = answer["Problems"];
+    const changed2 = Array.isArray(problems) && problems.length > 0;
+    if (changed2) problem = `The audit log was changed: ${problems.join(", ")}`;
+    refusal = "";
+  } catch (error) {
+    refusal = error instanceof Error ? error.message : String(error);
+  }
+  reading = false;
+  nextReading = Date.now() + PAUSE;
+  app.refresh();
+  window.setTimeout(() => app.refresh(), PAUSE);
+}
+function follow(app) {
+  if (app.feed.ours && !reading && app.now >= nextReading) void read2(app);
+}
+var AUDIT = { title: "Audit and events", show, follow };
+
+// src/cluster.ts
+var MINUTE = 6e4;
+var readAt = 0;
+function show2(app) {
+  const found = notices(app.swarm, app.now, app.feed.ours);
+  return [
+    h("h1", null, "Cluster"),
+    figures(app),
+    h("section", { "aria-labelledby": "attention" }, attention(found)),
+    h("section", { "aria-labelledby": "nodes" }, h("h2", { id: "nodes" }, "Nodes"), nodes(app)),
+    h("section", { "aria-labelledby": "security" }, certificates(app))
+  ];
+}
+function figures(app) {
+  const { swarm } = app;
+  const { managers, spare } = quorum(swarm.nodes.values());
+  const all = [...swarm.nodes.values()];
+  const tasks2 = taskCounts(swarm);
+  const { cpus: have, cpusReserved, memory, memoryReserved } = totalCapacity(swarm);
+  const open = all.filter(isOpen).length;
+  const lose = spare < 0 ? "no majority" : spare === 0 ? "none may be lost" : `${spare} may be lost`;
+  return h(
+    "div.figures",
+    null,
+    figure("Managers", String(managers), lose),
+    figure("Nodes", String(all.length), `${open} take tasks`),
+    figure("Services", String(swarm.services.size), count(swarm.networks.size, "network")),
+    figure("Tasks running", `${tasks2.running}`, `of ${tasks2.wanted} wanted`),
+    h(
+      "div.figure.room",
+      null,
+      h("h2", null, "Reserved"),
+      meter("CPUs", cpusReserved, have, `${cpus(cpusReserved)} of ${cpus(have)}`),
+      meter("Memory", memoryReserved, memory, `${bytes(memoryReserved)} of ${bytes(memory)}`)
+    )
+  );
+}
+function figure(title, number3, text2) {
+  return h("div.figure", null, h("h2", null, title), h("p.big", null, number3), h("p", null, text2));
+}
+function attention(found) {
+  const serious = found.filter((notice) => notice.level !== "note").length;
+  const title = serious === 0 ? "Nothing needs attention" : `${count(serious, "thing needs", "things need")} attention`;
+  const words2 = { bad: "Problem", warn: "Warning", note: "Note" };
+  return [
+    h("h2", { id: "attention" }, title),
+    h(
+      "ul.notices",
+      null,
+      found.map(
+        ({ level, text: text2, href }) => h(
+          "li",
+          { class: level, key: text2 },
+          h("span.state", { class: level === "note" ? "idle" : level }, words2[level]),
+          h("span.text", null, text2),
+          href && h("a", { href, "aria-label": `Details: ${text2}` }, "Details")
+        )
+      )
+    )
+  ];
+}
+var rank = (node2) => node2.leader ? 0 : node2.manager ? 1 : 2;
+function nodes(app) {
+  const { swarm } = app;
+  const rows = byName(swarm.nodes).sort((a, b) => rank(a) - rank(b));
+  const columns2 = [
+    { title: "Name", cell: (node2) => link(`#/topology/${node2.id}`, node2.name) },
+    { title: "State", cell: nodeState },
+    { title: "Role", cell: role },
+    {
+      title: "Tasks",
+      class: "number",
+      cell: (node2) => swarm.tasksOn(node2.id).filter((task2) => !hasEnded(task2)).length
+    },
+    { title: "CPUs", class: "number wide", cell: (node2) => node2.cpus ? cpus(node2.cpus) : "\u2013" },
+    { title: "Memory", class: "number wide", cell: (node2) => node2.memory ? bytes(node2.memory) : "\u2013" },
+    { title: "Address", class: "wide", cell: (node2) => h("code", null, node2.address) },
+    { title: "Engine", class: "wide", cell: (node2) => node2.engine || "\u2013" }
+  ];
+  return table("Nodes", columns2, rows, (node2) => node2.id);
+}
+function role(node2) {
+  if (node2.leader) return h("strong", null, "leader");
+  if (!node2.manager) return "worker";
+  return node2.reachability === "unreachable" ? state("bad", "manager, unreachable") : "manager";
+}
+function certificates(app) {
+  const { cluster: cluster2, nodes: all, certificates: known2 } = app.swarm;
+  if (!cluster2) return null;
+  const end = validity(cluster2.root)?.end ?? 0;
+  const [first] = [...known2].filter(([id]) => all.has(id)).sort(([, a], [, b]) => a.end - b.end);
+  const life = `valid for ${span(cluster2.certificateLife)}, renewed by the nodes in time`;
+  const old = [...all.values()].filter((node2) => node2.issuer && node2.issuer !== cluster2.issuer);
+  const issued = old.length > 0 ? `${count(old.length, "node")} with a certificate of an older root` : "";
+  return [
+    h("h2", { id: "security" }, "Certificates and keys"),
+    facts(
+      ["Root certificate", end && `valid until ${day(end)}, ${span(end - app.now)} from now`],
+      ["Replacement of the root", cluster2.rotating ? state("busy", "in progress") : ""],
+      ["Nodes' certificates", app.feed.ours ? life : `${life}; stock engines do not tell when each ends`],
+      ["The first of them to end", first && `${day(first[1].end)}, of ${all.get(first[0])?.name}`],
+      ["Older certificates", issued],
+      ["Managers after a restart", cluster2.locked ? "need the unlock key" : "start without a key"],
+      ["Swarm", h("code", null, cluster2.id)]
+    )
+  ];
+}
+async function read3(app) {
+  readAt = app.now;
+  const found = await app.api.get("/swarmd/certificates").catch(() => ({}));
+  const known2 = /* @__PURE__ */ new Map();
+  for (const [id, pem] of Object.entries(found)) {
+    const own = validity(String(pem));
+    if (own) known2.set(id, own);
+  }
+  app.swarm.certificates = known2;
+  app.refresh();
+}
+function follow2(app) {
+  const pause = Math.max(MINUTE, Math.min(60 * MINUTE, (app.swarm.cluster?.certificateLife ?? 0) / 20));
+  if (app.feed.ours && app.now - readAt > pause) void read3(app);
+}
+var CLUSTER = { title: "Cluster", show: show2, follow: follow2 };
+
+// src/feed.ts
+var feed_exports = {};
+__export(feed_exports, {
+  Feed: () => Feed
+});
+var SECOND = 1e3;
+var GATHER = 50;
+var ASKED_MAX = 40;
+var SHARE = 100;
+var PAST_SECONDS = 24 * 3600;
+var LOOKS = 6;
+var GONE = "The page's server does not answer. Has it ended?";
+var sleep = (duration) => new Promise((done) => setTimeout(done, duration));
+var visible = () => new Promise((done) => {
+  if (!document.hidden) done();
+  else document.addEventListener("visibilitychange", () => done(), { once: true });
+});
+async function repeat(least, signal, read6) {
+  for (let pause = least; ; ) {
+    await sleep(pause);
+    if (signal.aborted) return;
+    const begun = performance.now();
+    await read6();
+    pause = Math.max(least, SHARE * (performance.now() - begun));
+  }
+}
+var arrivals = new BroadcastChannel("arrivals");
+async function hidden(signal) {
+  const asked = new Promise((done) => {
+    arrivals.addEventListener("message", () => document.hidden && done(), { signal });
+  });
+  const long = async () => {
+    for (let looks = 0; looks < LOOKS && !signal.aborted; looks = document.hidden ? looks + 1 : 0) {
+      await sleep(10 * SECOND);
+    }
+  };
+  await Promise.race([asked, long()]);
+}
+var Feed = class {
+  constructor(api, swarm, changed2) {
+    this.api = api;
+    this.swarm = swarm;
+    this.changed = changed2;
+  }
+  api;
+  swarm;
+  changed;
+  line = "connecting";
+  /** Whether the daemon is swarmd, which answers more than a stock one. */
+  ours = false;
+  #dirty = { node: /* @__PURE__ */ new Set(), service: /* @__PURE__ */ new Set(), network: /* @__PURE__ */ new Set() };
+  #unread = /* @__PURE__ */ new Set();
+  #reading = false;
+  /** Follow the daemon until the session is over. Connects again after a loss or when shown again. */
+  async run() {
+    for (let pause = SECOND / 2; ; pause = Math.min(pause * 2, 15 * SECOND)) {
+      const stop = new AbortController();
+      let lost = true;
+      try {
+        await this.#follow(stop, () => pause = SECOND / 2);
+        lost = false;
+      } catch (error) {
+        if (error instanceof SessionOver) throw error;
+        this.swarm.lost = error instanceof Refused ? error.message : this.line === "live" ? "The connection was lost." : GONE;
+      } finally {
+        this.api.disconnect();
+        stop.abort();
+      }
+      this.line = lost ? "lost" : "connecting";
+      this.changed();
+      await (lost ? sleep(pause) : visible());
+    }
+  }
+  /** Follow the daemon until the page is hidden. Throws when a stream ends. */
+  async #follow(stop, connected) {
+    const { signal } = stop;
+    arrivals.postMessage("");
+    await this.api.connect();
+    const begun = Date.now();
+    const since = this.#unseenSince(begun);
+    const changes2 = await this.#openChanges(since, signal);
+    const query = { filters: { scope: ["swarm"] }, since };
+    const stream = changes2 ?? await this.api.open("/events", query, signal);
+    this.ours = changes2 !== null;
+    await this.#readAll(signal);
+    this.line = "live";
+    this.swarm.lost = "";
+    connected();
+    this.changed();
+    const readers = [this.#followStream(stream, begun), this.#readRarely(signal), this.#watch(signal)];
+    if (!changes2) readers.push(this.#readTasks(signal), this.#readAllTasks(signal));
+    const ended = Promise.race(readers).then(() => Promise.reject(new Error("a stream ended")));
+    await Promise.race([ended, hidden(signal)]);
+  }
+  /** Return the time of the first event that the page has not seen, in seconds. */
+  #unseenSince(now) {
+    const last3 = this.swarm.happenings.at(-1)?.time;
+    return (last3 === void 0 ? now / SECOND - PAST_SECONDS : (last3 + 1) / SECOND).toFixed(3);
+  }
+  /** Open the stream with the changes of tasks and the events, or return null if there is none. */
+  async #openChanges(events, signal) {
+    try {
+      return await this.api.open("/swarmd/tasks/changes", { events }, signal);
+    } catch (error) {
+      if (error instanceof Refused && [400, 404, 405, 501].includes(error.status)) return null;
+      throw error;
+    }
+  }
+  async #readAll(signal) {
+    const [nodes2, services2, networks, tasks2] = await Promise.all([
+      this.api.list("/nodes", {}, signal),
+      this.api.list("/services", {}, signal),
+      this.api.list("/networks", { filters: { scope: ["swarm"] } }, signal),
+      this.api.list("/tasks", {}, signal),
+      this.#readCluster(signal)
+    ]);
+    this.swarm.listNodes(nodes2.map(node));
+    this.swarm.listServices(services2.map(service));
+    this.swarm.listNetworks(networks.map(network));
+    this.swarm.listTasks(tasks2.map(task));
+  }
+  async #readCluster(signal) {
+    const [info, cluster2] = await Promise.all([
+      this.api.get("/info", {}, signal),
+      this.api.get("/swarm", {}, signal)
+    ]);
+    const own = sub(info, "Swarm");
+    const error = text(own, "Error");
+    const warnings = Array.isArray(own["Warnings"]) ? own["Warnings"].map(String) : [];
+    this.swarm.self = text(own, "NodeID");
+    this.swarm.warnings = error ? [error, ...warnings] : warnings;
+    this.swarm.cluster = cluster(cluster2);
+  }
+  async #followStream(stream, begun) {
+    for await (const line of lines(stream)) {
+      if ("Task" in line) this.#takeTask(line);
+      else this.#takeEvent(line, begun);
+      this.changed();
+    }
+  }
+  /** Throw when the daemon hangs or its swarm has no leader. Streams are only silent then. */
+  async #watch(signal) {
+    while (!signal.aborted) {
+      await this.api.get("/swarm", {}, signal);
+      this.swarm.heard = Date.now();
+      await sleep(5 * SECOND);
+    }
+  }
+  #takeTask(change3) {
+    const task2 = task(sub(change3, "Task"));
+    if (change3["Action"] === "remove") this.swarm.removeTask(task2.id);
+    else this.swarm.putTask(task2);
+  }
+  #takeEvent(event, begun) {
+    const happening = read4(event);
+    this.swarm.happened(happening);
+    const dirty = this.#dirty[happening.kind];
+    if (dirty === void 0 || happening.time < begun - SECOND) return;
+    dirty.add(happening.id);
+    this.#unread.add(happening.id);
+    void this.#readChanged();
+  }
+  /** Read the objects that events named. Events during a reading wait for the next one. */
+  async #readChanged() {
+    if (this.#reading) return;
+    this.#reading = true;
+    while (this.line === "live" && Object.values(this.#dirty).some((ids) => ids.size > 0)) {
+      await sleep(GATHER);
+      const { node: node2, service: service2, network: network2 } = this.#dirty;
+      this.#dirty = { node: /* @__PURE__ */ new Set(), service: /* @__PURE__ */ new Set(), network: /* @__PURE__ */ new Set() };
+      try {
+        await Promise.all([
+          this.#readObjects(
+            "/nodes",
+            node2,
+            (found, ids) => this.swarm.listNodes(found.map(node), ids)
+          ),
+          this.#readObjects(
+            "/services",
+            service2,
+            (found, ids) => this.swarm.listServices(found.map(service), ids)
+          ),
+          this.#readObjects(
+            "/networks",
+            network2,
+            (found, ids) => this.swarm.listNetworks(found.map(network), ids)
+          )
+        ]);
+        this.changed();
+      } catch {
+        for (const [kind, ids] of Object.entries({ node: node2, service: service2, network: network2 })) {
+          for (const id of ids) this.#dirty[kind].add(id);
+        }
+        await sleep(SECOND);
+      }
+    }
+    this.#reading = false;
+  }
+  async #readObjects(path, ids, take) {
+    if (ids.size === 0) return;
+    const scope = path === "/networks" ? { scope: ["swarm"] } : {};
+    if (ids.size > ASKED_MAX) take(await this.api.list(path, { filters: scope }));
+    else take(await this.api.list(path, { filters: { ...scope, id: [...ids] } }), ids);
+  }
+  /** Read again what has no event, as who leads. */
+  async #readRarely(signal) {
+    await repeat(15 * SECOND, signal, async () => {
+      await this.#readCluster(signal);
+      this.swarm.listNodes((await this.api.list("/nodes", {}, signal)).map(node));
+      this.changed();
+    });
+  }
+  /** Read all tasks of a stock daemon, which does not tell that one ended. */
+  async #readAllTasks(signal) {
+    await repeat(2 * SECOND, signal, async () => {
+      this.swarm.listTasks((await this.api.list("/tasks", {}, signal)).map(task));
+      this.changed();
+    });
+  }
+  /** Read the tasks of services that are not at their desired state or had an event. */
+  async #readTasks(signal) {
+    await repeat(SECOND, signal, async () => {
+      const ids = this.#toRead();
+      this.#unread.clear();
+      if (ids.length === 0) return;
+      const found = await this.api.list("/tasks", { filters: { service: ids } }, signal);
+      const asked = new Set(ids);
+      this.swarm.listTasks(found.map(task), (task2) => asked.has(task2.service));
+      this.changed();
+    });
+  }
+  #toRead() {
+    const { services: services2 } = this.swarm;
+    const ids = new Set([...this.#unread].filter((id) => services2.has(id)));
+    for (const node2 of this.#unread) {
+      for (const task2 of this.swarm.tasksOn(node2)) ids.add(task2.service);
+    }
+    for (const service2 of services2.values()) {
+      if (!isSettled(service2, this.swarm.tasksOf(service2.id))) ids.add(service2.id);
+    }
+    return [...ids].filter((id) => services2.has(id));
+  }
+};
+function read4(event) {
+  const actor = sub(event, "Actor");
+  const attributes = Object.entries(sub(actor, "Attributes"));
+  const nanos = Number(event["timeNano"]);
+  const name = attributes.find(([key]) => key === "name")?.[1];
+  return {
+    time: nanos / 1e6,
+    kind: text(event, "Type"),
+    action: text(event, "Action"),
+    id: text(actor, "ID"),
+    name: String(name ?? ""),
+    detail: changes(attributes.filter(([key]) => key !== "name"))
+  };
+}
+function changes(attributes) {
+  const all = new Map(attributes);
+  const words2 = attributes.map(([key, value]) => {
+    const name = key.replace(/\.new$/, "");
+    if (key.endsWith(".old") && all.has(key.replace(/old$/, "new"))) return "";
+    const old = name === key ? void 0 : all.get(`${name}.old`);
+    return old ? `${name} ${String(old)} \u2192 ${String(value)}` : `${name} ${String(value)}`;
+  });
+  return words2.filter(Boolean).join(", ");
+}
+
+// src/join.ts
+var SECOND2 = 1e9;
+var TIMES = [
+  [600, "10 minutes"],
+  [3600, "1 hour"],
+  [86400, "1 day"],
+  [7 * 86400, "7 days"]
+];
+var form = { role: "worker", seconds: "3600", uses: "1", networks: "", labels: "", description: "" };
+var made = null;
+var problem2 = "";
+var copied = "";
+var before = null;
+var tokens = [];
+var readAt2 = -1;
+function show3(app) {
+  const { changes: changes2 } = app.api.session;
+  return [
+    h("h1", null, "Join a node"),
+    h("p", null, "A machine with Docker or swarmd becomes a node when you run one command on it."),
+    !changes2 ? readOnly(app) : app.feed.ours ? limited(app) : permanent(app),
+    arrivals2(app),
+    app.feed.ours && openTokens(app),
+    app.feed.ours && hasPermanent(app) && h("details", { key: "permanent" }, h("summary", null, "Permanent tokens"), permanent(app))
+  ];
+}
+function readOnly(app) {
+  const start2 = location.protocol === "https:" ? "swarmd --ui-allow-changes" : "swarmctl ui --allow-changes";
+  const own = app.feed.ours ? "swarmctl token create" : "docker swarm join-token worker";
+  return empty(
+    "This page may only read",
+    "Run this on a manager to get the command: ",
+    h("code", null, own),
+    ". Or start the page with ",
+    h("code", null, start2),
+    "."
+  );
+}
+function manager(app) {
+  const nodes2 = [...app.swarm.nodes.values()];
+  const own = app.swarm.nodes.get(app.swarm.self);
+  return own?.managerAddress || nodes2.find((node2) => node2.leader)?.managerAddress || "MANAGER:2377";
+}
+function joinLine(program, token, address) {
+  const safe = /^SWMTKN-[0-9a-z-]+$/.test(token) && /^[\w.:[\]-]+$/.test(address);
+  return safe ? `${program} --token ${token} ${address}` : "";
+}
+function command(app, program, token) {
+  const line = joinLine(program, token, manager(app));
+  if (!line) return h("p.problem", { key: program }, "The daemon gave an address or a token that cannot be used.");
+  const copy = async () => {
+    try {
+      await navigator.clipboard.writeText(line);
+      copied = line;
+      app.tell("The command was copied.");
+    } catch {
+      app.tell("The browser refuses to copy it. Select the command instead.");
+    }
+    app.refresh();
+  };
+  return h(
+    "div.command",
+    { key: program },
+    h("code", { "data-command": program }, line),
+    h("button", { type: "button", onclick: copy }, copied === line ? "Copied" : "Copy")
+  );
+}
+var hasPermanent = (app) => app.swarm.cluster?.workerToken.startsWith("SWMTKN-") ?? false;
+function permanent(app) {
+  const { cluster: cluster2 } = app.swarm;
+  const tokens2 = { worker: cluster2?.workerToken ?? "", manager: cluster2?.managerToken ?? "" };
+  const sections = Object.entries(tokens2).map(([role2, token]) => [
+    h(
+      "section",
+      { key: role2, "aria-labelledby": role2 },
+      h("h2", { id: role2 }, role2 === "worker" ? "As a worker, which runs tasks" : "As a manager, which also keeps the swarm's state"),
+      token ? command(app, "docker swarm join", token) : h("p", null, "The daemon does not show its tokens."),
+      h(
+        "p.quiet",
+        null,
+        "This token never expires. Replace it if strangers may have seen it: ",
+        h("code", null, `docker swarm join-token --rotate ${role2}`)
+      )
+    )
+  ]);
+  return [sections, !app.feed.ours && h("p.quiet", null, "This daemon makes no tokens with limits. Managers of swarmd do.")];
+}
+function limited(app) {
+  if (made) {
+    const again = () => {
+      made = null;
+      app.refresh();
+    };
+    return h(
+      "section",
+      { key: "made", "aria-label": "Command" },
+      h("p", null, `Run one of these ${made.where}. The token is not shown again.`),
+      command(app, "docker swarm join", made.token),
+      command(app, "swarmctl join", made.token),
+      made.warnings.map((warning) => h("p.problem", null, warning)),
+      h("button", { type: "button", onclick: again }, "Make another command")
+    );
+  }
+  const submit = (event) => {
+    event.preventDefault();
+    void create2(app);
+  };
+  return h(
+    "form.fields",
+    { key: "form", onsubmit: submit },
+    choice("role", "Role", [["worker", "Worker: runs tasks"], ["manager", "Manager: also keeps the swarm's state"]]),
+    choice("seconds", "Valid for", TIMES.map(([seconds, words2]) => [String(seconds), words2])),
+    field("uses", "Number of nodes", { type: "number", min: 1, max: 1e4, required: true }),
+    h(
+      "details",
+      null,
+      h("summary", null, "More limits"),
+      field("networks", "Only from these networks", { placeholder: "10.0.0.0/8" }),
+      field("labels", "Labels for the nodes", { placeholder: "zone=a disk=ssd" }),
+      field("description", "What it is for", { placeholder: "rack 7" })
+    ),
+    problem2 && h("p.problem", { role: "alert" }, problem2),
+    h("button.main", { type: "submit" }, "Make the command")
+  );
+}
+function change2(name) {
+  return (event) => {
+    form[name] = event.target.value;
+  };
+}
+function field(name, label, more) {
+  const input = h("input", { name, value: form[name], oninput: change2(name), autocomplete: "off", ...more });
+  return h("label", { key: name }, h("span", null, label), input);
+}
+function choice(name, label, values) {
+  const options2 = values.map(([value, words2]) => {
+    return h("option", { value, selected: value === form[name] }, words2);
+  });
+  return h("label", { key: name }, h("span", null, label), h("select", { name, onchange: change2(name) }, options2));
+}
+var words = (value) => value.split(/[\s,]+/).filter(Boolean);
+async function create2(app) {
+  const labels = words(form.labels).map((pair) => {
+    const [name = "", ...value] = pair.split("=");
+    return [name, value.join("=")];
+  });
+  const asked = {
+    Role: form.role,
+    TTL: Number(form.seconds) * SECOND2,
+    Uses: Number(form.uses),
+    Networks: words(form.networks),
+    Labels: Object.fromEntries(labels),
+    Description: form.description
+  };
+  problem2 = "";
+  try {
+    const answer = await app.api.post("/swarmd/tokens", asked);
+    const warnings = answer["Warnings"];
+    before = new Set(app.swarm.nodes.keys());
+    readAt2 = -1;
+    const who = asked.Uses === 1 ? `the new ${form.role}` : `up to ${asked.Uses} new ${form.role}s`;
+    made = {
+      id: text(answer, "ID"),
+      token: text(answer, "Token"),
+      where: `on ${who} within ${span(asked.TTL / 1e6)}`,
+      warnings: Array.isArray(warnings) ? warnings.map(String) : []
+    };
+  } catch (error) {
+    problem2 = error instanceof Error ? error.message : String(error);
+  }
+  app.refresh();
+}
+function arrivals2(app) {
+  const found = [...app.swarm.nodes.values()].filter((node2) => before && !before.has(node2.id));
+  const row = (node2) => h(
+    "li",
+    { key: node2.id, "data-joined": node2.id },
+    link(`#/topology/${node2.id}`, node2.name),
+    ` joined as ${node2.manager ? "manager" : "worker"} `,
+    nodeState(node2)
+  );
+  return h(
+    "section",
+    { key: "arrivals", "aria-labelledby": "arrivals", "aria-live": "polite" },
+    h("h2", { id: "arrivals" }, "New nodes"),
+    found.length > 0 ? h("ul.arrivals", null, found.map(row)) : h("p", null, "They appear here when they join.")
+  );
+}
+function openTokens(app) {
+  const open = tokens.filter((token) => text(token, "State") === "valid");
+  if (open.length === 0) return null;
+  const columns2 = [
+    { title: "Token", cell: (token) => h("code", null, text(token, "ID").slice(0, 12)) },
+    { title: "Role", cell: (token) => text(token, "Role") },
+    { title: "Nodes", class: "number", cell: (token) => `${token["Used"]} of ${token["Uses"] || "any"}` },
+    { title: "Expires", cell: (token) => expires(token, app.now) },
+    { title: "For", class: "wide", cell: (token) => text(token, "Description") }
+  ];
+  if (app.api.session.changes) columns2.push({ title: "", cell: (token) => revoke(app, token) });
+  return h(
+    "section",
+    { key: "tokens", "aria-labelledby": "tokens" },
+    h("h2", { id: "tokens" }, "Tokens that still admit nodes"),
+    table("Tokens that still admit nodes", columns2, open, (token) => text(token, "ID"))
+  );
+}
+function expires(token, now) {
+  const end = time2(token, "ExpiresAt");
+  return end === 0 ? "never" : `in ${span(end - now)}`;
+}
+function revoke(app, token) {
+  const id = text(token, "ID");
+  const remove = async () => {
+    try {
+      await app.api.delete(`/swarmd/tokens/${id}`);
+      if (made?.id === id) made = null;
+    } catch (error) {
+      problem2 = error instanceof Error ? error.message : String(error);
+    }
+    readAt2 = -1;
+    app.refresh();
+  };
+  return h("button", { type: "button", "aria-label": `Revoke ${id}`, onclick: remove }, "Revoke");
+}
+async function read5(app) {
+  readAt2 = app.swarm.nodes.size;
+  try {
+    tokens = items(await app.api.get("/swarmd/tokens"), "Tokens");
+    app.refresh();
+  } catch {
+    tokens = [];
+  }
+}
+function follow3(app) {
+  before ??= new Set(app.swarm.nodes.keys());
+  if (app.feed.ours && readAt2 !== app.swarm.nodes.size) void read5(app);
+}
+var JOIN = { title: "Join a node", show: show3, follow: follow3 };
+
+// src/networks.ts
+var ROWS_MAX2 = 200;
+function show4(app) {
+  const { swarm } = app;
+  const networks = byName(swarm.networks);
+  if (networks.length === 0) {
+    return [
+      h("h1", null, "Networks"),
+      empty("There are no networks yet", "Make one with: ", h("code", null, "docker network create --driver overlay NAME"))
+    ];
+  }
+  const uses = usesOf(swarm);
+  const used = (network2) => uses.get(network2.id) ?? unused();
+  const columns2 = [
+    { title: "Name", cell: (network2) => link(`#/networks/${network2.id}`, network2.name) },
+    { title: "Subnets", cell: (network2) => subnets(network2, used(network2)) },
+    { title: "Services", class: "wide", cell: (network2) => services(used(network2)) },
+    { title: "Tasks", class: "number", cell: (network2) => used(network2).tasks.size },
+    { title: "Nodes", class: "number wide", cell: (network2) => used(network2).nodes.size },
+    { title: "Options", class: "wide", cell: options }
+  ];
+  const picked = swarm.networks.get(app.path[0] ?? "");
+  return [
+    h("h1", null, "Networks"),
+    picked && detail(app, picked, used(picked)),
+    table("Networks", columns2, networks, (network2) => network2.id)
+  ];
+}
+var unused = () => ({ tasks: /* @__PURE__ */ new Set(), services: [], addresses: [], nodes: /* @__PURE__ */ new Set() });
+function usesOf(swarm) {
+  const uses = new Map([...swarm.networks.keys()].map((id) => [id, unused()]));
+  for (const service2 of byName(swarm.services)) {
+    for (const [network2, address] of service2.addresses) uses.get(network2)?.addresses.push(address);
+    const attached2 = /* @__PURE__ */ new Set([...service2.networks, ...service2.addresses.map(([network2]) => network2)]);
+    for (const network2 of attached2) uses.get(network2)?.services.push(service2);
+  }
+  for (const task2 of swarm.tasks.values()) {
+    if (hasEnded(task2) && !isLeft(task2)) continue;
+    for (const [network2, address] of task2.addresses) {
+      const use = uses.get(network2);
+      use?.addresses.push(address);
+      use?.tasks.add(task2);
+      if (task2.node) use?.nodes.add(task2.node);
+    }
+  }
+  for (const { id, ingress } of swarm.networks.values()) {
+    if (ingress) for (const node2 of swarm.nodes.keys()) uses.get(id)?.nodes.add(node2);
+  }
+  return uses;
+}
+function subnets(network2, use) {
+  if (network2.subnets.length === 0) return "given when a service uses it";
+  return network2.subnets.map(({ subnet }, at) => {
+    const size = sizeOf(subnet);
+    const own = use.addresses.filter((address) => isIn(address, subnet)).length;
+    const used = own + 1 + (at === 0 ? use.nodes.size : 0);
+    if (size === 0) return h("div", { key: subnet }, h("code", null, subnet), ` ${count(used, "address", "addresses")}`);
+    return meter(subnet, used, size, `${used} of ${size}`);
+  });
+}
+function sizeOf(subnet) {
+  const bits = Number(subnet.split("/")[1]);
+  return subnet.includes(":") || !(bits <= 32) ? 0 : Math.max(1, 2 ** (32 - bits) - 2);
+}
+function isIn(address, subnet) {
+  if (address.includes(":") || subnet.includes(":")) return address.includes(":") === subnet.includes(":");
+  const size = 2 ** (32 - Number(subnet.split("/")[1]));
+  return Math.floor(number2(address) / size) === Math.floor(number2(subnet) / size);
+}
+function number2(address) {
+  const [bytes2 = ""] = address.split("/");
+  return bytes2.split(".").reduce((sum, byte) => sum * 256 + Number(byte), 0);
+}
+function services({ services: found }) {
+  const shown2 = found.slice(0, 5).map((service2) => h("li", { key: service2.id }, link(`#/services/${service2.id}`, service2.name)));
+  const rest = found.length - shown2.length;
+  return found.length > 0 ? h("ul.inline", null, shown2, rest > 0 && h("li", null, `and ${rest} more`)) : "none";
+}
+function options(network2) {
+  const words2 = [
+    network2.ingress && "published ports",
+    network2.encrypted && "encrypted",
+    network2.internal && "internal",
+    network2.attachable && "attachable"
+  ];
+  return words2.filter(Boolean).join(", ");
+}
+function detail(app, network2, use) {
+  const { services: known2, nodes: nodes2 } = app.swarm;
+  const address = (task2) => task2.addresses.filter(([id]) => id === network2.id).map(([, text2]) => text2.split("/")[0]).join(", ");
+  const tasks2 = [...use.tasks].sort((a, b) => number2(address(a)) - number2(address(b)));
+  const rest = tasks2.length - ROWS_MAX2;
+  const columns2 = [
+    { title: "Address", cell: (task2) => h("code", null, address(task2)) },
+    {
+      title: "Task",
+      cell: (task2) => task2.service ? taskName(task2, known2.get(task2.service), nodes2.get(task2.node)) : "container of docker run"
+    },
+    { title: "Node", cell: (task2) => nodes2.get(task2.node)?.name ?? "none yet" },
+    { title: "State", class: "wide", cell: (task2) => state(taskTone(task2), task2.state) }
+  ];
+  return h(
+    "section.detail",
+    { key: "detail", "aria-labelledby": "picked" },
+    h("h2", { id: "picked" }, "Network ", h("bdi", null, network2.name)),
+    h("a.close", { href: "#/networks" }, "Close"),
+    tasks2.length > 0 ? table(`Tasks in ${network2.name}`, columns2, tasks2.slice(0, ROWS_MAX2), (task2) => task2.id) : h("p", null, "No task uses it."),
+    rest > 0 && h("p.quiet", null, `And ${count(rest, "other task")}.`)
+  );
+}
+var NETWORKS = { title: "Networks", show: show4 };
+
+// src/actions.ts
+var actions_exports = {};
+__export(actions_exports, {
+  doubt: () => doubt,
+  fault: () => fault,
+  nodeActions: () => nodeActions,
+  prospect: () => prospect,
+  serviceActions: () => serviceActions
+});
+
+// src/history.ts
+var history_exports = {};
+__export(history_exports, {
+  differences: () => differences,
+  moments: () => moments
+});
+var MOMENTS_MAX = 20;
+var UPDATES = {
+  updating: "an update started",
+  paused: "the update was paused",
+  completed: "the update was completed",
+  rollback_started: "a rollback started",
+  rollback_paused: "the rollback was paused",
+  rollback_completed: "the rollback was completed"
+};
+var UNNAMED = ["TaskTemplate", "ContainerSpec", "Mode", "Replicated"];
+var isObject = (value) => typeof value === "object" && value !== null;
+function differences(before2, after) {
+  const found = [];
+  const [old, current] = [leaves(before2), leaves(after)];
+  for (const name of /* @__PURE__ */ new Set([...old.keys(), ...current.keys()])) {
+    const [was, is] = [old.get(name) ?? "", current.get(name) ?? ""];
+    if (was === is || name === "ForceUpdate") continue;
+    const isSecret = name.startsWith("Env ");
+    const shown2 = image(was) === image(is) ? digest : image;
+    const [before3, after2] = isSecret ? [was && "a value", is && (was ? "another value" : "a value")] : [shown2(was), shown2(is)];
+    found.push({ setting: name, before: before3, after: after2 });
+  }
+  return found;
+}
+var digest = (name) => name.replace(/(@sha256:[0-9a-f]{8})[0-9a-f]+$/, "$1");
+function leaves(value, path = [], found = /* @__PURE__ */ new Map()) {
+  for (const [name, part] of Object.entries(value)) {
+    const own = UNNAMED.includes(name) ? path : [...path, name];
+    if (name === "Env" && Array.isArray(part)) environment(part, found);
+    else if (isObject(part) && !Array.isArray(part)) leaves(part, own, found);
+    else if (name === "Replicas" || part !== null && part !== "" && part !== 0) found.set(own.join(" "), plain(part));
+  }
+  return found;
+}
+function environment(variables, into) {
+  for (const variable of variables) {
+    const [name = "", ...value] = String(variable).split("=");
+    into.set(`Env ${name}`, value.join("="));
+  }
+}
+function plain(value) {
+  if (typeof value === "string") return value;
+  const isList = Array.isArray(value) && !value.some(isObject);
+  return isList ? value.join(" ") : JSON.stringify(value);
+}
+function moments(service2, swarm) {
+  const saysSomething = (event) => event.action !== "update" || event.detail !== "";
+  const events = swarm.happenings.filter((event) => event.id === service2.id && saysSomething(event));
+  const found = events.map((event, at) => {
+    const state2 = /updatestate (?:\w+ → )?(\w+)/.exec(event.detail)?.[1] ?? "";
+    const text2 = UPDATES[state2] ?? (event.action === "update" ? event.detail : `${event.action}d`);
+    return { key: `${event.time} ${at}`, time: event.time, bad: state2.endsWith("paused"), text: text2 };
+  });
+  for (const task2 of swarm.tasksOf(service2.id).filter(isBroken)) {
+    const node2 = swarm.nodes.get(task2.node)?.name ?? "a removed node";
+    const text2 = `${task2.slot ? `task ${task2.slot}` : "the task"} on ${node2}: ${failure(task2)}`;
+    found.push({ key: task2.id, time: task2.since, bad: true, text: text2 });
+  }
+  return found.sort((a, b) => b.time - a.time).slice(0, MOMENTS_MAX);
+}
+
+// src/actions.ts
+var MANY_TASKS = 100;
+var LOOKUP_MAX = 5e3;
+function ask2(question, action, more) {
+  const dialog = document.createElement("dialog");
+  const answer = (event) => {
+    event.preventDefault();
+    dialog.close(dialog.querySelector("input")?.value.trim() ?? "yes");
+  };
+  patch(
+    dialog,
+    h(
+      "form",
+      { onsubmit: answer },
+      h("p", { id: "question" }, question),
+      more,
+      h(
+        "div.buttons",
+        null,
+        h("button", { type: "button", onclick: () => dialog.close("") }, "Cancel"),
+        h("button.main", { type: "submit" }, action)
+      )
+    )
+  );
+  dialog.setAttribute("aria-labelledby", "question");
+  document.body.append(dialog);
+  dialog.showModal();
+  return new Promise((done) => {
+    dialog.addEventListener("close", () => {
+      dialog.remove();
+      done(dialog.returnValue);
+    });
+  });
+}
+var last = Promise.resolve();
+function update2(app, path, done, change3, query = {}) {
+  const changed2 = last.then(() => updateNow(app, path, done, change3, query));
+  last = changed2;
+  return changed2;
+}
+async function updateNow(...[app, path, done, change3, query = {}]) {
+  app.tell("Sending the change \u2026");
+  try {
+    const current = await app.api.get(path);
+    const version2 = String(sub(current, "Version")["Index"]);
+    const [before2, after] = [sub(current, "Spec"), change3(sub(current, "Spec"))];
+    const isSame = !query["rollback"] && JSON.stringify(before2) === JSON.stringify(after);
+    if (!isSame) await app.api.post(`${path}/update`, after, { version: version2, ...query });
+    app.tell(isSame ? "Nothing was changed: it is so already." : done);
+    return true;
+  } catch (error) {
+    app.tell(`Not changed: ${error instanceof Error ? error.message : String(error)}`);
+    return false;
+  }
+}
+var KEEP_LOGIN = { registryAuthFrom: "spec" };
+function fault(typed) {
+  if (typed === "") return "Type how many tasks the service should have.";
+  const number3 = Number(typed);
+  if (number3 < 0) return "A service cannot have fewer than 0 tasks.";
+  return Number.isSafeInteger(number3) ? "" : `${typed} is not a number of whole tasks.`;
+}
+function doubt(service2, wanted) {
+  const { name, replicas } = service2;
+  const isLarge = Math.abs(wanted - replicas) >= MANY_TASKS || wanted === 0 && replicas > 0;
+  const further = resumed(service2);
+  if (!isLarge && !further) return "";
+  return `Scale ${name} from ${replicas.toLocaleString("en")} to ${wanted.toLocaleString("en")} tasks?${further}`;
+}
+var resumed = ({ update: update3, image: name }) => update3?.state.endsWith("paused") ? ` The update that was paused then goes on, with ${image(name)}.` : "";
+async function scaleTo(app, service2, input) {
+  const { id, name } = service2;
+  const [problem3, wanted] = [fault(input.value), Number(input.value)];
+  const question = doubt(service2, wanted);
+  if (problem3) app.tell(`Not scaled: ${problem3}`);
+  else if (!question || await ask2(question, "Scale")) {
+    const change3 = (spec) => ({ ...spec, Mode: { Replicated: { Replicas: wanted } } });
+    if (await update2(app, `/services/${id}`, `${name} is scaled to ${wanted}.`, change3, KEEP_LOGIN)) return;
+  }
+  input.value = String(app.swarm.services.get(id)?.replicas ?? 0);
+}
+async function changeImage(app, service2) {
+  const field2 = { "aria-labelledby": "question", value: image(service2.image), required: true, autocomplete: "off" };
+  const wanted = await ask2(`Image of ${service2.name}`, "Update", h("input", field2));
+  if (!wanted) return;
+  app.tell(`Asking the registry for ${wanted}.`);
+  const pinned = await pin(app, wanted);
+  const question = `No registry tells which image ${wanted} is. Nodes may get different ones, or none.`;
+  if (!pinned && image(service2.image) !== wanted && !await ask2(question, "Use it anyway")) return;
+  const change3 = (spec) => {
+    const template = sub(spec, "TaskTemplate");
+    const container = sub(template, "ContainerSpec");
+    const present = text(container, "Image");
+    const Image = pinned || (image(present) === wanted ? present : wanted);
+    return { ...spec, TaskTemplate: { ...template, ContainerSpec: { ...container, Image } } };
+  };
+  await update2(app, `/services/${service2.id}`, `${service2.name} is updated to ${wanted}.`, change3, KEEP_LOGIN);
+}
+async function pin(app, name) {
+  if (name.includes("@")) return name;
+  const tagged = /:[^/]+$/.test(name) ? name : `${name}:latest`;
+  try {
+    const found = await app.api.get(`/distribution/${tagged}/json`, {}, AbortSignal.timeout(LOOKUP_MAX));
+    const digest2 = text(sub(found, "Descriptor"), "digest");
+    return digest2 && `${tagged}@${digest2}`;
+  } catch {
+    return "";
+  }
+}
+async function restart(app, service2) {
+  if (!await ask2(`Replace all tasks of ${service2.name} by new ones?${resumed(service2)}`, "Restart")) return;
+  const change3 = (spec) => {
+    const template = sub(spec, "TaskTemplate");
+    return { ...spec, TaskTemplate: { ...template, ForceUpdate: Number(template["ForceUpdate"] ?? 0) + 1 } };
+  };
+  await update2(app, `/services/${service2.id}`, `The tasks of ${service2.name} are replaced.`, change3, KEEP_LOGIN);
+}
+async function rollBack(app, service2) {
+  const changes2 = differences(service2.spec, service2.previous ?? {});
+  if (!await ask2(`Undo the last change of ${service2.name}?`, "Roll back", changeList(changes2))) return;
+  const query = { rollback: "previous", registryAuthFrom: "previous-spec" };
+  await update2(app, `/services/${service2.id}`, `${service2.name} returns to its previous settings.`, (spec) => spec, query);
+}
+var button = (text2, onclick) => {
+  return h("button", { key: text2, type: "button", onclick }, text2);
+};
+function serviceActions(app, service2) {
+  if (!app.api.session.changes) return null;
+  return h(
+    "div.buttons",
+    null,
+    service2.mode === "replicated" && scaling(app, service2),
+    service2.image && button("Change image", () => changeImage(app, service2)),
+    !service2.mode.endsWith("job") && button("Restart tasks", () => restart(app, service2)),
+    service2.previous && button("Roll back", () => rollBack(app, service2))
+  );
+}
+function scaling(app, service2) {
+  const set2 = (event) => {
+    event.preventDefault();
+    return scaleTo(app, service2, event.target.elements[0]);
+  };
+  return h(
+    "form.scale",
+    { key: "scale", novalidate: true, onsubmit: set2 },
+    h("input", { type: "number", "aria-label": "Number of tasks", min: 0, step: 1, value: service2.replicas }),
+    h("button", { type: "submit" }, "Scale")
+  );
+}
+async function removeNode(app, node2) {
+  if (!await ask2(`Remove ${node2.name} from the swarm? To come back, it must join again.`, "Remove")) return;
+  try {
+    await app.api.delete(`/nodes/${node2.id}`);
+    app.tell(`${node2.name} is removed.`);
+  } catch (error) {
+    app.tell(`Not removed: ${error instanceof Error ? error.message : String(error)}`);
+  }
+}
+function nodeActions(app, node2) {
+  const isDown = node2.state === "down";
+  if (!app.api.session.changes) {
+    return isDown && h("p", null, "If it will not return: ", h("code", null, removal(app.swarm, node2, app.feed.ours)));
+  }
+  const set2 = (done, change3) => () => update2(app, `/nodes/${node2.id}`, done, (spec) => ({ ...spec, ...change3 }));
+  const drain = async () => {
+    if (await ask2(`Move all tasks of services away from ${node2.name}?`, "Drain")) {
+      await set2(`${node2.name} is drained.`, { Availability: "drain" })();
+    }
+  };
+  const turn = (role2, done) => async () => {
+    const reachability = role2 === "manager" ? "reachable" : "";
+    const question = `Make ${node2.name} a ${role2}? ${prospect(app.swarm.nodes.values(), { ...node2, reachability })}`;
+    if (await ask2(question, role2 === "manager" ? "Promote" : "Demote")) await set2(done, { Role: role2 })();
+  };
+  const isActive = node2.availability === "active";
+  const isLast = quorum(app.swarm.nodes.values()).managers === 1;
+  return h(
+    "div.buttons",
+    null,
+    isActive && button("Drain", drain),
+    // Without a container engine it would reject every task.
+    !isActive && node2.engine && button("Activate", set2(`${node2.name} takes tasks again.`, { Availability: "active" })),
+    node2.manager && !isLast && button("Demote to worker", turn("worker", `${node2.name} becomes a worker.`)),
+    !node2.manager && node2.state === "ready" && button("Promote to manager", turn("manager", `${node2.name} becomes a manager.`)),
+    isDown && !node2.manager && button("Remove", () => removeNode(app, node2)),
+    isDown && node2.manager && h("span.quiet", { key: "first" }, "Demote it before you remove it.")
+  );
+}
+function prospect(nodes2, changed2) {
+  const after = quorum([...nodes2].map((node2) => node2.id === changed2.id ? changed2 : node2));
+  return `The swarm then has ${count(after.managers, "manager")}, of which ${Math.max(0, after.spare) || "none"} may fail.`;
+}
+
+// src/logs.ts
+var logs_exports = {};
+__export(logs_exports, {
+  Log: () => Log,
+  frames: () => frames,
+  plainLines: () => plainLines
+});
+var LINES_MAX = 2e3;
+var LINE_MAX = 1 << 14;
+var TAIL = 200;
+var Log = class {
+  constructor(service2, terminal, changed2) {
+    this.service = service2;
+    this.terminal = terminal;
+    this.changed = changed2;
+  }
+  service;
+  terminal;
+  changed;
+  lines = [];
+  ended = "";
+  #stop = new AbortController();
+  #count = 0;
+  /** Read the log until it ends or `stop` is called. */
+  async follow(api) {
+    const query = { follow: "1", stdout: "1", stderr: "1", timestamps: "1", details: "1", tail: String(TAIL) };
+    try {
+      const answer = await api.open(`/services/${this.service}/logs`, query, this.#stop.signal);
+      const reader = answer.body?.getReader();
+      const split = this.terminal ? plainLines() : frames();
+      while (reader) {
+        const { done, value } = await reader.read();
+        if (done) break;
+        for (const [error, text2] of split(value)) this.#take(error, text2);
+        this.changed();
+      }
+      this.ended = "The log has ended.";
+    } catch (error) {
+      this.ended = error instanceof Error ? error.message : String(error);
+    }
+    if (!this.#stop.signal.aborted) this.changed();
+  }
+  stop() {
+    this.#stop.abort();
+  }
+  #take(error, raw) {
+    const [time3 = "", details2 = "", ...text2] = raw.replace(/\n$/, "").split(" ");
+    const task2 = /com\.docker\.swarm\.task\.id=(\w+)/.exec(details2)?.[1] ?? "";
+    this.#count += 1;
+    const words2 = plainLine(text2.join(" "));
+    const line = { number: this.#count, time: Date.parse(time3), task: task2, text: words2, error, shown: null };
+    let place = this.lines.length;
+    while (place > 0 && (this.lines[place - 1]?.time ?? 0) > line.time) place -= 1;
+    this.lines.splice(place, 0, line);
+    if (this.lines.length > LINES_MAX) this.lines.shift();
+  }
+};
+function frames() {
+  const decoder = new TextDecoder();
+  let rest = new Uint8Array();
+  return (data) => {
+    const all = new Uint8Array(rest.length + data.length);
+    all.set(rest);
+    all.set(data, rest.length);
+    const view = new DataView(all.buffer);
+    const found = [];
+    let at = 0;
+    while (at + 8 <= all.length && at + 8 + view.getUint32(at + 4) <= all.length) {
+      const end = at + 8 + view.getUint32(at + 4);
+      found.push([all[at] === 2, decoder.decode(all.subarray(at + 8, end))]);
+      at = end;
+    }
+    rest = all.slice(at);
+    return found;
+  };
+}
+function plainLines() {
+  const decoder = new TextDecoder();
+  let rest = [];
+  let length = 0;
+  return (data) => {
+    const [end = "", ...others] = decoder.decode(data, { stream: true }).split("\n");
+    if (length < LINE_MAX) rest.push(end.slice(0, LINE_MAX - length));
+    length += end.length;
+    const last3 = others.pop();
+    if (last3 === void 0) return [];
+    const lines2 = [rest.join(""), ...others.map((text2) => text2.slice(0, LINE_MAX))];
+    rest = [last3.slice(0, LINE_MAX)];
+    length = last3.length;
+    return lines2.map((text2) => [false, text2]);
+  };
+}
+
+// src/services.ts
+var UPDATES2 = {
+  updating: ["busy", "updating"],
+  paused: ["bad", "update paused"],
+  completed: ["good", "updated"],
+  rollback_started: ["busy", "rolling back"],
+  rollback_paused: ["bad", "rollback paused"],
+  rollback_completed: ["warn", "rolled back"]
+};
+var log2 = null;
+var filters = /* @__PURE__ */ new Map();
+function show5(app) {
+  const [id] = app.path;
+  if (!id) return overview(app);
+  const service2 = app.swarm.services.get(id);
+  if (service2) return one(app, service2);
+  return [h("h1", null, "This service was removed"), h("p", null, link("#/services", "All services"))];
+}
+function overview(app) {
+  const { swarm } = app;
+  if (swarm.services.size === 0) {
+    const example = h("code", null, "docker service create --name web --replicas 3 --publish 80:80 nginx");
+    return [h("h1", null, "Services"), empty("There are no services yet", "Create one: ", example)];
+  }
+  const columns2 = [
+    { title: "Name", cell: (service2) => link(`#/services/${service2.id}`, service2.name) },
+    { title: "Running", cell: (service2) => running(app, service2) },
+    { title: "Update", cell: (service2) => updateState(app, service2) },
+    { title: "Image", class: "wide text", cell: (service2) => h("code", null, image(service2.image)) },
+    { title: "Ports", class: "wide", cell: (service2) => service2.ports.join(", ") || "\u2013" }
+  ];
+  const rows = byName(swarm.services);
+  return [h("h1", null, "Services"), table("Services", columns2, rows, (service2) => service2.id)];
+}
+function running(app, service2) {
+  const { running: number3, wanted } = progress(service2, app.swarm.tasksOf(service2.id));
+  return state(toneOf(service2, number3, wanted), `${number3} of ${wanted}`);
+}
+function toneOf(service2, number3, wanted) {
+  if (wanted === 0) return "idle";
+  if (number3 >= wanted) return "good";
+  if (isUpdating(service2)) return "busy";
+  return number3 > 0 ? "warn" : "bad";
+}
+function updateState(app, { update: update3 }) {
+  const [tone, words2] = UPDATES2[update3?.state ?? ""] ?? [];
+  if (!update3 || !tone) return "\u2013";
+  if (update3.state !== "completed") return state(tone, words2 ?? "");
+  return h("span.quiet", null, ago(update3.completed, app.now));
+}
+function one(app, service2) {
+  const logged = app.path[1] === "log";
+  const tab = (href, text2, current) => h("li", { key: text2 }, h("a", { href, "aria-current": current && "page" }, text2));
+  return [
+    h(
+      "div.title",
+      null,
+      h("p", null, link("#/services", "Services")),
+      h("h1", null, h("bdi", null, service2.name)),
+      running(app, service2),
+      serviceActions(app, service2)
+    ),
+    h(
+      "ul.tabs",
+      { "aria-label": "Parts of the service" },
+      tab(`#/services/${service2.id}`, "Overview", !logged),
+      tab(`#/services/${service2.id}/log`, "Log", logged)
+    ),
+    logged ? logView(app, service2) : details(app, service2)
+  ];
+}
+function details(app, service2) {
+  const names2 = service2.networks.map((id) => app.swarm.networks.get(id)?.name ?? id);
+  return [
+    updateSection(app, service2),
+    tasks(app, service2),
+    h(
+      "section",
+      { key: "settings", "aria-labelledby": "settings" },
+      h("h2", { id: "settings" }, "Settings"),
+      facts(
+        ["Image", h("code", null, image(service2.image))],
+        ["Mode", service2.mode.replace("-", " ")],
+        ["Ports", service2.ports.join(", ")],
+        ["Networks", [...new Set(names2)].join(", ")],
+        ["Created", ago(service2.created, app.now)],
+        ["Changed", ago(service2.updated, app.now)]
+      )
+    ),
+    history2(app, service2)
+  ];
+}
+function updateSection(app, service2) {
+  const { previous } = service2;
+  if (!service2.update && !previous) return null;
+  const completed = service2.update?.completed ?? 0;
+  const update3 = completed > 0 && service2.updated - completed > 2e3 ? null : service2.update;
+  const changes2 = previous ? differences(previous, service2.spec) : [];
+  const [tone, words2] = UPDATES2[update3?.state ?? ""] ?? ["idle", "changed"];
+  const { running: done, wanted } = updated(service2, app.swarm.tasksOf(service2.id));
+  const time3 = update3?.completed || update3?.started || service2.updated;
+  return h(
+    "section.update",
+    { key: "update", "aria-labelledby": "update" },
+    h("h2", { id: "update" }, "Last update"),
+    h("p", null, state(tone, words2), " ", h("span.quiet", null, ago(time3, app.now))),
+    update3 && meter("New tasks that run", done, wanted, `${done} of ${wanted}`),
+    update3?.state.includes("paused") && h("p.problem", null, pauseCause(service2, app.swarm.tasksOf(service2.id))),
+    previous && changeList(changes2)
+  );
+}
+function tasks(app, service2) {
+  const { swarm } = app;
+  const shown2 = swarm.tasksOf(service2.id).filter((task2) => isWanted(task2) || !hasEnded(task2));
+  const columns2 = [
+    { title: "Task", cell: (task2) => taskPlace(task2, service2, swarm.nodes.get(task2.node)) },
+    { title: "State", cell: (task2) => state(taskTone(task2), task2.state) },
+    { title: "Node", class: "short", cell: (task2) => nodeOf(app, task2) },
+    { title: "Since", class: "short", cell: (task2) => ago(task2.since, app.now) },
+    { title: "Image", class: "wide text", cell: (task2) => h("code", null, image(task2.image)) }
+  ];
+  const isTroubled = troubles(swarm, app.now).some((trouble) => trouble.service === service2);
+  return h(
+    "section",
+    { key: "tasks", "aria-labelledby": "tasks" },
+    h("h2", { id: "tasks" }, "Tasks"),
+    shown2.length > 0 ? table(`Tasks of ${service2.name}`, columns2, shown2, (task2) => task2.id) : h("p", null, service2.replicas === 0 ? "The service is scaled to 0." : "It has no tasks."),
+    isTroubled && h("p", null, link(`#/why/${service2.id}`, "Why do some not run?"))
+  );
+}
+function nodeOf(app, task2) {
+  const node2 = app.swarm.nodes.get(task2.node);
+  return node2 ? link(`#/topology/${node2.id}`, node2.name) : "none yet";
+}
+function history2(app, service2) {
+  const found = moments(service2, app.swarm);
+  return h(
+    "section",
+    { key: "history", "aria-labelledby": "history" },
+    h("h2", { id: "history" }, "History"),
+    found.length === 0 && h("p.quiet", null, "Nothing happened since yesterday."),
+    h("ol.moments", null, found.map((moment) => happened(moment, app.now)))
+  );
+}
+function happened({ key, time: time3, bad, text: text2 }, now) {
+  const when = h("time", { datetime: new Date(time3).toISOString() }, clock(time3, now));
+  return h("li", { key, class: bad ? "bad" : "" }, when, h("span", null, sentence(text2)));
+}
+function logView(app, service2) {
+  const typed = (event) => {
+    filters.set(service2.id, event.target.value);
+    app.refresh();
+  };
+  const again = () => {
+    log2 = null;
+    app.refresh();
+  };
+  const filter2 = filters.get(service2.id) ?? "";
+  const words2 = filter2.toLowerCase();
+  const lines2 = (log2?.lines ?? []).filter((line) => line.text.toLowerCase().includes(words2));
+  const input = { type: "search", name: "filter", value: filter2, oninput: typed, autocomplete: "off" };
+  const follows = log2?.ended ? h("button", { type: "button", onclick: again }, "Follow again") : state("busy", "following");
+  return [
+    h(
+      "div.fields",
+      { key: "filter", role: "search" },
+      h("label", null, h("span", null, "Filter"), h("input", input)),
+      follows,
+      h("span.quiet", null, log2?.ended || count(lines2.length, "line"))
+    ),
+    h(
+      "div.log",
+      { key: "log", role: "log", "aria-live": "off", "aria-label": `Log of ${service2.name}`, tabindex: 0 },
+      lines2.length > 0 ? h("ol", null, lines2.map((line) => lineOf(app, line))) : h("p.quiet", null, filter2 ? "No line has these words." : "No lines yet.")
+    )
+  ];
+}
+function lineOf(app, line) {
+  if (line.shown) return line.shown;
+  const task2 = app.swarm.tasks.get(line.task);
+  const service2 = app.swarm.services.get(task2?.service ?? "");
+  const place = task2 ? taskPlace(task2, service2, app.swarm.nodes.get(task2.node)) : "removed";
+  const shown2 = h(
+    "li",
+    { key: String(line.number), class: line.error ? "error" : "" },
+    h("time", null, clock(line.time, app.now)),
+    h("span.task", null, place),
+    h("span.words", null, line.text)
+  );
+  if (task2) line.shown = shown2;
+  return shown2;
+}
+function follow4(app) {
+  const isOpen2 = app.path[1] === "log" && !(document.hidden && app.feed.line !== "live");
+  const service2 = isOpen2 ? app.swarm.services.get(app.path[0] ?? "") : void 0;
+  if (log2 && log2.service === service2?.id) return;
+  leave();
+  if (!service2) return;
+  const terminal = sub(sub(service2.spec, "TaskTemplate"), "ContainerSpec")["TTY"] === true;
+  log2 = new Log(service2.id, terminal, () => app.refresh());
+  void log2.follow(app.api);
+}
+function leave() {
+  log2?.stop();
+  log2 = null;
+}
+var SERVICES = { title: "Services", show: show5, follow: follow4, leave };
+
+// src/topology.ts
+var topology_exports = {};
+__export(topology_exports, {
+  TOPOLOGY: () => TOPOLOGY
+});
+
+// src/flight.ts
+var DURATION = 700;
+var TOGETHER_MAX = 40;
+var known = null;
+function flights(swarm) {
+  const before2 = known;
+  if (before2?.size === swarm.tasks.size && [...swarm.tasks.keys()].every((id) => before2.has(id))) return;
+  known = new Set(swarm.tasks.keys());
+  if (!before2 || matchMedia("(prefers-reduced-motion: reduce)").matches) return;
+  const arrived = [...swarm.tasks.values()].filter((task2) => !before2.has(task2.id) && task2.node !== "");
+  for (const task2 of arrived.slice(0, TOGETHER_MAX)) {
+    const old = predecessor(task2, swarm);
+    if (old && old.node !== task2.node) fly(block(old.id), block(task2.id));
+  }
+}
+function land() {
+  known = null;
+}
+function predecessor(task2, swarm) {
+  if (task2.slot === 0) return void 0;
+  return swarm.tasksOf(task2.service).find((other) => other.slot === task2.slot && other.created < task2.created);
+}
+var block = (id) => document.querySelector(`[data-task="${CSS.escape(id)}"]`);
+function fly(from, to) {
+  if (!from || !to) return;
+  const [start2, end] = [from.getBoundingClientRect(), to.getBoundingClientRect()];
+  const copy = to.cloneNode(true);
+  copy.removeAttribute("data-task");
+  copy.classList.add("flying");
+  copy.style.left = `${end.left}px`;
+  copy.style.top = `${end.top}px`;
+  document.body.append(copy);
+  const away = `translate(${start2.left - end.left}px, ${start2.top - end.top}px)`;
+  const timing = { duration: DURATION, easing: "cubic-bezier(0.3, 0, 0.2, 1)" };
+  copy.animate([{ transform: away }, { transform: "none" }], timing).onfinish = () => copy.remove();
+  to.animate([{ opacity: 0 }, { opacity: 0, offset: 0.95 }, { opacity: 1 }], timing);
+}
+
+// src/topology.ts
+var GOLDEN_ANGLE = 137.508;
+var BLOCKS_MAX = 100;
+var COLUMNS_FIRST = 50;
+var kept = /* @__PURE__ */ new Map();
+var columns = COLUMNS_FIRST;
+var seen = "";
+var last2 = null;
+function looksOf(services2) {
+  const names2 = services2.map((service2) => `${service2.id} ${service2.name}`).join("\n");
+  if (last2?.names === names2) return last2.found;
+  const short2 = codes(services2);
+  const found = services2.map(({ id }, place) => {
+    const hue = { "--hue": String((place * GOLDEN_ANGLE + 250) % 360) };
+    return [id, { code: short2.get(id) ?? "?", hue, place }];
+  });
+  last2 = { names: names2, found: new Map(found) };
+  kept.clear();
+  return last2.found;
+}
+function show6(app) {
+  const { swarm } = app;
+  const picked = app.path[0] ?? "";
+  const services2 = byName(swarm.services);
+  const looks = looksOf(services2);
+  const nodes2 = byName(swarm.nodes).sort((a, b) => rank2(a) - rank2(b));
+  const waiting = swarm.tasksOn("").filter(isWanted);
+  return [
+    h("h1", null, "Topology"),
+    legend(app, services2, looks, picked),
+    h(
+      "ul.columns",
+      {
+        class: swarm.services.has(picked) ? "picked" : "",
+        onclick: (event) => pick(app, event.target)
+      },
+      waiting.length > 0 && waitingColumn(app, waiting, looks, picked),
+      nodes2.slice(0, columns).map((node2) => column(app, node2, looks, picked))
+    ),
+    detail2(app, picked)
+  ];
+}
+function pick(app, target) {
+  const task2 = app.swarm.tasks.get(target.dataset["task"] ?? "");
+  if (!task2) return;
+  target.closest(".column")?.querySelector("a")?.focus({ preventScroll: true });
+  location.hash = `#/topology/${task2.service}`;
+}
+function reveal() {
+  const clicked = document.activeElement?.closest(".column");
+  const column2 = document.querySelector(".column.current") ?? clicked ?? document.querySelector(".column:has(.own)");
+  column2?.scrollIntoView({ block: "nearest" });
+  const legend2 = document.querySelector(".legend");
+  const current = legend2?.querySelector("[aria-current]")?.getBoundingClientRect();
+  if (!legend2 || !current) return;
+  const box = legend2.getBoundingClientRect();
+  if (current.top < box.top || current.bottom > box.bottom) legend2.scrollTop += current.top - box.top;
+}
+function follow5(app) {
+  const picked = app.path[0] ?? "";
+  if (picked && picked !== seen) reveal();
+  seen = picked;
+  if (columns < app.swarm.nodes.size) {
+    columns += COLUMNS_FIRST;
+    app.refresh();
+  } else {
+    flights(app.swarm);
+  }
+}
+function leave2() {
+  columns = COLUMNS_FIRST;
+  land();
+}
+var rank2 = (node2) => node2.manager ? 0 : 1;
+function legend(app, services2, looks, picked) {
+  if (services2.length === 0) return h("p", null, "There are no services yet. ", link("#/services", "Create one"));
+  return h(
+    "ul.legend",
+    { "aria-label": "Services" },
+    services2.map((service2) => {
+      const current = service2.id === picked;
+      return h(
+        "li",
+        { key: service2.id },
+        h(
+          "a",
+          { href: current ? "#/topology" : `#/topology/${service2.id}`, "aria-current": current && "true" },
+          h("span.block", { style: looks.get(service2.id)?.hue, "aria-hidden": "true" }, looks.get(service2.id)?.code),
+          h("bdi", null, service2.name),
+          h("span.quiet", null, counts(app, service2))
+        )
+      );
+    })
+  );
+}
+function counts(app, service2) {
+  const { running: running2, wanted } = progress(service2, app.swarm.tasksOf(service2.id));
+  return `${running2}/${wanted}`;
+}
+function column(app, node2, looks, picked) {
+  const stamp = `${app.swarm.revisionOf(node2.id)} ${picked}`;
+  const before2 = kept.get(node2.id);
+  if (before2?.stamp === stamp) return before2.column;
+  const tasks2 = app.swarm.tasksOn(node2.id);
+  const current = node2.id === picked;
+  const href = current ? "#/topology" : `#/topology/${node2.id}`;
+  const classes = [current && "current", node2.state === "ready" || "away"].filter(Boolean).join(" ");
+  const made2 = h(
+    "li.column",
+    { key: node2.id, "data-node": node2.id, class: classes },
+    h(
+      "div.head",
+      null,
+      h("a", { href, "aria-current": current && "true" }, h("bdi", null, node2.name)),
+      node2.leader ? h("span.tag", null, "leader") : node2.manager && h("span.tag", null, "manager")
+    ),
+    isOpen(node2) ? room(node2, tasks2) : h("p", null, nodeState(node2)),
+    blocks(app, visibleTasks(tasks2), looks, picked)
+  );
+  kept.set(node2.id, { stamp, column: made2 });
+  return made2;
+}
+function room(node2, tasks2) {
+  const { cpus: have, cpusReserved, memory, memoryReserved } = capacity(node2, tasks2);
+  const free = `${cpus(have - cpusReserved)} free`;
+  return h(
+    "div.room",
+    null,
+    meter("CPU", cpusReserved, have, free),
+    meter("Mem", memoryReserved, memory, `${bytes(Math.max(0, memory - memoryReserved))} free`)
+  );
+}
+function waitingColumn(app, tasks2, looks, picked) {
+  return h(
+    "li.column.waiting",
+    { key: "waiting", "data-node": "" },
+    h("div.head", null, h("a", { href: "#/why" }, "No node yet")),
+    h("p", null, state("warn", `${count(tasks2.length, "task")} waiting`)),
+    blocks(app, tasks2, looks, picked)
+  );
+}
+function blocks(app, tasks2, looks, picked) {
+  const { services: services2, nodes: nodes2 } = app.swarm;
+  const more = tasks2.length - BLOCKS_MAX;
+  const place = ({ service: service2 }) => more > 0 && service2 === picked ? -1 : looks.get(service2)?.place ?? 0;
+  const shown2 = [...tasks2].sort((a, b) => place(a) - place(b)).slice(0, BLOCKS_MAX).map((task2) => {
+    const tone = taskTone(task2);
+    const own = task2.service === picked ? " own" : "";
+    const name = taskName(task2, services2.get(task2.service), nodes2.get(task2.node));
+    return h(
+      "i",
+      {
+        key: task2.id,
+        class: `block ${tone}${own}`,
+        "data-task": task2.id,
+        "data-state": task2.state,
+        style: looks.get(task2.service)?.hue,
+        title: `${name}: ${task2.state}`
+      },
+      looks.get(task2.service)?.code ?? "?"
+    );
+  });
+  return [
+    h("div.blocks", { "aria-hidden": "true" }, shown2),
+    more > 0 && h("p.quiet", { "aria-hidden": "true" }, `and ${count(more, "more task")}`),
+    h("p.unseen", null, spoken(tasks2))
+  ];
+}
+function spoken(tasks2) {
+  const counts2 = /* @__PURE__ */ new Map();
+  for (const task2 of tasks2) counts2.set(task2.state, (counts2.get(task2.state) ?? 0) + 1);
+  const parts = [...counts2].map(([word, number3]) => `${number3} ${word}`);
+  return parts.length > 0 ? `Tasks: ${parts.join(", ")}` : "No tasks";
+}
+function detail2(app, picked) {
+  const { swarm } = app;
+  const node2 = swarm.nodes.get(picked);
+  const service2 = swarm.services.get(picked);
+  if (!node2 && !service2) return null;
+  const tasks2 = node2 ? visibleTasks(swarm.tasksOn(picked)) : visibleTasks(swarm.tasksOf(picked));
+  const other = node2 ? { title: "Service", cell: (task2) => serviceLink(swarm.services.get(task2.service), task2) } : { title: "Node", cell: (task2) => nodeLink(swarm.nodes.get(task2.node)) };
+  const columns2 = [
+    other,
+    { title: "Slot", class: "number wide", cell: (task2) => task2.slot || "\u2013" },
+    { title: "State", cell: (task2) => state(taskTone(task2), task2.state) },
+    { title: "Since", class: "short", cell: (task2) => ago(task2.since, app.now) }
+  ];
+  if (tasks2.some((task2) => task2.error)) {
+    columns2.push({ title: "Message", class: "wide text", cell: (task2) => task2.error });
+  }
+  const title = node2 ? node2.name : service2?.name ?? "";
+  return h(
+    "section.detail",
+    { "aria-labelledby": "picked" },
+    h("h2", { id: "picked" }, node2 ? "Node " : "Service ", h("bdi", null, title)),
+    h("a.close", { href: "#/topology" }, "Close"),
+    node2 && h("p.quiet", null, describe(node2)),
+    node2 && nodeActions(app, node2),
+    service2 && h("p", null, link(`#/services/${service2.id}`, "Updates and log")),
+    table(`Tasks of ${title}`, columns2, tasks2, (task2) => task2.id)
+  );
+}
+function describe(node2) {
+  const labels = Object.entries(node2.labels).map(([name, value]) => value ? `${name}=${value}` : name);
+  const size = node2.cpus ? `${count(Number(cpus(node2.cpus)), "CPU")}, ${bytes(node2.memory)}` : "";
+  return [node2.address, node2.platform, size, node2.engine ? "" : "no container engine", ...labels].filter(Boolean).join(" \xB7 ");
+}
+function serviceLink(service2, task2) {
+  return service2 ? link(`#/services/${service2.id}`, service2.name) : task2.service.slice(0, 12);
+}
+function nodeLink(node2) {
+  return node2 ? link(`#/topology/${node2.id}`, node2.name) : "none yet";
+}
+var TOPOLOGY = { title: "Topology", show: show6, follow: follow5, leave: leave2 };
+
+// src/why.ts
+var FRESH = 15e3;
+var ASKED_MAX2 = 20;
+var NAMES_MAX = 12;
+var STOCK = "This daemon does not tell why each node refuses a task. Managers of swarmd do.";
+var verdicts = /* @__PURE__ */ new Map();
+var asking = false;
+function show7(app) {
+  const [picked] = app.path;
+  const all = troubles(app.swarm, app.now);
+  const found = picked ? all.filter((trouble) => trouble.service.id === picked) : all;
+  const others = picked && all.length > found.length && h("p", null, link("#/why", "Show all services"));
+  const name = app.swarm.services.get(picked ?? "")?.name;
+  return [
+    h("h1", null, "Why does it not run?"),
+    others,
+    found.length === 0 && empty(name ? `All tasks of ${name} run` : "All tasks run", "Tasks that wait or fail are explained here."),
+    found.map((trouble) => card(app, trouble)),
+    found.length > 0 && !app.feed.ours && h("p.quiet", null, STOCK)
+  ];
+}
+function card(app, { service: service2, cases, summary: summary2 }) {
+  const { running: running2, wanted } = progress(service2, app.swarm.tasksOf(service2.id));
+  const id = `why-${service2.id}`;
+  return h(
+    "section.trouble",
+    { key: service2.id, "data-service": service2.id, "aria-labelledby": id },
+    h(
+      "div.title",
+      null,
+      h("h2", { id }, link(`#/services/${service2.id}`, service2.name)),
+      state(running2 === 0 && wanted > 0 ? "bad" : "warn", `${running2} of ${wanted} run`)
+    ),
+    cases.length === 0 && h("p", null, summary2),
+    grouped(cases).map((group) => reasonOf(app, service2.id, group))
+  );
+}
+function reasonOf(app, service2, { reason: reason2, cases }) {
+  const failures = cases.reduce((sum, one2) => sum + one2.failures, 0);
+  const last3 = cases.reduce((latest, one2) => Math.max(latest, one2.failed?.since ?? 0), 0);
+  const hasLog = cases.some((one2) => one2.failed?.state === "failed");
+  return h(
+    "div.reason",
+    { key: reason2 },
+    h("p", null, h("strong", null, reason2)),
+    h(
+      "p.quiet",
+      null,
+      affected(app, cases),
+      failures > 0 && ` Failed at least ${count(failures, "time")}, last ${ago(last3, app.now)}.`
+    ),
+    h("p", null, advice(reason2), " ", hasLog && link(`#/services/${service2}/log`, "Show the log")),
+    refusals(cases)
+  );
+}
+function affected(app, cases) {
+  const slots2 = cases.map(({ task: task2 }) => task2.slot).filter((slot) => slot > 0);
+  const which = slots2.length === 0 ? count(cases.length, "task") : `${slots2.length === 1 ? "Task" : "Tasks"} ${list(slots2.map(String), NAMES_MAX)}`;
+  const ids = new Set(cases.map(({ task: task2, failed }) => task2.node || (failed?.node ?? "")));
+  const nodes2 = [...ids].flatMap((id) => app.swarm.nodes.get(id)?.name ?? []);
+  return nodes2.length > 0 ? `${which} on ${list(nodes2, NAMES_MAX)}.` : `${which}, on no node yet.`;
+}
+function refusals(cases) {
+  const found = cases.map(({ task: task2 }) => verdicts.get(task2.id)?.found ?? []).find((one2) => one2.length > 0);
+  if (!found) return null;
+  const rows = found.map(
+    ({ reason: reason2, nodes: nodes2 }) => h(
+      "div",
+      { key: reason2 },
+      h("dt", null, list(nodes2, NAMES_MAX)),
+      h("dd", null, reason2 ? sentence(reason2) : "Fits.")
+    )
+  );
+  return h("dl.refusals", null, rows);
+}
+function toAsk(app) {
+  const groups = troubles(app.swarm, app.now).flatMap((trouble) => grouped(trouble.cases));
+  const tasks2 = groups.flatMap(({ cases }) => cases.find(({ task: task2 }) => task2.state === "pending")?.task.id ?? []);
+  return tasks2.slice(0, ASKED_MAX2).filter((id) => app.now - (verdicts.get(id)?.time ?? 0) > FRESH);
+}
+async function ask3(app, tasks2) {
+  asking = true;
+  for (const id of verdicts.keys()) if (!app.swarm.tasks.has(id)) verdicts.delete(id);
+  for (const id of tasks2) {
+    let found = [];
+    try {
+      found = byReason(items(await app.api.get(`/tasks/${id}/why`), "Nodes"));
+    } catch {
+    }
+    verdicts.set(id, { time: Date.now(), found });
+  }
+  asking = false;
+  app.refresh();
+}
+function byReason(nodes2) {
+  const groups = [...Map.groupBy(nodes2, (node2) => text(node2, "Reason"))].map(([reason2, own]) => {
+    return { reason: reason2, nodes: own.map((node2) => text(node2, "Hostname")).sort() };
+  });
+  return groups.sort((a, b) => b.nodes.length - a.nodes.length);
+}
+function follow6(app) {
+  if (!app.feed.ours || asking) return;
+  const tasks2 = toAsk(app);
+  if (tasks2.length > 0) void ask3(app, tasks2);
+}
+var WHY = { title: "Why not running?", show: show7, follow: follow6 };
+
+// src/main.ts
+var VIEWS = {
+  cluster: CLUSTER,
+  topology: TOPOLOGY,
+  services: SERVICES,
+  why: WHY,
+  join: JOIN,
+  networks: NETWORKS,
+  audit: AUDIT
+};
+var BRAND = h("strong.brand", null, h("img", { src: "icon.svg", alt: "" }), "Swarm");
+var CLOCK = 1e4;
+var FRAME_MAX = 1e3;
+var PAUSE_MAX = 100;
+var REST = 4;
+var NEWS = 8e3;
+var [top, nav, main, news] = ["top", "nav", "main", "news"].map((id) => document.getElementById(id));
+function route() {
+  const [name = "", ...path] = location.hash.replace(/^#\/?/, "").split("/");
+  return Object.hasOwn(VIEWS, name) ? [name, path] : ["cluster", []];
+}
+var Page = class {
+  constructor(session) {
+    this.session = session;
+    this.#api = new Api(session);
+    this.#feed = new Feed(this.#api, this.#swarm, () => this.refresh());
+  }
+  session;
+  #swarm = new Swarm();
+  #api;
+  #feed;
+  #due = false;
+  #isOver = false;
+  /** The time until which the page rests, because it has just been shown. */
+  #rests = 0;
+  #view = "";
+  #address = "";
+  async run() {
+    window.addEventListener("hashchange", () => this.#show());
+    document.querySelector(".skip")?.addEventListener("click", (event) => {
+      event.preventDefault();
+      main.focus();
+    });
+    main.addEventListener("keydown", (event) => {
+      if (event.key === "Escape") main.querySelector(".detail .close")?.click();
+    });
+    window.setInterval(() => this.refresh(), CLOCK);
+    this.#show();
+    return this.#feed.run().finally(() => this.#isOver = true);
+  }
+  /** Show the page soon, once for all changes until then. */
+  refresh() {
+    if (this.#due) return;
+    this.#due = true;
+    window.setTimeout(() => {
+      const frame = requestAnimationFrame(() => {
+        window.clearTimeout(late);
+        this.#show();
+      });
+      const late = window.setTimeout(() => {
+        cancelAnimationFrame(frame);
+        this.#show();
+      }, FRAME_MAX);
+    }, this.#rests - performance.now());
+  }
+  #show() {
+    if (this.#isOver) return;
+    this.#due = false;
+    const begun = performance.now();
+    const [name, path] = route();
+    const view = VIEWS[name] ?? CLUSTER;
+    const app = {
+      api: this.#api,
+      feed: this.#feed,
+      swarm: this.#swarm,
+      path,
+      now: Date.now(),
+      refresh: () => this.refresh(),
+      tell
+    };
+    const loaded = this.#swarm.nodes.size > 0;
+    patch(top, this.#header(loaded));
+    patch(nav, navigation(name, app));
+    patch(main, loaded ? view.show(app) : this.#waiting());
+    document.documentElement.dataset["live"] = { live: "yes", connecting: "no", lost: "lost" }[this.#feed.line];
+    main.dataset["view"] = name;
+    if (loaded) view.follow?.(app);
+    if (loaded && (!this.#view || this.#address !== location.hash)) this.#arrived(name);
+    const ended = performance.now();
+    this.#rests = ended + Math.min(PAUSE_MAX, REST * (ended - begun));
+  }
+  /** Start at the top, at the link to where the user was, or stay at the link that was followed. */
+  #arrived(name) {
+    const isOther = this.#view !== name;
+    if (this.#view && isOther) VIEWS[this.#view]?.leave?.();
+    const isBack = this.#address.startsWith(`${location.hash}/`);
+    const back = isBack ? main.querySelector(`a[href="${CSS.escape(this.#address)}"]`) : null;
+    if (this.#view && (isOther || document.activeElement === document.body)) {
+      if (!back) window.scrollTo(0, 0);
+      (back ?? main).focus({ preventScroll: !back });
+    }
+    const current = nav.querySelector("[aria-current]")?.getBoundingClientRect();
+    const links = nav.querySelector("ul");
+    if (current && links) {
+      const place = links.getBoundingClientRect();
+      links.scrollLeft += current.left - place.left - (place.width - current.width) / 2;
+    }
+    document.title = `${main.querySelector("h1")?.textContent ?? ""} \xB7 Swarm`;
+    this.#view = name;
+    this.#address = location.hash;
+  }
+  #waiting() {
+    if (this.#feed.line === "connecting") return h("p.waiting", null, "Reading the swarm \u2026");
+    return [
+      h("h1", null, "The swarm cannot be read"),
+      h("p", null, this.#swarm.lost),
+      h("p", null, "The page tries again by itself. A browser can show it in five windows at a time.")
+    ];
+  }
+  #header(loaded) {
+    const { line } = this.#feed;
+    const { lost, heard } = this.#swarm;
+    const words2 = { connecting: "connecting", live: "live", lost: heard ? `as of ${clock(heard, Date.now())}` : "not connected" };
+    const tone = line === "live" ? "good" : line === "lost" ? "bad" : "busy";
+    return [
+      BRAND,
+      // In its place, so that the page does not jump when the connection is lost.
+      loaded && (line === "lost" ? h("span.problem", null, lost) : h("span.where", null, this.session.daemon)),
+      h("span.right", null, !this.session.changes && h("span.tag", null, "read-only"), state(tone, words2[line]))
+    ];
+  }
+};
+var silence2 = 0;
+function tell(text2) {
+  patch(news, text2);
+  window.clearTimeout(silence2);
+  silence2 = window.setTimeout(() => patch(news), NEWS);
+}
+function navigation(current, app) {
+  const urgent = notices(app.swarm, app.now, app.feed.ours).filter((notice) => notice.level !== "note").length;
+  const links = Object.entries(VIEWS).map(([name, view]) => {
+    const badge = name === "cluster" && urgent > 0;
+    return h(
+      "li",
+      { key: name },
+      h(
+        "a",
+        { href: `#/${name}`, "aria-current": name === current && "page" },
+        view.title,
+        badge && h("span.badge", { "aria-label": count(urgent, "warning") }, urgent)
+      )
+    );
+  });
+  return h("ul", null, links);
+}
+function over() {
+  document.title = "Session over \xB7 Swarm";
+  document.documentElement.dataset["live"] = "no";
+  patch(top, BRAND);
+  patch(nav);
+  patch(
+    main,
+    h("h1", null, "This page has no session"),
+    h("p", null, "Each address works once, in one browser, until its program ends. Get a new one:"),
+    h("pre", null, "swarmctl ui")
+  );
+}
+async function start() {
+  try {
+    const session = await openSession();
+    lend(session);
+    await new Page(session).run().catch((error) => {
+      if (!(error instanceof SessionOver) || session.identity) throw error;
+      location.reload();
+    });
+  } catch (error) {
+    if (!(error instanceof SessionOver)) throw error;
+    over();
+  }
+}
+
+// src/page.ts
+if (document.getElementById("main")) await start();
+export {
+  actions_exports as actions,
+  attention_exports as attention,
+  certificate_exports as certificate,
+  dom_exports as dom,
+  feed_exports as feed,
+  history_exports as history,
+  logs_exports as logs,
+  model_exports as model,
+  objects_exports as objects,
+  reasons_exports as reasons,
+  topology_exports as topology
+};
