@@ -78,17 +78,17 @@ async function ask(method: string, secret: string): Promise<Session | null> {
   return session;
 }
 
-/** Calls to the daemon within one session. They work between `connect` and `disconnect`. */
+/** Calls to the daemon within one session. After `disconnect` they fail until `connect`. */
 export class Api {
   #version = `1.${OLDEST}`;
-  #connected = false;
+  #connected = true; // the server has just answered for the session
 
   constructor(readonly session: Session) {}
 
   /** Check who answers, and choose the newest API version that the daemon and this page know. */
   async connect(): Promise<void> {
     // When the server has ended, another user of the machine can listen at its port.
-    if (this.session.identity && !(await isServer(this.session.identity))) throw new SessionOver();
+    if (!this.#connected && this.session.identity && !(await isServer(this.session.identity))) throw new SessionOver();
     this.#connected = true;
     const answer = await this.#fetch("/api/_ping", {}, READ_MAX);
     const minor = Number(/^1\.(\d+)$/.exec(answer.headers.get("Api-Version") ?? "")?.[1]);

@@ -11,8 +11,7 @@ export function validity(pem: string): Validity | null {
   const body = /-----BEGIN CERTIFICATE-----([^-]+)-----END/.exec(pem)?.[1];
   if (body === undefined) return null;
   try {
-    const data = Uint8Array.from(atob(body.replace(/\s/g, "")), (letter) => letter.charCodeAt(0));
-    return read(data);
+    return read(atob(body));
   } catch {
     return null;
   }
@@ -25,20 +24,20 @@ interface Element {
 }
 
 /** Read one DER element at `at`. Its length has one byte, or up to four after their number. */
-function element(data: Uint8Array, at: number): Element {
-  const tag = data[at] ?? 0;
-  let length = data[at + 1] ?? 0;
+function element(data: string, at: number): Element {
+  const tag = data.charCodeAt(at);
+  let length = data.charCodeAt(at + 1);
   let start = at + 2;
   if (length > 0x80) {
     const size = length & 0x7f;
     length = 0;
-    for (const byte of data.subarray(start, start + size)) length = length * 256 + byte;
+    for (const byte of data.slice(start, start + size)) length = length * 256 + byte.charCodeAt(0);
     start += size;
   }
   return { tag, start, end: start + length };
 }
 
-function read(data: Uint8Array): Validity | null {
+function read(data: string): Validity | null {
   const signed = element(data, element(data, 0).start);
   let field = element(data, signed.start);
   if (field.tag === 0xa0) field = element(data, field.end); // the version, which may be missing
@@ -49,8 +48,8 @@ function read(data: Uint8Array): Validity | null {
   return start && end ? { start, end } : null;
 }
 
-function time(data: Uint8Array, { tag, start, end }: Element): number {
-  const digits = String.fromCharCode(...data.subarray(start, end));
+function time(data: string, { tag, start, end }: Element): number {
+  const digits = data.slice(start, end);
   // Years have two digits in a UTCTime and four in a GeneralizedTime.
   const century = Number(digits.slice(0, 2)) < 50 ? "20" : "19";
   const full = tag === 0x17 ? century + digits : digits;

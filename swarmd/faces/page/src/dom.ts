@@ -21,9 +21,9 @@ const shown = new WeakMap<Element, readonly Flat[]>();
 
 /** Describe an element. `tag` may end with classes: "p.note.small". */
 export function h(tag: string, props?: Props | null, ...children: Child[]): Described {
-  const [name = "div", ...classes] = tag.split(".");
   const own = props ?? {};
-  if (classes.length === 0) return { tag: name, props: own, children: flat(children) };
+  if (!tag.includes(".")) return { tag, props: own, children: flat(children) };
+  const [name = "div", ...classes] = tag.split(".");
   const all = own["class"] ? [...classes, own["class"]] : classes;
   return { tag: name, props: { ...own, class: all.join(" ") }, children: flat(children) };
 }
@@ -41,7 +41,9 @@ function flat(children: readonly Child[], into: Flat[] = []): Flat[] {
 /** Make the children of `parent` look as described. The focus stays where it was. */
 export function patch(parent: Element, ...children: Child[]): void {
   const focused = document.activeElement;
-  patchChildren(parent, shown.get(parent) ?? [], flat(children));
+  const after = flat(children);
+  patchChildren(parent, shown.get(parent) ?? [], after);
+  shown.set(parent, after);
   if (focused instanceof HTMLElement && focused !== document.activeElement && focused.isConnected) {
     focused.focus({ preventScroll: true });
   }
@@ -57,7 +59,6 @@ function sameKind(before: Flat, after: Flat): boolean {
 }
 
 function patchChildren(parent: Element, before: readonly Flat[], after: readonly Flat[]): void {
-  shown.set(parent, after);
   const nodes = Array.from(parent.childNodes);
   const from = matches(before, after);
   const kept = new Set(from);
@@ -103,9 +104,8 @@ function matches(before: readonly Flat[], after: readonly Flat[]): number[] {
 function create(item: Flat): Node {
   if (typeof item === "string") return document.createTextNode(harmless(item));
   const element = document.createElement(item.tag);
-  for (const [name, value] of Object.entries(item.props)) set(element, name, undefined, value);
-  shown.set(element, item.children);
-  for (const child of item.children) element.appendChild(create(child));
+  for (const name in item.props) set(element, name, undefined, item.props[name]);
+  for (const child of item.children) element.append(typeof child === "string" ? harmless(child) : create(child));
   return element;
 }
 

@@ -18,16 +18,27 @@ export const isWanted = (task: Task): boolean =>
 /** Whether a task holds its reservations on its node. */
 export const isHeld = (task: Task): boolean => !hasEnded(task) && task.node !== "";
 
+/** Return `derive` with a cache. Objects and lists of the model are replaced, never changed. */
+export function remembered<From extends object, To>(derive: (from: From) => To): (from: From) => To {
+  const known = new WeakMap<From, To>();
+  return (from) => known.get(from) ?? (known.set(from, derive(from)).get(from) as To);
+}
+
 export interface Progress {
   readonly running: number;
   readonly wanted: number;
 }
 
+/** Return the tasks that should keep running, and how many of them run. */
+const liveTasks = remembered((tasks: readonly Task[]) => {
+  const live = tasks.filter((task) => task.desired === "running" || task.desired === "ready");
+  return { live, running: live.filter((task) => task.state === "running").length };
+});
+
 /** Return how many tasks of a service run, and how many should. For a job, count those that are done. */
 export function progress(service: Service, tasks: readonly Task[]): Progress {
   if (service.mode.endsWith("job")) return jobProgress(service, tasks);
-  const live = tasks.filter((task) => task.desired === "running" || task.desired === "ready");
-  const running = live.filter((task) => task.state === "running").length;
+  const { live, running } = liveTasks(tasks);
   if (service.mode === "replicated") return { running, wanted: service.replicas };
   return { running, wanted: new Set(live.map((task) => task.node)).size };
 }
@@ -54,8 +65,7 @@ export function isSettled(service: Service, tasks: readonly Task[]): boolean {
 /** Return how many slots of a service have a task made since its update began. */
 export function updated(service: Service, tasks: readonly Task[]): Progress {
   const started = service.update?.started ?? 0;
-  const live = tasks.filter((task) => task.desired === "running" || task.desired === "ready");
-  const renewed = live.filter((task) => task.created >= started && task.state === "running");
+  const renewed = liveTasks(tasks).live.filter((task) => task.created >= started && task.state === "running");
   return { running: renewed.length, wanted: progress(service, tasks).wanted };
 }
 

@@ -137,11 +137,11 @@ export class Feed {
   }
 
   async #readAll(signal: AbortSignal): Promise<void> {
-    const [nodes, services, networks, tasks] = await Promise.all([
+    const [tasks, nodes, services, networks] = await Promise.all([
+      this.api.list("/tasks", {}, signal), // first, because it takes longest
       this.api.list("/nodes", {}, signal),
       this.api.list("/services", {}, signal),
       this.api.list("/networks", { filters: { scope: ["swarm"] } }, signal),
-      this.api.list("/tasks", {}, signal),
       this.#readCluster(signal),
     ]);
     this.swarm.listNodes(nodes.map(objects.node));
@@ -174,9 +174,9 @@ export class Feed {
   /** Throw when the daemon hangs or its swarm has no leader. Streams are only silent then. */
   async #watch(signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
-      await this.api.get("/swarm", {}, signal);
       this.swarm.heard = Date.now();
       await sleep(5 * SECOND);
+      await this.api.get("/swarm", {}, signal);
     }
   }
 

@@ -30,6 +30,7 @@ const CLOCK = 10_000; // milliseconds after which texts like "3 minutes ago" are
 const FRAME_MAX = 1000; // milliseconds to wait for a frame. A browser makes none for a hidden page.
 const PAUSE_MAX = 100; // milliseconds that a change may wait for others
 const REST = 4; // how much longer the page rests than it works, while much changes
+const SAVED_MAX = 300; // milliseconds of earlier rest that count, so that a few changes in a row do not wait
 const NEWS = 8000; // milliseconds for which a message is shown
 
 const [top, nav, main, news] = ["top", "nav", "main", "news"].map((id) => document.getElementById(id)) as [
@@ -71,7 +72,8 @@ class Page {
       if (event.key === "Escape") main.querySelector<HTMLElement>(".detail .close")?.click();
     });
     window.setInterval(() => this.refresh(), CLOCK);
-    this.#show();
+    // Later, so that the first calls do not wait for the layout.
+    window.setTimeout(() => this.refresh(), PAUSE_MAX);
     return this.#feed.run().finally(() => (this.#isOver = true));
   }
 
@@ -115,7 +117,8 @@ class Page {
     if (loaded) view.follow?.(app);
     if (loaded && (!this.#view || this.#address !== location.hash)) this.#arrived(name);
     const ended = performance.now();
-    this.#rests = ended + Math.min(PAUSE_MAX, REST * (ended - begun));
+    const owed = Math.max(this.#rests, begun - SAVED_MAX) + (1 + REST) * (ended - begun);
+    this.#rests = Math.min(ended + PAUSE_MAX, owed);
   }
 
   /** Start at the top, at the link to where the user was, or stay at the link that was followed. */

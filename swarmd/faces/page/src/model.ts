@@ -1,7 +1,7 @@
 // The state of the swarm in this page, kept up to date from lists and from single changes.
 
 import type { Validity } from "./certificate.js";
-import { hasEnded } from "./facts.js";
+import { hasEnded, remembered } from "./facts.js";
 import type { Cluster, Network, Node, Service, Task } from "./objects.js";
 
 interface Stored {
@@ -186,12 +186,14 @@ function same(before: Stored, after: Stored): boolean {
   return one.leader === other.leader && one.reachability === other.reachability;
 }
 
-// Made once: `localeCompare` with options makes one for each comparison.
-const NAMES = new Intl.Collator("en", { numeric: true });
+/** Return a text by which "node-2" comes before "Node-10". The browser's collation is slow to load. */
+const sortKey = remembered(({ name }: { readonly name: string }) =>
+  name.toLowerCase().replace(/\d+/g, (digits) => digits.padStart(20, "0")),
+);
 
 /** Return the objects in the order of their names. */
 export function byName<T extends { readonly name: string; readonly id: string }>(
   found: ReadonlyMap<string, T>,
 ): T[] {
-  return [...found.values()].sort((a, b) => NAMES.compare(a.name, b.name) || order(a.id, b.id));
+  return [...found.values()].sort((a, b) => order(sortKey(a), sortKey(b)) || order(a.id, b.id));
 }

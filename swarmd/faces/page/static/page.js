@@ -56,15 +56,16 @@ async function ask(method, secret) {
   return session;
 }
 var Api = class {
+  // the server has just answered for the session
   constructor(session) {
     this.session = session;
   }
   session;
   #version = `1.${OLDEST}`;
-  #connected = false;
+  #connected = true;
   /** Check who answers, and choose the newest API version that the daemon and this page know. */
   async connect() {
-    if (this.session.identity && !await isServer(this.session.identity)) throw new SessionOver();
+    if (!this.#connected && this.session.identity && !await isServer(this.session.identity)) throw new SessionOver();
     this.#connected = true;
     const answer = await this.#fetch("/api/_ping", {}, READ_MAX);
     const minor = Number(/^1\.(\d+)$/.exec(answer.headers.get("Api-Version") ?? "")?.[1]);
@@ -165,20 +166,19 @@ function validity(pem) {
   const body = /-----BEGIN CERTIFICATE-----([^-]+)-----END/.exec(pem)?.[1];
   if (body === void 0) return null;
   try {
-    const data = Uint8Array.from(atob(body.replace(/\s/g, "")), (letter) => letter.charCodeAt(0));
-    return read(data);
+    return read(atob(body));
   } catch {
     return null;
   }
 }
 function element(data, at) {
-  const tag = data[at] ?? 0;
-  let length = data[at + 1] ?? 0;
+  const tag = data.charCodeAt(at);
+  let length = data.charCodeAt(at + 1);
   let start2 = at + 2;
   if (length > 128) {
     const size = length & 127;
     length = 0;
-    for (const byte of data.subarray(start2, start2 + size)) length = length * 256 + byte;
+    for (const byte of data.slice(start2, start2 + size)) length = length * 256 + byte.charCodeAt(0);
     start2 += size;
   }
   return { tag, start: start2, end: start2 + length };
@@ -194,7 +194,7 @@ function read(data) {
   return start2 && end ? { start: start2, end } : null;
 }
 function time(data, { tag, start: start2, end }) {
-  const digits = String.fromCharCode(...data.subarray(start2, end));
+  const digits = data.slice(start2, end);
   const century = Number(digits.slice(0, 2)) < 50 ? "20" : "19";
   const full = tag === 23 ? century + digits : digits;
   const [, year, month, day2, hour, minute, second] = /^(\d{4})(\d\d)(\d\d)(\d\d)(\d\d)(\d\d)Z$/.exec(full) ?? [];
@@ -209,10 +209,17 @@ var isLeft = (task2) => task2.state === "unknown";
 var isBroken = (task2) => BROKEN.has(task2.state);
 var isWanted = (task2) => task2.desired === "running" || task2.desired === "ready" || task2.desired === "complete";
 var isHeld = (task2) => !hasEnded(task2) && task2.node !== "";
+function remembered(derive) {
+  const known2 = /* @__PURE__ */ new WeakMap();
+  return (from) => known2.get(from) ?? known2.set(from, derive(from)).get(from);
+}
+var liveTasks = remembered((tasks2) => {
+  const live = tasks2.filter((task2) => task2.desired === "running" || task2.desired === "ready");
+  return { live, running: live.filter((task2) => task2.state === "running").length };
+});
 function progress(service2, tasks2) {
   if (service2.mode.endsWith("job")) return jobProgress(service2, tasks2);
-  const live = tasks2.filter((task2) => task2.desired === "running" || task2.desired === "ready");
-  const running2 = live.filter((task2) => task2.state === "running").length;
+  const { live, running: running2 } = liveTasks(tasks2);
   if (service2.mode === "replicated") return { running: running2, wanted: service2.replicas };
   return { running: running2, wanted: new Set(live.map((task2) => task2.node)).size };
 }
@@ -232,8 +239,7 @@ function isSettled(service2, tasks2) {
 }
 function updated(service2, tasks2) {
   const started = service2.update?.started ?? 0;
-  const live = tasks2.filter((task2) => task2.desired === "running" || task2.desired === "ready");
-  const renewed = live.filter((task2) => task2.created >= started && task2.state === "running");
+  const renewed = liveTasks(tasks2).live.filter((task2) => task2.created >= started && task2.state === "running");
   return { running: renewed.length, wanted: progress(service2, tasks2).wanted };
 }
 function quorum(nodes2) {
@@ -433,9 +439,11 @@ function same(before2, after) {
   const [one2, other] = [before2, after];
   return one2.leader === other.leader && one2.reachability === other.reachability;
 }
-var NAMES = new Intl.Collator("en", { numeric: true });
+var sortKey = remembered(
+  ({ name }) => name.toLowerCase().replace(/\d+/g, (digits) => digits.padStart(20, "0"))
+);
 function byName(found) {
-  return [...found.values()].sort((a, b) => NAMES.compare(a.name, b.name) || order(a.id, b.id));
+  return [...found.values()].sort((a, b) => order(sortKey(a), sortKey(b)) || order(a.id, b.id));
 }
 
 // src/reasons.ts
@@ -765,9 +773,9 @@ __export(dom_exports, {
 });
 var shown = /* @__PURE__ */ new WeakMap();
 function h(tag, props, ...children) {
-  const [name = "div", ...classes] = tag.split(".");
   const own = props ?? {};
-  if (classes.length === 0) return { tag: name, props: own, children: flat(children) };
+  if (!tag.includes(".")) return { tag, props: own, children: flat(children) };
+  const [name = "div", ...classes] = tag.split(".");
   const all = own["class"] ? [...classes, own["class"]] : classes;
   return { tag: name, props: { ...own, class: all.join(" ") }, children: flat(children) };
 }
@@ -782,7 +790,9 @@ function flat(children, into = []) {
 }
 function patch(parent, ...children) {
   const focused = document.activeElement;
-  patchChildren(parent, shown.get(parent) ?? [], flat(children));
+  const after = flat(children);
+  patchChildren(parent, shown.get(parent) ?? [], after);
+  shown.set(parent, after);
   if (focused instanceof HTMLElement && focused !== document.activeElement && focused.isConnected) {
     focused.focus({ preventScroll: true });
   }
@@ -795,7 +805,6 @@ function sameKind(before2, after) {
   return before2.tag === after.tag && before2.props.key === after.props.key;
 }
 function patchChildren(parent, before2, after) {
-  shown.set(parent, after);
   const nodes2 = Array.from(parent.childNodes);
   const from = matches(before2, after);
   const kept2 = new Set(from);
@@ -838,9 +847,8 @@ function matches(before2, after) {
 function create(item) {
   if (typeof item === "string") return document.createTextNode(harmless(item));
   const element2 = document.createElement(item.tag);
-  for (const [name, value] of Object.entries(item.props)) set(element2, name, void 0, value);
-  shown.set(element2, item.children);
-  for (const child of item.children) element2.appendChild(create(child));
+  for (const name in item.props) set(element2, name, void 0, item.props[name]);
+  for (const child of item.children) element2.append(typeof child === "string" ? harmless(child) : create(child));
   return element2;
 }
 function change(node2, before2, after) {
@@ -1473,11 +1481,12 @@ var Feed = class {
     }
   }
   async #readAll(signal) {
-    const [nodes2, services2, networks, tasks2] = await Promise.all([
+    const [tasks2, nodes2, services2, networks] = await Promise.all([
+      this.api.list("/tasks", {}, signal),
+      // first, because it takes longest
       this.api.list("/nodes", {}, signal),
       this.api.list("/services", {}, signal),
       this.api.list("/networks", { filters: { scope: ["swarm"] } }, signal),
-      this.api.list("/tasks", {}, signal),
       this.#readCluster(signal)
     ]);
     this.swarm.listNodes(nodes2.map(node));
@@ -1507,9 +1516,9 @@ var Feed = class {
   /** Throw when the daemon hangs or its swarm has no leader. Streams are only silent then. */
   async #watch(signal) {
     while (!signal.aborted) {
-      await this.api.get("/swarm", {}, signal);
       this.swarm.heard = Date.now();
       await sleep(5 * SECOND);
+      await this.api.get("/swarm", {}, signal);
     }
   }
   #takeTask(change3) {
@@ -2935,6 +2944,7 @@ var CLOCK = 1e4;
 var FRAME_MAX = 1e3;
 var PAUSE_MAX = 100;
 var REST = 4;
+var SAVED_MAX = 300;
 var NEWS = 8e3;
 var [top, nav, main, news] = ["top", "nav", "main", "news"].map((id) => document.getElementById(id));
 function route() {
@@ -2967,7 +2977,7 @@ var Page = class {
       if (event.key === "Escape") main.querySelector(".detail .close")?.click();
     });
     window.setInterval(() => this.refresh(), CLOCK);
-    this.#show();
+    window.setTimeout(() => this.refresh(), PAUSE_MAX);
     return this.#feed.run().finally(() => this.#isOver = true);
   }
   /** Show the page soon, once for all changes until then. */
@@ -3009,7 +3019,8 @@ var Page = class {
     if (loaded) view.follow?.(app);
     if (loaded && (!this.#view || this.#address !== location.hash)) this.#arrived(name);
     const ended = performance.now();
-    this.#rests = ended + Math.min(PAUSE_MAX, REST * (ended - begun));
+    const owed = Math.max(this.#rests, begun - SAVED_MAX) + (1 + REST) * (ended - begun);
+    this.#rests = Math.min(ended + PAUSE_MAX, owed);
   }
   /** Start at the top, at the link to where the user was, or stay at the link that was followed. */
   #arrived(name) {
