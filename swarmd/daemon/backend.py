@@ -40,7 +40,7 @@ from swarmd.rpc.peer import Caller
 
 if TYPE_CHECKING:
     from swarmd.cluster.audit import Kept
-    from swarmd.cluster.store import Event
+    from swarmd.cluster.store import Event, Store
     from swarmd.manager.manager import Manager
     from swarmd.manager.watch import StoreWatch
     from swarmd.worker.agent import LocalEngine
@@ -300,14 +300,19 @@ class NodeBackend:
     def task_changes(self) -> Iterator[StoredTasks]:
         """Yield a reader for the changes of tasks in this manager's own copy of the store."""
         with self._manager().changes(_is_task) as changes:
-            yield StoredTasks(changes)
+            yield StoredTasks(self._manager().store, changes)
 
 
 class StoredTasks:
     """The changes of tasks in this manager's store, in the form that the REST API reads."""
 
-    def __init__(self, changes: StoreWatch) -> None:
+    def __init__(self, store: Store, changes: StoreWatch) -> None:
+        self._store = store
         self._changes = changes
+
+    def all(self) -> list[api.Task]:
+        """Return all tasks as they are now."""
+        return self._store.view().all(api.Task)
 
     async def next(self) -> list[TaskChange]:
         """Return the next changes.

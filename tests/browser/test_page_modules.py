@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page, Route
 
+from swarmd import api
 from swarmd.cluster.model.names import MANAGER_ROLE
+from swarmd.faces.engineapi.convert.task import task_json, task_row
 from swarmd.faces.page.files import find_file
 from tests.harness.browser import Browser, require_browser
 from tests.harness.ca_kit import NOW as CA_NOW
@@ -341,6 +343,29 @@ def test_a_new_role_is_asked_for_with_what_follows(
     nodes = [{"id": at, "reachability": one} for at, one in enumerate(managers)]
     changed = {**nodes[-1], "reachability": reachability}
     assert said in call(page, "actions", "prospect", nodes, changed)
+
+
+def test_the_row_of_a_task_says_the_same_as_its_json(page: Page) -> None:
+    task = api.Task(id="t", service_id="s", node_id="n", slot=2)
+    task.meta.version.index, task.job_iteration.index = 3, 4
+    task.meta.created_at.FromNanoseconds(1_800_000_000_123_999_999)
+    task.status.timestamp.FromNanoseconds(1_800_000_001_500_000_000)
+    task.status.state, task.desired_state = api.TaskState.FAILED, api.TaskState.SHUTDOWN
+    task.status.err, task.status.container.exit_code = "broken", 5
+    task.spec.container.image = "web:1"
+    reserved = task.spec.resources.reservations
+    reserved.nano_cpus, reserved.memory_bytes = 6, 7
+    task.networks.add(addresses=["10.0.0.2/24", "fd00::2/64"]).network.id = "back"
+    whole = call(page, "objects", "task", task_json(task, (1, 50)))
+    assert all(whole.values()), "each field needs a value here"
+    assert call(page, "objects", "row", task_row(task)) == whole
+
+
+def test_names_are_sorted_by_their_numbers_and_not_by_case(page: Page) -> None:
+    script = """(names) => modules.model
+      .byName(new Map(names.map((name) => [name, { name, id: name }]))).map(({ name }) => name)"""
+    names = ["db", "node-2", "Node-10", "node-10a", "Web"]
+    assert page.evaluate(script, names[::-1]) == names
 
 
 # Shows the topology with tasks that are made here, because their JSON would be 10 MB.

@@ -110,8 +110,13 @@ class FakeControl:
 class FakeTasks:
     """Changes of tasks, made by the test."""
 
-    def __init__(self, batches: Channel[list[TaskChange]]) -> None:
+    def __init__(self, stored: list[api.Task], batches: Channel[list[TaskChange]]) -> None:
+        self._stored = stored
         self._batches = batches
+
+    def all(self) -> list[api.Task]:
+        """Return the tasks that the test has stored."""
+        return self._stored
 
     async def next(self) -> list[TaskChange]:
         """Return what the test has put into the channel next."""
@@ -134,6 +139,7 @@ class FakeBackend:
     asked: list[tuple[str, Any]] = field(default_factory=list)
     fails: dict[str, Exception] = field(default_factory=dict)
     messages: Channel[api.WatchMessage] = field(default_factory=lambda: Channel(100))
+    stored_tasks: list[api.Task] = field(default_factory=list)
     tasks: Channel[list[TaskChange]] = field(default_factory=lambda: Channel(100))
     becomes: LocalState | None = None
     stock_leader: str = ""
@@ -214,7 +220,7 @@ class FakeBackend:
     def task_changes(self) -> Iterator[FakeTasks]:
         """Watch the changes that the test puts into `tasks`."""
         self._do("task_changes", None)
-        yield FakeTasks(self.tasks)
+        yield FakeTasks(self.stored_tasks, self.tasks)
 
 
 @dataclass

@@ -47,6 +47,23 @@ async def test_changes_arrive_line_by_line_until_the_watch_ends(tmp_path: Path) 
         await connection.close()
 
 
+@pytest.mark.parametrize("lines", [[], ["ab"], ["ab", "c"]])
+async def test_the_list_of_tasks_comes_before_their_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lines: list[str]
+) -> None:
+    monkeypatch.setattr(taskchanges, "ROWS_PER_LINE", 2)
+    hidden = a_task("x")
+    hidden.spec.attachment.container_id = "c1"
+    backend = FakeBackend(stored_tasks=[hidden, *map(a_task, "".join(lines))])
+    backend.tasks.put_nowait([TaskChange("create", a_task("new"))])
+    backend.tasks.put_nowait([])
+    async with asyncio.timeout(20), serving(tmp_path, backend) as rest:
+        reply = await rest.call("GET", f"{PATH}?list=1")
+    *listed, change = map(json.loads, reply.body.splitlines())
+    assert ["".join(row[0] for row in line["Rows"]) for line in listed] == [*lines, ""]
+    assert change["Task"]["ID"] == "new"
+
+
 async def test_a_watch_ends_with_its_reader(tmp_path: Path) -> None:
     backend = FakeBackend()
     async with asyncio.timeout(20), serving(tmp_path, backend) as rest:

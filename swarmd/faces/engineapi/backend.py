@@ -152,6 +152,10 @@ class TaskChange(NamedTuple):
 class TaskWatch(Protocol):
     """The changes of tasks from now on, for one reader."""
 
+    def all(self) -> Sequence[api.Task]:
+        """Return all tasks as they are now."""
+        ...
+
     async def next(self) -> Sequence[TaskChange]:
         """Wait for changes of tasks, and return those made by one entry of the Raft log.
 

@@ -55,6 +55,33 @@ def task_json(task: api.Task, version: tuple[int, int], spec: Json | None = None
     return out
 
 
+def task_row(task: api.Task) -> tuple[object, ...]:
+    """Return what the web page shows of a task. `row` in its objects.ts reads this.
+
+    Times are milliseconds since 1970.
+    """
+    meta, status, spec = task.meta, task.status, task.spec
+    since, created, reserved = status.timestamp, meta.created_at, spec.resources.reservations
+    return (
+        task.id,
+        meta.version.index,
+        task.service_id,
+        task.node_id,
+        task.slot,
+        task.job_iteration.index,
+        _state_word(status.state),
+        _state_word(task.desired_state),
+        since.seconds * 1000 + since.nanos // 1_000_000,
+        created.seconds * 1000 + created.nanos // 1_000_000,
+        status.err,
+        status.container.exit_code,
+        spec.container.image,
+        reserved.nano_cpus,
+        reserved.memory_bytes,
+        [(each.network.id, address) for each in task.networks for address in each.addresses],
+    )
+
+
 def _volume_json(volume: api.VolumeAttachment) -> Json:
     out: Json = {}
     put(out, "ID", volume.id)

@@ -5,6 +5,9 @@ so followers answer too, and readers cost the leader nothing.
 
 With `events=SECONDS` the answer also has the swarm's events since that time, as GET /events sends
 them. Browsers allow few connections, so a page must get everything with one.
+
+With `list=1` the answer begins with all tasks, as short rows. They take a fraction of the time of
+GET /tasks to write and to read.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from swarmd.faces.engineapi.backend import TaskChange, TaskWatch
 from swarmd.faces.engineapi.call import RestCall, encode_json
 from swarmd.faces.engineapi.context import Context, why_no_manager
 from swarmd.faces.engineapi.convert.common import Json
+from swarmd.faces.engineapi.convert.task import task_row
 from swarmd.faces.engineapi.errors import bad_request, plain
 from swarmd.faces.engineapi.routes import Table
 from swarmd.faces.engineapi.timestamps import unix_nanos
@@ -29,6 +33,8 @@ from swarmd.http.hijack import when_lost
 
 # Maximum seconds for a reader to take the changes of one log entry. A slower one is disconnected.
 WRITE_SECONDS = 30.0
+# Tasks on one line of the list. After each line, some 5 ms, other work of the manager has its turn.
+ROWS_PER_LINE = 500
 
 
 async def task_changes(context: Context, call: RestCall) -> web.StreamResponse:
@@ -52,6 +58,8 @@ async def task_changes(context: Context, call: RestCall) -> web.StreamResponse:
             _events(context, call) as events,
         ):
             await response.prepare(call.request)
+            if call.flag("list"):
+                await _send_list(response, watch)
             async with Tasks() as tasks:
                 if events is not None:
                     tasks.spawn(_send_events(response, *events, watch), "page-events")
@@ -81,6 +89,16 @@ def _events(context: Context, call: RestCall) -> Iterator[tuple[list[Json], Chan
         raise bad_request(f"invalid value for 'events': {error}") from None
     with context.events.listen() as channel:
         yield context.events.past(since, None), channel
+
+
+async def _send_list(response: web.StreamResponse, watch: TaskWatch) -> None:
+    """Send the tasks that GET /tasks shows, then a line without rows. Raises `OSError`."""
+    tasks = [task for task in watch.all() if task.spec.WhichOneof("runtime") in ("container", None)]
+    for start in (*range(0, len(tasks), ROWS_PER_LINE), len(tasks)):
+        rows = [task_row(task) for task in tasks[start : start + ROWS_PER_LINE]]
+        if not await _write(response, encode_json({"Rows": rows})):
+            raise ConnectionError("the reader is gone or too slow")
+        await asyncio.sleep(0)
 
 
 async def _send_events(

@@ -1,6 +1,6 @@
 // Keep the model up to date: read everything once, then follow the daemon's streams.
 //
-// swarmd sends events and the changes of tasks in one stream. A stock daemon sends only events, so
+// swarmd sends events, tasks and their changes in one stream. A stock daemon sends only events, so
 // its tasks are read again: those of the services that changed or are not at their desired state
 // about once a second, all about every two. Each reading is followed by a pause of a hundred times
 // its duration, so that an open page costs the manager at most about 1 % of a processor.
@@ -9,9 +9,10 @@ import { Api, Refused, SessionOver, lines } from "./api.js";
 import { isSettled } from "./facts.js";
 import type { Swarm } from "./model.js";
 import * as objects from "./objects.js";
-import type { Json } from "./objects.js";
+import type { Json, Task } from "./objects.js";
 
 export type Line = "connecting" | "live" | "lost";
+type Stream = AsyncGenerator<Json>;
 type Kind = "node" | "service" | "network";
 
 const SECOND = 1000;
@@ -107,9 +108,9 @@ export class Feed {
     // The stream is opened first, so that no change is missed while the lists are read.
     const changes = await this.#openChanges(since, signal);
     const query = { filters: { scope: ["swarm"] }, since };
-    const stream = changes ?? (await this.api.open("/events", query, signal));
+    const stream = lines(changes ?? (await this.api.open("/events", query, signal)));
     this.ours = changes !== null;
-    await this.#readAll(signal);
+    await this.#readAll(stream, signal);
     this.line = "live";
     this.swarm.lost = "";
     connected();
@@ -126,19 +127,19 @@ export class Feed {
     return (last === undefined ? now / SECOND - PAST_SECONDS : (last + 1) / SECOND).toFixed(3);
   }
 
-  /** Open the stream with the changes of tasks and the events, or return null if there is none. */
+  /** Open the stream with the tasks, their changes and the events, or return null if there is none. */
   async #openChanges(events: string, signal: AbortSignal): Promise<Response | null> {
     try {
-      return await this.api.open("/swarmd/tasks/changes", { events }, signal);
+      return await this.api.open("/swarmd/tasks/changes", { events, list: "1" }, signal);
     } catch (error) {
       if (error instanceof Refused && [400, 404, 405, 501].includes(error.status)) return null;
       throw error;
     }
   }
 
-  async #readAll(signal: AbortSignal): Promise<void> {
+  async #readAll(stream: Stream, signal: AbortSignal): Promise<void> {
     const [tasks, nodes, services, networks] = await Promise.all([
-      this.api.list("/tasks", {}, signal), // first, because it takes longest
+      this.ours ? listed(stream) : this.api.list("/tasks", {}, signal).then((all) => all.map(objects.task)),
       this.api.list("/nodes", {}, signal),
       this.api.list("/services", {}, signal),
       this.api.list("/networks", { filters: { scope: ["swarm"] } }, signal),
@@ -147,7 +148,7 @@ export class Feed {
     this.swarm.listNodes(nodes.map(objects.node));
     this.swarm.listServices(services.map(objects.service));
     this.swarm.listNetworks(networks.map(objects.network));
-    this.swarm.listTasks(tasks.map(objects.task));
+    this.swarm.listTasks(tasks);
   }
 
   async #readCluster(signal: AbortSignal): Promise<void> {
@@ -163,8 +164,8 @@ export class Feed {
     this.swarm.cluster = objects.cluster(cluster);
   }
 
-  async #followStream(stream: Response, begun: number): Promise<void> {
-    for await (const line of lines(stream)) {
+  async #followStream(stream: Stream, begun: number): Promise<void> {
+    for await (const line of stream) {
       if ("Task" in line) this.#takeTask(line);
       else this.#takeEvent(line, begun);
       this.changed();
@@ -280,6 +281,18 @@ export class Feed {
       if (!isSettled(service, this.swarm.tasksOf(service.id))) ids.add(service.id);
     }
     return [...ids].filter((id) => services.has(id));
+  }
+}
+
+/** Read the tasks with which swarmd's stream begins. A line without rows ends them. */
+async function listed(stream: Stream): Promise<Task[]> {
+  const tasks: Task[] = [];
+  for (;;) {
+    const { done, value } = await stream.next();
+    if (done) throw new Refused(503, "The connection was lost.");
+    const rows = objects.items(value, "Rows");
+    if (rows.length === 0) return tasks;
+    tasks.push(...rows.map(objects.row));
   }
 }
 

@@ -69,7 +69,6 @@ export interface Task {
   readonly desired: string;
   readonly since: number;
   readonly created: number;
-  readonly message: string;
   readonly error: string;
   readonly exit: number;
   readonly image: string;
@@ -221,7 +220,6 @@ export function task(json: Json): Task {
     desired: text(json, "DesiredState"),
     since: time(status, "Timestamp"),
     created: time(json, "CreatedAt"),
-    message: text(status, "Message"),
     error: text(status, "Err"),
     exit: number(sub(status, "ContainerStatus"), "ExitCode"),
     image: text(sub(spec, "ContainerSpec"), "Image"),
@@ -229,6 +227,28 @@ export function task(json: Json): Task {
     memory: number(reserved, "MemoryBytes"),
     addresses: items(json, "NetworksAttachments").flatMap(attached),
   };
+}
+
+/** Read a task from the list at the start of swarmd's stream. `task_row` of the daemon writes it. */
+export function row(values: Json): Task {
+  return {
+    id: values[0],
+    version: values[1],
+    service: values[2],
+    node: values[3],
+    slot: values[4],
+    iteration: values[5],
+    state: values[6],
+    desired: values[7],
+    since: values[8],
+    created: values[9],
+    error: values[10],
+    exit: values[11],
+    image: values[12],
+    cpus: values[13],
+    memory: values[14],
+    addresses: values[15],
+  } as Task;
 }
 
 function attached(json: Json): [string, string][] {

@@ -366,9 +366,9 @@ var Swarm = class {
   }
   /** Take a list of tasks. Those in its scope that are not listed are gone. */
   listTasks(tasks2, inScope = () => true) {
-    const listed = new Set(tasks2.map((task2) => task2.id));
+    const listed2 = new Set(tasks2.map((task2) => task2.id));
     for (const task2 of [...this.tasks.values()]) {
-      if (inScope(task2) && !listed.has(task2.id)) this.removeTask(task2.id);
+      if (inScope(task2) && !listed2.has(task2.id)) this.removeTask(task2.id);
     }
     for (const task2 of tasks2) this.putTask(task2);
   }
@@ -419,13 +419,13 @@ var Groups = class {
     return sorted;
   }
 };
-function replace(kept2, listed, asked) {
+function replace(kept2, listed2, asked) {
   const changed2 = [];
-  const found = new Set(listed.map((item) => item.id));
+  const found = new Set(listed2.map((item) => item.id));
   for (const id of asked ?? [...kept2.keys()]) {
     if (!found.has(id) && kept2.delete(id)) changed2.push(id);
   }
-  for (const item of listed) {
+  for (const item of listed2) {
     const before2 = kept2.get(item.id);
     if (before2?.version !== void 0 && before2.version > (item.version ?? 0)) continue;
     if (before2 && same(before2, item)) continue;
@@ -894,6 +894,7 @@ __export(objects_exports, {
   items: () => items,
   network: () => network,
   node: () => node,
+  row: () => row,
   service: () => service,
   sub: () => sub,
   task: () => task,
@@ -1010,13 +1011,32 @@ function task(json) {
     desired: text(json, "DesiredState"),
     since: time2(status, "Timestamp"),
     created: time2(json, "CreatedAt"),
-    message: text(status, "Message"),
     error: text(status, "Err"),
     exit: number(sub(status, "ContainerStatus"), "ExitCode"),
     image: text(sub(spec, "ContainerSpec"), "Image"),
     cpus: number(reserved, "NanoCPUs"),
     memory: number(reserved, "MemoryBytes"),
     addresses: items(json, "NetworksAttachments").flatMap(attached)
+  };
+}
+function row(values) {
+  return {
+    id: values[0],
+    version: values[1],
+    service: values[2],
+    node: values[3],
+    slot: values[4],
+    iteration: values[5],
+    state: values[6],
+    desired: values[7],
+    since: values[8],
+    created: values[9],
+    error: values[10],
+    exit: values[11],
+    image: values[12],
+    cpus: values[13],
+    memory: values[14],
+    addresses: values[15]
   };
 }
 function attached(json) {
@@ -1090,11 +1110,11 @@ function table(caption, columns2, rows, keyOf2) {
   const head = columns2.map(({ title, class: kind }) => {
     return h("th", { scope: "col", class: kind }, title || h("span.unseen", null, "Actions"));
   });
-  const body = rows.slice(0, ROWS_MAX).map((row) => {
+  const body = rows.slice(0, ROWS_MAX).map((row2) => {
     const cells = columns2.map(({ cell, class: kind }, at) => {
-      return h(at === 0 ? "th" : "td", { scope: at === 0 ? "row" : null, class: kind }, cell(row));
+      return h(at === 0 ? "th" : "td", { scope: at === 0 ? "row" : null, class: kind }, cell(row2));
     });
-    return h("tr", { key: keyOf2(row) }, cells);
+    return h("tr", { key: keyOf2(row2) }, cells);
   });
   return h(
     "div.scroll",
@@ -1454,9 +1474,9 @@ var Feed = class {
     const since = this.#unseenSince(begun);
     const changes2 = await this.#openChanges(since, signal);
     const query = { filters: { scope: ["swarm"] }, since };
-    const stream = changes2 ?? await this.api.open("/events", query, signal);
+    const stream = lines(changes2 ?? await this.api.open("/events", query, signal));
     this.ours = changes2 !== null;
-    await this.#readAll(signal);
+    await this.#readAll(stream, signal);
     this.line = "live";
     this.swarm.lost = "";
     connected();
@@ -1471,19 +1491,18 @@ var Feed = class {
     const last3 = this.swarm.happenings.at(-1)?.time;
     return (last3 === void 0 ? now / SECOND - PAST_SECONDS : (last3 + 1) / SECOND).toFixed(3);
   }
-  /** Open the stream with the changes of tasks and the events, or return null if there is none. */
+  /** Open the stream with the tasks, their changes and the events, or return null if there is none. */
   async #openChanges(events, signal) {
     try {
-      return await this.api.open("/swarmd/tasks/changes", { events }, signal);
+      return await this.api.open("/swarmd/tasks/changes", { events, list: "1" }, signal);
     } catch (error) {
       if (error instanceof Refused && [400, 404, 405, 501].includes(error.status)) return null;
       throw error;
     }
   }
-  async #readAll(signal) {
+  async #readAll(stream, signal) {
     const [tasks2, nodes2, services2, networks] = await Promise.all([
-      this.api.list("/tasks", {}, signal),
-      // first, because it takes longest
+      this.ours ? listed(stream) : this.api.list("/tasks", {}, signal).then((all) => all.map(task)),
       this.api.list("/nodes", {}, signal),
       this.api.list("/services", {}, signal),
       this.api.list("/networks", { filters: { scope: ["swarm"] } }, signal),
@@ -1492,7 +1511,7 @@ var Feed = class {
     this.swarm.listNodes(nodes2.map(node));
     this.swarm.listServices(services2.map(service));
     this.swarm.listNetworks(networks.map(network));
-    this.swarm.listTasks(tasks2.map(task));
+    this.swarm.listTasks(tasks2);
   }
   async #readCluster(signal) {
     const [info, cluster2] = await Promise.all([
@@ -1507,7 +1526,7 @@ var Feed = class {
     this.swarm.cluster = cluster(cluster2);
   }
   async #followStream(stream, begun) {
-    for await (const line of lines(stream)) {
+    for await (const line of stream) {
       if ("Task" in line) this.#takeTask(line);
       else this.#takeEvent(line, begun);
       this.changed();
@@ -1616,6 +1635,16 @@ var Feed = class {
     return [...ids].filter((id) => services2.has(id));
   }
 };
+async function listed(stream) {
+  const tasks2 = [];
+  for (; ; ) {
+    const { done, value } = await stream.next();
+    if (done) throw new Refused(503, "The connection was lost.");
+    const rows = items(value, "Rows");
+    if (rows.length === 0) return tasks2;
+    tasks2.push(...rows.map(row));
+  }
+}
 function read4(event) {
   const actor = sub(event, "Actor");
   const attributes = Object.entries(sub(actor, "Attributes"));
@@ -1815,7 +1844,7 @@ async function create2(app) {
 }
 function arrivals2(app) {
   const found = [...app.swarm.nodes.values()].filter((node2) => before && !before.has(node2.id));
-  const row = (node2) => h(
+  const row2 = (node2) => h(
     "li",
     { key: node2.id, "data-joined": node2.id },
     link(`#/topology/${node2.id}`, node2.name),
@@ -1826,7 +1855,7 @@ function arrivals2(app) {
     "section",
     { key: "arrivals", "aria-labelledby": "arrivals", "aria-live": "polite" },
     h("h2", { id: "arrivals" }, "New nodes"),
-    found.length > 0 ? h("ul.arrivals", null, found.map(row)) : h("p", null, "They appear here when they join.")
+    found.length > 0 ? h("ul.arrivals", null, found.map(row2)) : h("p", null, "They appear here when they join.")
   );
 }
 function openTokens(app) {
