@@ -59,6 +59,15 @@ function sameKind(before: Flat, after: Flat): boolean {
 }
 
 function patchChildren(parent: Element, before: readonly Flat[], after: readonly Flat[]): void {
+  const isAlike = before.length === after.length && before.every((was, at) => sameKind(was, after[at] as Flat));
+  if (!isAlike || after.length === 0) return rearrange(parent, before, after);
+  for (let at = 0, node = parent.firstChild; node && at < after.length; at += 1, node = node.nextSibling) {
+    if (before[at] !== after[at]) change(node, before[at] as Flat, after[at] as Flat);
+  }
+}
+
+/** Add, remove and move children, and change those that stay. */
+function rearrange(parent: Element, before: readonly Flat[], after: readonly Flat[]): void {
   const nodes = Array.from(parent.childNodes);
   const from = matches(before, after);
   const kept = new Set(from);

@@ -805,6 +805,13 @@ function sameKind(before2, after) {
   return before2.tag === after.tag && before2.props.key === after.props.key;
 }
 function patchChildren(parent, before2, after) {
+  const isAlike = before2.length === after.length && before2.every((was, at) => sameKind(was, after[at]));
+  if (!isAlike || after.length === 0) return rearrange(parent, before2, after);
+  for (let at = 0, node2 = parent.firstChild; node2 && at < after.length; at += 1, node2 = node2.nextSibling) {
+    if (before2[at] !== after[at]) change(node2, before2[at], after[at]);
+  }
+}
+function rearrange(parent, before2, after) {
   const nodes2 = Array.from(parent.childNodes);
   const from = matches(before2, after);
   const kept2 = new Set(from);
