@@ -381,6 +381,7 @@ CROWDED = """async ([nodes, service, task, number]) => {
   const api = { session: { changes: false } };
   patch(main, TOPOLOGY.show({ api, swarm, path: ["web"], now: Date.now() }));
   const found = { elements: main.querySelectorAll("*").length, text: main.textContent };
+  TOPOLOGY.leave();
   patch(main);
   return found;
 }"""
@@ -393,6 +394,30 @@ def test_the_topology_of_very_many_tasks_stays_small(page: Page) -> None:
     assert found["elements"] < 10_000
     assert found["text"].count("and 2900 more tasks") == 10
     assert f"The first 1000 of {number} are shown." in found["text"]
+
+
+@pytest.mark.parametrize("old", ["running", "shutdown"])
+def test_a_task_that_waited_flies_from_the_former_node_of_its_slot(page: Page, old: str) -> None:
+    script = """([nodes, service, steps]) => {
+      const { objects: read, model: { Swarm }, topology: { TOPOLOGY }, dom: { patch } } = modules;
+      const [main, swarm] = [document.querySelector("main"), new Swarm()];
+      const app = { swarm, path: [], now: Date.now() };
+      swarm.listNodes(nodes.map(read.node));
+      swarm.listServices([read.service(service)]);
+      const found = steps.map((task) => {
+        swarm.putTask(read.task(task));
+        patch(main, TOPOLOGY.show(app));
+        TOPOLOGY.follow(app);
+        return [...document.querySelectorAll(".flying")].map((one) => one.remove()).length;
+      });
+      TOPOLOGY.leave();
+      patch(main);
+      return found;
+    }"""
+    new = a_task("pending") | {"CreatedAt": "2027-01-15T07:30:00Z"}
+    placed = [new | {"NodeID": "w2", "Version": {"Index": index}} for index in (2, 3)]
+    given = [[a_node("w1"), a_node("w2")], a_service(), [a_task(old, "shutdown"), new, *placed]]
+    assert page.evaluate(script, given) == [0, 0, 1, 0]
 
 
 def test_a_changed_list_keeps_its_elements_and_the_focus(page: Page) -> None:

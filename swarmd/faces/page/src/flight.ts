@@ -6,18 +6,22 @@ import type { Task } from "./objects.js";
 const DURATION = 700; // milliseconds
 const TOGETHER_MAX = 40; // flights that begin at the same time. More cannot be followed with the eye.
 
-let known: Set<string> | null = null;
+/** The tasks of each node at the last call. */
+let known: Map<string, readonly Task[]> | null = null;
 
-/** Start the flights of the tasks that are new since the last call. */
+/** Start the flights of the tasks that have got a node since the last call. */
 export function flights(swarm: Swarm): void {
   const before = known;
-  if (before?.size === swarm.tasks.size && [...swarm.tasks.keys()].every((id) => before.has(id))) return;
-  known = new Set(swarm.tasks.keys());
+  known = new Map([...swarm.nodes.keys()].map((node) => [node, swarm.tasksOn(node)]));
   if (!before || matchMedia("(prefers-reduced-motion: reduce)").matches) return;
-  const arrived = [...swarm.tasks.values()].filter((task) => !before.has(task.id) && task.node !== "");
+  const arrived = [...known].flatMap(([node, tasks]) => {
+    if (tasks === before.get(node)) return [];
+    const old = new Set(before.get(node)?.map((task) => task.id));
+    return tasks.filter((task) => !old.has(task.id));
+  });
   for (const task of arrived.slice(0, TOGETHER_MAX)) {
     const old = predecessor(task, swarm);
-    if (old && old.node !== task.node) fly(block(old.id), block(task.id));
+    if (old && old.node !== task.node) fly(block(old.id) ?? blocksOf(old.node), block(task.id));
   }
 }
 
@@ -32,6 +36,8 @@ function predecessor(task: Task, swarm: Swarm): Task | undefined {
 }
 
 const block = (id: string): HTMLElement | null => document.querySelector(`[data-task="${CSS.escape(id)}"]`);
+/** Return the place of a node's blocks. A task that has ended has no block of its own. */
+const blocksOf = (node: string): HTMLElement | null => document.querySelector(`[data-node="${CSS.escape(node)}"] .blocks`);
 
 function fly(from: HTMLElement | null, to: HTMLElement | null): void {
   if (!from || !to) return;

@@ -103,6 +103,7 @@ function follow(app: App): void {
 
 function leave(): void {
   columns = COLUMNS_FIRST;
+  kept.clear();
   land();
 }
 

@@ -2611,13 +2611,16 @@ var TOGETHER_MAX = 40;
 var known = null;
 function flights(swarm) {
   const before2 = known;
-  if (before2?.size === swarm.tasks.size && [...swarm.tasks.keys()].every((id) => before2.has(id))) return;
-  known = new Set(swarm.tasks.keys());
+  known = new Map([...swarm.nodes.keys()].map((node2) => [node2, swarm.tasksOn(node2)]));
   if (!before2 || matchMedia("(prefers-reduced-motion: reduce)").matches) return;
-  const arrived = [...swarm.tasks.values()].filter((task2) => !before2.has(task2.id) && task2.node !== "");
+  const arrived = [...known].flatMap(([node2, tasks2]) => {
+    if (tasks2 === before2.get(node2)) return [];
+    const old = new Set(before2.get(node2)?.map((task2) => task2.id));
+    return tasks2.filter((task2) => !old.has(task2.id));
+  });
   for (const task2 of arrived.slice(0, TOGETHER_MAX)) {
     const old = predecessor(task2, swarm);
-    if (old && old.node !== task2.node) fly(block(old.id), block(task2.id));
+    if (old && old.node !== task2.node) fly(block(old.id) ?? blocksOf(old.node), block(task2.id));
   }
 }
 function land() {
@@ -2628,6 +2631,7 @@ function predecessor(task2, swarm) {
   return swarm.tasksOf(task2.service).find((other) => other.slot === task2.slot && other.created < task2.created);
 }
 var block = (id) => document.querySelector(`[data-task="${CSS.escape(id)}"]`);
+var blocksOf = (node2) => document.querySelector(`[data-node="${CSS.escape(node2)}"] .blocks`);
 function fly(from, to) {
   if (!from || !to) return;
   const [start2, end] = [from.getBoundingClientRect(), to.getBoundingClientRect()];
@@ -2714,6 +2718,7 @@ function follow5(app) {
 }
 function leave2() {
   columns = COLUMNS_FIRST;
+  kept.clear();
   land();
 }
 var rank2 = (node2) => node2.manager ? 0 : 1;
