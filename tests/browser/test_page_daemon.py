@@ -106,6 +106,16 @@ def test_a_change_is_shown_even_if_its_first_reading_fails(scene: Scene) -> None
         expect(page.locator("html[data-live=yes]")).to_be_attached()
 
 
+def test_a_change_is_shown_even_if_the_clock_of_the_browser_is_ahead(scene: Scene) -> None:
+    with scene.serve() as server, scene.browser.profile() as profile:
+        profile.add_init_script("const now = Date.now; Date.now = () => now() + 3_600_000;")
+        page = profile.new_page()
+        page.goto(server.address)
+        page.wait_for_selector("html[data-live=yes]")
+        scene.manager.ctl("network", "create", "--driver", "overlay", "ahead")
+        expect(show(page, "networks")).to_contain_text("ahead", timeout=SOON)
+
+
 def test_the_loss_of_a_majority_is_said_first(scene: Scene) -> None:
     with Lan() as lan, Swarmd("a", lan=lan) as one, Swarmd("b", lan=lan) as other:
         one.ctl("init", "--advertise-addr", one.ip)

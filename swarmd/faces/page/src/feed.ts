@@ -70,6 +70,8 @@ export class Feed {
   #dirty: Record<Kind, Set<string>> = { node: new Set(), service: new Set(), network: new Set() };
   #unread = new Set<string>();
   #reading = false;
+  /** Milliseconds by which the daemon's clock is at least ahead of the browser's. */
+  #skew = 0;
 
   constructor(
     readonly api: Api,
@@ -115,7 +117,7 @@ export class Feed {
     this.swarm.lost = "";
     connected();
     this.changed();
-    const readers = [this.#followStream(stream, begun), this.#readRarely(signal), this.#watch(signal)];
+    const readers = [this.#followStream(stream, begun + this.#skew), this.#readRarely(signal), this.#watch(signal)];
     if (!changes) readers.push(this.#readTasks(signal), this.#readAllTasks(signal));
     const ended = Promise.race(readers).then(() => Promise.reject(new Error("a stream ended")));
     await Promise.race([ended, hidden(signal)]);
@@ -156,6 +158,7 @@ export class Feed {
       this.api.get("/info", {}, signal),
       this.api.get("/swarm", {}, signal),
     ]);
+    this.#skew = objects.time(info, "SystemTime") - Date.now();
     const own = objects.sub(info, "Swarm");
     const error = objects.text(own, "Error");
     const warnings = Array.isArray(own["Warnings"]) ? own["Warnings"].map(String) : [];

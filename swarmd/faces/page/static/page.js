@@ -1452,6 +1452,8 @@ var Feed = class {
   #dirty = { node: /* @__PURE__ */ new Set(), service: /* @__PURE__ */ new Set(), network: /* @__PURE__ */ new Set() };
   #unread = /* @__PURE__ */ new Set();
   #reading = false;
+  /** Milliseconds by which the daemon's clock is at least ahead of the browser's. */
+  #skew = 0;
   /** Follow the daemon until the session is over. Connects again after a loss or when shown again. */
   async run() {
     for (let pause = SECOND / 2; ; pause = Math.min(pause * 2, 15 * SECOND)) {
@@ -1488,7 +1490,7 @@ var Feed = class {
     this.swarm.lost = "";
     connected();
     this.changed();
-    const readers = [this.#followStream(stream, begun), this.#readRarely(signal), this.#watch(signal)];
+    const readers = [this.#followStream(stream, begun + this.#skew), this.#readRarely(signal), this.#watch(signal)];
     if (!changes2) readers.push(this.#readTasks(signal), this.#readAllTasks(signal));
     const ended = Promise.race(readers).then(() => Promise.reject(new Error("a stream ended")));
     await Promise.race([ended, hidden(signal)]);
@@ -1525,6 +1527,7 @@ var Feed = class {
       this.api.get("/info", {}, signal),
       this.api.get("/swarm", {}, signal)
     ]);
+    this.#skew = time2(info, "SystemTime") - Date.now();
     const own = sub(info, "Swarm");
     const error = text(own, "Error");
     const warnings = Array.isArray(own["Warnings"]) ? own["Warnings"].map(String) : [];
