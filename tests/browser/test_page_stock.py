@@ -85,6 +85,21 @@ def test_tasks_are_followed_without_a_stream_of_their_changes(scene: Scene) -> N
     expect(running).to_have_count(0, timeout=SOON)
 
 
+def test_tasks_are_read_after_an_event_without_the_usual_pause(scene: Scene) -> None:
+    """The pause of one second never ends here."""
+    endless = "const set = setTimeout; setTimeout = (call, ms) => ms === 1000 ? 0 : set(call, ms);"
+    with (
+        PageServer(scene.lan.host("desk"), scene.manager) as server,
+        scene.page.context.new_page() as page,
+    ):
+        page.add_init_script(endless)
+        page.goto(server.address)
+        page.wait_for_selector("html[data-live=yes]")
+        with page.expect_request(lambda one: "/tasks?filters" in one.url, timeout=SOON):
+            scene.manager.docker(*CREATE, "soon", "--replicas", "0", *SLEEP)
+    scene.manager.docker("service", "rm", "soon")
+
+
 @pytest.mark.parametrize("role", ["worker", "manager"])
 def test_the_permanent_tokens_are_shown_only_to_those_who_may_change(
     scene: Scene, role: str

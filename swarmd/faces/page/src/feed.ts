@@ -2,8 +2,8 @@
 //
 // swarmd sends events, tasks and their changes in one stream. A stock daemon sends only events, so
 // its tasks are read again: those of the services that changed or are not at their desired state
-// about once a second, all about every two. Each reading is followed by a pause of a hundred times
-// its duration, so that an open page costs the manager at most about 1 % of a processor.
+// right after the event and then about once a second, all about every two. Each reading earns a pause
+// of a hundred times its duration, so that an open page costs the manager about 1 % of a processor.
 
 import { Api, Refused, SessionOver, lines } from "./api.js";
 import { isSettled } from "./facts.js";
@@ -19,6 +19,7 @@ const SECOND = 1000;
 const GATHER = 50; // milliseconds in which events are gathered before their objects are read
 const ASKED_MAX = 40; // objects asked for by id; for more, all are read
 const SHARE = 100;
+const OWED_MAX = 30 * SECOND; // pauses that may be put off, so that tasks are read soon after an event
 const PAST_SECONDS = 24 * 3600;
 
 const LOOKS = 6; // the looks, ten seconds apart, at which a page is hidden before it lets go
@@ -70,6 +71,8 @@ export class Feed {
   #dirty: Record<Kind, Set<string>> = { node: new Set(), service: new Set(), network: new Set() };
   #unread = new Set<string>();
   #reading = false;
+  /** Ends the pause before the tasks of a stock daemon are read. */
+  #wake = (): void => {};
   /** Milliseconds by which the daemon's clock is at least ahead of the browser's. */
   #skew = 0;
 
@@ -221,6 +224,7 @@ export class Feed {
             this.swarm.listNetworks(found.map(objects.network), ids),
           ),
         ]);
+        this.#wake();
         this.changed();
       } catch {
         // Perhaps the swarm has no leader for a moment.
@@ -263,15 +267,22 @@ export class Feed {
 
   /** Read the tasks of services that are not at their desired state or had an event. */
   async #readTasks(signal: AbortSignal): Promise<void> {
-    await repeat(SECOND, signal, async () => {
+    let rested = -Infinity; // the time at which the pauses for all readings so far are over
+    for (let pause = SECOND; !signal.aborted; pause = Math.min(SECOND, pause * 2)) {
+      await Promise.race([sleep(pause), new Promise<void>((done) => (this.#wake = done))]);
+      await sleep(Math.max(0, rested - OWED_MAX - performance.now()));
+      if (signal.aborted) return;
+      if (this.#unread.size > 0) pause = GATHER;
       const ids = this.#toRead();
       this.#unread.clear();
-      if (ids.length === 0) return;
+      if (ids.length === 0) continue;
+      const begun = performance.now();
       const found = await this.api.list("/tasks", { filters: { service: ids } }, signal);
+      rested = Math.max(rested, begun) + SHARE * (performance.now() - begun);
       const asked = new Set(ids);
       this.swarm.listTasks(found.map(objects.task), (task) => asked.has(task.service));
       this.changed();
-    });
+    }
   }
 
   #toRead(): string[] {

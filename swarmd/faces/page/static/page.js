@@ -1408,6 +1408,7 @@ var SECOND = 1e3;
 var GATHER = 50;
 var ASKED_MAX = 40;
 var SHARE = 100;
+var OWED_MAX = 30 * SECOND;
 var PAST_SECONDS = 24 * 3600;
 var LOOKS = 6;
 var GONE = "The page's server does not answer. Has it ended?";
@@ -1452,6 +1453,9 @@ var Feed = class {
   #dirty = { node: /* @__PURE__ */ new Set(), service: /* @__PURE__ */ new Set(), network: /* @__PURE__ */ new Set() };
   #unread = /* @__PURE__ */ new Set();
   #reading = false;
+  /** Ends the pause before the tasks of a stock daemon are read. */
+  #wake = () => {
+  };
   /** Milliseconds by which the daemon's clock is at least ahead of the browser's. */
   #skew = 0;
   /** Follow the daemon until the session is over. Connects again after a loss or when shown again. */
@@ -1590,6 +1594,7 @@ var Feed = class {
             (found, ids) => this.swarm.listNetworks(found.map(network), ids)
           )
         ]);
+        this.#wake();
         this.changed();
       } catch {
         for (const [kind, ids] of Object.entries({ node: node2, service: service2, network: network2 })) {
@@ -1623,15 +1628,22 @@ var Feed = class {
   }
   /** Read the tasks of services that are not at their desired state or had an event. */
   async #readTasks(signal) {
-    await repeat(SECOND, signal, async () => {
+    let rested = -Infinity;
+    for (let pause = SECOND; !signal.aborted; pause = Math.min(SECOND, pause * 2)) {
+      await Promise.race([sleep(pause), new Promise((done) => this.#wake = done)]);
+      await sleep(Math.max(0, rested - OWED_MAX - performance.now()));
+      if (signal.aborted) return;
+      if (this.#unread.size > 0) pause = GATHER;
       const ids = this.#toRead();
       this.#unread.clear();
-      if (ids.length === 0) return;
+      if (ids.length === 0) continue;
+      const begun = performance.now();
       const found = await this.api.list("/tasks", { filters: { service: ids } }, signal);
+      rested = Math.max(rested, begun) + SHARE * (performance.now() - begun);
       const asked = new Set(ids);
       this.swarm.listTasks(found.map(task), (task2) => asked.has(task2.service));
       this.changed();
-    });
+    }
   }
   #toRead() {
     const { services: services2 } = this.swarm;
