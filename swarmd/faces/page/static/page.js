@@ -459,6 +459,20 @@ __export(reasons_exports, {
 });
 
 // src/words.ts
+var words_exports = {};
+__export(words_exports, {
+  ago: () => ago,
+  bytes: () => bytes,
+  clock: () => clock,
+  count: () => count,
+  cpus: () => cpus,
+  day: () => day,
+  harmless: () => harmless,
+  image: () => image,
+  list: () => list,
+  plainLine: () => plainLine,
+  span: () => span
+});
 var HIDDEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]/g;
 var COLOURS = /\u001b\[[0-9;:]*[A-Za-z]/g;
 function harmless(text2) {
@@ -1084,6 +1098,20 @@ function cluster(json) {
 }
 
 // src/parts.ts
+var parts_exports = {};
+__export(parts_exports, {
+  changeList: () => changeList,
+  empty: () => empty,
+  facts: () => facts,
+  link: () => link,
+  meter: () => meter,
+  nodeState: () => nodeState,
+  state: () => state,
+  table: () => table,
+  taskName: () => taskName,
+  taskPlace: () => taskPlace,
+  taskTone: () => taskTone
+});
 function state(tone, text2) {
   return h("span.state", { class: tone }, text2);
 }
@@ -1400,10 +1428,6 @@ function follow2(app) {
 var CLUSTER = { title: "Cluster", show: show2, follow: follow2 };
 
 // src/feed.ts
-var feed_exports = {};
-__export(feed_exports, {
-  Feed: () => Feed
-});
 var SECOND = 1e3;
 var GATHER = 50;
 var ASKED_MAX = 40;
@@ -1693,6 +1717,11 @@ function changes(attributes) {
 }
 
 // src/join.ts
+var join_exports = {};
+__export(join_exports, {
+  JOIN: () => JOIN,
+  joinLine: () => joinLine
+});
 var SECOND2 = 1e9;
 var TIMES = [
   [600, "10 minutes"],
@@ -1932,6 +1961,12 @@ function follow3(app) {
 var JOIN = { title: "Join a node", show: show3, follow: follow3 };
 
 // src/networks.ts
+var networks_exports = {};
+__export(networks_exports, {
+  NETWORKS: () => NETWORKS,
+  isIn: () => isIn,
+  sizeOf: () => sizeOf
+});
 var ROWS_MAX2 = 200;
 function show4(app) {
   const { swarm } = app;
@@ -3175,11 +3210,14 @@ export {
   attention_exports as attention,
   certificate_exports as certificate,
   dom_exports as dom,
-  feed_exports as feed,
   history_exports as history,
+  join_exports as join,
   logs_exports as logs,
   model_exports as model,
+  networks_exports as networks,
   objects_exports as objects,
+  parts_exports as parts,
   reasons_exports as reasons,
-  topology_exports as topology
+  topology_exports as topology,
+  words_exports as words
 };
