@@ -19,6 +19,7 @@ const SECOND = 1000;
 const GATHER = 50; // milliseconds in which events are gathered before their objects are read
 const ASKED_MAX = 40; // objects asked for by id; for more, all are read
 const SHARE = 100;
+const TASK_COST = 0.05; // milliseconds that a stock daemon needs to list one task
 const OWED_MAX = 30 * SECOND; // pauses that may be put off, so that tasks are read soon after an event
 const PAST_SECONDS = 24 * 3600;
 
@@ -259,6 +260,7 @@ export class Feed {
 
   /** Read all tasks of a stock daemon, which does not tell that one ended. */
   async #readAllTasks(signal: AbortSignal): Promise<void> {
+    await sleep(SHARE * TASK_COST * this.swarm.tasks.size); // the pause for the first reading
     await repeat(2 * SECOND, signal, async () => {
       this.swarm.listTasks((await this.api.list("/tasks", {}, signal)).map(objects.task));
       this.changed();

@@ -1432,6 +1432,7 @@ var SECOND = 1e3;
 var GATHER = 50;
 var ASKED_MAX = 40;
 var SHARE = 100;
+var TASK_COST = 0.05;
 var OWED_MAX = 30 * SECOND;
 var PAST_SECONDS = 24 * 3600;
 var LOOKS = 6;
@@ -1645,6 +1646,7 @@ var Feed = class {
   }
   /** Read all tasks of a stock daemon, which does not tell that one ended. */
   async #readAllTasks(signal) {
+    await sleep(SHARE * TASK_COST * this.swarm.tasks.size);
     await repeat(2 * SECOND, signal, async () => {
       this.swarm.listTasks((await this.api.list("/tasks", {}, signal)).map(task));
       this.changed();
