@@ -292,5 +292,22 @@ def test_a_node_that_waits_for_new_tasks_is_told_their_newest_state(
     run_virtual(main())
 
 
+def test_a_task_reaches_its_node_after_20_ms() -> None:
+    async def main() -> float:
+        world = World()
+        async with world.leading(), contextlib.AsyncExitStack() as stack:
+            session, message = await world.register("a")
+            stream = world.assignments("a", message.session_id)
+            stack.push_async_callback(session.aclose)
+            stack.push_async_callback(stream.aclose)
+            await anext(stream)
+            begun = asyncio.get_running_loop().time()
+            world.put(a_task("t", "a"))
+            await anext(stream)
+            return asyncio.get_running_loop().time() - begun
+
+    assert run_virtual(main()) == pytest.approx(0.02)
+
+
 def _shut_down(task: api.Task) -> None:
     task.desired_state = S.SHUTDOWN
