@@ -133,3 +133,15 @@ def test_a_plan_has_a_limit_and_the_next_goes_on(monkeypatch: pytest.MonkeyPatch
         assert lab.plan().wake_at == wake_at
         assert lab.checks <= 3 * 2 * NODES
         assert sum(bool(task.status.err) for task in lab.tasks()) == explained
+
+
+@pytest.mark.parametrize("preferences", [0, 1])
+def test_among_equal_nodes_the_oldest_gets_the_task(preferences: int) -> None:
+    nodes = [a_node(number) for number in range(3)]
+    for node, joined in zip(nodes, (20, 10, 30), strict=True):
+        node.meta.created_at.seconds = joined
+    service, task = waiting(1)
+    for _ in range(preferences):
+        task.spec.placement.preferences.add().spread.spread_descriptor = "node.labels.zone"
+    plan = Scheduler().plan(store_of(*nodes, service, task).view(), planner.KEY, a_moment())
+    assert [change.object.node_id for change in plan.changes] == ["n01"]

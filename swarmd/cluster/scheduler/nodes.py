@@ -23,6 +23,7 @@ _HOST = api.PortConfig.PublishMode.HOST
 _FAILED = (_State.FAILED, _State.REJECTED)
 
 Version: TypeAlias = tuple[str, int]  # a service and the version of its spec
+Joined: TypeAlias = tuple[float, str]  # when a node was created, and its id
 
 
 def host_ports(task: api.Task) -> list[Port]:
@@ -54,7 +55,17 @@ def _weight(task: api.Task) -> tuple[bool, bool]:
 class NodeInfo:
     """One node with its free resources and ports, its numbers of tasks, and its recent failures."""
 
-    __slots__ = ("_failures", "_tasks", "active", "by_service", "free", "node", "plugins", "ports")
+    __slots__ = (
+        "_failures",
+        "_tasks",
+        "active",
+        "by_service",
+        "free",
+        "joined",
+        "node",
+        "plugins",
+        "ports",
+    )
 
     def __init__(self, node: api.Node, former: NodeInfo | None = None) -> None:
         """Start without tasks; `put` counts them.
@@ -62,6 +73,8 @@ class NodeInfo:
         Recent failures are taken from `former`, the node's previous object.
         """
         self.node = node
+        self.joined: Joined = (seconds(node.meta.created_at), node.id)
+        """Decides between nodes that are equal otherwise: the oldest is first."""
         self._tasks: dict[str, api.Task] = {}
         self.free = Free(node.description.resources)
         self.plugins: defaultdict[str, set[str]] = defaultdict(set)
@@ -175,10 +188,10 @@ class Occupancy:
 
 
 class Order:
-    """Nodes sorted by the number of their active tasks, then by id."""
+    """Nodes sorted by the number of their active tasks, then by when they joined."""
 
     def __init__(self, infos: Iterable[NodeInfo]) -> None:
-        self._entries = sorted((info.active, info.node.id, info) for info in infos)
+        self._entries = sorted((info.active, info.joined, info) for info in infos)
 
     def get(self, at: int) -> NodeInfo | None:
         """The node at position `at`, where 0 is the least busy one; None after the last."""
@@ -186,5 +199,5 @@ class Order:
 
     def move(self, info: NodeInfo, before: int) -> None:
         """Move a node to its new position; `before` is its former number of active tasks."""
-        del self._entries[bisect_left(self._entries, (before, info.node.id))]
-        insort(self._entries, (info.active, info.node.id, info))
+        del self._entries[bisect_left(self._entries, (before, info.joined))]
+        insort(self._entries, (info.active, info.joined, info))

@@ -294,7 +294,7 @@ class _Work:
 
         def rank(info: NodeInfo) -> Rank:
             failures = info.failures(version, now)
-            return failures, info.by_service[service_id], info.active, info.node.id
+            return failures, info.by_service[service_id], info.active, info.joined
 
         levels = levels_of(group[0].spec.placement)
         spread = Spread(fitting, levels, rank, lambda info: info.by_service[service_id])

@@ -13,9 +13,9 @@ from heapq import heapify, heappop, heappush
 from typing import TypeAlias
 
 from swarmd import api
-from swarmd.cluster.scheduler.nodes import NodeInfo
+from swarmd.cluster.scheduler.nodes import Joined, NodeInfo
 
-Rank: TypeAlias = tuple[int, int, int, str]
+Rank: TypeAlias = tuple[int, int, int, Joined]
 Ranker: TypeAlias = Callable[[NodeInfo], Rank]
 
 _PREFIXES = ("node.labels.", "engine.labels.")
