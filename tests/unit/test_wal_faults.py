@@ -202,6 +202,25 @@ def test_a_new_segment_before_the_first_write_is_valid(tmp_path: Path) -> None:
     loaded.disk.close()
 
 
+@pytest.mark.parametrize("call", ["allocate", "write", "sync", "rename", "sync_dir"])
+def test_a_crash_in_the_second_cut_before_the_first_write_is_no_damage(
+    tmp_path: Path, call: str
+) -> None:
+    files = Faulty()
+    disk = create(tmp_path, files)
+    disk._wal.cut()
+    files.fail[call] = OSError(errno.EIO, os.strerror(errno.EIO))
+    with pytest.raises(DiskFailed):
+        disk._wal.cut()
+    loaded = load(tmp_path)
+    assert (loaded.member, loaded.entries, loaded.damage) == (MEMBER, (), ())
+    loaded.disk.save(state(1), [entry(1)])
+    loaded.disk.close()
+    again = load(tmp_path)
+    again.disk.close()
+    assert (again.hard_state, again.entries) == (state(1), (entry(1),))
+
+
 def test_a_log_in_use_is_refused_as_stock_refuses_it(tmp_path: Path) -> None:
     disk = create(tmp_path, Files())
     with pytest.raises(DiskFailed, match="in use by another process"):

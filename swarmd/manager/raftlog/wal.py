@@ -71,7 +71,7 @@ class Wal:
         self._offset = 0
         self._crc = 0
         self._metadata = b""
-        self._state: raftpb.HardState | None = None
+        self._state = raftpb.HardState()
         self._failed: DiskFailed | None = None
         self.last_index = 0
 
@@ -202,7 +202,7 @@ class Wal:
         segment = self._read[tail.sequence]
         self._offset, self._crc = segment.end, segment.crc
         self._metadata = content.metadata
-        self._state = content.hard_state if _is_set(content.hard_state) else None
+        self._state = content.hard_state
         self.last_index = content.last_index
         self._read = {}
         with self.latched("repair", tail.path):
@@ -348,7 +348,9 @@ class Wal:
         final = self._directory / _name(last.sequence + 1, index)
         name = SegmentName(final, last.sequence + 1, index)
         temporary = final.with_name(final.name + ".tmp")
-        state = [] if self._state is None else [(RecordType.STATE, _state_bytes(self._state))]
+        # Written even if it is empty. A crash in the next cut would otherwise leave a segment that
+        # ends with its head, which `attach` takes for damage.
+        state = [(RecordType.STATE, _state_bytes(self._state))]
         try:
             self._begin_segment(SegmentName(temporary, name.sequence, index), state)
         finally:
