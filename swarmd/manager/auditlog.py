@@ -182,7 +182,7 @@ class AuditLog:
         Only the leader knows that node. Other managers return the entry unchanged.
         """
         callers = self._asking.get(object_id, ())
-        by = _listed(peer.node_id for peer in callers)
+        by = _listed(_named(peer) for peer in callers)
         address = entry.address or _listed(host_of(peer.remote_addr) for peer in callers)
         return replace(entry, by=by, address=address) if callers else entry
 
@@ -200,6 +200,13 @@ class AuditLog:
             return await lane.run(lambda: look(files.read()))
         except OSError as error:
             raise Unavailable(f"the audit log cannot be read: {error}") from error
+
+
+def _named(peer: Peer) -> str:
+    """Name a caller. The manager that forwarded its call is named too: it could claim any id."""
+    if peer.node_id and peer.forwarded_by:
+        return f"{peer.node_id} via {peer.forwarded_by}"
+    return peer.node_id
 
 
 def _listed(words: Iterable[str]) -> str:

@@ -1,8 +1,13 @@
-"""Finds the leader and keeps a connection to it, over which this manager forwards calls."""
+"""Finds the leader and keeps a connection to it, over which this manager forwards calls.
+
+While the leader cannot be reached, it keeps a connection to a relay: another manager that does
+reach the leader (decision 0075).
+"""
 
 from __future__ import annotations
 
 import asyncio
+import logging
 
 from swarmd import api
 from swarmd.base.aio import changes, until
@@ -10,6 +15,8 @@ from swarmd.base.errors import NO_LEADER, NotFound, NotLeader, SwarmError, Unava
 from swarmd.manager.ports import Dial
 from swarmd.manager.raftnode import Confirmation, NodeStopped, RaftNode
 from swarmd.rpc.peer import Caller
+
+log = logging.getLogger(__name__)
 
 # Maximum number of ticks that a call waits for a leader. Then it fails with the no-leader error.
 leaderless_ticks_max = 10
@@ -20,6 +27,11 @@ WAIT_SECONDS = 10.0
 # Maximum seconds for calls in progress at a leader that was replaced. Then they fail and are
 # repeated on the new one.
 LEAVE_SECONDS = 0.5
+# The name in the Health service of a manager that forwards control calls. A stock follower does not
+# know it, and would answer reads from its own store.
+RELAY = "swarmd.relay"
+RELAY_LOOK_SECONDS = 1.0  # interval for seeking a relay, and for checking the one in use
+RELAY_ANSWER_SECONDS = 5.0  # a relay that takes longer for a check is given up
 
 
 class RaftLeadership:
@@ -31,6 +43,7 @@ class RaftLeadership:
         self._caller: Caller | None = None
         self._addr = ""
         self._left: list[Caller] = []  # to earlier leaders, with calls in progress
+        self._relay: Caller | None = None
         self._closed = False
         # Held during one connection attempt, which has a time limit and needs no other lock.
         self._dialling = asyncio.Lock()
@@ -56,8 +69,8 @@ class RaftLeadership:
         """Return the connection to the leader; wait while it is being made. Do not close it.
 
         Raises `NotLeader` with the no-leader text when there has been no leader for too long,
-        `Unavailable` when the connection is still not up after `WAIT_SECONDS`, `SwarmError` when
-        this member leads now.
+        `Unavailable` when the connection is still not up after `WAIT_SECONDS` or a relay was found
+        instead, `SwarmError` when this member leads now.
         """
         leader = self._raft.leader()
         if self._caller is not None and leader is not None and leader.addr == self._addr:
@@ -70,9 +83,68 @@ class RaftLeadership:
                 caller, trouble = await self._try()
                 if caller is not None:
                     return caller
-                if loop.time() >= end:
+                if loop.time() >= end or self.relay() is not None:
                     raise trouble
                 await until(changed, LOOK_SECONDS)
+
+    def relay(self) -> Caller | None:
+        """Return the connection to a manager that reaches the leader, while this one does not."""
+        return self._relay if self._relay is not None and self._is_cut_off() else None
+
+    def _is_cut_off(self) -> bool:
+        leader = self._raft.leader()
+        return leader is None or not leader.reachable
+
+    async def keep_relay(self) -> None:
+        """Seek a relay whenever the leader cannot be reached, until cancelled.
+
+        Calls never wait for this search, so it delays neither a failover nor the no-leader error.
+        """
+        while True:
+            await asyncio.sleep(RELAY_LOOK_SECONDS)
+            for member in self._raft.members():
+                if self._is_cut_off() and member.reachable and member.raft_id != self._raft.id:
+                    try:
+                        await self._relay_through(member.addr)
+                    except SwarmError as error:
+                        log.debug("the manager at %s is no relay: %s", member.addr, error)
+
+    async def _relay_through(self, addr: str) -> None:
+        """Use the manager at `addr` as the relay until the leader can be reached again.
+
+        Raises `SwarmError` as soon as it fails a check. Calls in progress there fail then, too.
+        """
+        caller = await self._dial(addr)
+        try:
+            while self._is_cut_off():
+                await self._check_relay(caller)
+                if self._relay is None and self._is_cut_off():
+                    log.warning("the leader cannot be reached: commands go through %s", addr)
+                self._relay = caller
+                await asyncio.sleep(RELAY_LOOK_SECONDS)
+                if self._raft.leader() is None:
+                    # Calls from before the link was cut would wait until their deadline.
+                    self._leave()
+                    await self._close_left()
+        except BaseException:
+            self._relay = None
+            await caller.close()
+            raise
+        self._relay = None
+        await caller.retire()
+
+    async def _check_relay(self, caller: Caller) -> None:
+        """Raise `SwarmError` unless the manager forwards control calls to the leader of our group.
+
+        A former member may lead a forced new cluster, with the same certificates but other data.
+        """
+        question = api.HealthCheckRequest(service=RELAY)
+        await caller.unary("Health/Check", question, timeout=RELAY_ANSWER_SECONDS)
+        own = next((m.node_id for m in self._raft.members() if m.raft_id == self._raft.id), "")
+        read = api.GetNodeRequest(node_id=own)
+        answer = await caller.unary("Control/GetNode", read, timeout=RELAY_ANSWER_SECONDS)
+        if answer.node.manager_status.raft_id != self._raft.id:
+            raise Unavailable("its leader does not list this manager as a member")
 
     async def news(self, seconds: float) -> None:
         """Wait until the leader changes, but at most for `seconds`."""

@@ -39,7 +39,7 @@ from swarmd.manager.leader.group import LeaderGroup
 from swarmd.manager.leader.loops import control_loops
 from swarmd.manager.leader.reconciler import Reconciler
 from swarmd.manager.leader.roles import RoleEffects
-from swarmd.manager.leadership import RaftLeadership
+from swarmd.manager.leadership import RELAY, RaftLeadership
 from swarmd.manager.logbroker import Broker
 from swarmd.manager.ownaddress import OwnAddress
 from swarmd.manager.ownremoval import OwnRemoval, remove_demoted
@@ -126,6 +126,7 @@ class Manager:
         """Set while this manager serves as a member of the cluster."""
         self._health = HealthService("Raft")
         self._health.set(JOIN_TOKENS, True)
+        self._health.set(RELAY, True)
         self._cas = CfsslClient(pair)
         self.audit = AuditLog(config.audit, self.store, self.raft.applied_index, clock)
         self._ca = CAServer(
@@ -291,6 +292,7 @@ class Manager:
                 await peers_ready.wait()
                 await self._start_raft(tasks)
                 tasks.spawn(self.leadership.run(), "leader-connection")
+                tasks.spawn(self.leadership.keep_relay(), "leader-relay")
                 tasks.spawn(self._lead_when_elected(), "leadership")
                 tasks.spawn(self._refresh_connections(), "manager-connections")
                 tasks.spawn(self.address.run(), "manager-address")

@@ -4,6 +4,9 @@ A follower repeats the call on its own connection to the leader and adds the cal
 metadata. For callers without a certificate these fields are empty, but present: otherwise the
 leader would take the follower itself for the caller.
 
+A manager that cannot reach the leader sends its own calls to a relay: a follower that forwards them
+like those of any client (decision 0075). Calls of other nodes never go to a relay.
+
 See docs/reference/protocol.md#forwarding-to-the-leader.
 """
 
@@ -90,6 +93,17 @@ class Origin(Struct, frozen=True):
         return out + [(identity.FORWARDED_ROLE, role) for role in subject.roles]
 
 
+class _Hop(Struct, frozen=True):
+    """The connection on which a call is sent on: to the leader, or to a relay."""
+
+    caller: Caller
+    to_relay: bool = False
+
+    def metadata(self, origin: Origin) -> Metadata:
+        """Return the metadata to send. A relay gets no `redirect`, since it must forward."""
+        return origin.metadata if self.to_relay else origin.onward()
+
+
 class LeaderProxy:
     """Answers calls if this manager leads; otherwise forwards them to the leader.
 
@@ -127,12 +141,13 @@ class LeaderProxy:
         If the connection to the leader breaks, the call is repeated once, on the next leader.
         """
         try:
-            return await self._once(method, request, origin, local, await self._answerer(method))
+            hop = await self._answerer(method, origin)
+            return await self._once(method, request, origin, local, hop)
         except SwarmError as error:
             if not isinstance(error, Disconnected | ClosedHere) and IS_CLOSING not in error.message:
                 raise
             lost = error
-        following = await self._next_leader(origin)
+        following = await self._next_leader(method, origin)
         try:
             return await self._once(method, request, origin, local, following)
         except InvalidArgument:
@@ -150,18 +165,17 @@ class LeaderProxy:
         request: Message,
         origin: Origin,
         local: Callable[[], Awaitable[Any]],
-        caller: Caller | None,
+        hop: _Hop | None,
     ) -> Any:
-        """Make one attempt at a call: with `local` if `caller` is None, else through `caller`.
+        """Make one attempt at a call: with `local` if `hop` is None, else through `hop`.
 
-        `caller` is the connection to the leader. Raises `Unavailable` if the manager that was asked
-        does not lead any more.
+        Raises `Unavailable` if the manager that was asked does not lead any more.
         """
-        if caller is None:
+        if hop is None:
             await self.be_certain(method)
             return await local()
-        return await caller.unary(
-            method.short, request, timeout=origin.remaining(), metadata=origin.onward()
+        return await hop.caller.unary(
+            method.short, request, timeout=origin.remaining(), metadata=hop.metadata(origin)
         )
 
     async def server_stream(
@@ -175,12 +189,12 @@ class LeaderProxy:
 
         If the stream breaks, the caller must repeat the call.
         """
-        caller = await self._leader()
-        if caller is None:
+        hop = await self._leader(method, origin)
+        if hop is None:
             stream = local()
         else:
-            stream = caller.server_stream(
-                method.short, request, timeout=origin.remaining(), metadata=origin.onward()
+            stream = hop.caller.server_stream(
+                method.short, request, timeout=origin.remaining(), metadata=hop.metadata(origin)
             )
         async with aclosing(as_generator(stream)) as answers:
             async for answer in answers:
@@ -197,15 +211,15 @@ class LeaderProxy:
 
         If the stream breaks, the caller must repeat the call.
         """
-        caller = await self._leader()
-        if caller is None:
+        hop = await self._leader(method, origin)
+        if hop is None:
             return await local()
-        return await caller.client_stream(
-            method.short, requests, timeout=origin.remaining(), metadata=origin.onward()
+        return await hop.caller.client_stream(
+            method.short, requests, timeout=origin.remaining(), metadata=hop.metadata(origin)
         )
 
-    async def _leader(self) -> Caller | None:
-        """Return the connection to the leader, or None if this manager leads.
+    async def _leader(self, method: Method, origin: Origin) -> _Hop | None:
+        """Return the connection to the leader or to a relay; None if this manager leads.
 
         Waits while there is a leader whose connection is not up yet.
         """
@@ -213,8 +227,10 @@ class LeaderProxy:
         while True:
             if leadership is None or leadership.is_leader():
                 return None
+            if origin.own and method.relayed and (relay := leadership.relay()) is not None:
+                return _Hop(relay, to_relay=True)
             try:
-                return await leadership.leader_caller()
+                return _Hop(await leadership.leader_caller())
             except Unavailable:
                 await asyncio.sleep(CONNECTION_POLL_SECONDS)
             except SwarmError:
@@ -222,19 +238,19 @@ class LeaderProxy:
                     return None
                 raise
 
-    async def _answerer(self, method: Method) -> Caller | None:
+    async def _answerer(self, method: Method, origin: Origin) -> _Hop | None:
         """Return the connection to the manager that answers a call; None if this manager does.
 
         Some methods are answered here while there is no leader.
         """
         try:
-            return await self._leader()
+            return await self._leader(method, origin)
         except SwarmError as error:
             if not method.without_leader or error.message != NO_LEADER:
                 raise
             return None
 
-    async def _next_leader(self, origin: Origin) -> Caller | None:
+    async def _next_leader(self, method: Method, origin: Origin) -> _Hop | None:
         """After a broken connection, wait for a leader that is ready, and return its connection.
 
         Returns None if this manager has become the leader.
@@ -245,15 +261,15 @@ class LeaderProxy:
             if self._leadership is not None:
                 await self._leadership.news(pause)
             pause = min(2 * pause, NEW_LEADER_POLL_SECONDS)
-            caller = await self._leader()
-            if caller is None:
+            hop = await self._leader(method, origin)
+            if hop is None:
                 return None
             try:
-                answer = await caller.unary("Health/Check", check, timeout=origin.remaining())
+                answer = await hop.caller.unary("Health/Check", check, timeout=origin.remaining())
             except SwarmError:
                 continue
             if answer.status == api.HealthCheckResponse.ServingStatus.SERVING:
-                return caller
+                return hop
 
 
 def told(metadata: Iterable[tuple[str, Any]]) -> list[tuple[str, str]]:

@@ -140,6 +140,10 @@ class Leadership(Protocol):
         """Wait until the leader has changed, but at most for `seconds`."""
         ...
 
+    def relay(self) -> Caller | None:
+        """Return the connection to a manager that reaches the leader, while this one does not."""
+        ...
+
     async def leader_caller(self) -> Caller:
         """Return the connection to the leader. The caller must not close it.
 

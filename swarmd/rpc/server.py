@@ -279,7 +279,7 @@ class _Handlers:
         async def answer(call: ServerCall, peer: Peer) -> None:
             request = await self._request(method, call)
             here = self._here(method, handler, call, request)
-            if method.proxied and not proxy.answers_at_once(method):
+            if _for_leader(method, call) and not proxy.answers_at_once(method):
                 response = await proxy.unary(method, request, _origin(call), here)
             else:
                 await proxy.be_certain(method)
@@ -321,7 +321,7 @@ class _Handlers:
         async def answer(call: ServerCall, peer: Peer) -> None:
             request = await self._request(method, call)
             here = self._here(method, handler, call, request)
-            if method.proxied and not proxy.answers_at_once(method):
+            if _for_leader(method, call) and not proxy.answers_at_once(method):
                 stream = proxy.server_stream(method, request, _origin(call), here)
             else:
                 stream = here()
@@ -344,7 +344,7 @@ class _Handlers:
             with self._server.calls.ending(method, peer):
                 async with aclosing(self._requests(method, call)) as requests:
                     here = self._here(method, handler, call, requests)
-                    if method.proxied and not proxy.answers_at_once(method):
+                    if _for_leader(method, call) and not proxy.answers_at_once(method):
                         response = await proxy.client_stream(method, requests, _origin(call), here)
                     else:
                         response = await here()
@@ -420,10 +420,11 @@ class _Handlers:
         A call may name another node as its original caller only if managers forward calls of this
         method. For all other methods that claim is ignored.
         """
+        may_be_forwarded = method.proxied or method.relayed
         return authorize(
             method,
             connection.subject,
-            identity.forwarded(told(metadata)) if metadata and method.proxied else None,
+            identity.forwarded(told(metadata)) if metadata and may_be_forwarded else None,
             connection.remote_addr,
             self._authorizer,
             self._server.clock.now(),
@@ -442,6 +443,17 @@ def _counter(short: str, code: Code) -> Any:
     The result is cached, because finding a metric by its labels takes as long as a handler.
     """
     return _CALLS.labels(short, code.name)
+
+
+def _for_leader(method: Method, call: ServerCall) -> bool:
+    """True if a follower passes this call to the leader proxy.
+
+    A control call with `redirect` comes from a manager that takes this one for the leader. It is
+    refused here, so that its sender looks for the new leader.
+    """
+    return method.proxied or (
+        method.relayed and all(key != identity.REDIRECT for key, _ in call.metadata)
+    )
 
 
 def _origin(call: ServerCall) -> Origin:

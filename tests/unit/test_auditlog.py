@@ -249,6 +249,16 @@ async def test_refused_joins_stand_in_the_log_and_cannot_fill_it(
     assert found == [("refused", "expired t1", "10.0.0.7"), ("refused", "expired t1", "10.0.0.8")]
 
 
+async def test_the_manager_that_forwarded_a_change_is_named_too(tmp_path: Path) -> None:
+    world, directory = World(), tmp_path / "audit"
+    async with following(directory, world) as audit:
+        with audit.asking(CLUSTER_ID, Peer("m2", forwarded_by="m3")):
+            world.change_cluster(rotate)
+        with audit.asking("w1", Peer(forwarded_by="m3")):
+            world.add_node("w1")
+    assert [one["By"] for one in entries(directory)] == ["m2 via m3", ""]
+
+
 async def test_callers_at_the_same_time_are_all_named(tmp_path: Path) -> None:
     world, directory = World(), tmp_path / "audit"
     async with following(directory, world) as audit:

@@ -24,10 +24,11 @@ from swarmd.manager.joining import JOIN_SECONDS, CannotJoin, join_group
 from swarmd.manager.leadership import LEAVE_SECONDS, RaftLeadership, leaderless_ticks_max
 from swarmd.manager.raftnet.membership import CANNOT_DIAL_BACK
 from swarmd.manager.raftnode import Confirmation
-from swarmd.rpc.leaderproxy import LeaderProxy
-from swarmd.rpc.peer import Disconnected
+from swarmd.rpc.inprocess import InProcess
+from swarmd.rpc.peer import Disconnected, Peer
 from tests.harness.raft_group import Group
 from tests.harness.virtual import run_virtual
+from tests.wire.rpc_kit import dummy_services
 
 
 class Line:
@@ -271,7 +272,9 @@ def test_calls_that_wait_for_a_leader_fail_when_their_manager_ends() -> None:
 
     async def main() -> None:
         leadership = RaftLeadership(raft, dial)
-        waiting = asyncio.get_running_loop().create_task(LeaderProxy(leadership)._leader())
+        own = InProcess(dummy_services([]), Peer("n1", local=True), leadership)
+        asking = own.unary("Control/ListNodes", api.ListNodesRequest())
+        waiting = asyncio.get_running_loop().create_task(asking)
         await asyncio.sleep(5)
         await leadership.close()
         await asyncio.wait({waiting}, timeout=5)

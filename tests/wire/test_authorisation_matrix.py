@@ -61,7 +61,7 @@ def rules() -> list[Rule]:
         Rule(
             f"{row['service'].rpartition('.')[2]}/{row['method']}",
             () if row["roles"] == "insecure" else tuple(row["roles"].split(",")),
-            row["on_2377"] == "proxied",
+            "proxied" in (row["on_2377"], row["on_control_socket"]),
         )
         for row in csv.DictReader(lines, delimiter="\t")
     ]

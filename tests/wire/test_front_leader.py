@@ -50,6 +50,7 @@ class Follower:
 
     def __init__(self, caller: Caller | None = None) -> None:
         self.caller = caller
+        self.through: Caller | None = None
         self.leads = False
         self.asked = 0
         self.trouble: list[SwarmError] = []
@@ -74,6 +75,9 @@ class Follower:
     async def news(self, seconds: float) -> None:
         self.waited.append(seconds)
         await asyncio.sleep(0.001)
+
+    def relay(self) -> Caller | None:
+        return self.through
 
     async def leader_caller(self) -> Caller:
         self.asked += 1
@@ -118,8 +122,8 @@ async def cluster(overrides: dict[str, Any] | None = None) -> AsyncIterator[Pair
         yield pair
 
 
-PROXIED = [m for m in methods.table().values() if m.proxied]
-LOCAL = [m for m in methods.table().values() if not m.proxied]
+PROXIED = [m for m in methods.table().values() if m.proxied or m.relayed]
+LOCAL = [m for m in methods.table().values() if m not in PROXIED]
 
 
 async def test_each_service_is_answered_where_the_tables_say() -> None:
@@ -128,14 +132,9 @@ async def test_each_service_is_answered_where_the_tables_say() -> None:
         dialled(at.follower, at.root.issue("m3", "swarm-manager")) as caller,
     ):
         for method in methods.table().values():
-            if method.reads:
-                # A follower's data may be old. After this error text stock nodes ask the leader.
-                with pytest.raises(Unavailable, match="transport is closing"):
-                    await call(caller, method.short, timeout=5)
-            else:
-                await call(caller, method.short, timeout=5)
+            await call(caller, method.short, timeout=5)
         assert [seen.method for seen in at.at_leader] == [m.short for m in PROXIED]
-        assert [seen.method for seen in at.at_follower] == [m.short for m in LOCAL if not m.reads]
+        assert [seen.method for seen in at.at_follower] == [m.short for m in LOCAL]
         for seen in at.at_leader:
             assert seen.peer == Peer(
                 "m3", ORGANIZATION, ("swarm-manager",), seen.peer.remote_addr, "m2"
@@ -389,6 +388,40 @@ async def test_own_calls_are_not_handed_on_twice() -> None:
             own = InProcess(services, Peer("m2", local=True), Follower(to_third))
             with pytest.raises(ResourceExhausted, match=r"more than one redirect.*\[@\]"):
                 await call(own, "Dispatcher/Heartbeat", timeout=5)
+
+
+async def test_a_follower_that_is_taken_for_the_leader_refuses_reads() -> None:
+    """Its data may be old. After this error text stock managers ask the next leader."""
+    async with cluster() as at, dialled(at.follower, at.root.issue("m3", "swarm-manager")) as to:
+        for method in methods.table().values():
+            if method.reads:
+                with pytest.raises(Unavailable, match="transport is closing"):
+                    await call(to, method.short, timeout=5, metadata=[("redirect", "@")])
+        assert at.at_leader == at.at_follower == []
+
+
+async def test_commands_reach_the_leader_through_a_relay_once_and_in_their_own_name() -> None:
+    commands = ["Control/ListNodes", "Control/UpdateNode", "Logs/SubscribeLogs", "CA/GetUnlockKey"]
+    async with cluster() as at, dialled(at.follower, at.root.issue("m3", "swarm-manager")) as to:
+        cut_off = Follower()
+        cut_off.through = to
+        own = InProcess(dummy_services(at.at_follower), Peer("m3", local=True), cut_off)
+        for command in commands:
+            await call(own, command, timeout=5)
+        with pytest.raises(SwarmError, match=NO_LEADER):
+            await call(own, "Dispatcher/Session", timeout=5)
+        arrived = [(one.method, one.peer.node_id, one.peer.forwarded_by) for one in at.at_leader]
+        assert arrived == [(command, "m3", "m2") for command in commands]
+        assert at.at_follower == []
+
+
+async def test_calls_of_other_nodes_never_go_to_a_relay() -> None:
+    """They would get this manager's rights, and could circle between two relays."""
+    async with cluster() as at, dialled(at.follower, at.root.issue("m3", "swarm-manager")) as to:
+        at.leadership.caller, at.leadership.through = None, at.to_leader
+        with pytest.raises(SwarmError, match=NO_LEADER):
+            await call(to, "Control/UpdateNode", timeout=5)
+        assert at.at_leader == at.at_follower == []
 
 
 async def test_many_calls_at_once_through_a_follower() -> None:

@@ -2,7 +2,8 @@
 
 `Raft` is ready once this manager accepts Raft messages. The empty name stands for the server
 itself, which is ready if it answers. A manager that knows the name `swarmd.join-token` accepts join
-tokens with limits; stock managers refuse them.
+tokens with limits; stock managers refuse them. One that knows `swarmd.relay` forwards control
+calls.
 
 See docs/reference/protocol.md#members.
 """
