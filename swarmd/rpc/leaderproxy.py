@@ -147,7 +147,7 @@ class LeaderProxy:
             if not isinstance(error, Disconnected | ClosedHere) and IS_CLOSING not in error.message:
                 raise
             lost = error
-        following = await self._next_leader(method, origin)
+        following = await self._next_leader(origin)
         try:
             return await self._once(method, request, origin, local, following)
         except InvalidArgument:
@@ -189,7 +189,7 @@ class LeaderProxy:
 
         If the stream breaks, the caller must repeat the call.
         """
-        hop = await self._leader(method, origin)
+        hop = await self._leader(origin)
         if hop is None:
             stream = local()
         else:
@@ -211,14 +211,14 @@ class LeaderProxy:
 
         If the stream breaks, the caller must repeat the call.
         """
-        hop = await self._leader(method, origin)
+        hop = await self._leader(origin)
         if hop is None:
             return await local()
         return await hop.caller.client_stream(
             method.short, requests, timeout=origin.remaining(), metadata=hop.metadata(origin)
         )
 
-    async def _leader(self, method: Method, origin: Origin) -> _Hop | None:
+    async def _leader(self, origin: Origin) -> _Hop | None:
         """Return the connection to the leader or to a relay; None if this manager leads.
 
         Waits while there is a leader whose connection is not up yet.
@@ -227,7 +227,7 @@ class LeaderProxy:
         while True:
             if leadership is None or leadership.is_leader():
                 return None
-            if origin.own and method.relayed and (relay := leadership.relay()) is not None:
+            if origin.own and (relay := leadership.relay()) is not None:
                 return _Hop(relay, to_relay=True)
             try:
                 return _Hop(await leadership.leader_caller())
@@ -244,13 +244,13 @@ class LeaderProxy:
         Some methods are answered here while there is no leader.
         """
         try:
-            return await self._leader(method, origin)
+            return await self._leader(origin)
         except SwarmError as error:
             if not method.without_leader or error.message != NO_LEADER:
                 raise
             return None
 
-    async def _next_leader(self, method: Method, origin: Origin) -> _Hop | None:
+    async def _next_leader(self, origin: Origin) -> _Hop | None:
         """After a broken connection, wait for a leader that is ready, and return its connection.
 
         Returns None if this manager has become the leader.
@@ -261,7 +261,7 @@ class LeaderProxy:
             if self._leadership is not None:
                 await self._leadership.news(pause)
             pause = min(2 * pause, NEW_LEADER_POLL_SECONDS)
-            hop = await self._leader(method, origin)
+            hop = await self._leader(origin)
             if hop is None:
                 return None
             try:

@@ -28,8 +28,6 @@ _PROXIED_ON_PORT = frozenset(
     ("CA", "NodeCA", "Dispatcher", "LogBroker", "RaftMembership", "ResourceAllocator")
 )
 _PROXIED_IN_PROCESS = (_PROXIED_ON_PORT - {"RaftMembership"}) | {"Control", "Logs"}
-# The services behind an operator's commands. Agents need no relay: they choose another manager.
-_RELAYED = frozenset(("CA", "Control", "Logs"))
 # Methods of Control whose names begin like this change nothing.
 _READING = ("Get", "List")
 # Only offered on port 2377: the stock control socket does not register these.
@@ -61,8 +59,6 @@ class Method(Struct, frozen=True):
     """True when calls on port 2377 are forwarded to the leader."""
     proxied_in_process: bool
     """True when calls of this manager itself are forwarded to the leader."""
-    relayed: bool
-    """True when a manager that cannot reach the leader sends its own calls through a follower."""
     in_process: bool
     """True when this manager can call the method itself, without the port."""
     without_leader: bool
@@ -112,7 +108,6 @@ def _method(descriptor: MethodDescriptor) -> Method:
         insecure=rule.insecure,
         proxied=service.name in _PROXIED_ON_PORT,
         proxied_in_process=service.name in _PROXIED_IN_PROCESS,
-        relayed=service.name in _RELAYED,
         in_process=service.name not in _PORT_ONLY,
         without_leader=f"{service.name}/{descriptor.name}" in _WITHOUT_LEADER,
         reads=service.name == "Control" and descriptor.name.startswith(_READING),

@@ -420,7 +420,7 @@ class _Handlers:
         A call may name another node as its original caller only if managers forward calls of this
         method. For all other methods that claim is ignored.
         """
-        may_be_forwarded = method.proxied or method.relayed
+        may_be_forwarded = method.proxied or method.proxied_in_process
         return authorize(
             method,
             connection.subject,
@@ -452,7 +452,7 @@ def _for_leader(method: Method, call: ServerCall) -> bool:
     refused here, so that its sender looks for the new leader.
     """
     return method.proxied or (
-        method.relayed and all(key != identity.REDIRECT for key, _ in call.metadata)
+        method.proxied_in_process and all(key != identity.REDIRECT for key, _ in call.metadata)
     )
 
 

@@ -122,7 +122,7 @@ async def cluster(overrides: dict[str, Any] | None = None) -> AsyncIterator[Pair
         yield pair
 
 
-PROXIED = [m for m in methods.table().values() if m.proxied or m.relayed]
+PROXIED = [m for m in methods.table().values() if m.proxied or m.proxied_in_process]
 LOCAL = [m for m in methods.table().values() if m not in PROXIED]
 
 
@@ -400,16 +400,14 @@ async def test_a_follower_that_is_taken_for_the_leader_refuses_reads() -> None:
         assert at.at_leader == at.at_follower == []
 
 
-async def test_commands_reach_the_leader_through_a_relay_once_and_in_their_own_name() -> None:
-    commands = ["Control/ListNodes", "Control/UpdateNode", "Logs/SubscribeLogs", "CA/GetUnlockKey"]
+async def test_own_calls_reach_the_leader_through_a_relay_once_and_in_their_own_name() -> None:
+    commands = [m.short for m in methods.table().values() if m.proxied_in_process]
     async with cluster() as at, dialled(at.follower, at.root.issue("m3", "swarm-manager")) as to:
         cut_off = Follower()
         cut_off.through = to
         own = InProcess(dummy_services(at.at_follower), Peer("m3", local=True), cut_off)
         for command in commands:
             await call(own, command, timeout=5)
-        with pytest.raises(SwarmError, match=NO_LEADER):
-            await call(own, "Dispatcher/Session", timeout=5)
         arrived = [(one.method, one.peer.node_id, one.peer.forwarded_by) for one in at.at_leader]
         assert arrived == [(command, "m3", "m2") for command in commands]
         assert at.at_follower == []
