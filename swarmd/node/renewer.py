@@ -150,11 +150,13 @@ class Renewer:
             self._report(Renewed(None, error))
             return
         if self._expected_role and identity.role != self._expected_role:
-            # Not reported: the node keeps its role until the leader has changed it.
             self._failures += 1
             log.info(
                 "the new certificate is for a %s, not yet a %s", identity.role, self._expected_role
             )
+            # A demotion can wait for a quorum for longer than the old certificate is valid.
+            if (current := self._current()) is not None and current.role == identity.role:
+                self._report(Renewed(identity))
             return
         self._forced, self._failures = False, 0
         self._earliest = self._clock.now() + APART_SECONDS

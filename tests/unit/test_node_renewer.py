@@ -169,7 +169,7 @@ def test_it_is_repeated_until_the_role_is_the_expected_one() -> None:
     kinds = [
         report.identity.role if report.identity else str(report.error) for report in node.reports
     ]
-    assert kinds == ["busy", MANAGER_ROLE]
+    assert kinds == [worker.role, "busy", worker.role, MANAGER_ROLE]
     assert node.answers == []
 
 
