@@ -10,10 +10,11 @@ import pytest
 
 from swarmd import api
 from swarmd.api import raftpb
+from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Code, DeadlineExceeded, PermissionDenied, SwarmError
 from swarmd.manager.raftnet import RaftMembershipService, RaftService, requests_for
 from swarmd.manager.raftnet.membership import completed
-from swarmd.manager.raftnode import NotMember
+from swarmd.manager.raftnode import MemberChanges, NotMember
 from swarmd.manager.raftnode.errors import NodeStopped, QuorumAtRisk
 from swarmd.manager.raftnode.members import Members, raft_member
 from swarmd.rpc.peer import Peer
@@ -56,6 +57,9 @@ class Checks:
     def __init__(self) -> None:
         self.asked: list[int] = []
         self.healthy = True
+
+    def heard_from(self, member: api.RaftMember, remote_addr: str) -> None:
+        """Do nothing: no member has moved."""
 
     async def health_check(self, raft_id: int) -> None:
         self.asked.append(raft_id)
@@ -340,7 +344,7 @@ class Changes:
         self.removed: list[int] = []
         self.trouble: SwarmError | None = None
 
-    async def add(self, node_id: str, addr: str) -> int:
+    async def add(self, node_id: str, addr: str, admit: object) -> int:
         self.added.append((node_id, addr))
         self.node.membership.add(raft_member(99, node_id, addr))
         return 99
@@ -422,7 +426,7 @@ async def test_a_member_that_moves_is_dialled_there_before_the_change_is_committ
 ) -> None:
     hall = Hall()
 
-    async def add(node_id: str, addr: str) -> int:
+    async def add(node_id: str, addr: str, admit: object) -> int:
         assert hall.found == {2: addr}
         return 2
 
@@ -439,6 +443,18 @@ async def test_a_node_whose_role_is_not_manager_does_not_join() -> None:
         await hall.service.join(api.JoinRequest(addr="10.0.0.5:2377"), PEER)
     assert caught.value.code is Code.PERMISSION_DENIED
     assert hall.checked == [] and hall.changes.added == []
+
+
+async def test_a_member_that_is_removed_while_it_moves_does_not_join_again() -> None:
+    hall = Hall()
+
+    async def demote(addr: str, seconds: float, node_id: str) -> None:
+        hall.node.membership.remove(2)
+
+    changes = MemberChanges(hall.node, SeededEntropy(1))
+    service = RaftMembershipService(hall.node, changes, demote, hall, hall.managers.__contains__)
+    with pytest.raises(SwarmError, match="node node2 is not a manager"):
+        await service.join(api.JoinRequest(addr="10.0.0.7:2377"), Peer(node_id="node2"))
 
 
 async def test_who_cannot_be_called_back_does_not_join() -> None:

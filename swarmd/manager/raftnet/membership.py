@@ -81,20 +81,25 @@ class RaftMembershipService:
         leads = self._node.is_leader()
         if not leads and (known is None or self._node.leader() is not None):
             raise FailedPrecondition(LOST_LEADERSHIP)
-        if known is None and not self._may_join(peer.node_id):
-            raise PermissionDenied(f"node {peer.node_id} is not a manager: promote it first")
+        if known is None:
+            self._admit(peer)
         addr = completed(request.addr, peer.remote_addr)
         await self._dial_back(addr, peer.node_id)
         if known is not None:
             # Before the change is committed, because the commit may need the vote of this member.
             self._peers.found_at(known, addr)
         if known is None or leads:
-            raft_id = await self._changes.add(peer.node_id, addr)
+            # The node may be demoted, and its member removed, while this call waits.
+            raft_id = await self._changes.add(peer.node_id, addr, lambda: self._admit(peer))
         else:
             raft_id = known.raft_id
         log.info("manager %s at %s is raft member %x", peer.node_id, addr, raft_id)
         members = [self._as_told(member) for member in self._node.membership.all()]
         return api.JoinResponse(raft_id=raft_id, members=members)
+
+    def _admit(self, peer: Peer) -> None:
+        if not self._may_join(peer.node_id):
+            raise PermissionDenied(f"node {peer.node_id} is not a manager: promote it first")
 
     async def _dial_back(self, addr: str, node_id: str) -> None:
         try:

@@ -7,6 +7,7 @@ docs/reference/protocol.md#members.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 from msgspec.structs import replace
 
@@ -37,16 +38,18 @@ class MemberChanges:
         # Held until the change is applied: the core would drop a second one before that.
         self._one = asyncio.Lock()
 
-    async def add(self, node_id: str, addr: str) -> int:
+    async def add(self, node_id: str, addr: str, admit: Callable[[], None] = lambda: None) -> int:
         """Make a node a member, or change its address; return its raft id.
 
         A node that is already a member keeps its id. Another member may still be listed at the same
         address. That does not matter: it has left the address, since the caller has just reached
-        this node there. Raises `NotLeader`.
+        this node there. `admit` is called just before a new member is proposed, and may refuse it
+        with an error. Raises `NotLeader`.
         """
         async with self._one:
             known = self._node.membership.of_node(node_id)
             if known is None:
+                admit()
                 raft_id, kind = self._free_id(), raftpb.ConfChangeAddNode
             elif known.addr == addr:
                 return known.raft_id
