@@ -721,6 +721,26 @@ def test_a_member_that_moved_is_dialled_where_it_was_found_and_where_it_was() ->
     with_peers(net, work)
 
 
+@pytest.mark.parametrize(
+    ("up", "dialled"), [({"c:1"}, "c:1"), ({"b:1", "c:1"}, "b:1"), (set(), "b:1")]
+)
+def test_an_unreachable_member_is_sought_where_it_calls_from(up: set[str], dialled: str) -> None:
+    net = Net("b:1", "c:1")
+    for addr, far in net.far.items():
+        far.up = addr in up
+
+    async def work(peers: Peers, node: OwnNode) -> None:
+        node.set(2, "b:1")
+        member = node.membership.all()[0]
+        for _ in range(100):
+            peers.heard_from(member, "c:50123")
+        await asyncio.sleep(10)
+        assert (peers.address(member), peers.active(2)) == (dialled, bool(up))
+        assert len(net.far["c:1"].dials) <= 2
+
+    with_peers(net, work)
+
+
 def test_a_removed_manager_is_told_once_a_peer_says_so() -> None:
     net = Net("b:1")
 

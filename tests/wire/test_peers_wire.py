@@ -28,6 +28,9 @@ class Receiver:
     def step(self, message: raftpb.Message) -> None:
         self.got.put_nowait(message)
 
+    def heard_from(self, member: api.RaftMember, remote_addr: str) -> None:
+        """Do nothing: no member has moved."""
+
     async def health_check(self, raft_id: int) -> None:
         """Report every member as healthy."""
 

@@ -122,7 +122,9 @@ class RaftService:
         member = self._node.membership.get(raft_id)
         if member is not None and member.node_id != peer.node_id:
             raise PermissionDenied(f"node {peer.node_id} is not raft member {raft_id:x}")
-        if member is None and not self._is_manager(peer.node_id):
+        if member is not None:
+            self._peers.heard_from(member, peer.remote_addr)
+        elif not self._is_manager(peer.node_id):
             if self._node.leader() is not None:
                 raise PermissionDenied(f"node {peer.node_id} is not a manager any more")
             # It may be the new leader, promoted by an entry that has not arrived here. Then other

@@ -16,8 +16,9 @@ from swarmd.base.aio import Tasks
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import DeadlineExceeded, SwarmError, Unavailable
 from swarmd.manager.raftnet.health import check_health
-from swarmd.manager.raftnet.link import SEND_SECONDS, PeerLink, Reports
+from swarmd.manager.raftnet.link import IDLE_SECONDS, SEND_SECONDS, PeerLink, Reports
 from swarmd.manager.raftnode import RaftNode
+from swarmd.rpc.address import join, split
 from swarmd.rpc.peer import Caller
 
 log = logging.getLogger(__name__)
@@ -48,6 +49,7 @@ class Peers:
         self._reports = Reports(self._report_unreachable, self._report_snapshot, removed)
         self._links: dict[int, PeerLink] = {}
         self._strangers: set[int] = set()
+        self._sought: set[int] = set()
         self._found: dict[int, _Found] = {}
         self._node: RaftNode | None = None
         self._tasks: Tasks | None = None
@@ -98,6 +100,26 @@ class Peers:
             if (link := self._links.pop(member.raft_id, None)) is not None:
                 link.retire()
             self.follow()
+
+    def heard_from(self, member: api.RaftMember, remote_addr: str) -> None:
+        """Look for an unreachable member at the IP address from which its message came.
+
+        It may have moved while this manager was away. The entry with its new address then arrives
+        only after this manager has answered it, or voted for it.
+        """
+        if self.active(member.raft_id) or member.raft_id in self._sought or self._tasks is None:
+            return
+        self._sought.add(member.raft_id)
+        self._tasks.spawn(self._seek(member, remote_addr), f"raft-seek-{member.raft_id:x}")
+
+    async def _seek(self, member: api.RaftMember, remote_addr: str) -> None:
+        await asyncio.sleep(IDLE_SECONDS)  # the link tries the known address first
+        with suppress(SwarmError):
+            addr = join(split(remote_addr)[0], split(member.addr)[1])
+            if not self.active(member.raft_id) and addr != self.address(member):
+                await (await self._dial(addr, member.node_id)).close()
+                self.found_at(member, addr)
+        self._sought.discard(member.raft_id)
 
     def _link(self, raft_id: int, addr: str, node_id: str) -> PeerLink:
         """Create the link to a member. Only the node `node_id` may answer at its address.
