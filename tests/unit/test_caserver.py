@@ -298,6 +298,8 @@ async def test_a_repeated_request_to_join_makes_one_node() -> None:
         first = await service.issue_node_certificate(ask(tokens.worker), ANYBODY)
         again = await service.issue_node_certificate(ask(tokens.worker), ANYBODY)
         assert again == first
+        world.change_node(first.node_id, lambda draft: setattr(draft, "role", api.NodeRole.MANAGER))
+        assert await service.issue_node_certificate(ask(tokens.worker), ANYBODY) == first
         assert len(world.store.view().all(api.Node)) == 1
         # A request with another token, or one that was used before, gets another node id.
         manager = await service.issue_node_certificate(ask(tokens.manager), ANYBODY)

@@ -235,7 +235,7 @@ class NodeCA:
     async def _admit(
         self, request: api.IssueNodeCertificateRequest, peer: Peer
     ) -> api.IssueNodeCertificateResponse:
-        usual_id = self._joining_id(request.csr)
+        usual_id = self._joining_id(request.csr + request.token.encode())
 
         def change(tx: Transaction) -> tuple[api.Node, bool]:
             cluster = tx.cluster()
@@ -245,7 +245,7 @@ class NodeCA:
             token = shown_token(tx, request.token)
             role, wanted = token.role, usual_id
             known = tx.get(api.Node, wanted)
-            if known is not None and (known.certificate.csr, known.role) == (request.csr, role):
+            if known is not None and known.certificate.csr == request.csr:
                 return known, False  # asked again: the answer to the first request was lost
             if known is not None or wanted in cluster.blacklisted_certificates:
                 wanted = self._free_id(tx)
@@ -263,13 +263,13 @@ class NodeCA:
             node_id=node.id, node_membership=api.NodeSpec.Membership.ACCEPTED
         )
 
-    def _joining_id(self, csr: bytes) -> str:
-        """Return the id of the node that joins with this request.
+    def _joining_id(self, request: bytes) -> str:
+        """Return the id of the node that joins with this request: its CSR and token.
 
         It is derived from the request, so a repeated request finds the node that the first one has
         created. A second node object without a host would block every root rotation.
         """
-        return id_from(hashlib.sha256(self._server.organization.encode() + csr).digest())
+        return id_from(hashlib.sha256(self._server.organization.encode() + request).digest())
 
     def _free_id(self, tx: Transaction) -> str:
         for _ in range(ids_tried_max):
