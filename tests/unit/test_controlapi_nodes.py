@@ -268,11 +268,14 @@ async def test_a_removed_node_is_listed_for_as_long_as_certificates_live(
 
 
 async def test_a_demoted_manager_still_in_raft_can_be_removed() -> None:
-    """Only the desired role counts. The role manager removes it from raft (stock behaviour)."""
+    """The role manager removes it from raft (stock behaviour), if the others are a quorum."""
     room = Room()
     a_cluster(room)
     node = api.Node(id="m2", role=ROLE.MANAGER, status=api.NodeStatus(state=STATE.DOWN))
     room.add(node)
     room.membership.listed = [FakeMember(1, "m1"), FakeMember(2, "m2")]
+    code, text = await refused_removal(room, "m2")
+    assert code == "FAILED_PRECONDITION" and "the quorum needs it" in text
+    room.membership.listed.append(FakeMember(3, "m3"))
     await room.control.remove_node(api.RemoveNodeRequest(node_id="m2"), PEER)
     assert room.get(api.Node, "m2") is None
