@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from multiprocessing import Pool
 
 from tests.harness import raft_live, raft_pace, raft_sim, servicechaos
+from tests.harness.nodesim import story
 from tests.harness.raft_coverage import KINDS, Report, missing, table
 
 PROGRESS_SECONDS = 30.0
@@ -49,6 +50,7 @@ SUITES = (
     Suite("raft", "Raft members in bad worlds", 10_000, raft_sim.run_seed, KINDS),
     Suite("pace", "swarmd and stock timing", 2_000, raft_pace.run_seed, raft_pace.EPISODES),
     Suite("services", "services under failures and changes of leader", 10_000, services),
+    Suite("nodes", "whole nodes while faults stand", 2_000, story.run_seed, story.KINDS),
 )
 
 

@@ -1,0 +1,361 @@
+"""Connections in memory between the shipped `rpc.Server` and `rpc.Reconnecting`.
+
+They behave like TCP with TLS: both certificates are verified, messages keep their order, a cut link
+holds them back, and a connection that is silent for too long breaks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import random
+from collections import deque
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from functools import lru_cache, partial
+from typing import Any
+
+from google.protobuf.message import Message
+
+from swarmd.base.errors import Code, DeadlineExceeded, SwarmError, error_for
+from swarmd.base.tlslink import UNANSWERED_SECONDS
+from swarmd.cluster.ca import certificates, chains, pem
+from swarmd.rpc import methods
+from swarmd.rpc.dialled import unreachable
+from swarmd.rpc.http2.request import Refused
+from swarmd.rpc.identity import ShownSubject, subject_of
+from swarmd.rpc.peer import ClosedHere, Disconnected, Metadata
+from swarmd.rpc.reconnect import CLOSING, Reconnecting
+from swarmd.rpc.registry import PeerConnection
+from swarmd.rpc.tls import Credentials
+from tests.harness.nodesim.hosts import PROCESS, Host, Process
+from tests.harness.virtual import LoopClock
+
+KEEPALIVE_SECONDS = 150  # until a server's kernel gives up on a silent client
+BROKEN = 'connection error: desc = "transport is closing"'
+
+
+class Network:
+    """The links between hosts. `run` it, so that connections notice cut and mended links."""
+
+    def __init__(self, chance: random.Random, clock: LoopClock) -> None:
+        self.clock = clock
+        self.latency = partial(chance.choice, (0.001, 0.001, 0.005, 0.03))
+        self.cut: set[tuple[Host, Host]] = set()
+        """No packet gets from the first host to the second."""
+        self.barred: set[tuple[Host, Host]] = set()
+        """A firewall drops the connections that the first host makes to the second."""
+        self.losing: set[str] = set()
+        """Methods whose next answer is lost with its connection."""
+        self.hosts: list[Host] = []
+        self.connections: list[Connection] = []
+
+    def at(self, addr: str) -> Host | None:
+        """Return the host that has this "ip:port" now."""
+        return next((host for host in self.hosts if addr in host.addrs), None)
+
+    def connects(self, client: Host, server: Host) -> bool:
+        """Whether `client` gets an answer when it connects to `server`."""
+        cut = (client, server) in self.cut or (server, client) in self.cut
+        return client.powered and server.powered and not cut and (client, server) not in self.barred
+
+    def linked(self, one: Host, other: Host) -> bool:
+        """Whether each of two hosts can connect to the other."""
+        return self.connects(one, other) and self.connects(other, one)
+
+    def trusts(self, client: Host, server: Host) -> bool:
+        """Whether the root on the disk of `client` verifies the manager on `server`."""
+        assert server.manager is not None
+        try:
+            cert_pem = server.manager.credentials().cert_pem
+            _verified(cert_pem, client.state.root_pem() or b"", self.clock.now() // 60 * 60)
+        except Disconnected:
+            return False
+        return True
+
+    async def run(self) -> None:
+        """Look at every connection once a second."""
+        while True:
+            await asyncio.sleep(1)
+            self.connections = [one for one in self.connections if one.served or not one.lost]
+            for connection in self.connections:
+                connection.tick()
+
+    def reset(self, process: Process) -> None:
+        """End the connections of a process that died."""
+        for connection in self.connections:
+            if connection.client is process:
+                connection.end_client(Disconnected(BROKEN))
+            if connection.port.process is process:
+                connection.end_server()
+
+    async def dial(
+        self, addr: str, credentials: Credentials, *, server_name: str, timeout: float, **_: object
+    ) -> Client:
+        """Connect as `rpc.client.dial` and `dial_manager` do."""
+        client = Client(addr, credentials, server_name, timeout, self.clock)
+        client.network, client.process = self, PROCESS.get()
+        await client.connect()
+        return client
+
+
+class Port:
+    """Takes the place of `rpc.front.Front`. It listens on all addresses of its host."""
+
+    def __init__(
+        self, network: Network, handlers: Any, credentials: Callable[[], Credentials], *_: object
+    ) -> None:
+        self.network, self.handlers, self.credentials = network, handlers, credentials
+        self.process, self.context = PROCESS.get(), contextvars.copy_context()
+        self.ports = _Sockets(self.process)
+
+    async def listen(self, addresses: Sequence[str]) -> None:
+        self.process.port, self.ports.addresses = self, addresses
+
+    def changed(self) -> None:
+        """Do nothing: `finish_calls` does not wait for the end of calls."""
+
+    async def finish_calls(self, seconds: float) -> None:
+        await asyncio.sleep(self.network.latency())
+
+    async def close(self, seconds: float) -> None:
+        for connection in self.network.connections:
+            if connection.port is self:
+                connection.end_server()
+
+
+class _Sockets:
+    def __init__(self, process: Process) -> None:
+        self._process = process
+        self.addresses: Sequence[str] = ()
+
+    def serves(self, addr: str) -> bool:
+        return True
+
+    def close(self) -> None:
+        self._process.port = None
+
+
+class Client(Reconnecting["Connection"]):
+    """Implements `rpc.Caller`."""
+
+    network: Network
+    process: Process
+
+    async def _open(self) -> Connection:
+        network, now = self.network, self._clock.now() // 60 * 60
+        await asyncio.sleep(4 * network.latency())
+        host = network.at(self.addr)
+        while host is None or not network.connects(self.process.host, host):
+            await asyncio.sleep(1)  # the kernel tries again
+            host = network.at(self.addr)
+        port: Port | None = host.process.port
+        if port is None or not (host.process.alive and self.process.alive):
+            raise Disconnected(unreachable(self.addr, "connection refused"))
+        ours, theirs = self.credentials, port.credentials()
+        if ours.roots_pem is not None:
+            server = _verified(theirs.cert_pem, ours.roots_pem, now)
+            if self._server_name not in certificates.hosts(server.node_id, server.roles[0]):
+                raise Disconnected(unreachable(self.addr, "certificate for another name"))
+        subject = _verified(ours.cert_pem, theirs.roots_pem, now) if ours.cert_pem else None
+        return Connection(self, port, PeerConnection(subject, self.process.host.addr))
+
+    @asynccontextmanager
+    async def _call(
+        self, method: str, timeout: float | None = None, metadata: Metadata = ()
+    ) -> AsyncIterator[Call]:
+        async with self._under_way():
+            deadline = None if timeout is None else self._clock.monotonic() + timeout
+            call = Call(await self._get_connection(timeout), method, deadline, metadata)
+            try:
+                yield call
+            finally:
+                call.hang_up()
+
+    async def unary(self, method: str, request: Message, **options: Any) -> Any:
+        async with self._call(method, **options) as call:
+            call.line.up.send(partial(call.begin, request.SerializeToString()))
+            return await call.receive()
+
+    async def server_stream(
+        self, method: str, request: Message, **options: Any
+    ) -> AsyncIterator[Any]:
+        async with self._call(method, **options) as call:
+            call.line.up.send(partial(call.begin, request.SerializeToString()))
+            while (answer := await call.receive()) is not None:
+                yield answer
+
+    async def client_stream(self, method: str, requests: AsyncIterable[Any], **options: Any) -> Any:
+        """Send `requests` all at once. Only snapshots are streamed here."""
+        async with self._call(method, **options) as call:
+            raws = [request.SerializeToString() async for request in requests]
+            call.line.up.send(partial(call.begin, *raws))
+            return await call.receive()
+
+
+@lru_cache(maxsize=256)
+def _verified(cert_pem: bytes, roots_pem: bytes, now: float) -> ShownSubject:
+    try:
+        chains.verify(cert_pem, roots_pem, now)
+    except SwarmError as error:
+        raise Disconnected(f"authentication handshake failed: {error}") from None
+    return subject_of(pem.first(cert_pem).der)
+
+
+class Pipe:
+    """One direction of a connection. A message is a function that is called when it arrives."""
+
+    def __init__(self, line: Connection, sender: Process, receiver: Process) -> None:
+        self._line, self._sender, self._link = line, sender, (sender.host, receiver.host)
+        self._queue: deque[Callable[[], object]] = deque()
+
+    @property
+    def open(self) -> bool:
+        return self._link not in self._line.network.cut and self._line.routed
+
+    def send(self, message: Callable[[], object]) -> None:
+        """Send a message of the process, which may die just before."""
+        self._sender.step()
+        if self._sender.alive:
+            self.put(message)
+
+    def put(self, message: Callable[[], object]) -> None:
+        self._queue.append(message)
+        line = self._line
+        line.loop.call_later(line.latency, self.deliver, context=line.port.context)
+
+    def deliver(self) -> None:
+        while self._queue and self.open:
+            self._queue.popleft()()
+
+
+class Connection:
+    """Both ends of a connection. Implements `reconnect.ClientConnection`."""
+
+    def __init__(self, client: Client, port: Port, peer: PeerConnection) -> None:
+        self.network, self.client, self._addr = client.network, client.process, client.addr
+        self.port, self.peer = port, peer
+        self.loop, self.latency = asyncio.get_running_loop(), self.network.latency()
+        self.up = Pipe(self, self.client, port.process)
+        self.down = Pipe(self, port.process, self.client)
+        self.lost, self.served = False, True  # as the client and the server see it
+        self.waiting: list[Call] = []
+        self.serving: dict[Call, asyncio.Task[None]] = {}
+        self._silent_seconds = 0
+        self.network.connections.append(self)
+
+    @property
+    def usable(self) -> bool:
+        return not self.lost
+
+    @property
+    def routed(self) -> bool:
+        """False if a host is off, has lost its address, or is behind a firewall."""
+        client, server = self.client.host, self.port.process.host
+        there = self._addr in server.addrs and self.peer.remote_addr in client.addrs
+        barred = (client, server) in self.network.barred
+        return there and client.powered and server.powered and not barred
+
+    def tick(self) -> None:
+        """Repeat what a cut has held back, and let the kernels' time limits run."""
+        self.port.context.run(self.up.deliver)
+        self.down.deliver()
+        self._silent_seconds = 0 if self.up.open and self.down.open else self._silent_seconds + 1
+        if self._silent_seconds > UNANSWERED_SECONDS:
+            self.end_client(Disconnected(BROKEN))
+        if self._silent_seconds > KEEPALIVE_SECONDS:
+            self.end_server()
+
+    async def close(self) -> None:
+        self.end_client(ClosedHere(CLOSING))
+
+    def end_client(self, error: SwarmError) -> None:
+        if not self.lost:
+            self.lost = True
+            for call in self.waiting:
+                call.answers.put_nowait(error)
+            self.up.put(self.end_server)
+
+    def end_server(self) -> None:
+        if self.served:
+            self.served = False
+            for call in list(self.serving):
+                call.cancel()
+            self.down.put(partial(self.end_client, Disconnected(BROKEN)))
+
+
+class Call:
+    """Both ends of one call. For its handler it takes the place of `http2.call.ServerCall`."""
+
+    def __init__(
+        self, line: Connection, method: str, deadline: float | None, metadata: Metadata
+    ) -> None:
+        self.line, self.connection, self.metadata = line, line.peer, metadata
+        self._method, self._deadline = methods.find(method), deadline
+        self.code: Code | None = None
+        self.answers: asyncio.Queue[bytes | SwarmError | None] = asyncio.Queue()
+        line.waiting.append(self)
+
+    # The client's end
+
+    async def receive(self) -> Any:
+        """Return the next answer, or None at the end of a stream."""
+        try:
+            async with asyncio.timeout_at(self._deadline):
+                answer = await self.answers.get()
+        except TimeoutError:
+            raise DeadlineExceeded("context deadline exceeded") from None
+        if isinstance(answer, SwarmError):
+            raise answer
+        return None if answer is None else self._method.parse(answer)
+
+    def hang_up(self) -> None:
+        self.line.waiting.remove(self)
+        if self.code is None:
+            self.line.up.put(self.cancel)
+
+    # The server's end
+
+    def begin(self, *requests: bytes) -> None:
+        line, handlers, path = self.line, self.line.port.handlers, self._method.path.encode()
+        if not line.served or line.port.process.port is not line.port:
+            line.end_server()
+            return
+        self._requests = iter(requests)
+        try:
+            at_once = handlers.find_at_once(path)
+            if at_once and (reply := at_once(line.peer, self.metadata, *requests)) is not None:
+                self.answer(reply)
+            else:
+                task = line.serving[self] = handlers.spawn(handlers.find(path)(self), "call")
+                task.add_done_callback(lambda _: line.serving.pop(self))
+        except Refused as refusal:
+            self.end(refusal.code, str(refusal))
+
+    def cancel(self) -> None:
+        if self.code is None and self in self.line.serving:
+            self.code = Code.CANCELLED
+            self.line.port.handlers.cancel(self.line.serving[self])
+
+    def time_remaining(self) -> float | None:
+        return None if self._deadline is None else max(0, self._deadline - self.line.loop.time())
+
+    async def read(self) -> bytes | None:
+        return next(self._requests, None)
+
+    async def write(self, message: bytes) -> None:
+        self._reply(message, None)
+
+    def answer(self, message: bytes) -> None:
+        self._reply(message, Code.OK)
+
+    def end(self, code: Code, text: str = "") -> None:
+        self._reply(None if code is Code.OK else error_for(code, text), code)
+
+    def _reply(self, answer: bytes | SwarmError | None, code: Code | None) -> None:
+        if self.code is None:
+            self.code = code
+            if self._method.short in self.line.network.losing:
+                self.line.network.losing.remove(self._method.short)
+                self.line.end_server()
+            self.line.down.send(partial(self.answers.put_nowait, answer))

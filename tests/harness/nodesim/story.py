@@ -1,0 +1,319 @@
+"""One seed: a swarm is founded, then faults and operators' commands come in bursts.
+
+After each burst the faults stand until everything is true that is owed despite them. Mending a
+fault is just one more event.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import shutil
+import tempfile
+import zlib
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from swarmd import api
+from swarmd.node.swarm import LocalNodeState
+from tests.harness.nodesim.hosts import FATES, Host
+from tests.harness.nodesim.operator import Operator
+from tests.harness.nodesim.progress import BOUNDS, Progress
+from tests.harness.nodesim.safety import Ledger
+from tests.harness.nodesim.world import World
+from tests.harness.raft_checks import Broken
+from tests.harness.raft_coverage import Report
+from tests.harness.virtual import run_virtual
+
+BURSTS = 5
+FORCED_SECONDS = 40  # for which a forced cluster is watched: two elections at stock pace
+# Methods of `Story`. One that is named twice is chosen twice as often.
+EVENTS = (
+    *("join", "promote", "demote", "restart", "doom") * 3,
+    *("cut", "mend") * 2,
+    *("kill", "isolate", "lose_log", "lose_answers", "fill_disk", "age"),
+    *("crowd", "remove", "leave", "move", "return_elsewhere", "rotate"),
+)
+REPEATED = (
+    *("NodeCA/IssueNodeCertificate", "NodeCA/NodeCertificateStatus", "CA/GetUnlockKey"),
+    *("RaftMembership/Join", "RaftMembership/Leave", "Dispatcher/Session", "Control/UpdateNode"),
+)
+CHECKS = ("E2", "E3", "E4", "M1", "R2", "R5", "F1", "F2", *BOUNDS)
+KINDS = (*dict.fromkeys(EVENTS), "force", "written", *FATES, *CHECKS)
+
+
+class _NotNow(Exception):
+    """No host is in the state that the chosen event needs."""
+
+
+class Story:
+    """The events of one run."""
+
+    def __init__(self, world: World, ledger: Ledger) -> None:
+        self._world, self._ledger = world, ledger
+        self._chance, self._network = world.chance, world.network
+        self._progress = Progress(world, ledger)
+        self._operator = Operator(world, ledger)
+        self.waits: dict[str, list[float]] = defaultdict(list)
+
+    async def run(self, directory: Path, managers: int, plot: Sequence[str]) -> None:
+        """Found a swarm, and call the methods that `plot` names."""
+        world, chance = self._world, self._chance
+        world.hosts.extend(Host(world, name, directory) for name in "abcdef")
+        beside = [asyncio.create_task(self._network.run())]
+        try:
+            await self._operator.found(managers)
+            beside.append(asyncio.create_task(self._operator.write_and_read()))
+            for name in plot:
+                with suppress(_NotNow):
+                    chosen = getattr(self, name)()
+                    world.tell(name, await chosen if asyncio.iscoroutine(chosen) else chosen)
+                await self._pass(chance.choice((0.002, 0.05, 0.5, 3)) * chance.random())
+        finally:
+            while world.hosts:
+                world.hosts.pop().process.end()
+            await asyncio.sleep(1)
+
+    async def glance(self) -> None:
+        """Settle, but do not wait until silent nodes are down, which takes long."""
+        await self.settle(skipped="S1")
+
+    async def _pass(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+        if self._world.failure:
+            raise Broken(self._world.failure)
+
+    async def settle(self, skipped: str = "") -> None:
+        """Wait until all is true that is owed under the faults that stand."""
+        waited: dict[tuple[str, str], int] = {}
+        for _ in range(2 * max(BOUNDS.values())):
+            await self._pass(1)
+            before, waited = waited, {}
+            for name, what, done in self._progress.duties():
+                seconds = before.get((name, what), 0)
+                if not done and name != skipped:
+                    waited[name, what] = seconds + 1
+                    text = f"not within {seconds} s: {what}"
+                    self._world.demand(seconds < BOUNDS[name], name, text)
+                elif seconds:
+                    self.waits[f"seconds until {name}"].append(seconds)
+            if not waited:
+                return
+        raise Broken(f"the swarm does not come to rest: {list(waited)}")
+
+    def _pick(self, fits: Callable[[Host], object] = lambda host: True) -> Host:
+        """Choose a host; managers more often than others, and the leader most often."""
+        hosts = [host for host in self._world.hosts if fits(host)]
+        if not hosts:
+            raise _NotNow
+        weights = [2 + 2 * host.manager.raft.is_leader() if host.manager else 1 for host in hosts]
+        return self._chance.choices(hosts, weights)[0]
+
+    def _manager(self) -> Host:
+        return self._pick(lambda host: host.manager and host.manager.ready.is_set())
+
+    def _node(self, role: api.NodeRole) -> str:
+        nodes = [one.id for one in self._ledger.nodes.values() if one.spec.desired_role == role]
+        if not nodes:
+            raise _NotNow
+        return self._chance.choice(nodes)
+
+    # Faults. Each event returns what it has chosen, for the record.
+
+    def cut(self) -> object:
+        one = self._pick()
+        other = self._pick(lambda host: host is not one)
+        how = self._chance.choice(("both ways", "one way", "firewall"))
+        (self._network.barred if how == "firewall" else self._network.cut).add((one, other))
+        if how == "both ways":
+            self._network.cut.add((other, one))
+        return one, other, how
+
+    def isolate(self) -> object:
+        host = self._pick()
+        for other in self._world.hosts:
+            if other is not host:
+                self._network.cut |= {(host, other), (other, host)}
+        return host
+
+    def lose_answers(self) -> None:
+        self._network.losing.update(REPEATED)
+
+    def mend(self) -> object:
+        faults = self._network.cut, self._network.barred
+        host = self._pick(lambda one: any(one in link for links in faults for link in links))
+        for links in faults:
+            links -= {link for link in links if host in link}
+        return host
+
+    def mend_all(self) -> None:
+        self._network.cut.clear()
+        self._network.barred.clear()
+        for host in self._world.hosts:
+            host.disk_full, host.process.steps_left = False, 0
+            host.start()
+
+    def kill(self) -> object:
+        host = self._pick(lambda host: host.membership)
+        host.powered = self._chance.random() < 0.5
+        host.process.kill()
+        return host, "daemon" if host.powered else "host"
+
+    def doom(self) -> object:
+        host = self._pick(lambda host: host.membership)
+        host.process.steps_left = self._chance.randint(1, 60)
+        return host
+
+    def restart(self) -> object:
+        hosts = [host for host in self._world.hosts if not host.process.alive]
+        hosts = [host for host in hosts if self._chance.random() < 0.8]
+        for host in hosts:
+            host.start()
+        return hosts
+
+    def lose_log(self) -> object:
+        """A manager starts without its log, if the others have a quorum of logs."""
+        ledger = self._ledger
+        if len(ledger.members.keys() - ledger.lost) < 3:
+            raise _NotNow
+        host = self._manager()
+        host.process.kill()
+        shutil.rmtree(host.state.raft)
+        ledger.lose_logs(host)
+        host.start()
+        return host
+
+    def fill_disk(self) -> object:
+        host = self._pick(lambda host: not host.state.may_be_member() and not host.manager)
+        host.disk_full = True
+        return host
+
+    def age(self) -> object:
+        """All certificates become due. Only once, or those of absent nodes would expire."""
+        if self._world.tally["age"]:
+            raise _NotNow
+        self._world.clock.start += 80 * 86_400
+        return "80 days"
+
+    def return_elsewhere(self) -> object:
+        """A manager starts under a new address, if the others are where it remembers them."""
+        host = self._manager()
+        for other in self._world.hosts:
+            members = other.manager.members() if other.manager else ()
+            if any(self._network.at(member.addr) is None for member in members):
+                raise _NotNow
+        host.process.kill()
+        host.addrs = [self._world.new_addr()]
+        host.start()
+        return host, host.addr
+
+    # Commands
+
+    def join(self) -> object:
+        host, via = self._pick(_is_stranger), self._manager()
+        kind = self._chance.choice(("manager", "manager", "worker"))
+        if self._chance.random() < 0.6:
+            steps = self._chance.randint(1, self._chance.choice((15, 60)))
+            self._chance.choice((host, via)).process.steps_left = steps
+        host.process.spawn(self._operator.join(host, via, kind))
+        return host, kind, via
+
+    def crowd(self) -> None:
+        """All strangers join at once, with a token that admits fewer."""
+        for host in filter(_is_stranger, self._world.hosts):
+            host.process.spawn(self._operator.join(host, self._manager(), "limited"))
+
+    def promote(self) -> object:
+        return self._change_role(api.NodeRole.WORKER, api.NodeRole.MANAGER)
+
+    def demote(self) -> object:
+        return self._change_role(api.NodeRole.MANAGER, api.NodeRole.WORKER)
+
+    def _change_role(self, old: api.NodeRole, new: api.NodeRole) -> object:
+        node_id, via = self._node(old), self._manager()
+        via.process.spawn(self._operator.set_role(node_id, new))
+        return self._ledger.host_of.get(node_id), via
+
+    def remove(self) -> object:
+        node_id, via = self._node(api.NodeRole.WORKER), self._manager()
+        via.process.spawn(self._operator.remove(node_id))
+        return self._ledger.host_of.get(node_id), via
+
+    def leave(self) -> object:
+        host = self._pick(lambda host: host.membership and not host.process.node.is_manager)
+        host.process.spawn(host.process.node.leave())
+        return host
+
+    def move(self) -> object:
+        host = self._manager()
+        host.addrs.append(self._world.new_addr())
+        host.process.spawn(host.process.node.move(host.settings()))
+        return host, host.addr
+
+    def rotate(self) -> object:
+        """Rotate the root, unless a node has missed the end of the last rotation."""
+        root_pem = self._ledger.cluster.root_ca.ca_cert
+        if any(host.state.root_pem() != root_pem for host in self._ledger.host_of.values()):
+            raise _NotNow
+        via = self._manager()
+        via.process.spawn(self._operator.rotate())
+        return via
+
+    async def force(self) -> None:
+        """End the story with a forced cluster, to which all old members return."""
+        world, host = self._world, self._manager()
+        world.tell("forcing", host)
+        host.process.steps_left = 0
+        manager = await host.process.spawn(self._operator.force(host))
+        if manager is None:
+            return
+        self.mend_all()
+        term = manager.raft.term
+        for _ in range(FORCED_SECONDS):
+            if len(manager.members()) > 1:
+                term = 0  # a member that joined again may take over
+            leads = manager.raft.is_leader() and manager.raft.term == term
+            world.demand(leads or not term, "F1", f"{host} has lost its forced cluster")
+            await self._pass(1)
+        if term:
+            written = await host.process.spawn(self._operator.write("forced"))
+            world.demand(written, "F1", f"the forced cluster of {host} takes no write")
+
+
+def _is_stranger(host: Host) -> bool:
+    process = host.process
+    return (
+        process.alive and process.ready.is_set() and process.node.place is LocalNodeState.INACTIVE
+    )
+
+
+def random_plot(chance: random.Random) -> list[str]:
+    """Choose events from a few kinds only, so that these meet each other often."""
+    kinds = [*chance.sample(EVENTS, chance.choice((4, 8, 16))), "restart"]
+    plot = []
+    for _ in range(BURSTS):
+        plot += chance.choices(kinds, k=chance.randint(2, 7))
+        plot.append("settle" if chance.random() < 0.15 else "glance")
+    return [*plot, "force"] if chance.random() < 0.3 else [*plot, "mend_all", "glance"]
+
+
+def run_seed(seed: int, plot: Sequence[str] = (), managers: int = 0) -> Report:
+    """Run one story. Raises `Broken` with the number of the guarantee, and all daemons' logs.
+
+    The seed chooses hosts and moments; also the plot and the number of managers, unless given.
+    """
+    world = World(seed)
+    plot = plot or random_plot(world.chance)
+    managers = managers or world.chance.choice((1, 2, 3, 3, 3, 4))
+    ledger = Ledger(world)
+    story = Story(world, ledger)
+    with tempfile.TemporaryDirectory() as directory, world.installed(), ledger.watching():
+        try:
+            run_virtual(story.run(Path(directory), managers, plot))
+        except Broken as error:
+            raise Broken("\n".join([f"seed {seed}: {error}", *world.lines])) from None
+    figures = {name: tuple(waits) for name, waits in story.waits.items()}
+    times = "".join(line.split()[0] for line in world.lines)
+    return Report(world.tally, figures, zlib.crc32(times.encode()))

@@ -1,0 +1,133 @@
+"""Whole nodes while faults stand, see `tests/harness/nodesim`. Nightly runs use more seeds."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+
+import pytest
+
+from swarmd.api import raftpb
+from swarmd.cluster.ca.chains import Subject
+from swarmd.cluster.model.names import MANAGER_ROLE
+from tests.harness.nodesim.story import Story, run_seed
+from tests.harness.raft_checks import first_failure
+
+SEEDS = 15
+PLANTED_SEEDS_MAX = 100
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_the_guarantees_hold_while_faults_stand(seed):
+    run_seed(seed)
+
+
+def test_a_manager_finds_another_that_moved_while_it_was_away(monkeypatch):
+    hosts = iter([0, 1, 2])
+    monkeypatch.setattr(Story, "_pick", lambda story, fits: story._world.hosts[next(hosts)])
+    monkeypatch.setattr(Story, "restart", lambda story: story._world.hosts[0].start())
+    plot = "glance kill glance return_elsewhere glance kill restart glance"
+    assert run_seed(0, plot.split(), managers=3).tally["M2"]
+
+
+def test_a_seed_is_a_run():
+    run = partial(run_seed, plot=["join", "doom", "demote", "rotate", "kill"], managers=3)
+    assert run(1) == run(1) != run(2)
+
+
+@dataclass(frozen=True)
+class Planted:
+    """A fault, and a short plot in which the check of `guarantee` finds it with few seeds."""
+
+    guarantee: str
+    replaces: str
+    by: object
+    plot: str
+    managers: int = 3
+
+
+def nothing(*arguments):
+    return None
+
+
+async def no_lost_ids(log):
+    log._prepare(log._remotes())
+    return ()
+
+
+async def no_marks(tenure):
+    tenure._marks.clear()
+
+
+def obey_removed(service, message, peer):
+    if service._node.membership.is_removed(getattr(message, "from")):
+        service._node.step(raftpb.Message(type=raftpb.MsgHeartbeat, to=service._node.id, term=99))
+
+
+PLANTED = {
+    "a leader reads without a quorum": Planted(
+        "E4",
+        "manager.leadership.RaftLeadership.is_certain",
+        lambda self: self.is_leader(),
+        "isolate glance",
+    ),
+    "no room is reserved for the log": Planted(
+        "M1", "manager.raftlog.RaftDisk.reserve", nothing, "promote glance", 1
+    ),
+    "a new address counts only once it is committed": Planted(
+        "M2", "manager.raftnet.Peers.found_at", nothing, "return_elsewhere glance", 2
+    ),
+    "a raft id outlives its log": Planted(
+        "M3", "node.memberlog.MemberLog.prepare", no_lost_ids, "lose_log glance"
+    ),
+    "a new address is not announced": Planted(
+        "M5", "manager.ownaddress.OwnAddress.settled", True, "return_elsewhere glance", 1
+    ),
+    "a node ignores its new role": Planted(
+        "R1", "node.renewer.Renewer.renew_now", nothing, "promote glance", 1
+    ),
+    "every certificate is a manager's": Planted(
+        "R2",
+        "cluster.housekeeping.signer.subject_for",
+        lambda node, cluster_id: Subject(node.id, cluster_id, (MANAGER_ROLE,)),
+        "glance",
+        1,
+    ),
+    "the certificate alone gives rights": Planted(
+        "R2", "manager.caserver.StoreAuthorizer.role_of", nothing, "glance demote glance " * 3, 2
+    ),
+    "a certificate is renewed at its end": Planted(
+        "R3", "node.renewer.renewal_time", lambda start, end, entropy: end, "age glance", 1
+    ),
+    "each request makes a node": Planted(
+        "R4",
+        "manager.caserver.NodeCA._joining_id",
+        lambda self, csr: self._server.entropy.token(12).hex(),
+        "lose_answers join glance glance",
+        1,
+    ),
+    "uses of a token are not counted": Planted(
+        "R5", "cluster.admission.Grant.spent", lambda self: self, "crowd glance", 1
+    ),
+    "a missing heartbeat is not written down": Planted(
+        "S1", "manager.dispatcher.tenure.Tenure._flush_marks", no_marks, "kill settle", 1
+    ),
+    "an agent waits too long after a failure": Planted(
+        "S2", "worker.agent.agent.next_backoff", lambda _: 1e6, "isolate settle mend_all glance", 1
+    ),
+    "an old member deposes the forced leader": Planted(
+        "F1", "manager.raftnet.RaftService._needs_search", obey_removed, "force", 2
+    ),
+    "a log is erased on one manager's word": Planted(
+        "F2", "node.memberlog.MemberLog.set_aside", lambda self, _: self.forget(), "force", 2
+    ),
+}
+
+
+@pytest.mark.parametrize("name", PLANTED)
+def test_a_planted_fault_is_found(name, monkeypatch):
+    fault = PLANTED[name]
+    monkeypatch.setattr(f"swarmd.{fault.replaces}", fault.by)
+    run = partial(run_seed, plot=fault.plot.split(), managers=fault.managers)
+    found = first_failure(run, range(PLANTED_SEEDS_MAX)).partition("\n")[0]
+    assert f": {fault.guarantee}: " in found
