@@ -14,7 +14,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SystemEntropy
-from swarmd.base.errors import PermissionDenied
+from swarmd.base.errors import PermissionDenied, Unavailable
 from swarmd.cluster.ca import envelope
 from swarmd.cluster.ca.certificates import new_key_and_csr, sign
 from swarmd.cluster.ca.chains import Subject
@@ -28,10 +28,11 @@ from swarmd.node.founding import found
 from swarmd.node.keystore import KeyStore
 from swarmd.node.statedir import StateDir
 from swarmd.node.wishes import Wishes
+from swarmd.rpc import identity
 from swarmd.rpc.client import dial
 from swarmd.rpc.peer import Caller
 from swarmd.rpc.tls import Credentials
-from tests.wire.rpc_kit import Root, dialled, dummy_services, serving
+from tests.wire.rpc_kit import ORGANIZATION, Root, dialled, dummy_services, serving
 
 ROLE = api.NodeRole.MANAGER
 
@@ -124,6 +125,35 @@ async def test_a_demoted_manager_sees_no_more_of_the_store() -> None:
             await asyncio.wait_for(anext(stream), 5)
         assert len(server.calls) == 1  # it continues as a worker
         await session.aclose()
+
+
+@pytest.mark.parametrize("removed", [False, True])
+@pytest.mark.parametrize("method", ["Logs/SubscribeLogs", "Dispatcher/Assignments"])
+async def test_a_former_manager_keeps_no_stream_in_the_name_of_another_node(
+    method: str, removed: bool
+) -> None:
+    root, store = Root(), a_store()
+    set_role(store, ROLE)
+    claims = [
+        (identity.FORWARDED, "true"),
+        (identity.FORWARDED_ID, "m3"),
+        (identity.FORWARDED_ORGANIZATION, ORGANIZATION),
+        (identity.FORWARDED_ROLE, MANAGER_ROLE),
+    ]
+    request = api.SubscribeLogsRequest() if "Logs" in method else api.AssignmentsRequest()
+    async with (
+        serving(dummy_services([], {method: watch}), root.issue("m1", MANAGER_ROLE)) as server,
+        dialled(server, root.issue("m2", MANAGER_ROLE)) as former,
+    ):
+        Removals(store, server).follow()
+        stream = former.server_stream(method, request, metadata=claims)
+        await asyncio.wait_for(anext(stream), 5)
+        if removed:
+            remove(store, "m2")
+        else:
+            set_role(store, api.NodeRole.WORKER)
+        with pytest.raises(Unavailable, match="is closing"):
+            await asyncio.wait_for(anext(stream), 5)
 
 
 @asynccontextmanager
