@@ -236,6 +236,14 @@ def test_a_status_with_thousands_of_empty_ports_loses_them() -> None:
     )
 
 
+def test_a_status_cannot_hide_its_size_in_unknown_fields_of_its_time() -> None:
+    plain = api.TaskStatus(state=S.RUNNING)
+    plain.timestamp.FromNanoseconds(1_000_000_002)
+    status = api.TaskStatus(state=S.RUNNING, timestamp=plain.timestamp)
+    status.timestamp.MergeFromString(b"\x78\x00" * writes.status_bytes_max)
+    assert writes.shortened(status).SerializeToString() == plain.SerializeToString()
+
+
 @pytest.mark.parametrize("crowded", [False, True])
 def test_in_a_crowded_swarm_nodes_get_new_tasks_one_after_the_other(
     monkeypatch: pytest.MonkeyPatch, crowded: bool

@@ -192,12 +192,14 @@ def shortened(status: api.TaskStatus) -> api.TaskStatus:
     """Return the status, shortened if it is too large or has too many ports."""
     if status.ByteSize() <= status_bytes_max and len(status.port_status.ports) <= status_ports_max:
         return status
-    return api.TaskStatus(
+    short = api.TaskStatus(
         timestamp=status.timestamp,
         state=status.state,
         message=status.message[:status_text_max],
         err=status.err[:status_text_max],
     )
+    short.DiscardUnknownFields()  # the timestamp can have any number of them
+    return short
 
 
 def says_more(task: api.Task, status: api.TaskStatus) -> bool:
