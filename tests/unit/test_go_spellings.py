@@ -212,3 +212,8 @@ def test_sizes_for_people(count: int, shown: str) -> None:
 def test_errors_print_as_in_grpc_go() -> None:
     assert NotFound("no x").status_text == "rpc error: code = NotFound desc = no x"
     assert error_for(Code.CANCELLED, "x").status_text == "rpc error: code = Canceled desc = x"
+
+
+def test_nanoseconds_outside_a_second_are_carried_over() -> None:
+    assert show_time(2, -5) == "1970-01-01T00:00:01.999999995Z"
+    assert show_time(2, 1_500_000_000) == "1970-01-01T00:00:03.5Z"

@@ -11,6 +11,7 @@ import pytest
 from swarmd import api
 from swarmd.base.aio import ChannelClosed
 from swarmd.faces.engineapi.backend import TaskChange
+from swarmd.faces.engineapi.convert.task import task_row
 from swarmd.faces.engineapi.routes import taskchanges
 from swarmd.http.link import Link
 from tests.wire.rest_kit import WORKER, FakeBackend, serving
@@ -117,3 +118,11 @@ async def test_a_page_gets_events_in_the_same_answer(tmp_path: Path) -> None:
         with pytest.raises(ChannelClosed):
             await backend.tasks.get()
         assert (await rest.call("GET", f"{PATH}?events=soon")).status == 400
+
+
+@pytest.mark.parametrize("seconds", [2**62, -(2**62)])
+def test_a_row_has_no_time_that_a_browser_refuses(seconds: int) -> None:
+    task, timeless = a_task("t1"), a_task("t1")
+    task.status.timestamp.seconds = seconds
+    timeless.status.ClearField("timestamp")
+    assert task_row(task) == task_row(timeless)

@@ -40,7 +40,8 @@ def _second_text(seconds: int) -> str:
 
 def show_time(seconds: int, nanos: int = 0) -> str:
     """Write a time since the epoch in UTC, without trailing zeros in the fraction."""
-    text = _second_text(seconds)
+    carried, nanos = divmod(nanos, SECOND)  # a worker can report any numbers
+    text = _second_text(seconds + carried)
     return f"{text}.{nanos:09d}".rstrip("0") + "Z" if nanos else text + "Z"
 
 

@@ -31,6 +31,7 @@ _CONDITIONS = {
     "any": api.RestartPolicy.RestartCondition.ANY,
 }
 _VOLUMES_SINCE = (1, 42)
+_YEAR_10000 = 253_402_300_800  # in seconds since 1970
 
 
 def task_json(task: api.Task, version: tuple[int, int], spec: Json | None = None) -> Json:
@@ -58,7 +59,7 @@ def task_json(task: api.Task, version: tuple[int, int], spec: Json | None = None
 def task_row(task: api.Task) -> tuple[object, ...]:
     """Return what the web page shows of a task. `row` in its objects.ts reads this.
 
-    Times are milliseconds since 1970.
+    Times are milliseconds since 1970. A worker can report a time that is no date; that becomes 0.
     """
     meta, status, spec = task.meta, task.status, task.spec
     since, created, reserved = status.timestamp, meta.created_at, spec.resources.reservations
@@ -71,7 +72,7 @@ def task_row(task: api.Task) -> tuple[object, ...]:
         task.job_iteration.index,
         _state_word(status.state),
         _state_word(task.desired_state),
-        since.seconds * 1000 + since.nanos // 1_000_000,
+        since.seconds * 1000 + since.nanos // 1_000_000 if 0 <= since.seconds < _YEAR_10000 else 0,
         created.seconds * 1000 + created.nanos // 1_000_000,
         status.err,
         status.container.exit_code,
