@@ -236,6 +236,14 @@ def test_a_status_with_thousands_of_empty_ports_loses_them() -> None:
     )
 
 
+def test_a_status_that_waits_is_no_part_of_its_request() -> None:
+    request = api.UpdateTaskStatusRequest()
+    status = request.updates.add(status=api.TaskStatus(state=S.RUNNING)).status
+    waiting = writes.shortened(status)
+    status.Clear()
+    assert waiting.state == S.RUNNING
+
+
 def test_a_status_cannot_hide_its_size_in_unknown_fields_of_its_time() -> None:
     plain = api.TaskStatus(state=S.RUNNING)
     plain.timestamp.FromNanoseconds(1_000_000_002)

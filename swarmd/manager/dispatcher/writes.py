@@ -189,9 +189,14 @@ def may_progress(task: api.Task) -> bool:
 
 
 def shortened(status: api.TaskStatus) -> api.TaskStatus:
-    """Return the status, shortened if it is too large or has too many ports."""
+    """Return a copy of the status, shortened if it is too large or has too many ports.
+
+    The status itself would keep its whole request in memory while it waits to be written.
+    """
     if status.ByteSize() <= status_bytes_max and len(status.port_status.ports) <= status_ports_max:
-        return status
+        copy = api.TaskStatus()
+        copy.CopyFrom(status)
+        return copy
     short = api.TaskStatus(
         timestamp=status.timestamp,
         state=status.state,
