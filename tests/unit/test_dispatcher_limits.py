@@ -226,6 +226,14 @@ async def test_a_description_with_thousands_of_small_items_is_refused(world: Wor
             await soon(world.dispatcher.session(message, Caller("a")))
 
 
+def test_the_topology_of_a_storage_plugin_counts_as_labels() -> None:
+    description = api.NodeDescription()
+    segments = description.csi_info.add().accessible_topology.segments
+    segments.update({str(number): "" for number in range(writes.description_items_max)})
+    with pytest.raises(InvalidArgument, match="4097 resources, plugins and labels"):
+        writes.check_description(description)
+
+
 def test_a_status_with_thousands_of_empty_ports_loses_them() -> None:
     status = api.TaskStatus(state=S.RUNNING, message="started")
     status.port_status.ports.extend([api.PortConfig()] * writes.status_ports_max)

@@ -79,6 +79,8 @@ def check_description(description: api.NodeDescription) -> None:
     engine = description.engine
     count = len(description.resources.generic) + len(description.csi_info)
     count += len(engine.plugins) + len(engine.labels)
+    plugins = description.csi_info[:description_items_max]
+    count += sum(len(plugin.accessible_topology.segments) for plugin in plugins)
     if count > description_items_max:
         raise InvalidArgument(
             f"node description has {count} resources, plugins and labels, "
