@@ -6,12 +6,14 @@ import asyncio
 from collections import Counter
 from typing import Any
 
+import pytest
+
 from swarmd import api
 from swarmd.cluster.orchestrator.planner import Orchestrator
 from swarmd.cluster.planning import make_possible
 from swarmd.cluster.store import edit
 from tests.harness.planners import a_moment, store_of
-from tests.harness.simservice import Watched, begin, played
+from tests.harness.simservice import Watched, begin, fail_over, played
 from tests.harness.simswarm import SimSwarm
 from tests.harness.virtual import LoopClock
 
@@ -48,6 +50,42 @@ def test_as_many_failures_as_the_ratio_allows_do_not_stop_an_update() -> None:
 
     broken = {"image": "app:2", "slot": [1, 2, 3, 4, 5, 6, 7], "run": 0.2, "exit": 1}
     assert played(script, broken).states[-1] == "COMPLETED"
+
+
+@pytest.mark.parametrize("action", ["CONTINUE", "PAUSE", "ROLLBACK"])
+@pytest.mark.parametrize("restart", [_Condition.NONE, _Condition.ANY])
+@pytest.mark.parametrize("mode", ["replicated", "global"])
+def test_start_first_stops_no_task_for_one_that_never_runs(
+    mode: str, restart: api.RestartPolicy.RestartCondition, action: str
+) -> None:
+    async def script(swarm: SimSwarm) -> Watched:
+        spec = service(order="START_FIRST", failure_action=action, max_failure_ratio=0.5)
+        spec.task.restart.condition = restart
+        getattr(spec, mode).SetInParent()
+        watched = await begin(swarm, spec)
+        await watched.change(second_image)
+        await asyncio.sleep(20)
+        return watched
+
+    assert played(script, {"image": "app:2", "reject": "no such image"}).fewest == 3
+
+
+def test_start_first_stops_the_old_tasks_when_new_ones_run_after_the_update() -> None:
+    """The update is called complete before the restarted tasks run."""
+
+    async def script(swarm: SimSwarm) -> Watched:
+        spec = service(order="START_FIRST", failure_action=_Action.CONTINUE)
+        spec.task.restart.condition = _Condition.ANY
+        spec.task.restart.delay.seconds = 2
+        watched = await begin(swarm, spec)
+        await watched.change(second_image)
+        await fail_over(swarm, 2.1)
+        await asyncio.sleep(20)
+        return watched
+
+    watched = played(script, {"image": "app:2", "attempt": [1], "reject": "no such image"})
+    running = [task for task in watched.tasks if task.status.state == _State.RUNNING]
+    assert [task.spec.container.image for task in running] == ["app:2"] * 3
 
 
 def test_tasks_that_a_paused_update_did_not_reach_keep_their_restart_policy() -> None:

@@ -39,7 +39,7 @@ def reconcile(changes: ServiceChanges, tasks: Sequence[api.Task], run: Run | Non
         else:
             return run
     _forget_missing_nodes(changes, held)
-    _replace_at_once(changes, run, places)
+    _replace_at_once(changes, run, places, held)
     return rollout.advance(changes, run, places)
 
 
@@ -51,16 +51,22 @@ def by_node(tasks: Iterable[api.Task]) -> dict[str, list[api.Task]]:
     return held
 
 
-def _replace_at_once(changes: ServiceChanges, run: Run | None, places: Held) -> None:
+def _replace_at_once(
+    changes: ServiceChanges, run: Run | None, places: Held, held: Mapping[str, Sequence[api.Task]]
+) -> None:
     """Replace out-of-date tasks on nodes that came back after the update, all at the same time.
 
-    `run` is the update's progress, None after its end. `places` has the tasks of each node.
+    `run` is the update's progress, None after its end. `places` has the live tasks of each node,
+    `held` also the former ones.
     """
     if not rollout.is_past(changes.service, run):
         return
     for node_id, tasks in list(places.items()):
         if rollout.is_planned(run, node_id) or not rollout.is_dirty(changes, tasks):
             continue
+        tried = any(map(changes.is_of_present_spec, held[node_id]))
+        if tried and rollout.Config.of(changes.service).start_first:
+            continue  # the update was here, and kept the old task because the new one failed
         if not changes.has_room():
             return
         changes.create(node_id=node_id, instead_of=tasks)

@@ -123,7 +123,11 @@ def advance(changes: ServiceChanges, run: Run | None, places: TasksByPlace) -> R
     if _is_unheard(made, changes.view):
         changes.wake(changes.now + UNHEARD_SECONDS)
         return run
-    return _finish(changes, _take_up(changes, run, config, places), config)
+    run = _take_up(changes, run, config, places)
+    if run.work and service.update_status.state not in UNDER_WAY:
+        # Without that status, a task that reaches RUNNING does not cause a new plan.
+        changes.wake(changes.now + QUIET_UPDATE_SECONDS)
+    return _finish(changes, run, config)
 
 
 def _as_float32(number: float) -> float:
@@ -301,10 +305,6 @@ def _go_on(changes: ServiceChanges, run: Run, config: Config, places: TasksByPla
                 if not is_wanted(task):  # its node was lost: put the place back into the queue
                     again.append(place)
                     del work[place]
-                elif changes.service.update_status.state not in UNDER_WAY:
-                    # An update that changes nothing clears the status. Without that status, a task
-                    # that reaches RUNNING does not cause a new plan.
-                    changes.wake(changes.now + QUIET_UPDATE_SECONDS)
                 continue
             if config.start_first and (task is None or not has_ended(task)):
                 if not changes.has_room():
@@ -338,7 +338,7 @@ def _take_up(changes: ServiceChanges, run: Run, config: Config, places: TasksByP
         if clean:
             kept = max(clean, key=lambda task: (task.desired_state, task.status.state))
             waits = len(tasks) > 1 and kept.status.state < _State.RUNNING
-            if not (waits and config.start_first):
+            if kept.status.state == _State.RUNNING or not config.start_first:
                 _stop_others(changes, tasks, kept.id)
             item = Work(kept.id if waits else "")
         else:
