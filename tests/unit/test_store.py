@@ -560,3 +560,19 @@ def test_an_object_is_indexed_once_for_all_changes_between_two_reads() -> None:
     assert indexed == ["c"]
     table.remove("t")
     assert table.find("service", "c") == []
+
+
+def test_the_first_read_of_an_index_has_little_to_catch_up_on() -> None:
+    """A leader that pauses for a second is replaced."""
+    indexed: list[str] = []
+
+    def by_service(task: api.Task) -> tuple[str]:
+        indexed.append(task.id)
+        return ("web",)
+
+    table = Table(replace(kind_of(api.Task), indexes={"service": by_service}))
+    for id in range(20_000):
+        table.put(api.Task(id=str(id)))
+    indexed.clear()
+    assert table.find("service", "web") == table.ids
+    assert len(indexed) < 5000

@@ -11,12 +11,16 @@ from typing import Any
 
 from swarmd.cluster.store.kinds import Indexer, Keys, Kind
 
+# Maximum objects that an index is behind. Catching up on 100,000 tasks at once takes more than a
+# second, and a leader that pauses for so long is replaced.
+behind_max = 4096
+
 
 class _Index:
     """The ids of a table's objects by key.
 
-    It is brought up to date only when it is read. A task changes several times before it runs, and
-    most indexes are not read meanwhile.
+    It is brought up to date only when it is read, or far behind. A task changes several times
+    before it runs, and most indexes are not read meanwhile.
     """
 
     def __init__(self, indexer: Indexer) -> None:
@@ -72,6 +76,8 @@ class Table:
         self._rename(id, old, obj)
         for index in self.indexes.values():
             index.changed[id] = obj
+            if len(index.changed) > behind_max:
+                index.read()
 
     def remove(self, id: str) -> None:
         """Remove an object, which must exist."""
