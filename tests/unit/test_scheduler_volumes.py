@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from swarmd import api
+from swarmd.base.errors import Conflict
 from swarmd.cluster.scheduler import Scheduler
 from swarmd.cluster.scheduler.planner import KEY
 from swarmd.cluster.scheduler.why import verdicts
@@ -196,3 +197,13 @@ def test_a_node_keeps_a_volume_until_it_is_removed() -> None:
     lab.committer.now(lambda tx: tx.delete(api.Node, "a"))
     lab.settle()
     assert lab.places() == "ab"
+
+
+def test_a_volume_that_is_drained_after_the_plan_gets_no_task() -> None:
+    store = store_of(a_node("a"), api.Service(id="s"), a_volume("data", "a"), a_task(1, "data"))
+    plan = Scheduler().plan(store.view(), KEY, a_moment())
+    volume = edit(store.view().all(api.Volume)[0])
+    volume.spec.availability = api.VolumeSpec.VolumeAvailability.DRAIN
+    StoreCommitter(store).now(lambda tx: tx.update(volume))
+    with pytest.raises(Conflict):
+        carry_out(store, plan)

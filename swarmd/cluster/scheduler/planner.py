@@ -348,23 +348,26 @@ class _Work:
         err: str,
         node: api.Node | None = None,
     ) -> None:
-        """Write the state of a task, provided that `node` is still as it was for this plan."""
+        """Write the state of a task, provided that `node` and its volumes are as in this plan."""
         status = draft.status
         status.state, status.message, status.err = state, message, err
         status.timestamp.CopyFrom(self._timestamp)
-        provided = None if node is None else partial(_is_as_before, node)
+        volumes = {each.id: self._view.get(api.Volume, each.id) for each in draft.volumes or ()}
+        provided = None if node is None else partial(_is_as_before, node, volumes)
         self.changes.append(Update(draft, provided))
 
     def _has_room(self) -> bool:
         return len(self.changes) < changes_per_plan_max
 
 
-def _is_as_before(node: api.Node, view: View) -> bool:
-    """Whether nothing that the filters look at has changed in a node.
+def _is_as_before(node: api.Node, volumes: dict[str, api.Volume | None], view: View) -> bool:
+    """Whether nothing that the filters look at has changed in a node and in a task's volumes.
 
-    If it was drained or lost while a task was being assigned to it, nobody would notice: other
-    loops replace only the tasks that a node has when it changes.
+    If the node was drained or lost while a task was being assigned to it, nobody would notice:
+    other loops replace only the tasks that a node has when it changes.
     """
+    if volumes and any(view.get(api.Volume, id) != volume for id, volume in volumes.items()):
+        return False
     now = view.get(api.Node, node.id)
     return now is node or (
         now is not None and now.status.state == node.status.state and fits_same_tasks(node, now)
