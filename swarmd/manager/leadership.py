@@ -184,6 +184,9 @@ class RaftLeadership:
         try:
             async with self._dialling:
                 if self._caller is None or self._addr != leader.addr:
+                    # Each call before this one may have held the lock until its time limit.
+                    if self._raft.leader() != leader or self.relay() is not None:
+                        return None, Unavailable("the leader cannot be reached")
                     self._leave()
                     self._caller = await self._dial(leader.addr)
                     self._addr = leader.addr

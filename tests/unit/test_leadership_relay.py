@@ -15,7 +15,7 @@ from swarmd.base.errors import NO_LEADER, DeadlineExceeded, NotFound, NotLeader
 from swarmd.cluster.model.quorum import Member
 from swarmd.manager.leadership import RELAY, RaftLeadership, leaderless_ticks_max
 from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import ClosedHere, Peer
+from swarmd.rpc.peer import ClosedHere, Disconnected, Peer
 from tests.harness.virtual import run_virtual
 from tests.unit.test_peers_leadership import Standing
 from tests.wire.rpc_kit import dummy_services
@@ -31,6 +31,7 @@ class Five(Standing):
         super().__init__()
         self.unreachable: set[str] = set()
         self.hanging: set[str] = set()  # control calls get no answer there
+        self.silent: set[str] = set()  # attempts to connect time out there
         self.forced: set[str] = set()  # these lead clusters of their own
         self.connections: list[Connection] = []
         self.leadership = RaftLeadership(self, self._dial)
@@ -43,6 +44,9 @@ class Five(Standing):
         ]
 
     async def _dial(self, addr: str) -> Any:
+        if addr in self.silent:
+            await asyncio.sleep(5)
+            raise Disconnected()
         self.connections.append(Connection(self, addr))
         return self.connections[-1]
 
@@ -161,5 +165,16 @@ def test_the_search_delays_neither_the_no_leader_error_nor_a_new_leader() -> Non
                 await group.answerer(0.01)
             group.lead = 3
             assert await group.answerer(0.01) == "stock"
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize(("lead", "answerer"), [(0, "first"), (2, "first"), (5, "second")])
+def test_waiting_calls_do_not_dial_a_lost_leader_in_turn(lead: int, answerer: str) -> None:
+    async def main() -> None:
+        async with five() as group:
+            group.silent = group.unreachable = {"leader"}
+            asyncio.get_running_loop().call_later(0.5, setattr, group, "lead", lead)
+            assert await asyncio.gather(*(group.answerer() for _ in range(6))) == [answerer] * 6
 
     run_virtual(main())
