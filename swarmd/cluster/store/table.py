@@ -19,8 +19,8 @@ behind_max = 4096
 class _Index:
     """The ids of a table's objects by key.
 
-    It is brought up to date only when it is read, or far behind. A task changes several times
-    before it runs, and most indexes are not read meanwhile.
+    Up to `behind_max` changes wait until it is read. A task changes several times before it runs,
+    and most indexes are not read meanwhile.
     """
 
     def __init__(self, indexer: Indexer) -> None:
@@ -33,11 +33,15 @@ class _Index:
     def read(self) -> dict[str, list[str]]:
         """Return the sorted ids by key."""
         for id, obj in self.changed.items():
-            keys = self._indexer(obj)
-            if keys != self._keys.get(id, ()):
-                self._move(id, keys)
+            self.enter(id, obj)
         self.changed.clear()
         return self._ids
+
+    def enter(self, id: str, obj: Any) -> None:
+        """List an object under the keys that it has now."""
+        keys = self._indexer(obj)
+        if keys != self._keys.get(id, ()):
+            self._move(id, keys)
 
     def remove(self, id: str) -> None:
         """Forget an object."""
@@ -77,7 +81,7 @@ class Table:
         for index in self.indexes.values():
             index.changed[id] = obj
             if len(index.changed) > behind_max:
-                index.read()
+                index.enter(*index.changed.popitem())
 
     def remove(self, id: str) -> None:
         """Remove an object, which must exist."""
