@@ -28,8 +28,8 @@ log.addFilter(Sparing())
 
 # Seconds between two times at which connections are taken. Stock nodes and ours give up after 5 s.
 WAIT_SECONDS = 4.0
-# Connections that are taken from the queue each time: so many clients cost no more than these.
-ROUND_MAX = 50
+# Connections that are served each time; the others are closed. Each costs up to 1.5 ms.
+ROUND_MAX = 8
 # Connections that can wait, and the most that are looked at each time, closed ones included. Nodes
 # give up before their turn would come in a longer queue.
 BACKLOG = 128
@@ -56,6 +56,7 @@ class SlowQueue:
         """
         self._usual = usual
         self._connect = connect
+        self._round_max = BACKLOG
         self._timer: asyncio.TimerHandle | None = None
         try:
             self._slow = socket.socket(usual.family, usual.type)
@@ -85,8 +86,10 @@ class SlowQueue:
     def sort(self, networks: Collection[str]) -> None:
         """Let new connections wait in this queue if they come from `networks` (see `network_of`).
 
-        Connections from all other networks do not wait.
+        Connections from all other networks do not wait. Without `networks`, all that still
+        wait will be served: they were many nodes behind one address.
         """
+        self._round_max = ROUND_MAX if networks else BACKLOG
         program = array.array("B", b"".join(_program(networks)))
         address, size = program.buffer_info()
         told = struct.pack("HP", size // _STEP.size, address)
@@ -101,24 +104,32 @@ class SlowQueue:
         self._usual.close()
 
     def _empty(self) -> None:
-        """Accept some of the waiting connections, but none that their clients have closed."""
+        """Serve the newest of the waiting connections, and close the others.
+
+        A client that connects all the time is back in the queue immediately. So its connections
+        are older than that of a node with the same address.
+        """
         self._timer = asyncio.get_running_loop().call_later(WAIT_SECONDS, self._empty)
-        accepted = 0
+        waiting: list[socket.socket] = []
         try:
             for _ in range(BACKLOG):
-                if accepted == ROUND_MAX:
-                    break
-                waited, _ = self._slow.accept()
-                info = waited.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)
-                if info[0] == _TCP_ESTABLISHED:
-                    self._connect(waited)
-                    accepted += 1
-                else:
-                    waited.close()
+                waiting.append(self._slow.accept()[0])
         except BlockingIOError:
             pass
         except OSError as error:
             log.warning("delayed connections have to wait longer: %s", error)
+        room = self._round_max
+        for one in reversed(waiting):
+            if room and _is_open(one):
+                room -= 1
+                self._connect(one)
+            else:
+                one.close()
+
+
+def _is_open(sock: socket.socket) -> bool:
+    """False if the client has closed its connection meanwhile."""
+    return sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] == _TCP_ESTABLISHED
 
 
 def _program(networks: Collection[str]) -> Iterator[bytes]:

@@ -92,19 +92,23 @@ def test_only_the_address_of_the_stranger_waits(listen: str, stranger: str) -> N
     on_uvloop(work())
 
 
-async def test_only_some_waiting_connections_are_taken_at_a_time(
-    monkeypatch: pytest.MonkeyPatch,
+@pytest.mark.parametrize(("still_delayed", "served"), [(True, 2), (False, 3)])
+async def test_only_the_newest_waiting_connections_of_a_stranger_are_served(
+    monkeypatch: pytest.MonkeyPatch, still_delayed: bool, served: int
 ) -> None:
     monkeypatch.setattr(slowqueue, "ROUND_MAX", 2)
     async with flooded("127.0.0.1:0", "127.0.0.9") as (server, _):
         (queue,) = queues(server)
         late = [await connect(server, "127.0.0.9") for _ in range(3)]
-        for served in (2, 3):
-            queue._empty()
-            await eventually(
-                lambda served=served: sum(is_served(server, one) for one in late) == served
-            )
-        for one in late:
+        if not still_delayed:
+            queue.sort(())
+        taken: list[socket.socket] = []
+        queue._connect = taken.append
+        queue._empty()
+        queue._empty()
+        newest = {one.get_extra_info("sockname") for one in late[-served:]}
+        assert {one.getpeername() for one in taken} == newest
+        for one in (*late, *taken):
             one.close()
 
 
