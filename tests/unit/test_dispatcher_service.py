@@ -749,6 +749,7 @@ async def test_many_reports_are_cut_into_entries(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("swarmd.manager.portions.portion_objects_max", 500)
+    monkeypatch.setattr("swarmd.manager.dispatcher.budgets.reports_per_write_max", 1020)
     world.put(*[a_task(f"t{i:04}") for i in range(1020)])
     async with world.leading():
         stream, message = await world.register()
@@ -757,6 +758,20 @@ async def test_many_reports_are_cut_into_entries(
         await world.tenure.flush()
         assert world.committer.objects[before:] == [500, 500, 20]
         await stream.aclose()
+
+
+@pytest.mark.parametrize(("ports", "written"), [(0, [128, 22]), (128, [64, 64, 22])])
+async def test_one_node_gets_a_share_of_each_write(
+    world: World, ports: int, written: list[int]
+) -> None:
+    world.put(*[a_task(f"t{i:03}") for i in range(150)])
+    status = api.TaskStatus(state=S.RUNNING, port_status={"ports": [{}] * ports})
+    async with world.leading():
+        before = len(world.committer.objects)
+        world.tenure.queue_statuses((f"t{i:03}", status) for i in range(150))
+        for _ in written:
+            await world.tenure.flush()
+        assert world.committer.objects[before:] == written
 
 
 async def test_of_a_report_that_is_too_large_the_state_is_kept(world: World) -> None:

@@ -16,3 +16,8 @@ updates_per_second = 2_000
 # limit its reports stay queued, where a newer report on a task replaces the older one.
 report_bytes_burst = 8 << 20
 report_bytes_per_second = 512 << 10
+# Maximum reports of one node that are written together; the others follow a tenth of a second
+# later. To replace a thousand failed tasks in one step would block the event loop for 100 ms. Each
+# `ports_per_report` published ports in a report count as one more report.
+reports_per_write_max = 128
+ports_per_report = 128

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Callable, Iterable
 
 from swarmd import api
@@ -387,12 +388,13 @@ class Tenure:
     def _affordable(self, statuses: dict[str, api.TaskStatus]) -> tuple[list[str], list[str]]:
         """Return the ids of tasks whose reports can be written now, and of those that must wait.
 
-        Reports wait while their node has used up its limit of bytes.
+        Reports wait while their node has used up its limit of bytes, or its share of one write.
         """
         view, now = self._store.view(), self._clock.monotonic()
         fresh: list[str] = []
         waiting: list[str] = []
         spent: set[str] = set()  # nodes at their limit
+        weights: Counter[str] = Counter()
         for task_id, status in statuses.items():
             task = view.get(api.Task, task_id)
             if task is None:
@@ -402,6 +404,11 @@ class Tenure:
             elif writes.says_more(task, status):
                 if self._bytes.spend(task.node_id, now, task.ByteSize() + status.ByteSize()):
                     fresh.append(task_id)
+                    weights[task.node_id] += (
+                        1 + len(status.port_status.ports) // budgets.ports_per_report
+                    )
+                    if weights[task.node_id] >= budgets.reports_per_write_max:
+                        spent.add(task.node_id)
                 else:
                     spent.add(task.node_id)
                     waiting.append(task_id)
