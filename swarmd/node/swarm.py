@@ -426,7 +426,7 @@ class SwarmNode:
         try:
             await clear(self._outfit.executor(), node_id)
         except SwarmError as error:
-            log.error("containers of the swarm were left behind: %s", error)
+            log.error("containers of the swarm may be left behind: %s", error)
 
     async def hand_over(self) -> None:
         """Before an orderly stop, let another manager lead if this one does. Takes some seconds."""

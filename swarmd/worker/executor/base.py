@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import logging
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Protocol
 
@@ -11,7 +12,9 @@ from msgspec import Struct, field
 
 from swarmd import api
 from swarmd.base.aio import first_of
-from swarmd.base.errors import SwarmError
+from swarmd.base.errors import SwarmError, Unavailable
+
+log = logging.getLogger(__name__)
 
 NO_EXECUTOR = "no container executor on this node"
 
@@ -21,6 +24,10 @@ class TaskFailed(SwarmError):
 
     After any other error there is a retry.
     """
+
+
+class NoEngine(Unavailable):
+    """This host has no socket of a container engine now."""
 
 
 class Phase(enum.Enum):
@@ -114,7 +121,9 @@ async def clear(executor: Executor, node_id: str) -> None:
             for task_id in await executor.tasks(node_id):
                 group.create_task(executor.remove(task_id), name=f"clear-{task_id}")
     except BaseExceptionGroup as errors:
-        raise first_of(errors) from None
+        if not isinstance(error := first_of(errors), NoEngine):
+            raise error from None
+        log.info("no container engine here: leaving the swarm removes no containers")
 
 
 class NoExecutor:

@@ -15,7 +15,14 @@ from swarmd.cluster.model.templating import ExpandError, expand_container
 from swarmd.http.calls import Calls, segment
 from swarmd.http.link import Link
 from swarmd.http.refusal import Refusal, Unreachable
-from swarmd.worker.executor.base import NO_EXECUTOR, Container, Payloads, Phase, TaskFailed
+from swarmd.worker.executor.base import (
+    NO_EXECUTOR,
+    Container,
+    NoEngine,
+    Payloads,
+    Phase,
+    TaskFailed,
+)
 from swarmd.worker.executor.container import (
     NODE_LABEL,
     TASK_LABEL,
@@ -188,7 +195,7 @@ class EngineExecutor:
     def _calls(self) -> Calls:
         path = self._find()
         if path is None:
-            raise Unavailable(NO_EXECUTOR)
+            raise NoEngine(NO_EXECUTOR)
         return Calls(Link(path, NOUN))
 
     def _spec(self, task: api.Task) -> api.ContainerSpec:
