@@ -120,7 +120,7 @@ class NodeBackend:
             return wanted
         # This node would reject every task, and drain is the only availability that keeps stock
         # schedulers from using it (docs/decisions/0030).
-        log.info("no container engine here: this node enters the swarm with availability drain")
+        log.info("no usable container engine: this node enters the swarm with availability drain")
         return api.NodeSpec.Availability.DRAIN
 
     async def leave(self, force: bool) -> None:

@@ -60,16 +60,16 @@ class DockerEngine:
         try:
             found = description_of(await EngineLink(path).get_object("/info"))
         except Refusal as error:
-            log.debug("the engine does not answer: %s", error)
-            return None
+            trouble = error.message
         except (LookupError, TypeError, AttributeError, ValueError) as error:
-            trouble = f"{error!r:.200}"
-            level = logging.DEBUG if trouble == self._trouble else logging.WARNING
-            log.log(level, "the engine at %s is not used, its /info is unusable: %s", path, trouble)
-            self._trouble = trouble
-            return None
-        self._trouble = ""
-        return found
+            trouble = f"/info of {path} is unusable: {error!r:.200}"
+        else:
+            self._trouble = ""
+            return found
+        level = logging.DEBUG if trouble == self._trouble else logging.WARNING
+        log.log(level, "the engine is not used: %s", trouble)
+        self._trouble = trouble
+        return None
 
 
 def description_of(info: dict[str, Any]) -> api.NodeDescription:

@@ -95,3 +95,12 @@ async def test_odd_answers_about_containers_are_errors_of_the_engine(
                 await call
             except SwarmError as error:
                 assert "unusable answer" in str(error)
+
+
+async def test_the_log_says_once_why_an_engine_cannot_be_reached(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    engine = DockerEngine(lambda: str(tmp_path / "typo.sock"))
+    assert [await engine.describe(), await engine.describe()] == [None, None]
+    (warning,) = [one.message for one in caplog.records if one.levelname == "WARNING"]
+    assert f"cannot be reached at {tmp_path}/typo.sock" in warning
