@@ -23,7 +23,7 @@ from swarmd.manager.raftnet import REMOVED, Peers, requests_for
 from swarmd.manager.raftnet.link import NEWS_SECONDS, PeerLink, Reports, queue_messages_max
 from swarmd.manager.raftnode import NotMember
 from swarmd.manager.raftnode.members import Members, raft_member
-from swarmd.rpc.peer import Disconnected
+from swarmd.rpc.peer import ClosedHere, Disconnected
 from tests.harness.virtual import run_virtual
 
 SERVING = api.HealthCheckResponse.ServingStatus.SERVING
@@ -756,3 +756,24 @@ def test_a_removed_manager_is_told_once_a_peer_says_so() -> None:
 
     _, removed = with_peers(net, work)
     assert removed == 1
+
+
+def test_a_peer_is_not_called_unreachable_when_we_close_the_connection(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def closed(way: str, got: raftpb.Message) -> None:
+        raise ClosedHere("closing")
+
+    far, told = Far(take=closed), Told()
+
+    async def work(link: PeerLink) -> None:
+        link.put(message())
+        await asyncio.sleep(1)
+        assert "is unreachable" not in caplog.text
+        assert told.unreachable == [2], "Raft learns that the message is lost"
+        far.up = False
+        link.put(message())
+        await asyncio.sleep(1)
+        assert "is unreachable" in caplog.text and not link.active
+
+    with_link(far, told, work)

@@ -24,7 +24,7 @@ from swarmd.manager.ports import Dial
 from swarmd.manager.raftnet.chunks import requests_for
 from swarmd.manager.raftnet.health import check_health
 from swarmd.manager.raftnet.outbox import Outbox
-from swarmd.rpc.peer import Caller, Disconnected
+from swarmd.rpc.peer import Caller, ClosedHere, Disconnected
 
 log = logging.getLogger(__name__)
 
@@ -200,7 +200,8 @@ class PeerLink:
             # A slow snapshot is no reason to close the connection, which other messages use, too.
             self._failures += 1
             await self._drop()
-        self._silent(error)
+        if not isinstance(error, ClosedHere):  # after `refresh`: it says nothing about the peer
+            self._silent(error)
         self._lose(message)
 
     def _silent(self, error: SwarmError | TimeoutError) -> None:
