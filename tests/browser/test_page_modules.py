@@ -247,6 +247,32 @@ def test_a_task_that_runs_is_warned_of_until_its_service_is_changed(page: Page) 
     assert notices(page, MANAGERS, a_service(UpdatedAt=times[2]), tasks=tasks) == []
 
 
+@pytest.mark.parametrize(
+    "mode",
+    [{"Replicated": {"Replicas": 1}}, {"Global": {}}, {"ReplicatedJob": {"TotalCompletions": 1}}],
+)
+def test_a_task_that_is_not_restarted_needs_attention(page: Page, mode: Json) -> None:
+    service = a_service(Spec={"Name": "web", "Mode": mode})
+    failed = a_task("failed", "shutdown", ContainerStatus={"ExitCode": 3})
+    (text,) = notices(page, MANAGERS, service, tasks=(failed,))
+    assert text.endswith("It ended with exit code 3. It is not started again.")
+    assert notices(page, MANAGERS, service, tasks=(failed, a_task("running", slot=2))) == []
+    assert notices(page, MANAGERS, a_service(0), tasks=(failed,)) == []
+
+
+def test_exit_code_0_needs_attention_only_if_the_task_is_restarted(page: Page) -> None:
+    at = "2027-01-15T07:59:58Z"
+    ended = a_task("complete", "shutdown", Timestamp=at)
+    waiting = {**a_task("ready", "ready"), "CreatedAt": at}
+    (text,) = notices(page, MANAGERS, a_service(), tasks=(ended, waiting))
+    assert text.endswith("It ended, although it should run. It is started again after a pause.")
+    assert notices(page, MANAGERS, a_service(), tasks=(ended,)) == []
+
+
+def test_a_missing_plugin_is_explained(page: Page) -> None:
+    assert "overlay" in call(page, "reasons", "advice", "Missing plugin on 1 node.")
+
+
 def test_a_paused_update_names_its_cause(page: Page) -> None:
     message = "update paused due to failure or early termination of task rejected2"
     service = a_service(2, UpdateStatus={"State": "paused", "Message": message})

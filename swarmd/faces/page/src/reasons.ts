@@ -43,7 +43,8 @@ export function troubles(swarm: Swarm, now: number): Trouble[] {
   for (const service of byName(swarm.services)) {
     const tasks = swarm.tasksOf(service.id);
     if (tasks.length > 0 && tasks.every(isRunning)) continue;
-    const cases = [...slots(tasks)].flatMap((slot) => examine(slot, service.updated, now));
+    const all = slots(tasks);
+    const cases = [...all.flatMap((slot) => examine(slot, service, now)), ...givenUp(all, service)];
     if (cases.length > 0) found.push({ service, cases, summary: summary(cases) });
     else if (isMissing(service, tasks, now)) {
       const text = "No tasks were made for it yet. Is there a leader?";
@@ -60,17 +61,37 @@ function isMissing(service: Service, tasks: readonly Task[], now: number): boole
   return tasks.length === 0 && wanted > 0 && now - service.updated > PATIENCE;
 }
 
-/** Group the tasks of one service by slot, or by node for a global service. */
-function slots(tasks: readonly Task[]): Iterable<Task[]> {
-  return Map.groupBy(tasks, (task) => (task.slot > 0 ? String(task.slot) : task.node)).values();
+/** Group the tasks of one service by slot, or by node for a global service. The newest come first. */
+function slots(tasks: readonly Task[]): Task[][] {
+  const newest = [...tasks].sort((a, b) => b.created - a.created);
+  return [...Map.groupBy(newest, (task) => (task.slot > 0 ? String(task.slot) : task.node)).values()];
 }
 
-function examine(slot: readonly Task[], changed: number, now: number): Case[] {
-  const newest = [...slot].sort((a, b) => b.created - a.created);
+/** Return the slots whose last task failed and was not replaced, as many as the service lacks. */
+function givenUp(all: readonly Task[][], service: Service): Case[] {
+  const current = all.filter(([last]) => last?.iteration === service.iteration);
+  const idle = current.filter((slot) => !slot.some(isWanted));
+  // A global service may have left a node on purpose, so it counts only when no node has its task.
+  const needed = service.mode.startsWith("global") ? 1 : service.replicas;
+  const lacking = Math.max(0, needed - (current.length - idle.length));
+  const cases = idle.flatMap((slot): Case[] => {
+    const [task] = slot;
+    if (!task || !isBroken(task)) return [];
+    const text = `${failure(task)} It is not started again.`;
+    return [{ task, failed: task, failures: slot.filter(isBroken).length, reason: text }];
+  });
+  return cases.slice(0, lacking);
+}
+
+function examine(newest: readonly Task[], service: Service, now: number): Case[] {
   const task = newest.find((one) => isWanted(one) && !hasEnded(one)) ?? newest.find(isWanted);
   if (!task || task.state === "complete") return [];
-  const failures = newest.filter((one) => isBroken(one) && now - one.since < RECENT);
-  const failed = newest.find(isBroken) ?? null;
+  const changed = service.updated;
+  // Outside of jobs, a task that ends with exit code 0 and is replaced has failed, too.
+  const hasFailed = (one: Task): boolean =>
+    isBroken(one) || (one.state === "complete" && !service.mode.endsWith("job") && one.since > changed);
+  const failures = newest.filter((one) => hasFailed(one) && now - one.since < RECENT);
+  const failed = newest.find(hasFailed) ?? null;
   if (task.state === "running") {
     // Failures from before a change of the service may be mended by it.
     const isUnmended = failures.some((one) => one.image === task.image && one.since > changed);
@@ -158,6 +179,7 @@ const ADVICE: readonly (readonly [RegExp, string])[] = [
   [/constraint/i, "Give a node the label that the service asks for, or change the service's constraint."],
   [/resources|reserved/i, "Reserve less for the service, or add a node."],
   [/port .*already|address already/i, "The port is taken on every node. Publish another one, or run fewer tasks than there are nodes."],
+  [/missing plugin/i, "A node lacks a driver for a network, a volume or the log. Nodes of swarmd have none for overlay networks."],
   [/bind source|failed to mount/i, "Create the folder on the nodes, or use a volume."],
   [/code 137/, "Look at the log. If memory ran out, raise the service's limit."],
   [/exit code|non-zero/i, "Its log tells more."],

@@ -560,7 +560,8 @@ function troubles(swarm, now) {
   for (const service2 of byName(swarm.services)) {
     const tasks2 = swarm.tasksOf(service2.id);
     if (tasks2.length > 0 && tasks2.every(isRunning)) continue;
-    const cases = [...slots(tasks2)].flatMap((slot) => examine(slot, service2.updated, now));
+    const all = slots(tasks2);
+    const cases = [...all.flatMap((slot) => examine(slot, service2, now)), ...givenUp(all, service2)];
     if (cases.length > 0) found.push({ service: service2, cases, summary: summary(cases) });
     else if (isMissing(service2, tasks2, now)) {
       const text2 = "No tasks were made for it yet. Is there a leader?";
@@ -575,14 +576,29 @@ function isMissing(service2, tasks2, now) {
   return tasks2.length === 0 && wanted > 0 && now - service2.updated > PATIENCE;
 }
 function slots(tasks2) {
-  return Map.groupBy(tasks2, (task2) => task2.slot > 0 ? String(task2.slot) : task2.node).values();
+  const newest = [...tasks2].sort((a, b) => b.created - a.created);
+  return [...Map.groupBy(newest, (task2) => task2.slot > 0 ? String(task2.slot) : task2.node).values()];
 }
-function examine(slot, changed2, now) {
-  const newest = [...slot].sort((a, b) => b.created - a.created);
+function givenUp(all, service2) {
+  const current = all.filter(([last3]) => last3?.iteration === service2.iteration);
+  const idle = current.filter((slot) => !slot.some(isWanted));
+  const needed = service2.mode.startsWith("global") ? 1 : service2.replicas;
+  const lacking = Math.max(0, needed - (current.length - idle.length));
+  const cases = idle.flatMap((slot) => {
+    const [task2] = slot;
+    if (!task2 || !isBroken(task2)) return [];
+    const text2 = `${failure(task2)} It is not started again.`;
+    return [{ task: task2, failed: task2, failures: slot.filter(isBroken).length, reason: text2 }];
+  });
+  return cases.slice(0, lacking);
+}
+function examine(newest, service2, now) {
   const task2 = newest.find((one2) => isWanted(one2) && !hasEnded(one2)) ?? newest.find(isWanted);
   if (!task2 || task2.state === "complete") return [];
-  const failures = newest.filter((one2) => isBroken(one2) && now - one2.since < RECENT);
-  const failed = newest.find(isBroken) ?? null;
+  const changed2 = service2.updated;
+  const hasFailed = (one2) => isBroken(one2) || one2.state === "complete" && !service2.mode.endsWith("job") && one2.since > changed2;
+  const failures = newest.filter((one2) => hasFailed(one2) && now - one2.since < RECENT);
+  const failed = newest.find(hasFailed) ?? null;
   if (task2.state === "running") {
     const isUnmended = failures.some((one2) => one2.image === task2.image && one2.since > changed2);
     if (!isUnmended || now - task2.since > RECENT / 10) return [];
@@ -650,6 +666,7 @@ var ADVICE = [
   [/constraint/i, "Give a node the label that the service asks for, or change the service's constraint."],
   [/resources|reserved/i, "Reserve less for the service, or add a node."],
   [/port .*already|address already/i, "The port is taken on every node. Publish another one, or run fewer tasks than there are nodes."],
+  [/missing plugin/i, "A node lacks a driver for a network, a volume or the log. Nodes of swarmd have none for overlay networks."],
   [/bind source|failed to mount/i, "Create the folder on the nodes, or use a volume."],
   [/code 137/, "Look at the log. If memory ran out, raise the service's limit."],
   [/exit code|non-zero/i, "Its log tells more."],
