@@ -56,9 +56,9 @@ class Method(Struct, frozen=True):
     insecure: bool
     """True when no certificate is needed."""
     proxied: bool
-    """True when calls on port 2377 are forwarded to the leader."""
+    """True when calls on port 2377 are forwarded to the leader, also by stock managers."""
     proxied_in_process: bool
-    """True when calls of this manager itself are forwarded to the leader."""
+    """True when this manager's own calls are forwarded to the leader, and those that it relays."""
     in_process: bool
     """True when this manager can call the method itself, without the port."""
     without_leader: bool

@@ -27,7 +27,7 @@ def running_state(service: api.Service) -> api.TaskState:
 
 
 def task_template(service: api.Service, cluster: api.Cluster | None, now: float) -> api.Task:
-    """Return what all tasks have in common that are made now from the service's current spec.
+    """Return the task that new tasks of the service's current spec are copied from.
 
     Id, slot and node are missing. `cluster` has the default log driver.
     """

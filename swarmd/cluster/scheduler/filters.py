@@ -54,7 +54,7 @@ class Demands(NamedTuple):
 
     @property
     def depends_on_tasks(self) -> bool:
-        """Whether it depends on other tasks if a node meets these demands."""
+        """True if other tasks can change whether a node meets these demands."""
         return bool(self.reservations or self.ports or self.max_replicas or self.cluster_volumes)
 
 

@@ -47,8 +47,8 @@ class Scheduler(Planner):
     to date; they are computed again when the store has changed without them. All tasks are planned
     together, under one key, so that two plans cannot use the same free resources.
 
-    It also keeps the reasons why tasks fit no node (`_reasons`), until a node changes. Otherwise
-    every plan would check every node for each service that waits.
+    It also keeps the reasons why tasks fit no node (`_reasons`), until a node or a volume changes.
+    Otherwise every plan would check every node for each service that waits.
     """
 
     name = "scheduler"
@@ -271,7 +271,7 @@ class _Work:
         return list(reversed(tasks))
 
     def _note_filled(self, filters: Sequence[Filter], info: NodeInfo) -> bool:
-        """Return True if a node that has just got a task has no room for another such task.
+        """Return True if a node that fitted earlier in this plan cannot take another such task.
 
         The reason is then counted for the text that waiting tasks get.
         """
@@ -348,7 +348,7 @@ class _Work:
         err: str,
         node: api.Node | None = None,
     ) -> None:
-        """Write the state of a task, provided that `node` and its volumes are as in this plan."""
+        """Write the state of a task, provided that its volumes and `node` are as in this plan."""
         status = draft.status
         status.state, status.message, status.err = state, message, err
         status.timestamp.CopyFrom(self._timestamp)

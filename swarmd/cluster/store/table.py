@@ -11,8 +11,8 @@ from typing import Any
 
 from swarmd.cluster.store.kinds import Indexer, Keys, Kind
 
-# Maximum objects that an index is behind. Catching up on 100,000 tasks at once takes more than a
-# second, and a leader that pauses for so long is replaced.
+# Maximum objects that wait to be indexed; further ones are indexed when they are written. Catching
+# up on 100,000 tasks at once takes more than a second, and a leader with such a pause is replaced.
 behind_max = 4096
 
 

@@ -393,7 +393,7 @@ class Tenure:
         view, now = self._store.view(), self._clock.monotonic()
         fresh: list[str] = []
         waiting: list[str] = []
-        spent: set[str] = set()  # nodes at their limit
+        spent: set[str] = set()  # nodes at either limit
         weights: Counter[str] = Counter()
         for task_id, status in statuses.items():
             task = view.get(api.Task, task_id)
