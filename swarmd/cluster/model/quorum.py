@@ -5,7 +5,7 @@ Every check before a removal uses it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
 
@@ -23,6 +23,12 @@ class Member(Struct, frozen=True):
 def majority(count: int) -> int:
     """How many of `count` members make a quorum."""
     return count // 2 + 1
+
+
+def is_needed(members: Sequence[Member], node_id: str) -> bool:
+    """True if nothing can be committed without the node `node_id`, as long as it is a member."""
+    others = sum(member.reachable for member in members if member.node_id != node_id)
+    return others < majority(len(members))
 
 
 def can_remove(members: Iterable[Member], node_id: str) -> bool:

@@ -22,7 +22,7 @@ from swarmd.cluster.scheduler.filters import (
 )
 from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy, Order, version_of
 from swarmd.cluster.scheduler.spread import Rank, Spread, levels_of
-from swarmd.cluster.scheduler.volumes import Volumes
+from swarmd.cluster.scheduler.volumes import Volumes, cluster_mounts
 from swarmd.cluster.store import Action, Event, View, edit
 from swarmd.cluster.store.kinds import number
 
@@ -299,7 +299,7 @@ class _Work:
         levels = levels_of(group[0].spec.placement)
         spread = Spread(fitting, levels, rank, lambda info: info.by_service[service_id])
         # A task that takes a volume can make other nodes unfit, too.
-        check_again = any(each.name == "volumes" for each in filters)
+        check_again = bool(cluster_mounts(group[0]))
         for at, task in enumerate(group):
             if not self._has_room():
                 return []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition, Internal, NotFound
 from swarmd.cluster.housekeeping.removal import with_removed
-from swarmd.cluster.model.quorum import can_remove, majority
+from swarmd.cluster.model.quorum import can_remove, is_needed
 from swarmd.cluster.store import Transaction, number
 from swarmd.manager.controlapi.filters import matches_node
 from swarmd.manager.controlapi.members import manager_status, member_of
@@ -93,8 +93,7 @@ class NodeCalls(ObjectCalls):
                 f"node {node.id} is a cluster manager and is a member of the raft cluster. "
                 "It must be demoted to worker before removal"
             )
-        others = sum(one.reachable for one in members if one.node_id != node.id)
-        if member_of(members, node.id) is not None and others < majority(len(members)):
+        if member_of(members, node.id) is not None and is_needed(members, node.id):
             # The managers refuse a removed node, so its member could not confirm its own removal.
             raise FailedPrecondition(
                 f"node {node.id} is still a member of the raft cluster, and the quorum needs it. "
