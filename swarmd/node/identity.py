@@ -22,6 +22,7 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.base.backoff import Backoff
 from swarmd.base.clock import Clock
+from swarmd.base.confidential import Confidential
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import (
     DeadlineExceeded,
@@ -67,7 +68,7 @@ class Dial(Protocol):
         ...
 
 
-class Request(Struct, frozen=True):
+class Request(Confidential, frozen=True):
     """A request for a certificate: to join with a `token`, or to renew `current`."""
 
     token: str = ""

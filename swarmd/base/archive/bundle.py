@@ -18,9 +18,8 @@ import tarfile
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from msgspec import Struct
-
 from swarmd.base.archive.errors import Damaged, NewerFormat, NotAnArchive
+from swarmd.base.confidential import Confidential
 
 FORMAT = 1
 MANIFEST = "manifest.json"
@@ -28,7 +27,7 @@ MANIFEST_SUM = "manifest.json.sha256"
 _MODE = 0o600
 
 
-class Bundle(Struct, frozen=True):
+class Bundle(Confidential, frozen=True):
     """The content of a backup: `facts` such as its date and origin, and the files by name."""
 
     manifest: Mapping[str, Any]

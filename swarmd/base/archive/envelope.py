@@ -19,9 +19,8 @@ import os
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
-from msgspec import Struct
-
 from swarmd.base.archive.errors import Damaged, NewerFormat, NotAnArchive, WrongKey
+from swarmd.base.confidential import Confidential
 
 MAGIC = b"SWMBACKUP\n"
 FORMAT = 1
@@ -52,15 +51,12 @@ _ARTICLES = {
 }
 
 
-class Lock(Struct, frozen=True):
+class Lock(Confidential, frozen=True):
     """What a backup's key is derived from: a passphrase or unlock key, and scrypt's cost `n`."""
 
     kind: Protection
     secret: bytes
     n: int = SCRYPT_N
-
-    def __repr__(self) -> str:
-        return f"Lock({self.kind.value})"
 
 
 def from_passphrase(text: str, *, n: int = SCRYPT_N) -> Lock:

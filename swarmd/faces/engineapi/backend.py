@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
 from msgspec import Struct
 
 from swarmd import api
+from swarmd.base.confidential import Confidential
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.outlook import Outlook
 from swarmd.faces.engineapi.addresses import Resolved
@@ -51,7 +52,7 @@ class InitRequest(Struct, frozen=True):
     subnet_size: int = 0  # 0: not given
 
 
-class JoinRequest(Struct, frozen=True):
+class JoinRequest(Confidential, frozen=True):
     """A validated request to join a swarm."""
 
     listen_addr: str  # "0.0.0.0:2377"

@@ -12,6 +12,7 @@ from msgspec import Struct, field
 
 from swarmd import api
 from swarmd.base.aio import first_of
+from swarmd.base.confidential import Confidential
 from swarmd.base.errors import SwarmError, Unavailable
 
 log = logging.getLogger(__name__)
@@ -58,7 +59,7 @@ class Container(Struct, frozen=True):
     ports: tuple[api.PortConfig, ...] = ()
 
 
-class Payloads(Struct, frozen=True):
+class Payloads(Confidential, frozen=True):
     """The secrets and configs assigned to this node, by id."""
 
     secrets: Mapping[str, api.Secret] = field(default_factory=dict)

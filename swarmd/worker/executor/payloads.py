@@ -6,9 +6,8 @@ from collections.abc import Callable, Iterator, Mapping
 from posixpath import isabs, join
 from typing import TypeVar
 
-from msgspec import Struct
-
 from swarmd import api
+from swarmd.base.confidential import Confidential
 from swarmd.base.go.template.errors import CallTrouble
 from swarmd.cluster.model.templating import ExpandError, context, expander
 from swarmd.worker.executor.base import Payloads, TaskFailed
@@ -18,7 +17,7 @@ SECRETS = "/run/secrets"
 PERMISSIONS = 0o777
 
 
-class File(Struct, frozen=True):
+class File(Confidential, frozen=True):
     """One file in the container: path, owner, mode and content."""
 
     path: str
@@ -26,10 +25,6 @@ class File(Struct, frozen=True):
     uid: int = 0
     gid: int = 0
     mode: int = 0o444
-
-    def __repr__(self) -> str:
-        """Return a description without the file's content, which may be secret."""
-        return f"File({self.path!r})"
 
 
 def files_of(
