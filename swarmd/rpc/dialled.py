@@ -15,6 +15,7 @@ import ssl
 from collections.abc import Sequence
 
 from cryptography import x509
+from msgspec.structs import replace
 
 from swarmd.base.clock import Clock
 from swarmd.base.tlslink import UNANSWERED_SECONDS, TlsLink, keep_alive
@@ -22,7 +23,14 @@ from swarmd.cluster.ca import chains
 from swarmd.cluster.ca.errors import CertificateExpired, ChainError
 from swarmd.rpc import address
 from swarmd.rpc.peer import Disconnected
-from swarmd.rpc.tls import Credentials, client_context, peer_chain, probing_context, promoted
+from swarmd.rpc.tls import (
+    Credentials,
+    client_context,
+    peer_chain,
+    probing_context,
+    promoted,
+    trusted,
+)
 
 # OpenSSL's X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN, which it also reports for a cross-signed
 # intermediate.
@@ -89,9 +97,10 @@ def unreachable(addr: str, reason: Exception | str) -> str:
 async def _verified(
     host: str, port: int, credentials: Credentials, server_name: str, clock: Clock
 ) -> Dialled:
-    roots = credentials.roots_pem
-    if roots is None:
+    if credentials.roots_pem is None:
         return await _shake(host, port, client_context(credentials), None)
+    roots = trusted(credentials, clock.now())
+    credentials = replace(credentials, roots_pem=roots)
     try:
         return await _shake(host, port, client_context(credentials), server_name)
     except ssl.SSLCertVerificationError as error:

@@ -60,11 +60,19 @@ def server_context(credentials: Credentials, now: float) -> ssl.SSLContext:
     context.verify_mode = ssl.CERT_OPTIONAL
     context.options |= ssl.OP_NO_TICKET | ssl.OP_CIPHER_SERVER_PREFERENCE
     context.num_tickets = 0
-    # During a rotation a manager may have a new certificate but not know the new root yet. The
-    # intermediate beside its certificate proves that the old root trusts the new one.
-    own = x509.load_pem_x509_certificates(credentials.cert_pem)[1:]
-    _trust(context, credentials.roots_pem, promoted(own, credentials.roots_pem, now))
+    _trust(context, trusted(credentials, now), ())
     return context
+
+
+def trusted(credentials: Credentials, now: float) -> bytes:
+    """Return the roots, and the node's own intermediate if one of the roots has signed it, as PEM.
+
+    A node that renewed during a rotation may not know the new root yet. Its intermediate has the
+    new root's key, so it also verifies peers that renewed after the rotation and send none.
+    """
+    roots_pem, cert_pem = credentials.roots_pem or b"", credentials.cert_pem
+    own = x509.load_pem_x509_certificates(cert_pem)[1:] if cert_pem else []
+    return b"\n".join([roots_pem, *promoted(own, roots_pem, now)]) if own else roots_pem
 
 
 def _with_root(cert_pem: bytes, roots_pem: bytes) -> bytes:

@@ -149,6 +149,35 @@ async def test_server_accepts_renewed_clients_during_a_rotation() -> None:
     assert [item.peer.node_id for item in seen] == ["m2", "w1"]
 
 
+@pytest.mark.parametrize("rotates_again", [False, True])
+async def test_client_that_missed_the_end_of_a_rotation_connects(rotates_again: bool) -> None:
+    old, new, third = Root(), Root(), Root()
+    manager = new.issue("m1", "swarm-manager")
+    if rotates_again:
+        roots = new.pem + third.pem
+        manager = third.issue("m1", "swarm-manager", chain=new.cross(third), roots=roots)
+    worker = new.issue("w1", chain=old.cross(new), roots=old.pem)
+    async with serving(dummy_services([]), manager) as server, dialled(server, worker) as caller:
+        await beat(caller)
+
+
+async def test_own_intermediate_counts_only_if_a_trusted_root_signed_it() -> None:
+    old, new = Root(), Root()
+    worker = new.issue("w1", chain=Root().cross(new), roots=old.pem)
+    async with serving(dummy_services([]), new.issue("m1", "swarm-manager")) as server:
+        with pytest.raises(Unavailable, match="handshake failed"):
+            await dial(f"127.0.0.1:{server.port}", worker)
+
+
+async def test_own_intermediate_does_not_keep_the_old_root_trusted() -> None:
+    old, new = Root(), Root()
+    worker = new.issue("w1", chain=old.cross(new), roots=new.pem)
+    manager = old.issue("m1", "swarm-manager", roots=old.pem + new.pem)
+    async with serving(dummy_services([]), manager) as server:
+        with pytest.raises(Unavailable, match="handshake failed"):
+            await dial(f"127.0.0.1:{server.port}", worker)
+
+
 def _not_a_ca(old: Root, new: Root) -> bytes:
     return old.cross(new, ca=False)
 
