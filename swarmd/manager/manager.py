@@ -17,7 +17,7 @@ from swarmd.base.entropy import Entropy
 from swarmd.base.errors import DeadlineExceeded, NotLeader, SwarmError
 from swarmd.cluster.admission import EXTENSION as JOIN_TOKENS
 from swarmd.cluster.ca.certificates import KeyPair
-from swarmd.cluster.ca.root import trust_bundle
+from swarmd.cluster.ca.root import manager_roots
 from swarmd.cluster.housekeeping.rolemanager import (
     RemoveRaftMember,
     RoleManager,
@@ -245,9 +245,9 @@ class Manager:
 
         During a rotation of the root these are the old one and the new one.
         """
-        pair = self._pair()
-        cluster = self.store.view().cluster()
-        roots = trust_bundle(cluster.root_ca) if cluster is not None else self._roots_pem()
+        pair, roots = self._pair(), self._roots_pem()
+        if (cluster := self.store.view().cluster()) is not None:
+            roots = manager_roots(cluster.root_ca, roots, pair.cert_pem)
         return Credentials(roots, pair.cert_pem, pair.key_pem)
 
     async def _dial_manager(self, addr: str, node_id: str = "") -> Caller:

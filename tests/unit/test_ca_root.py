@@ -206,6 +206,17 @@ def test_root_of_a_cluster_during_rotation() -> None:
     assert root_from_api(made, NOW).signer is None
 
 
+def test_a_manager_drops_the_old_root_as_soon_as_its_store_or_its_node_does() -> None:
+    old, new, during = rotating()
+    _, csr = new_key_and_csr()
+    subject = Subject("n", "c", (WORKER_ROLE,))
+    cert = sign(root_from_api(during, NOW), csr, subject, now=NOW, entropy=SeededEntropy(1))
+    assert root.manager_roots(during, old.pem, cert) == old.pem + new.pem
+    assert root.manager_roots(api.RootCA(ca_cert=new.pem), old.pem, cert) == new.pem
+    for stale in (during, api.RootCA(ca_cert=old.pem)):
+        assert root.manager_roots(stale, new.pem, cert) == new.pem
+
+
 def test_root_of_a_cluster_at_rest() -> None:
     old, _, made = rotating()
     made.ClearField("root_rotation")

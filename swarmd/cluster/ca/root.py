@@ -297,6 +297,20 @@ def trust_bundle(root: api.RootCA) -> bytes:
     return pem.normalize(root.ca_cert) + pem.normalize(root.root_rotation.ca_cert)
 
 
+def manager_roots(stored: api.RootCA, node_roots_pem: bytes, cert_pem: bytes) -> bytes:
+    """The roots of a manager's store or those of its node, whichever are newer.
+
+    Either can learn first that a rotation has ended: the store from the log, the node from its
+    session. A rotation ends only after every node has renewed, so the newer root is the one that
+    has signed the node's certificate, `cert_pem`, directly.
+    """
+    if stored.ca_cert != node_roots_pem:
+        leaf = chains.parse(cert_pem)[0]
+        if not any(chains.is_signed_by(leaf, root) for root in chains.parse(stored.ca_cert)):
+            return node_roots_pem
+    return trust_bundle(stored)
+
+
 def new_root_object(root: RootCA, entropy: Chance, fips: bool = False) -> api.RootCA:
     """The `RootCA` message of a new cluster, with two new join tokens.
 
