@@ -22,12 +22,36 @@ def test_the_guarantees_hold_while_faults_stand(seed):
     run_seed(seed)
 
 
+def pick_in_turn(monkeypatch, names):
+    """Let the events of a plot choose these hosts, one letter each. `restart` chooses one, too."""
+    hosts = map("abcdef".index, names)
+    monkeypatch.setattr(Story, "_pick", lambda story, fits=None: story._world.hosts[next(hosts)])
+    monkeypatch.setattr(Story, "restart", lambda story: story._pick().start())
+
+
 def test_a_manager_finds_another_that_moved_while_it_was_away(monkeypatch):
-    hosts = iter([0, 1, 2])
-    monkeypatch.setattr(Story, "_pick", lambda story, fits: story._world.hosts[next(hosts)])
-    monkeypatch.setattr(Story, "restart", lambda story: story._world.hosts[0].start())
+    pick_in_turn(monkeypatch, "abca")
     plot = "glance kill glance return_elsewhere glance kill restart glance"
     assert run_seed(0, plot.split(), managers=3).tally["M2"]
+
+
+@pytest.mark.parametrize("meanwhile", ["age", "rotate"])
+def test_a_node_that_missed_the_end_of_a_rotation_returns(monkeypatch, meanwhile):
+    """Manager c holds the rotation up until worker d has renewed and is away."""
+    pick_in_turn(monkeypatch, "cadcad" if meanwhile == "rotate" else "cadcd")
+    plot = f"glance kill rotate settle kill restart settle {meanwhile} glance glance restart glance"
+    assert run_seed(0, plot.split(), managers=3).tally["R4"]
+
+
+def test_a_manager_without_a_link_to_the_leader_follows_rotations(monkeypatch):
+    def cut(story):
+        a, _, c, *_ = story._world.hosts
+        story._network.cut |= {(a, c), (c, a)}
+
+    monkeypatch.setattr(Story, "cut", cut)
+    pick_in_turn(monkeypatch, "aa")
+    plot = "glance cut rotate glance rotate glance age glance mend_all glance"
+    assert run_seed(0, plot.split(), managers=3).tally["R4"]
 
 
 def test_a_seed_is_a_run():

@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 from swarmd.base.errors import Code, DeadlineExceeded, SwarmError, error_for
 from swarmd.base.tlslink import UNANSWERED_SECONDS
 from swarmd.cluster.ca import certificates, chains, pem
-from swarmd.rpc import methods
+from swarmd.rpc import methods, tls
 from swarmd.rpc.dialled import unreachable
 from swarmd.rpc.http2.request import Refused
 from swarmd.rpc.identity import ShownSubject, subject_of
@@ -62,16 +62,6 @@ class Network:
     def linked(self, one: Host, other: Host) -> bool:
         """Whether each of two hosts can connect to the other."""
         return self.connects(one, other) and self.connects(other, one)
-
-    def trusts(self, client: Host, server: Host) -> bool:
-        """Whether the root on the disk of `client` verifies the manager on `server`."""
-        assert server.manager is not None
-        try:
-            cert_pem = server.manager.credentials().cert_pem
-            _verified(cert_pem, client.state.root_pem() or b"", self.clock.now() // 60 * 60)
-        except Disconnected:
-            return False
-        return True
 
     async def run(self) -> None:
         """Look at every connection once a second."""
@@ -154,10 +144,10 @@ class Client(Reconnecting["Connection"]):
             raise Disconnected(unreachable(self.addr, "connection refused"))
         ours, theirs = self.credentials, port.credentials()
         if ours.roots_pem is not None:
-            server = _verified(theirs.cert_pem, ours.roots_pem, now)
+            server = _verified(theirs.cert_pem, ours, now)
             if self._server_name not in certificates.hosts(server.node_id, server.roles[0]):
                 raise Disconnected(unreachable(self.addr, "certificate for another name"))
-        subject = _verified(ours.cert_pem, theirs.roots_pem, now) if ours.cert_pem else None
+        subject = _verified(ours.cert_pem, theirs, now) if ours.cert_pem else None
         return Connection(self, port, PeerConnection(subject, self.process.host.addr))
 
     @asynccontextmanager
@@ -194,9 +184,9 @@ class Client(Reconnecting["Connection"]):
 
 
 @lru_cache(maxsize=256)
-def _verified(cert_pem: bytes, roots_pem: bytes, now: float) -> ShownSubject:
+def _verified(cert_pem: bytes, by: Credentials, now: float) -> ShownSubject:
     try:
-        chains.verify(cert_pem, roots_pem, now)
+        chains.verify(cert_pem, tls.trusted(by, now), now)
     except SwarmError as error:
         raise Disconnected(f"authentication handshake failed: {error}") from None
     return subject_of(pem.first(cert_pem).der)

@@ -98,6 +98,10 @@ class Progress:
         if identity is not None:
             due = identity.not_before + LATEST * (identity.not_after - identity.not_before)
             yield "R3", f"{host} renews its certificate", self._world.clock.now() < due
+        root_pem = self._ledger.cluster.root_ca.ca_cert
+        for part in filter(None, (host.membership, host.manager)):
+            current = (part.credentials().roots_pem or b"").startswith(root_pem)
+            yield "R4", f"the {type(part).__name__} of {host} has dropped the old root", current
         is_member = any(one.node_id == node.id for one in self._ledger.members.values())
         if node.spec.desired_role == api.NodeRole.WORKER:
             if not is_member:
@@ -134,10 +138,7 @@ class Progress:
         """Whether a host knows the address of one of `managers`, and can connect to it."""
         remotes = host.membership.remotes.all() if host.membership else host.state.remotes()
         known = [host, *(self._network.at(remote.addr) for remote in remotes)]
-        return any(
-            one in known and self._network.connects(host, one) and self._network.trusts(host, one)
-            for one in managers
-        )
+        return any(one in known and self._network.connects(host, one) for one in managers)
 
     def _cannot_start(self, host: Host, leader: Host) -> bool:
         """A node that starts as a manager runs its agent only once it has joined the others."""

@@ -253,10 +253,6 @@ class Story:
         return host, host.addr
 
     def rotate(self) -> object:
-        """Rotate the root, unless a node has missed the end of the last rotation."""
-        root_pem = self._ledger.cluster.root_ca.ca_cert
-        if any(host.state.root_pem() != root_pem for host in self._ledger.host_of.values()):
-            raise _NotNow
         via = self._manager()
         via.process.spawn(self._operator.rotate())
         return via

@@ -1,0 +1,163 @@
+"""S3: random control loops on the real `Reconciler`, with objects whose trouble never ends."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Iterable
+
+import pytest
+
+from swarmd import api
+from swarmd.base.aio import Tasks
+from swarmd.base.entropy import SeededEntropy
+from swarmd.base.errors import Unavailable
+from swarmd.cluster.planning import Effect, Key, Moment, Plan, Planner, Update, make_possible
+from swarmd.cluster.store import Event, Store, View, edit
+from swarmd.manager.leader import reconciler
+from tests.harness.planners import StoreCommitter
+from tests.harness.raft_checks import Broken, first_failure
+from tests.harness.virtual import LoopClock, run_virtual
+
+SEEDS = 20
+ROUNDS = 4
+TROUBLES = ("conflicts", "raises", "sleeps", "hangs", "fails")
+BURST_SECONDS = 0.1
+COMMIT_SECONDS = 0.01
+BOUND_SECONDS = BURST_SECONDS + 3 * COMMIT_SECONDS
+
+
+class Call(Effect, frozen=True):
+    hangs: bool
+
+
+async def call(effect: Call) -> None:
+    if effect.hangs:
+        await asyncio.Event().wait()
+    raise Unavailable("no answer")
+
+
+class Echo(Planner):
+    """Copies the message of each of its nodes to the address. Ids are "loop/key/number/trouble"."""
+
+    owns = {"Node.status"}
+    burst_seconds = BURST_SECONDS
+
+    def __init__(self, name: str, chance: random.Random, committer: StoreCommitter) -> None:
+        self.name, self._committer = name, committer
+        self.quiet_seconds = chance.choice((0, BURST_SECONDS / 2))
+        troubles = chance.choices(("", *chance.sample(TROUBLES, 2)), k=chance.randint(1, 20))
+        if chance.random() < 0.1:  # this loop is stuck altogether
+            troubles = ["hangs"] * (reconciler.plans_in_flight_max + 1)
+        self.ids = {str(key): [f"{name}/{key}/0/{one}"] for key, one in enumerate(troubles)}
+        if "" in troubles:  # one plan for several objects, as the scheduler makes
+            self.ids["both"] = [f"{name}/both/0/conflicts", f"{name}/both/1/"]
+
+    def all_keys(self, view: View) -> Iterable[Key]:
+        return self.ids
+
+    def keys_for(self, event: Event, view: View) -> Iterable[Key]:
+        name, key, *_ = event.object.id.split("/")
+        return [key] if name == self.name else []
+
+    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+        first = self.ids[key][0]
+        match trouble := first.rpartition("/")[2]:
+            case "raises":
+                raise ValueError(first)
+            case "sleeps":
+                return Plan(wake_at=moment.now + 3600)
+            case "hangs" | "fails":
+                return Plan(effects=(Call(trouble == "hangs"),))
+            case "conflicts":
+                asyncio.get_running_loop().call_soon(touch, self._committer, first)
+        drafts = [edit(node(view, id)) for id in self.ids[key] if not is_done(view, id)]
+        for draft in drafts:
+            draft.status.addr = draft.status.message
+        return Plan(tuple(map(Update, drafts)))
+
+
+def node(view: View, id: str) -> api.Node:
+    found = view.get(api.Node, id)
+    assert found is not None
+    return found
+
+
+def is_done(view: View, id: str) -> bool:
+    status = node(view, id).status
+    return status.addr == status.message
+
+
+def touch(committer: StoreCommitter, id: str) -> None:
+    draft = edit(node(committer.store.view(), id))
+    draft.status.message = str(committer.version)
+    committer.now(lambda tx: tx.update(draft))
+
+
+async def story(seed: int) -> list[str]:
+    """Keep changing nodes. Return the first ones without trouble that were not done in time."""
+    chance, store = random.Random(seed), Store()
+    committer = StoreCommitter(store, COMMIT_SECONDS)
+    loops = [Echo(name, chance, committer) for name in "abcd"]
+    ids = [id for loop in loops for ids in loop.ids.values() for id in ids]
+    committer.now(lambda tx: [tx.create(api.Node(id=id)) for id in ids])
+    runner = reconciler.Reconciler(
+        loops, store, committer, LoopClock(), SeededEntropy(seed), {Call: call}
+    )
+    async with Tasks() as tasks:
+        tasks.spawn(runner.run(asyncio.Event()), "reconciler")
+        for _ in range(ROUNDS):
+            await asyncio.sleep(chance.random())
+            for id in chance.sample(ids, len(ids) // 2):
+                touch(committer, id)
+            # Objects of one plan share its pause after a conflict.
+            for shared, seconds in (
+                (False, BOUND_SECONDS),
+                (True, reconciler.AFTER_CONFLICT.cap_seconds),
+            ):
+                await asyncio.sleep(seconds)
+                owed = [id for id in ids if id.endswith("/") and ("both" in id) == shared]
+                if late := [id for id in owed if not is_done(store.view(), id)]:
+                    return late
+    return []
+
+
+def run_seed(seed: int) -> None:
+    if late := run_virtual(story(seed)):
+        raise Broken(f"seed {seed}: S3: {late} are held up")
+
+
+@pytest.mark.parametrize("seed", range(SEEDS))
+def test_trouble_with_one_object_holds_up_no_other(seed):
+    run_seed(seed)
+
+
+def pause_all_keys(self, queue, key, entry, *rule, back_off=reconciler.Reconciler._back_off):
+    for other in queue.planner.ids:
+        back_off(self, queue, other, queue.entry(other), *rule)
+
+
+def share_the_limit(self, queue, tasks, plan_due=reconciler.Reconciler._plan_due):
+    if sum(one.flying for one in self._queues) >= reconciler.plans_in_flight_max:
+        queue.due = self._now() + 1
+    plan_due(self, queue, tasks)
+
+
+def all_or_nothing(changes, tx):
+    if refused := make_possible(changes, tx):
+        raise refused[0]
+    return []
+
+
+PLANTED = {
+    "plans_in_flight_max": 1,
+    "Reconciler._back_off": pause_all_keys,
+    "Reconciler._plan_due": share_the_limit,
+    "make_possible": all_or_nothing,
+}
+
+
+@pytest.mark.parametrize("name", PLANTED)
+def test_a_planted_fault_is_found(name, monkeypatch):
+    monkeypatch.setattr(f"{reconciler.__name__}.{name}", PLANTED[name])
+    assert ": S3: " in first_failure(run_seed, range(SEEDS))
