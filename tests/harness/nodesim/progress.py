@@ -99,9 +99,10 @@ class Progress:
             due = identity.not_before + LATEST * (identity.not_after - identity.not_before)
             yield "R3", f"{host} renews its certificate", self._world.clock.now() < due
         root_pem = self._ledger.cluster.root_ca.ca_cert
-        for part in filter(None, (host.membership, host.manager)):
-            current = (part.credentials().roots_pem or b"").startswith(root_pem)
-            yield "R4", f"the {type(part).__name__} of {host} has dropped the old root", current
+        for part in (host.membership, host.manager):
+            if part is not None:
+                current = (part.credentials().roots_pem or b"").startswith(root_pem)
+                yield "R4", f"the {type(part).__name__} of {host} has dropped the old root", current
         is_member = any(one.node_id == node.id for one in self._ledger.members.values())
         if node.spec.desired_role == api.NodeRole.WORKER:
             if not is_member:
