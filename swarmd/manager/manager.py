@@ -129,9 +129,7 @@ class Manager:
         self._health.set(RELAY, True)
         self._cas = CfsslClient(pair)
         self.audit = AuditLog(config.audit, self.store, self.raft.applied_index, clock)
-        self._ca = CAServer(
-            self.store, self.committer, entropy, config.organization, self.audit, roots_pem
-        )
+        self._ca = CAServer(self.store, self.committer, config.organization, self.audit, roots_pem)
         self._dispatcher = Dispatcher(
             self.store,
             self.committer,

@@ -10,6 +10,7 @@ import pytest
 from swarmd.api import raftpb
 from swarmd.cluster.ca.chains import Subject
 from swarmd.cluster.model.names import MANAGER_ROLE
+from tests.harness.nodesim.hosts import PROCESS
 from tests.harness.nodesim.story import Story, run_seed
 from tests.harness.raft_checks import first_failure
 
@@ -126,7 +127,7 @@ PLANTED = {
     "each request makes a node": Planted(
         "R4",
         "manager.caserver.NodeCA._joining_id",
-        lambda self, csr: self._server.entropy.token(12).hex(),
+        lambda self, csr: PROCESS.get().host.world.chance.randbytes(12).hex(),
         "lose_answers join glance glance",
         1,
     ),

@@ -43,11 +43,7 @@ class Cluster:
     def __init__(self) -> None:
         self.world = World()
         server = CAServer(
-            self.world.store,
-            self.world.committer,
-            self.world.entropy,
-            CLUSTER_ID,
-            AuditLog(None, self.world.store),
+            self.world.store, self.world.committer, CLUSTER_ID, AuditLog(None, self.world.store)
         )
         self.server = server
         self.services: dict[str, Any] = {"CA": CA(server), "NodeCA": NodeCA(server)}

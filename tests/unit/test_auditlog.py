@@ -13,7 +13,6 @@ import pytest
 from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
-from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import InvalidArgument
 from swarmd.cluster.audit import Entry, decode, problems
 from swarmd.cluster.model.defaults import first_node
@@ -208,9 +207,7 @@ async def test_the_leader_knows_who_asked(tmp_path: Path) -> None:
 def test_wrong_tokens_are_answered_late_and_right_ones_at_once(tmp_path: Path) -> None:
     async def scenario() -> None:
         world = World()
-        server = CAServer(
-            world.store, world.committer, SeededEntropy(5), CLUSTER_ID, AuditLog(None, world.store)
-        )
+        server = CAServer(world.store, world.committer, CLUSTER_ID, AuditLog(None, world.store))
         async with Tasks() as tasks:
             ready = asyncio.Event()
             tasks.spawn(server.run(ready), "ca")
@@ -275,7 +272,7 @@ async def test_a_node_with_another_id_than_usual_has_its_address_in_the_log(tmp_
     world, directory = World(), tmp_path / "audit"
     join_tokens = world.cluster.root_ca.join_tokens
     async with following(directory, world) as audit, Tasks() as tasks:
-        server = CAServer(world.store, world.committer, SeededEntropy(5), CLUSTER_ID, audit)
+        server = CAServer(world.store, world.committer, CLUSTER_ID, audit)
         ready = asyncio.Event()
         tasks.spawn(server.run(ready), "ca")
         await ready.wait()

@@ -46,7 +46,7 @@ def member(node_id: str, *roles: str, organization: str = CLUSTER_ID) -> Peer:
 def ca_server(world: World) -> CAServer:
     """Make the server of a manager that keeps no audit log."""
     audit = AuditLog(None, world.store)
-    return CAServer(world.store, world.committer, world.entropy, CLUSTER_ID, audit)
+    return CAServer(world.store, world.committer, CLUSTER_ID, audit)
 
 
 @asynccontextmanager
@@ -76,12 +76,7 @@ async def test_root_certificate_is_for_everybody() -> None:
 async def test_root_certificate_before_there_is_a_cluster_object() -> None:
     store = Store()
     server = CAServer(
-        store,
-        LocalCommitter(store, ManualClock()),
-        SeededEntropy(1),
-        "c",
-        AuditLog(None, store),
-        lambda: b"own root",
+        store, LocalCommitter(store, ManualClock()), "c", AuditLog(None, store), lambda: b"own root"
     )
     answer = await CA(server).get_root_ca_certificate(api.GetRootCACertificateRequest(), ANYBODY)
     assert answer.certificate == b"own root"
@@ -123,9 +118,7 @@ async def test_empty_request_is_refused_before_anything_else() -> None:
 
 async def test_before_the_cluster_object_the_signer_is_starting() -> None:
     store = Store()
-    server = CAServer(
-        store, LocalCommitter(store, ManualClock()), SeededEntropy(1), "c", AuditLog(None, store)
-    )
+    server = CAServer(store, LocalCommitter(store, ManualClock()), "c", AuditLog(None, store))
     async with Tasks() as tasks:
         ready = asyncio.Event()
         tasks.spawn(server.run(ready), "ca")
@@ -277,20 +270,6 @@ async def test_certificates_that_do_not_count_need_a_token(peer: Peer) -> None:
     assert world.node("n1").certificate.status.state == State.ISSUED
 
 
-class Stuck:
-    """A source of randomness that returns one value a few times, then another one."""
-
-    def __init__(self, times: int) -> None:
-        self.left = times
-
-    def token(self, size: int) -> bytes:
-        self.left -= 1
-        return (b"\1" if self.left >= 0 else b"\2") * size
-
-    def uniform(self, low: float, high: float) -> float:
-        return low
-
-
 async def test_a_repeated_request_to_join_makes_one_node() -> None:
     world = World()
     tokens = world.cluster.root_ca.join_tokens
@@ -315,26 +294,20 @@ async def test_a_removed_node_does_not_come_back_under_its_id() -> None:
         first = await service.issue_node_certificate(ask(token), ANYBODY)
         world.committer.write(lambda tx: tx.delete(api.Node, first.node_id))
         world.change_cluster(lambda d: d.blacklisted_certificates[first.node_id].SetInParent())
-        assert (await service.issue_node_certificate(ask(token), ANYBODY)).node_id != first.node_id
+        second = await service.issue_node_certificate(ask(token), ANYBODY)
+        assert second.node_id != first.node_id
+        assert await service.issue_node_certificate(ask(token), ANYBODY) == second
 
 
-@pytest.mark.parametrize(("times", "works"), [(4, True), (5, False)])
-async def test_id_collisions(times: int, works: bool) -> None:
+async def test_a_request_whose_ids_are_all_taken_is_refused() -> None:
     world = World()
     token = world.cluster.root_ca.join_tokens.worker
-    entropy: Any = Stuck(times)
-    world.entropy = entropy
     async with running(ca_server(world)) as service:
-        # The id derived from the request is taken, so a random one is chosen.
-        taken = await service.issue_node_certificate(ask(token), ANYBODY)
-        world.change_node(taken.node_id, lambda draft: setattr(draft.certificate, "csr", b"newer"))
-        first = await service.issue_node_certificate(ask(token), ANYBODY)
-        if not works:
-            with pytest.raises(AlreadyExists):
-                await service.issue_node_certificate(ask(token), ANYBODY)
-            return
-        second = await service.issue_node_certificate(ask(token), ANYBODY)
-    assert first.node_id != second.node_id
+        for _ in range(5):
+            taken = await service.issue_node_certificate(ask(token), ANYBODY)
+            world.change_node(taken.node_id, lambda d: setattr(d.certificate, "csr", b"newer"))
+        with pytest.raises(AlreadyExists):
+            await service.issue_node_certificate(ask(token), ANYBODY)
 
 
 # --- NodeCertificateStatus -----------------------------------------------------------------

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.aio import Tasks
-from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.cluster import admission
 from swarmd.cluster.admission import Grant
@@ -32,7 +31,7 @@ AVAILABILITY = api.NodeSpec.Availability
 
 
 def a_server(store: Store, committer: StoreWriter) -> CAServer:
-    return CAServer(store, committer, SeededEntropy(5), CLUSTER_ID, AuditLog(None, store))
+    return CAServer(store, committer, CLUSTER_ID, AuditLog(None, store))
 
 
 def make(text: str, **limits: object) -> Callable[[Transaction], None]:
@@ -151,9 +150,7 @@ async def test_200_parallel_joins_over_a_change_of_leader_admit_50(tmp_path: Pat
         await eventually(lambda: all(one.store.view().count(api.Resource) for one in members))
         services: dict[str, NodeCA] = {}
         for one in members:
-            server = CAServer(
-                one.store, one.committer, SeededEntropy(5), CLUSTER_ID, AuditLog(None, one.store)
-            )
+            server = CAServer(one.store, one.committer, CLUSTER_ID, AuditLog(None, one.store))
             tasks.spawn(server.run(asyncio.Event()), f"ca-{one.name}")
             services[one.name] = NodeCA(server)
 

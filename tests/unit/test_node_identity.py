@@ -81,7 +81,7 @@ class Manager:
     def __init__(self, world: World) -> None:
         self.world = world
         self.server = CAServer(
-            world.store, world.committer, world.entropy, CLUSTER_ID, AuditLog(None, world.store)
+            world.store, world.committer, CLUSTER_ID, AuditLog(None, world.store)
         )
         self.services: dict[str, Any] = {"CA": CA(self.server), "NodeCA": NodeCA(self.server)}
         self.calls: list[tuple[str, Any, Peer]] = []

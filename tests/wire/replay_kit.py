@@ -139,7 +139,7 @@ class Replay:
         """Return the services of the manager that the commands talk to."""
         room = self.room
         audit = AuditLog(None, room.store)
-        ca = CA(CAServer(room.store, room.committer, room.entropy, "cluster1", audit))
+        ca = CA(CAServer(room.store, room.committer, "cluster1", audit))
         return [room.control, ca, RecordedLogs(self.exchanges)]
 
     def note_made(self, recorded: str, id: str) -> None:

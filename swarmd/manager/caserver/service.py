@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 
 from swarmd import api
 from swarmd.base.aio import until_true
-from swarmd.base.entropy import Entropy, id_from, new_id
+from swarmd.base.entropy import id_from
 from swarmd.base.errors import (
     Aborted,
     AlreadyExists,
@@ -39,7 +39,8 @@ from swarmd.rpc.peer import Peer
 
 log = logging.getLogger(__name__)
 
-ids_tried_max = 4
+# Maximum ids derived from one request to join. If all are used up, the request is refused.
+ids_tried_max = 5
 # Renewals that one node may ask for, at once and per second. Each is written to the log and signed.
 # At the limit the request is refused; a stock node then asks again with growing pauses.
 renewals_burst = 20
@@ -54,7 +55,6 @@ class CAServer:
         self,
         store: Store,
         committer: StoreWriter,
-        entropy: Entropy,
         organization: str,
         audit: AuditLog,
         root_pem: Callable[[], bytes] = lambda: b"",
@@ -62,7 +62,6 @@ class CAServer:
         """`root_pem` returns the root certificates while the store has no cluster yet."""
         self.store = store
         self.committer = committer
-        self.entropy = entropy
         self.organization = organization
         self._root_pem = root_pem
         self._running = False
@@ -235,21 +234,16 @@ class NodeCA:
     async def _admit(
         self, request: api.IssueNodeCertificateRequest, peer: Peer
     ) -> api.IssueNodeCertificateResponse:
-        usual_id = self._joining_id(request.csr + request.token.encode())
-
         def change(tx: Transaction) -> tuple[api.Node, bool]:
             cluster = tx.cluster()
             if cluster is None:
                 raise Aborted("CA signer is still starting")
             # Tokens may have been rotated, spent or revoked since they were looked at.
             token = shown_token(tx, request.token)
-            role, wanted = token.role, usual_id
-            known = tx.get(api.Node, wanted)
-            if known is not None and known.certificate.csr == request.csr:
+            wanted = self._id_for(request, tx, cluster)
+            if (known := tx.get(api.Node, wanted)) is not None:
                 return known, False  # asked again: the answer to the first request was lost
-            if known is not None or wanted in cluster.blacklisted_certificates:
-                wanted = self._free_id(tx)
-            node = _new_node(wanted, request, role, cluster.VXLANUDPPort)
+            node = _new_node(wanted, request, token.role, cluster.VXLANUDPPort)
             token.admit(tx, node, peer.remote_addr)
             callers.enter_context(self._server.audit.asking(node.id, peer))
             return tx.create(node), True
@@ -271,10 +265,15 @@ class NodeCA:
         """
         return id_from(hashlib.sha256(self._server.organization.encode() + request).digest())
 
-    def _free_id(self, tx: Transaction) -> str:
-        for _ in range(ids_tried_max):
-            node_id = new_id(self._server.entropy)
-            if tx.get(api.Node, node_id) is None:
+    def _id_for(
+        self, request: api.IssueNodeCertificateRequest, tx: Transaction, cluster: api.Cluster
+    ) -> str:
+        """Return the first id derived from `request` whose node has not renewed or been removed."""
+        for attempt in range(ids_tried_max):
+            node_id = self._joining_id(request.csr + request.token.encode() + bytes(attempt))
+            known = tx.get(api.Node, node_id)
+            fits = known is None or known.certificate.csr == request.csr
+            if fits and node_id not in cluster.blacklisted_certificates:
                 return node_id
         raise AlreadyExists("object already exists")
 
