@@ -116,7 +116,10 @@ def test_all_addresses_then_one(run: Run) -> None:
 @pytest.mark.parametrize("wildcard", ["0.0.0.0", "[::]"])
 def test_a_wildcard_serves_ipv4_and_ipv6(run: Run, wildcard: str) -> None:
     async def work() -> None:
-        async with manager("[::1]:0") as (server, worker):
+        # A port that the kernel picks for ::1 alone may be in use at an IPv4 address.
+        with socket.create_server(("::", 0), family=socket.AF_INET6, dualstack_ipv6=True) as probe:
+            port = probe.getsockname()[1]
+        async with manager(f"[::1]:{port}") as (server, worker):
             first = f"[::1]:{server.port}"
             assert await server.listen_also(f"127.0.0.1:{server.port}")
             everywhere = f"{wildcard}:{server.port}"
