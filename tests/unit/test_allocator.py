@@ -13,7 +13,8 @@ import pytest
 from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
-from swarmd.cluster.allocator import Allocator, planner
+from swarmd.cluster.allocator import Allocator, nodes, planner
+from swarmd.cluster.allocator.desk import Desk
 from swarmd.cluster.allocator.planner import KEY
 from swarmd.cluster.model.defaults import ClusterStart, ensure_started
 from swarmd.cluster.planning import Plan, Update
@@ -494,6 +495,40 @@ class TestNodes:
         task = lab.store.view().get(api.Task, "t5")
         assert task is not None
         assert task.status.err == "no address is left in network small"
+
+    def test_nodes_without_an_address_are_left_alone_until_one_is_freed(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        lab = Lab(("10.20.0.0/16",), 29)
+        for number in range(2, 9):
+            lab.node(f"n{number}")
+        lab.settle()
+        assert [id for id in ("n5", "n6", "n7", "n8") if lab.addresses(id)] == ["n5"]
+        looked_at = []
+
+        def attach(node: api.Node, wanted: list[api.Network], desk: Desk) -> object:
+            looked_at.append(node.id)
+            return nodes.attach(node, wanted, desk)
+
+        monkeypatch.setattr(planner, "attach", attach)
+        lab.node("n9")
+        assert lab.settle().wake_at is not None
+        assert looked_at == ["n9"]
+        lab.remove(api.Node, "n2")
+        lab.settle()
+        assert [id for id in ("n6", "n7", "n8", "n9") if lab.addresses(id)] == ["n6"]
+
+    def test_a_node_gets_the_last_address_if_another_one_does_not_take_it(self) -> None:
+        lab = Lab(("10.20.0.0/16",), 29)
+        for number in range(2, 5):
+            lab.node(f"n{number}")
+        lab.settle()
+        lab.node("n5")
+        lab.node("n6")
+        assert len(lab.plan().changes) == 1  # for n5, and it is never stored
+        lab.remove(api.Node, "n5")
+        lab.settle()
+        assert lab.addresses("n6") == {"ingress": ["10.20.0.6/29"]}
 
     def test_a_task_tells_that_its_node_gets_no_address(self, lab: Lab) -> None:
         def report(id: str, state: api.TaskState) -> None:

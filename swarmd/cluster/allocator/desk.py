@@ -41,7 +41,7 @@ class Desk:
         self._networks: set[str] = set()  # networks that got subnets in this plan
         self._subnets = Subnets()
         self._vxlans: set[int] = set()
-        self._addresses: dict[str, set[Address]] = {}
+        self._addresses: dict[str, set[int]] = {}  # by network id
         self._full: set[tuple[str, str]] = set()  # no free address; nothing is freed during a plan
         self._port = cursors.port
         self._ports: set[Port] = set()
@@ -110,30 +110,23 @@ class Desk:
 
         Returns the address. Raises CannotAllocate if `wanted`, or every address, is in use.
         """
+        is_taken = partial(self._is_taken, network_id)
         if wanted is not None:
             if int(wanted) not in block.span or wanted.version != block.subnet.version:
                 raise CannotAllocate(f"address {wanted} is not to be had in {block.subnet}")
-            if self._is_taken(network_id, wanted):
+            if is_taken(int(wanted)):
                 raise CannotAllocate(f"address {wanted} is already in use")
-            self._give(network_id, wanted)
+            self._give(network_id, int(wanted))
             return wanted
-        make = type(block.subnet.network_address)
         key = (network_id, str(block.subnet))
-        number = None
-        if key not in self._full:
-            number = next_number(
-                block.span,
-                self._next(key),
-                lambda number: self._is_taken(network_id, make(number)),
-            )
+        number = None if key in self._full else next_number(block.span, self._next(key), is_taken)
         if number is None:
             self._full.add(key)
             raise CannotAllocate(f"no address is left in {block.subnet}")
         self._undo.append(partial(self._recent.__setitem__, key, self._next(key)))
         self._recent[key] = number + 1
-        address = make(number)
-        self._give(network_id, address)
-        return address
+        self._give(network_id, number)
+        return type(block.subnet.network_address)(number)
 
     def take_vxlan(self, wanted: int | None = None) -> int:
         """Take the VXLAN id `wanted`, or the next free one if it is None. Returns the id.
@@ -212,14 +205,14 @@ class Desk:
         yield from self._ledger.subnets.overlapping(subnet)
         yield from self._subnets.overlapping(subnet)
 
-    def _give(self, network_id: str, address: Address) -> None:
+    def _give(self, network_id: str, number: int) -> None:
         given = self._addresses.setdefault(network_id, set())
-        given.add(address)
-        self._undo.append(partial(given.discard, address))
+        given.add(number)
+        self._undo.append(partial(given.discard, number))
 
-    def _is_taken(self, network_id: str, address: Address) -> bool:
-        given = self._addresses.get(network_id, ())
-        return address in given or address in self._ledger.holders(network_id)
+    def _is_taken(self, network_id: str, number: int) -> bool:
+        held = self._ledger.holders(network_id)
+        return number in held or number in self._addresses.get(network_id, ())
 
     def _is_vxlan_taken(self, number: int) -> bool:
         return number in self._vxlans or self._ledger.holds_vxlan(number)

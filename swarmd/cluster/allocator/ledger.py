@@ -8,7 +8,7 @@ nothing is given twice.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from ipaddress import ip_network
+from ipaddress import IPv4Network, IPv6Network
 from typing import Any, TypeAlias
 
 from msgspec import Struct, field
@@ -75,7 +75,7 @@ class Ledger:
         self.hosts = Subnets()
         """The addresses of the nodes themselves."""
         self._vxlans: dict[int, int] = {}  # id -> number of networks that use it
-        self._addresses: dict[str, dict[Address, int]] = {}
+        self._addresses: dict[str, dict[int, int]] = {}
         self._ports: dict[Port, int] = {}
         self._uses: dict[str, dict[str, int]] = {}
 
@@ -89,24 +89,32 @@ class Ledger:
                 ledger.enter(obj)
         return ledger
 
-    def enter(self, obj: Object) -> None:
-        """Record the addresses, ids and ports that an object uses now, and free its former ones."""
+    def enter(self, obj: Object) -> bool:
+        """Record the addresses, ids and ports that an object uses now, and free its former ones.
+
+        Returns True if it has given up an address.
+        """
         claims = _claims_of(obj)
         key = (type(obj).__name__, obj.id)
         before = self._claims.get(key, _NOTHING)
         if claims is before or claims == before:
-            return
+            return False
         self._count(before, -1)
         self._count(claims, +1)
         if claims == _NOTHING:
             del self._claims[key]
         else:
             self._claims[key] = claims
+        return not set(before.addresses).issubset(claims.addresses)
 
-    def strike(self, obj: Object) -> None:
-        """Free the addresses, ids and ports that a deleted object used."""
+    def strike(self, obj: Object) -> bool:
+        """Free the addresses, ids and ports that a deleted object used.
+
+        Returns True if it had an address.
+        """
         before = self._claims.pop((type(obj).__name__, obj.id), _NOTHING)
         self._count(before, -1)
+        return bool(before.addresses)
 
     def blocks(self, network_id: str) -> list[Block]:
         """The subnets of a network, in the order of its IPAM configs; empty if it has none yet."""
@@ -116,8 +124,8 @@ class Ledger:
         """True when a network has this VXLAN id."""
         return number in self._vxlans
 
-    def holders(self, network_id: str) -> Mapping[Address, int]:
-        """The addresses in use on a network, each with the number of objects that use it."""
+    def holders(self, network_id: str) -> Mapping[int, int]:
+        """The addresses in use on a network, as numbers, each with how many objects use it."""
         return self._addresses.get(network_id, {})
 
     def networks_used_on(self, node_id: str) -> list[str]:
@@ -155,7 +163,7 @@ class Ledger:
         for number in claims.vxlans:
             _tally(self._vxlans, number, by)
         for network_id, address in claims.addresses:
-            _tally_in(self._addresses, network_id, address, by)
+            _tally_in(self._addresses, network_id, int(address), by)
         for node_id, network_id in claims.uses:
             _tally_in(self._uses, node_id, network_id, by)
         for port in claims.ports:
@@ -192,9 +200,7 @@ def _claims_of(obj: Object) -> _Claims:
         case api.Network():
             return _network_claims(obj) if is_allocated(obj) else _NOTHING
         case api.Node():
-            addr = parse_address(obj.status.addr)
-            hosts = () if addr is None else (Block(ip_network(addr), None),)
-            return _Claims(addresses=_attached(obj.attachments), hosts=hosts)
+            return _Claims(addresses=_attached(obj.attachments), hosts=_hosts(obj.status.addr))
         case api.Service():
             vips = ((vip.network_id, parse_address(vip.addr)) for vip in obj.endpoint.virtual_ips)
             return _Claims(
@@ -207,6 +213,14 @@ def _claims_of(obj: Object) -> _Claims:
             )
         case _:
             return _NOTHING
+
+
+def _hosts(text: str) -> tuple[Block, ...]:
+    address = parse_address(text) if text else None
+    if address is None:
+        return ()
+    kind = IPv4Network if address.version == 4 else IPv6Network
+    return (Block(kind(int(address)), None),)  # an address itself would be parsed again
 
 
 def _task_claims(task: api.Task) -> _Claims:

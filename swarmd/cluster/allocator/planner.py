@@ -52,9 +52,10 @@ class Allocator(Planner):
 
     Between plans it keeps data derived from the stored objects: the ledger, the networks that have
     no addresses yet, and the nodes and services that may need something (`_suspects` and
-    `_services`, which may contain too many, never too few). Events keep this data up to date; it is
-    built again when the store has changed without them. Its `Plan.memo` (`Cursors`) says where the
-    next search for a free address starts.
+    `_services`, which may contain too many, never too few). Nodes that found a network full wait in
+    `_starved` until an address is freed: the usual ingress network has room for only 253. Events
+    keep this data up to date; it is built again when the store has changed without them. Its
+    `Plan.memo` (`Cursors`) says where the next search for a free address starts.
     """
 
     name = "allocator"
@@ -73,6 +74,7 @@ class Allocator(Planner):
         self._stamp: object = None
         self._ledger = Ledger()
         self._suspects: dict[str, None] = {}
+        self._starved: dict[str, str] = {}  # node id -> the reason
         self._services: dict[str, None] = {}
         self._waiting: set[str] = set()  # ids of networks without addresses
         self._ingress: set[str] = set()  # ids of ingress networks; there should be one at most
@@ -92,14 +94,16 @@ class Allocator(Planner):
         self._stamp = view.stamp
         obj = event.object
         if not _matters(event):
-            # A node that lacks an address stays a suspect, and its tasks must say why they wait.
-            if self._suspects and isinstance(obj, api.Task) and obj.node_id in self._suspects:
-                return [KEY] if may_wait_for_node(obj) and not obj.status.err else []
-            return []
-        if event.action is Action.DELETE:
-            self._ledger.strike(obj)
-        else:
-            self._ledger.enter(obj)
+            # The tasks of a node that lacks an address must say why they wait.
+            if not (self._starved and isinstance(obj, api.Task) and obj.node_id in self._starved):
+                return []
+            if not may_wait_for_node(obj) or obj.status.err:
+                return []
+            self._suspects[obj.node_id] = None
+            return [KEY]
+        freed = (self._ledger.strike if event.action is Action.DELETE else self._ledger.enter)(obj)
+        if freed or isinstance(obj, api.Network):
+            self._suspects.update(dict.fromkeys(self._starved))
         if isinstance(obj, api.Network):
             self._note_network(obj, event.action is not Action.DELETE)
         self._suspect(event, view)
@@ -193,23 +197,27 @@ class Allocator(Planner):
             if len(changes) == changes_per_plan_max:
                 break
             node = view.get(api.Node, id)
-            draft, trouble = None, ""
-            if node is not None:
-                used = self._ledger.networks_used_on(id)
-                draft, errors = attach(node, wanted_networks(view, used, ingress), desk)
-                trouble = "; ".join(errors.values())
-                if draft is None and not errors.keys().isdisjoint(used):
-                    room = changes_per_plan_max - len(changes)
-                    changes += map(Update, islice(explain_waiting(view, id, errors), room))
-            try:
-                if draft is not None:
-                    changes.append(_checked(draft))
-            except CannotAllocate as error:
-                trouble = str(error)
-            if trouble:
-                failures[id] = trouble
-            elif draft is None:
+            self._starved.pop(id, None)
+            if node is None:
                 del self._suspects[id]
+                continue
+            used = self._ledger.networks_used_on(id)
+            draft, errors = attach(node, wanted_networks(view, used, ingress), desk)
+            if errors:
+                self._starved[id] = "; ".join(errors.values())
+            if draft is not None:
+                try:
+                    changes.append(_checked(draft))
+                except CannotAllocate as error:
+                    failures[id] = str(error)
+                continue
+            if not errors.keys().isdisjoint(used):
+                room = changes_per_plan_max - len(changes)
+                changes += map(Update, islice(explain_waiting(view, id, errors), room))
+            # What this plan takes or writes may never be stored. Then the node is looked at again.
+            if not (errors and (changes or desk.mark())):
+                del self._suspects[id]
+        failures.update(self._starved)
         return changes
 
     def _ingress_of(self, view: View) -> api.Network | None:
@@ -251,6 +259,7 @@ class Allocator(Planner):
     def _rebuild(self, view: View) -> None:
         self._ledger = Ledger.of(view)
         self._suspects = {node.id: None for node in view.all(api.Node)}
+        self._starved = {}
         self._services = {service.id: None for service in view.all(api.Service)}
         self._waiting, self._ingress = set(), set()
         for network in view.all(api.Network):
