@@ -65,15 +65,12 @@ class Partner(Protocol):
         ...
 
 
-def keep_alive(transport: asyncio.BaseTransport, unanswered_seconds: int = 0) -> None:
+def keep_alive(sock: socket.socket, unanswered_seconds: int = 0) -> None:
     """Let the kernel probe an idle TCP peer, as Go does on all its connections.
 
-    `unanswered_seconds`: end the connection if the peer acknowledges nothing for this time (0: the
-    kernel's default).
+    A listening socket passes this on to the connections that it accepts. `unanswered_seconds`: end
+    the connection if the peer acknowledges nothing for this time (0: the kernel's default).
     """
-    sock = cast(socket.socket | None, transport.get_extra_info("socket"))
-    if sock is None or sock.family not in (socket.AF_INET, socket.AF_INET6):
-        return
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_SECONDS)
@@ -236,7 +233,8 @@ class TlsLink(TransportLink, abc.ABC):
         if seconds is not None:
             late = TimeoutError("handshake timeout")
             self._timer = asyncio.get_running_loop().call_later(seconds, self.fail, late)
-        self._shake()
+        if not self.tls.server_side:  # the client speaks first
+            self._shake()
 
     def attach(self, partner: Partner) -> None:
         """Start to read, and pass decrypted data to `partner`.

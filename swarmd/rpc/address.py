@@ -37,6 +37,8 @@ def host_of(text: str) -> str:
 
 def of_socket(name: object) -> str:
     """Format a result of `getpeername` or `getsockname` as "ip:port"; "" if it is no IP address."""
-    if isinstance(name, tuple) and len(name) >= 2:
-        return join(str(name[0]), int(name[1]))
-    return ""
+    if not isinstance(name, tuple) or len(name) < 2:
+        return ""
+    # The system writes addresses in their shortest form, so there is no need to parse them.
+    host = str(name[0])
+    return join_host_port(host.removeprefix("::ffff:") if "." in host else host, int(name[1]))

@@ -147,7 +147,7 @@ async def _shake(host: str, port: int, context: ssl.SSLContext, server_name: str
     transport, link = await loop.create_connection(
         lambda: Dialled(context, server_name), host, port
     )
-    keep_alive(transport, UNANSWERED_SECONDS)
+    keep_alive(transport.get_extra_info("socket"), UNANSWERED_SECONDS)
     try:
         link.begin()
         await link.ready

@@ -23,13 +23,7 @@ from swarmd.base.clock import Clock
 from swarmd.base.descriptors import share
 from swarmd.base.logs import Sparing
 from swarmd.base.places import Places, network_of
-from swarmd.base.tlslink import (
-    RECORD_BYTES_MAX,
-    RECORD_HEAD_BYTES,
-    HandshakeEnded,
-    TlsLink,
-    keep_alive,
-)
+from swarmd.base.tlslink import RECORD_BYTES_MAX, RECORD_HEAD_BYTES, HandshakeEnded, TlsLink
 from swarmd.cluster.model import names
 from swarmd.rpc import address
 from swarmd.rpc.crowd import (
@@ -420,7 +414,6 @@ class Visitor(TlsLink):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register a new TCP connection, and start its handshake (called by the event loop)."""
         super().connection_made(transport)
-        keep_alive(transport)
         self.remote_addr = address.of_socket(transport.get_extra_info("peername"))
         self.host = network_of(self.remote_addr.rpartition(":")[0].strip("[]"))
         self._front.admit(self)

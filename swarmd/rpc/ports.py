@@ -21,6 +21,7 @@ from typing import Any
 
 from msgspec import Struct
 
+from swarmd.base.tlslink import keep_alive
 from swarmd.rpc import address
 from swarmd.rpc.slowqueue import SlowQueue
 
@@ -254,9 +255,9 @@ def _is_wildcard(name: str) -> bool:
 
 def _listening(name: str) -> socket.socket:
     host, number = address.split(name)
-    if host in _WILDCARDS and socket.has_dualstack_ipv6():
-        return socket.create_server(
-            ("::", number), family=socket.AF_INET6, dualstack_ipv6=True, backlog=BACKLOG
-        )
+    both = host in _WILDCARDS and socket.has_dualstack_ipv6()
+    host = "::" if both else host
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    return socket.create_server((host, number), family=family, backlog=BACKLOG)
+    sock = socket.create_server((host, number), family=family, dualstack_ipv6=both, backlog=BACKLOG)
+    keep_alive(sock)
+    return sock

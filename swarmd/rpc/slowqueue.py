@@ -22,6 +22,7 @@ import struct
 from collections.abc import Callable, Collection, Iterator
 
 from swarmd.base.logs import Sparing
+from swarmd.base.tlslink import keep_alive
 
 log = logging.getLogger(__name__)
 log.addFilter(Sparing())
@@ -78,6 +79,7 @@ class SlowQueue:
         self._slow.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         for one in (self._usual, self._slow):
             one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        keep_alive(self._slow)
         self._slow.setblocking(False)
         self._slow.bind(self._usual.getsockname())
         self._slow.listen(BACKLOG)

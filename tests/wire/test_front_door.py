@@ -331,6 +331,18 @@ async def test_idle_strangers_do_not_keep_others_out(limits: Limits) -> None:
             writer.close()
 
 
+async def test_the_kernel_probes_idle_clients() -> None:
+    async with house(Limits()) as at:
+        _, writer = await at.raw(at.context("h2"))
+        [link] = at.server._front._links
+        assert link._transport is not None
+        sock = link._transport.get_extra_info("socket")
+        assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 15
+        writer.close()
+
+
 async def test_a_call_under_way_is_spared_for_idle_connections() -> None:
     async with house(Limits(strangers_per_address_max=2)) as at:
         reader, writer = await at.raw(at.context("h2"))

@@ -117,7 +117,7 @@ class ServerConnection(PlainEnd[ServerEndpoint]):
                 late()
 
         self._timer = self._loop.call_later(seconds, look)
-        self._flush()
+        self.kick()  # usually the peer's settings are here already, and one write does for both
 
     def keep(self, size: int) -> bool:
         """Count request bytes in memory; False when there are too many."""
