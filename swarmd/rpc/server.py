@@ -329,6 +329,7 @@ class _Handlers:
                 async with aclosing(as_generator(stream)) as answers:
                     async for response in answers:
                         await call.write(response.SerializeToString())
+                        del response  # the next one may take hours, and every node has streams
             call.end(Code.OK)
 
         async def serve(call: ServerCall) -> None:

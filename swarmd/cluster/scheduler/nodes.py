@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections import Counter, defaultdict, deque
-from collections.abc import Iterable
+from collections import Counter, deque
+from collections.abc import Iterable, Mapping, Set
+from functools import lru_cache
 from typing import TypeAlias
 
 from swarmd import api
@@ -52,6 +53,14 @@ def _weight(task: api.Task) -> tuple[bool, bool]:
     return uses, uses and is_wanted(task)
 
 
+@lru_cache(maxsize=16)  # most nodes have the same plugins, and share the result
+def _by_type(plugins: tuple[tuple[str, str], ...]) -> Mapping[str, Set[str]]:
+    names: dict[str, set[str]] = {}
+    for kind, name in plugins:
+        names.setdefault(kind, set()).add(name)
+    return names
+
+
 class NodeInfo:
     """One node with its free resources and ports, its numbers of tasks, and its recent failures."""
 
@@ -77,10 +86,8 @@ class NodeInfo:
         """Decides between nodes that are equal otherwise: the oldest is first."""
         self._tasks: dict[str, api.Task] = {}
         self.free = Free(node.description.resources)
-        self.plugins: defaultdict[str, set[str]] = defaultdict(set)
+        self.plugins = _by_type(tuple((p.type, p.name) for p in node.description.engine.plugins))
         """Names of the engine's plugins, by their type."""
-        for plugin in node.description.engine.plugins:
-            self.plugins[plugin.type].add(plugin.name)
         self.active = 0
         self.by_service: Counter[str] = Counter()
         self.ports: Counter[Port] = Counter()

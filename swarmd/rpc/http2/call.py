@@ -108,6 +108,8 @@ class ServerCall:
                     self._keep(-min(self._kept, len(message) + PREFIX_BYTES))
                 if not self._queue:
                     self._took(self._unread)
+                    if self._stream.ended:
+                        self._queue = None  # an empty one takes 760 bytes, and streams last long
                 return message
             if self._stream.ended:
                 return None
