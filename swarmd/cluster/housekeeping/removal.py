@@ -23,7 +23,7 @@ from swarmd.cluster.planning import (
     Update,
     changes_per_plan_max,
 )
-from swarmd.cluster.store import Event, View, edit
+from swarmd.cluster.store import Action, Event, View, edit
 
 _KEY = "nodes"
 
@@ -40,6 +40,16 @@ def with_removed(cluster: api.Cluster, nodes: Iterable[api.Node], now: float) ->
         end = max(_certificate_end(node.certificate.certificate), now + life)
         draft.blacklisted_certificates[node.id].expiry.CopyFrom(timestamp(end))
     return draft
+
+
+def changes_removed(event: Event) -> bool:
+    """True if an event can have changed the cluster's list of removed nodes."""
+    new, old = event.object, event.old
+    if not isinstance(new, api.Cluster):
+        return False
+    if event.action is Action.UPDATE and isinstance(old, api.Cluster):
+        return old.blacklisted_certificates != new.blacklisted_certificates
+    return True
 
 
 def _certificate_end(pem: bytes) -> float:
@@ -72,11 +82,11 @@ class AbsentNodes(Planner):
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
         """Return the planner's only key if the event can matter.
 
-        That is a change of the cluster object, or of an absent node whose join token limits its
-        absence.
+        That is a change of the list of removed nodes, or of an absent node whose join token limits
+        its absence.
         """
         if isinstance(event.object, api.Cluster):
-            return [_KEY]  # its list of removed nodes may have changed
+            return [_KEY] if changes_removed(event) else []
         states = (event.object, event.old)
         nodes = [node for node in states if isinstance(node, api.Node)]
         return [_KEY] if any(absence_allowed(node) is not None for node in nodes) else []

@@ -20,8 +20,9 @@ from swarmd import api
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.ca import chains, root
 from swarmd.cluster.ca.errors import CAError
+from swarmd.cluster.housekeeping.removal import changes_removed
 from swarmd.cluster.planning import Key, Moment, Plan, Planner, Update
-from swarmd.cluster.store import Action, Event, View, edit
+from swarmd.cluster.store import Event, View, edit
 
 nodes_per_round_max = 30
 ROUND_SECONDS = 3.0
@@ -160,13 +161,7 @@ class Blacklist(Planner):
 
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
         """Return the planner's only key if the list of removed nodes changed."""
-        if not isinstance(event.object, api.Cluster):
-            return []
-        old = event.old
-        if event.action is Action.UPDATE and isinstance(old, api.Cluster):
-            same = old.blacklisted_certificates == event.object.blacklisted_certificates
-            return [] if same else [_BLACKLIST_KEY]
-        return [_BLACKLIST_KEY]
+        return [_BLACKLIST_KEY] if changes_removed(event) else []
 
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Remove expired entries, and plan again when the next one expires."""

@@ -35,11 +35,13 @@ class ConstraintEnforcer(Planner):
         return [node.id for node in view.all(api.Node)]
 
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
-        """Return the node's id if its update can matter to constraints or reservations."""
+        """Return the id of a node with tasks if its update can matter to what they demand."""
         node, old = event.object, event.old
         if not isinstance(node, api.Node) or event.action is not Action.UPDATE:
             return []
-        return [] if isinstance(old, api.Node) and fits_same_tasks(old, node) else [node.id]
+        if isinstance(old, api.Node) and fits_same_tasks(old, node):
+            return []
+        return [node.id] if view.by(api.Task, "node", node.id) else []
 
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Set tasks that no longer fit the node `key` to REJECTED.
