@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from swarmd import api
@@ -37,6 +38,26 @@ RETRY_SECONDS = 10.0
 # that the holder of a token cannot displace other entries.
 joins_burst = 1000
 JOIN_SECONDS = 60.0
+
+
+class _Asking(Struct):
+    """Lists `peer` among the `callers` of an object, within a `with` block.
+
+    A generator would be shorter, but costs every change of a node several times as much.
+    """
+
+    callers: dict[str, list[Peer]]
+    object_id: str
+    peer: Peer
+
+    def __enter__(self) -> None:
+        self.callers.setdefault(self.object_id, []).append(self.peer)
+
+    def __exit__(self, *raised: object) -> None:
+        listed = self.callers[self.object_id]
+        listed.remove(self.peer)
+        if not listed:
+            del self.callers[self.object_id]
 
 
 class AuditLog:
@@ -78,23 +99,12 @@ class AuditLog:
             self._pending.append(entry)
             self._more.set()
 
-    @contextmanager
-    def asking(self, object_id: str, peer: object) -> Iterator[None]:
+    def asking(self, object_id: str, peer: object) -> AbstractContextManager[None]:
         """Name the caller `peer` in all entries about this object that a `with` block causes.
 
         If several callers change the object at the same time, all are named.
         """
-        if not isinstance(peer, Peer):
-            yield
-            return
-        callers = self._asking.setdefault(object_id, [])
-        callers.append(peer)
-        try:
-            yield
-        finally:
-            callers.remove(peer)
-            if not callers:
-                self._asking.pop(object_id, None)
+        return _Asking(self._asking, object_id, peer) if isinstance(peer, Peer) else nullcontext()
 
     async def run(self, ready: asyncio.Event) -> None:
         """Write audit entries to disk until cancelled.

@@ -56,6 +56,9 @@ def parse_int(
 
     `literal` also accepts the forms of Go source code: `0x1f`, `0b11`, `0o17`, and `017` as octal.
     """
+    plain = not literal and text.isascii() and text.isdigit() and len(text) <= _digits_max
+    if plain and low <= (number := int(text)) <= high:
+        return number  # the usual case, without the cost of the checks below
     function = "ParseInt" if low < 0 else "ParseUint"
     body = text.replace("_", "") if literal and re.match(_PREFIXED, text) else text
     signed = body[:1] in ("+", "-")

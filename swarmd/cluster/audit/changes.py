@@ -93,7 +93,7 @@ def _cluster(new: api.Cluster, old: api.Cluster) -> Iterator[Entry]:
     key, key_before = _unlock_key(new), _unlock_key(old)
     if key and key_before and key != key_before:
         yield Entry(time, "unlock-key-rotate")
-    if settings := list(_settings(new.spec, old.spec)):
+    if new.spec != old.spec and (settings := list(_settings(new.spec, old.spec))):
         yield Entry(time, "settings", detail=", ".join(settings))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Any
-from urllib.parse import parse_qsl
+from urllib.parse import unquote_plus
 
 from aiohttp import web
 from multidict import CIMultiDict
@@ -102,7 +102,10 @@ class RestCall:
         """The query values by name. If a name is repeated the first value counts, as in Go."""
         if self._query is None:
             self._query = {}
-            for key, value in parse_qsl(self.query_text, keep_blank_values=True):
+            for pair in filter(None, self.query_text.split("&")):
+                key, _, value = pair.partition("=")
+                if "%" in pair or "+" in pair:
+                    key, value = unquote_plus(key), unquote_plus(value)
                 self._query.setdefault(key, value)
         return self._query
 

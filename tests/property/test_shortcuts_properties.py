@@ -1,0 +1,32 @@
+"""Hand-written readers on hot paths agree with those of the standard library."""
+
+from __future__ import annotations
+
+import socket
+from ipaddress import IPv4Address, IPv6Address
+from typing import Any
+from urllib.parse import parse_qsl
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from swarmd.faces.engineapi.call import RestCall
+from swarmd.rpc import address
+
+UNUSED: Any = None
+
+
+@given(st.lists(st.sampled_from([*"ab&=+%;ä", "%26", "%3D", "%c3%a4", "%ff"])).map("".join))
+def test_the_first_value_of_each_name_in_a_query_counts(text: str) -> None:
+    pairs = parse_qsl(text, keep_blank_values=True)
+    assert RestCall(UNUSED, "/", text, (1, 41), UNUSED).query == dict(reversed(pairs))
+
+
+@given(
+    st.ip_addresses(v=4)
+    | st.ip_addresses(network="::ffff:0:0/96")
+    | st.ip_addresses(network="2000::/3")
+)
+def test_the_address_of_a_socket_is_written_like_any_other(ip: IPv4Address | IPv6Address) -> None:
+    host = socket.inet_ntop(socket.AF_INET if ip.version == 4 else socket.AF_INET6, ip.packed)
+    assert address.of_socket((host, 2377)) == address.join(host, 2377)
