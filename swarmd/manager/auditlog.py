@@ -9,7 +9,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -31,6 +30,9 @@ from swarmd.rpc.peer import Peer
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 
+# Seconds after a write in which further entries are only collected. A write takes two flushes, and
+# many nodes may join at once.
+PAUSE_SECONDS = 0.25
 # Seconds until entries that could not be written are tried again.
 RETRY_SECONDS = 10.0
 # Nodes joined with one token that get an entry at once; after these, one per `JOIN_SECONDS`. The
@@ -133,7 +135,9 @@ class AuditLog:
             while True:
                 await self._more.wait()
                 self._more.clear()
-                if not await self._write(lane, files):
+                if await self._write(lane, files):
+                    await asyncio.sleep(PAUSE_SECONDS)
+                else:
                     await asyncio.sleep(RETRY_SECONDS)
                     self._more.set()
         finally:
@@ -145,7 +149,12 @@ class AuditLog:
 
     async def _write(self, lane: Lane, files: AuditFiles) -> bool:
         """Write pending entries in the thread `lane`. Returns False if the disk refuses them."""
-        write = partial(_write_now, files, tuple(self._pending), self._followed)
+        entries, before, followed = tuple(self._pending), self._written, self._followed
+
+        def write() -> bool:
+            # An earlier call that was still in the lane may have written the first of them.
+            return _write_now(files, entries[files.last.number - before :], followed)
+
         done = await lane.run(write)
         self._forget_written(files)
         return done
@@ -204,6 +213,8 @@ class AuditLog:
         lane, files = self._lane, self._files
         if lane is None or files is None:
             raise Unavailable("this manager keeps no audit log")
+        if self._pending:
+            await self._write(lane, files)
         if after >= files.last.number > 0:
             return None
         try:

@@ -24,6 +24,7 @@ from swarmd.manager.caserver import CAServer, NodeCA, refusals
 from swarmd.rpc.peer import Peer
 from tests.harness.ca_kit import CLUSTER_ID, World, report
 from tests.harness.virtual import run_virtual
+from tests.harness.waiting import eventually
 
 
 @asynccontextmanager
@@ -102,6 +103,23 @@ async def test_a_restart_neither_repeats_nor_loses_entries(tmp_path: Path) -> No
         replayed.change_cluster(lambda cluster: cluster.root_ca.join_tokens.Clear())
     more = [("token-rotate", "", "worker"), ("token-rotate", "", "manager")]
     assert shown(tmp_path / "audit") == HISTORY + more
+
+
+async def test_entries_that_follow_a_write_are_written_together_or_when_they_are_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(auditlog, "PAUSE_SECONDS", 3600.0)
+    world = World()
+    async with following(tmp_path / "audit", world) as audit:
+        audit.note("first", "")
+        await eventually(lambda: not audit._pending)
+        for action in ("second", "third"):
+            audit.note(action, "")
+            await asyncio.sleep(0)
+        assert len(audit._pending) == 2
+        readers = [audit.read(lambda kept: len(kept.lines)) for _ in range(2)]
+        assert await asyncio.gather(*readers) == [3, 3]
+    assert [action for action, _, _ in shown(tmp_path / "audit")] == ["first", "second", "third"]
 
 
 async def test_the_first_manager_needed_no_token(tmp_path: Path) -> None:
