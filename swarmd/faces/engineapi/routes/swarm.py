@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 from aiohttp import web
 
@@ -26,8 +26,6 @@ from swarmd.faces.engineapi.convert.common import Json
 from swarmd.faces.engineapi.convert.fields import Fields, WrongType
 from swarmd.faces.engineapi.errors import Refusal, bad_request, plain, unavailable
 from swarmd.faces.engineapi.routes import Table
-
-Merge = Callable[[Fields, api.ClusterSpec], api.ClusterSpec]
 
 _POOL_SINCE = (1, 39)
 _DATA_PATH_PORT_SINCE = (1, 40)
@@ -84,7 +82,7 @@ async def init(context: Context, call: RestCall) -> web.StreamResponse:
     except SwarmError as error:
         raise plain(error) from error
     context.events.poke()
-    await _merge(context, spec, merge_forced if forced else merge_spec)
+    await _merge(context, spec, forced)
     return call.replies.json(node_id)
 
 
@@ -127,15 +125,17 @@ def _refuse_member(local: LocalState, forced: bool) -> None:
         raise unavailable(texts.WORKER_MANAGER_CALL)
 
 
-async def _merge(context: Context, fields: Fields, merge: Merge) -> None:
+async def _merge(context: Context, fields: Fields, forced: bool) -> None:
     try:
         cluster = await context.cluster()
     except SwarmError as error:
         raise Refusal(500, f"error on listing clusters: {error.status_text}") from error
     try:
-        spec = merge(fields, cluster.spec)
+        spec = (merge_forced if forced else merge_spec)(fields, cluster.spec)
         if not spec.annotations.name:
             spec.annotations.name = "default"
+        if spec == cluster.spec and not forced:
+            return  # the request had no settings
         request = api.UpdateClusterRequest(
             cluster_id=cluster.id, cluster_version=cluster.meta.version, spec=spec
         )
