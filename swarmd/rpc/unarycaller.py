@@ -11,6 +11,7 @@ created, and gRPC's library loaded, with the first stream.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import AsyncIterable, AsyncIterator, Callable
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any
@@ -176,7 +177,8 @@ class _Connection(PlainEnd[Outgoing]):
         if timeout is not None:
             if timeout <= 0:
                 raise DeadlineExceeded(DEADLINE)
-            block += response.timeout_field(timeout)
+            # In whole milliseconds, so that calls have the same headers, which are read faster.
+            block += response.timeout_field(math.ceil(timeout * 1000) / 1000)
             deadline = loop.time() + timeout
         exchange = self._protocol.ask(answer, block, framed(message), deadline)
         if timeout is not None and timeout < TIMER_SECONDS_MAX:

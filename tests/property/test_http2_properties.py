@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from hpack import Encoder
+import pytest
+from hpack import Decoder, Encoder, HPACKError
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -123,6 +124,25 @@ def test_blocks_of_the_librarys_encoder_are_read_right(
             encoder.header_table_size = data.draw(st.sampled_from([0, 64, 200, 4096]))
         raw = encoder.encode(block, huffman=data.draw(st.booleans()))
         assert reader.read(raw) == block
+
+
+# Two headers that enter the table, references to its first two entries, a literal, and no table.
+_BLOCKS = [b"\x40\x01a\x011", b"\x40\x01b\x012\xbe", b"\xbe", b"\xbf", b"\x00\x01c\x013", b"\x20"]
+
+
+@given(st.lists(st.sampled_from(_BLOCKS), max_size=12))
+def test_a_repeated_block_is_read_as_the_library_reads_it(blocks: list[bytes]) -> None:
+    decoder, reader = Decoder(), HeaderReader()
+    for block in blocks:
+        try:
+            wanted = decoder.decode(block, raw=True)
+        except HPACKError:
+            with pytest.raises(ConnectionFault):
+                reader.read(block)
+            return
+        found = reader.read(block)
+        assert found == wanted
+        found.clear()  # callers change the list
 
 
 @given(st.lists(st.binary(max_size=60), max_size=8))

@@ -30,15 +30,24 @@ _COUNT_MAX = LIST_BYTES_MAX // _OVERHEAD
 _STATIC = HeaderTable.STATIC_TABLE
 _STATIC_COUNT = len(_STATIC)
 _STRING_BYTES_MAX = 1 << 16
+# Maximum bytes of a block whose headers are remembered. A longer one is decoded each time.
+_REMEMBERED_BYTES_MAX = 256
 
 
 class HeaderReader:
-    """Decodes the header blocks of one connection, in order."""
+    """Decodes the header blocks of one connection, in order.
 
-    __slots__ = ("_table",)
+    A manager that forwards calls sends the same block again and again. So the last one is
+    remembered, unless it has changed the table and would mean something else the next time.
+    """
+
+    __slots__ = ("_block", "_changed", "_headers", "_table")
 
     def __init__(self) -> None:
         self._table = HeaderTable()
+        self._block: bytes | None = None
+        self._headers: tuple[Header, ...] = ()
+        self._changed = False  # whether the current block has changed the table
 
     def read(self, block: bytes) -> list[Header] | None:
         """Decode a block into headers, or into None when they are too long.
@@ -46,10 +55,16 @@ class HeaderReader:
         The table for later blocks is updated in any case. Raises `ConnectionFault` for a block that
         cannot be decoded.
         """
+        if block == self._block:
+            return list(self._headers)
+        self._block, self._changed = None, False
         try:
-            return self._read(block)
+            found = self._read(block)
         except (HPACKError, IndexError) as error:
             raise ConnectionFault(COMPRESSION_ERROR, f"header block: {error}") from error
+        if found is not None and not self._changed and len(block) <= _REMEMBERED_BYTES_MAX:
+            self._block, self._headers = block, tuple(found)
+        return found
 
     def _read(self, block: bytes) -> list[Header] | None:
         found: list[Header] = []
@@ -91,6 +106,7 @@ class HeaderReader:
         value, at = _string(block, at)
         if indexed:
             self._table.add(name, value)
+            self._changed = True
         return (name, value), at
 
     def _resize(self, block: bytes, at: int) -> int:
@@ -98,6 +114,7 @@ class HeaderReader:
         if size > HeaderTable.DEFAULT_SIZE:
             raise IndexError("table size over its limit")
         self._table.maxsize = size
+        self._changed = True
         return at
 
 
