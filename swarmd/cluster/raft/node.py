@@ -413,6 +413,11 @@ class RawNode:
             progress={id: _peer_status(p) for id, p in raft.progress.items()} if leads else {},
         )
 
+    @property
+    def voters(self) -> Sequence[int]:
+        """The voters of the configuration as applied by now."""
+        return self._raft.membership.voters
+
     def conf_state(self) -> raftpb.ConfState:
         """The configuration as applied by now, for snapshots taken at the applied index."""
         return self._raft.membership.conf_state()

@@ -419,7 +419,7 @@ class RaftNode:
     def _tune(self, raw: RawNode) -> None:
         """Set the core's timeouts: shorter ones if enough members support them (see `timers`)."""
         if self._role is Role.LEADER:
-            self._timers.on_members(raw.conf_state().voters, self.id)
+            self._timers.on_members(raw.voters, self.id)
         raw.set_timers(self._timers.now())
 
     async def _loop(self, ready: asyncio.Event) -> None:
