@@ -22,6 +22,7 @@ from msgspec.structs import asdict, replace
 
 from swarmd import api
 from swarmd.base.entropy import id_from
+from swarmd.base.timestamps import SECONDS_MAX
 
 EXTENSION = "swarmd.join-token"
 """The kind of these resources. The health service lists a service of this name at managers that can
@@ -29,8 +30,6 @@ EXTENSION = "swarmd.join-token"
 check such tokens.
 """
 _TYPE_URL = "type.swarmd/join-token"
-# The last second that can be written as a date. Later ends are shown as this one.
-_LAST_SECOND = 253_402_300_799.0
 WORKER, MANAGER = "worker", "manager"
 VALID, EXPIRED, USED_UP, UNKNOWN_LIMIT = "valid", "expired", "used up", "unknown limit"
 
@@ -96,7 +95,7 @@ def decode(payload: Payload) -> Grant:
             secret_hash=str(stored["secret_hash"]),
             root_hash=str(stored["root_hash"]),
             role=str(stored["role"]),
-            expires=min(float(stored["expires"]), _LAST_SECOND),
+            expires=min(float(stored["expires"]), float(SECONDS_MAX)),
             uses=int(stored["uses"]),
             used=int(stored["used"]),
             networks=tuple(str(ip_network(network)) for network in stored["networks"]),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmd import api
 from swarmd.base.go.strconv import quote
-from swarmd.base.timestamps import duration, nanoseconds
+from swarmd.base.timestamps import SECONDS_MAX, duration, nanoseconds
 from swarmd.faces.engineapi.convert.common import (
     Json,
     annotations_json,
@@ -31,7 +31,6 @@ _CONDITIONS = {
     "any": api.RestartPolicy.RestartCondition.ANY,
 }
 _VOLUMES_SINCE = (1, 42)
-_YEAR_10000 = 253_402_300_800  # in seconds since 1970
 
 
 def task_json(task: api.Task, version: tuple[int, int], spec: Json | None = None) -> Json:
@@ -72,7 +71,7 @@ def task_row(task: api.Task) -> tuple[object, ...]:
         task.job_iteration.index,
         _state_word(status.state),
         _state_word(task.desired_state),
-        since.seconds * 1000 + since.nanos // 1_000_000 if 0 <= since.seconds < _YEAR_10000 else 0,
+        since.seconds * 1000 + since.nanos // 1_000_000 if 0 <= since.seconds <= SECONDS_MAX else 0,
         created.seconds * 1000 + created.nanos // 1_000_000,
         status.err,
         status.container.exit_code,

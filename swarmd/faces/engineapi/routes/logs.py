@@ -16,6 +16,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import SwarmError
 from swarmd.base.go.strconv import parse_int
+from swarmd.base.timestamps import SECONDS_MAX, SECONDS_MIN
 from swarmd.faces.engineapi.call import RestCall
 from swarmd.faces.engineapi.context import Context
 from swarmd.faces.engineapi.convert.common import time_text
@@ -28,8 +29,6 @@ from swarmd.http.hijack import when_lost
 _CONTENT_TYPE_SINCE = (1, 42)
 _PREFIX = "com.docker.swarm"
 _SYSTEM_ERROR = 3
-# Range of years 1 to 9999 in seconds. Other times do not fit into the message to the manager.
-TIMESTAMP_SECONDS_MIN, TIMESTAMP_SECONDS_MAX = -62_135_596_800, 253_402_300_799
 _FRAME = struct.Struct(">BxxxI")
 
 
@@ -73,7 +72,7 @@ def _options(call: RestCall, streams: Sequence[api.LogStream]) -> api.LogSubscri
         except ValueError as error:
             raise Refusal(500, f"could not parse since timestamp: {error}") from None
         seconds, rest = divmod(nanos, 1_000_000_000)
-        if not TIMESTAMP_SECONDS_MIN <= seconds <= TIMESTAMP_SECONDS_MAX:
+        if not SECONDS_MIN <= seconds <= SECONDS_MAX:
             raise Refusal(500, _out_of_range(seconds, rest))
         if nanos:
             options.since.seconds, options.since.nanos = seconds, rest
