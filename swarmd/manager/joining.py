@@ -43,6 +43,14 @@ class Joiner(Protocol):
         """
         ...
 
+    def found_at(self, node_id: str, addr: str) -> None:
+        """Learn that the node `node_id` is at `addr` now. The node itself has said so."""
+        ...
+
+    async def has_asked(self) -> bool:
+        """True if an earlier attempt to join ended without a clear answer."""
+        ...
+
     async def prepare(self) -> Collection[int]:
         """Reserve disk space for the log, and write down that this node may soon be a member.
 
@@ -81,7 +89,12 @@ def is_final(error: SwarmError) -> bool:
 
 
 async def join_group(
-    dial: Dial, managers: Callable[[], Sequence[str]], addr: str, lost: Collection[int] = ()
+    dial: Dial,
+    managers: Callable[[], Sequence[str]],
+    addr: str,
+    lost: Collection[int] = (),
+    *,
+    unsure: bool = False,
 ) -> api.JoinResponse:
     """Ask the other managers in turn to make this node a member that listens on `addr`.
 
@@ -92,9 +105,10 @@ async def join_group(
 
     Raises `CannotJoin` when this node is not a member. After a request without a clear answer it
     may be one: the leader may have died after the commit, and the others then wait for this node's
-    vote. So it asks until it knows, however long that takes.
+    vote. So it asks until it knows, however long that takes. `unsure`: there was such a request
+    before a restart.
     """
-    unsure, attempt = False, 0
+    attempt = 0
     while True:
         trouble: SwarmError = Unavailable("no other manager was asked")
         for via in managers():

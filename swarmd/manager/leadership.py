@@ -176,7 +176,8 @@ class RaftLeadership:
             raise SwarmError("this manager leads")
         leader = self._raft.leader()
         if leader is None:
-            if self._raft.leaderless_ticks() > leaderless_ticks_max:
+            # A node that is still joining has no raft id, and counts no ticks.
+            if not self._raft.id or self._raft.leaderless_ticks() > leaderless_ticks_max:
                 raise NotLeader(NO_LEADER)
             return None, Unavailable("the leader is being elected")
         if leader.raft_id == self._raft.id:

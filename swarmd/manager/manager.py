@@ -141,7 +141,12 @@ class Manager:
         )
         self._broker = Broker(self.store, entropy)
         self._joining = RaftMembershipService(
-            self.raft, self._membership, self._check_address, self._peers, self._may_join
+            self.raft,
+            self._membership,
+            self._check_address,
+            self._peers,
+            self._may_join,
+            on_moved=config.joiner.found_at if config.joiner is not None else None,
         )
         self._authorizer = StoreAuthorizer(self.store, config.organization, self.raft.is_leader)
         self._services = self._make_services()
@@ -325,9 +330,10 @@ class Manager:
         self._health.set("Raft", True)
         if joiner is None or self.raft.id in self.raft.membership:
             return
+        unsure = not new or await joiner.has_asked()
         lost = await joiner.prepare() if new else ()
         addr = self._config.member_files.addr
-        answer = await join_group(self._dial_manager, joiner.managers, addr, lost)
+        answer = await join_group(self._dial_manager, joiner.managers, addr, lost, unsure=unsure)
         if not new and answer.raft_id != self.raft.id:
             raise NotMember  # the others removed the member with this empty log
         self.raft.joined(answer)

@@ -50,6 +50,7 @@ class MemberLog:
         self._keys = keys
         self._lane = lane
         self._remotes = remotes
+        self._moved: dict[str, str] = {}  # new addresses of known managers, by node id
 
     @property
     def exists(self) -> bool:
@@ -63,7 +64,22 @@ class MemberLog:
 
         Raises `SwarmError` if none is known.
         """
-        return [remote.addr for remote in self._remotes()]
+        remotes = self._remotes()
+        moved = [self._moved[one.node_id] for one in remotes if one.node_id in self._moved]
+        return list(dict.fromkeys([*(remote.addr for remote in remotes), *moved]))
+
+    def found_at(self, node_id: str, addr: str) -> None:
+        """Ask the manager `node_id` also at `addr`, if it is one of the known managers.
+
+        Any other node may be a former manager, which could make this node a member of its own
+        group.
+        """
+        if any(remote.node_id == node_id for remote in self._remotes()):
+            self._moved[node_id] = addr
+
+    async def has_asked(self) -> bool:
+        """True if an earlier attempt to join ended without a clear answer."""
+        return (await self._lane.run(self._state.raft_ids))[-1:] == [0]
 
     async def prepare(self) -> Collection[int]:
         """Reserve disk space for the log, and write down that this node may soon be a member.

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
-from contextlib import aclosing
 from functools import partial
 
 from swarmd import api
@@ -29,6 +28,7 @@ from swarmd.node.founding import ensure_log_key
 from swarmd.node.identity import Granted, IdentityClient, Request
 from swarmd.node.keystore import KeyStore
 from swarmd.node.locker import Locker
+from swarmd.node.meeting import meet_managers
 from swarmd.node.memberlog import MemberLog
 from swarmd.node.moving import follow_address
 from swarmd.node.outfit import Outfit
@@ -37,7 +37,6 @@ from swarmd.node.renewer import Renewed, Renewer
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.rpc.address import split
 from swarmd.rpc.peer import Caller
-from swarmd.rpc.streams import as_generator
 from swarmd.rpc.tls import Credentials
 from swarmd.worker.agent import Agent
 from swarmd.worker.agent.describe import describe
@@ -180,26 +179,10 @@ class Membership:
         raise PermissionDenied(self.refusal)
 
     async def _meet_managers(self) -> None:
-        """Learn the addresses of all managers, before this node asks one to make it a manager.
-
-        That one may die after the others have made this node a member. Then they may need this
-        node's vote, so it must know them. The first message of a session lists the managers; the
-        session ends after that.
-        """
         if len(self.remotes) > 1 or self._state.may_be_member():  # it has asked before
             return
-        try:
-            async with asyncio.timeout(DIAL_SECONDS):
-                caller = await self._connect()
-                try:
-                    request = api.SessionRequest(description=await self._describe())
-                    sessions = as_generator(caller.server_stream("Dispatcher/Session", request))
-                    async with aclosing(sessions):
-                        self.on_managers((await anext(sessions)).managers)
-                finally:
-                    await caller.close()
-        except (SwarmError, TimeoutError, StopAsyncIteration) as error:
-            log.info("the other managers are not known yet: %r", error)
+        required = any(not remote.node_id for remote in self.remotes.all())
+        self.on_managers(await meet_managers(self._connect, self._describe, required=required))
 
     async def _first_leadership(self) -> None:
         """If this is the only manager, give it some time to become leader.

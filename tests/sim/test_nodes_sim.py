@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
 from functools import partial
 
@@ -10,6 +11,7 @@ import pytest
 from swarmd.api import raftpb
 from swarmd.cluster.ca.chains import Subject
 from swarmd.cluster.model.names import MANAGER_ROLE
+from swarmd.manager.raftnode import MemberChanges
 from tests.harness.nodesim.hosts import PROCESS
 from tests.harness.nodesim.story import Story, run_seed
 from tests.harness.raft_checks import first_failure
@@ -34,6 +36,37 @@ def test_a_manager_finds_another_that_moved_while_it_was_away(monkeypatch):
     pick_in_turn(monkeypatch, "abca")
     plot = "glance kill glance return_elsewhere glance kill restart glance"
     assert run_seed(0, plot.split(), managers=3).tally["M2"]
+
+
+@pytest.mark.parametrize("also", ["", "another port", "no list of managers", "a restart"])
+def test_a_joining_manager_finds_the_only_other_one_after_its_move(monkeypatch, also):
+    """Manager a makes c a voter, dies before it answers, and returns at another address."""
+    add = MemberChanges.add
+
+    async def add_and_die(*arguments):
+        raft_id = await add(*arguments)
+        monkeypatch.setattr(MemberChanges, "add", add)
+        PROCESS.get().kill()
+        return raft_id
+
+    async def join(story):
+        a, _, c, *_ = story._world.hosts
+        if also == "no list of managers":
+            story._network.losing.add("Dispatcher/Session")
+        c.process.spawn(story._operator.join(c, a, "manager"))
+        await asyncio.sleep(10)
+        assert not a.process.alive and len(story._ledger.members) == 2
+        if also == "a restart":
+            c.process.kill()
+            c.start()
+            await asyncio.sleep(60)
+            assert c.state.may_be_member()
+        a.addrs = ["127.0.2.1:4000" if also == "another port" else "127.0.2.1:2377"]
+        a.start()
+
+    monkeypatch.setattr(MemberChanges, "add", add_and_die)
+    monkeypatch.setattr(Story, "join", join)
+    assert run_seed(0, ["join", "glance"], managers=1).tally["M5"]
 
 
 @pytest.mark.parametrize("meanwhile", ["age", "rotate"])

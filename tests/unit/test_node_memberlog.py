@@ -76,6 +76,13 @@ async def test_before_the_first_request_there_is_room_and_a_note(node: Node) -> 
     assert read(node.state.raft, node.keys) == node.state.raft_ids()[-1] == 7
 
 
+def test_only_a_known_manager_is_asked_at_a_new_address_and_last(node: Node) -> None:
+    node.log.found_at("former", "10.0.0.66:2377")
+    node.log.found_at("n2", "10.0.0.7:2377")
+    node.log.found_at("n2", "10.0.0.8:2377")
+    assert node.log.managers() == ["10.0.0.2:2377", "10.0.0.3:2377", "10.0.0.8:2377"]
+
+
 async def test_a_raft_id_is_noted_on_a_disk_that_became_full(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:

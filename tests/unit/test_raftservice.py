@@ -365,8 +365,14 @@ class Hall:
         self.trouble: SwarmError | None = None
         self.found: dict[int, str] = {}
         self.managers = {"joiner"}
+        self.moved: dict[str, str] = {}
         self.service = RaftMembershipService(
-            self.node, self.changes, self.check, self, self.managers.__contains__
+            self.node,
+            self.changes,
+            self.check,
+            self,
+            self.managers.__contains__,
+            on_moved=self.moved.__setitem__,
         )
 
     def address(self, member: api.RaftMember) -> str:
@@ -433,6 +439,19 @@ async def test_a_member_that_moves_is_dialled_there_before_the_change_is_committ
     monkeypatch.setattr(hall.changes, "add", add)
     member = Peer(node_id="node2", roles=("swarm-manager",), remote_addr="10.0.0.2:40000")
     await hall.service.join(api.JoinRequest(addr="10.0.0.7:2377"), member)
+
+
+@pytest.mark.parametrize("own_id", [0, 7], ids=["no log", "empty log"])
+@pytest.mark.parametrize("forwarder", ["", "former"])
+async def test_a_joining_node_takes_an_address_only_from_its_owner(
+    own_id: int, forwarder: str
+) -> None:
+    hall = Hall()
+    hall.node.id, hall.node.leads, hall.node.membership = own_id, False, Members()
+    peer = Peer(node_id="node2", forwarded_by=forwarder)
+    with pytest.raises(SwarmError):
+        await hall.service.join(api.JoinRequest(addr="10.0.0.7:2377"), peer)
+    assert hall.moved == ({} if forwarder else {"node2": "10.0.0.7:2377"})
 
 
 async def test_a_node_whose_role_is_not_manager_does_not_join() -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import ipaddress
 import logging
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
 from swarmd import api
 from swarmd.base.errors import (
@@ -50,17 +51,21 @@ class RaftMembershipService:
         check: CheckAddress,
         peers: Peers,
         may_join: MayJoin,
+        *,
+        on_moved: Callable[[str, str], None] | None = None,
     ) -> None:
         """`check(addr, seconds, node_id)` asks the manager at `addr` whether it serves Raft.
 
         `may_join(node_id)` tells whether the node is a manager according to the store, and is not
-        to be demoted.
+        to be demoted. `on_moved(node_id, addr)` is called when a node names its address while this
+        one is still joining.
         """
         self._node = node
         self._changes = changes
         self._check = check
         self._peers = peers
         self._may_join = may_join
+        self._on_moved = on_moved
 
     async def join(self, request: api.JoinRequest, peer: Peer) -> api.JoinResponse:
         """Make the calling manager a member, once it can be reached at its address.
@@ -75,6 +80,11 @@ class RaftMembershipService:
         Raises the stock errors, and `PermissionDenied` for a node that is no manager by its stored
         role: a demoted node keeps its old certificate for a while.
         """
+        if self._on_moved and self._node.id not in self._node.membership and not peer.forwarded_by:
+            # The caller may be the manager that this node is trying to ask. A forwarded call does
+            # not count: a former manager could name any node as its origin.
+            with suppress(SwarmError):
+                self._on_moved(peer.node_id, completed(request.addr, peer.remote_addr))
         if not self._node.id:
             raise FailedPrecondition(NOT_YET_MEMBER)
         known = self._node.membership.of_node(peer.node_id)
