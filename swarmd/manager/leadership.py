@@ -102,7 +102,8 @@ class RaftLeadership:
         """
         while True:
             await asyncio.sleep(RELAY_LOOK_SECONDS)
-            for member in self._raft.members():
+            # The last leader may still count as reachable, and dialling it would take seconds.
+            for member in sorted(self._raft.members(), key=lambda one: one.addr == self._addr):
                 if self._is_cut_off() and member.reachable and member.raft_id != self._raft.id:
                     try:
                         await self._relay_through(member.addr)
@@ -118,14 +119,16 @@ class RaftLeadership:
         try:
             while self._is_cut_off():
                 await self._check_relay(caller)
-                if self._relay is None and self._is_cut_off():
+                if not self._is_cut_off():
+                    break
+                if self._relay is None:
                     log.warning("the leader cannot be reached: commands go through %s", addr)
                 self._relay = caller
+                # End the calls from before the cut, so that nodes move their sessions before the
+                # leader misses their heartbeats.
+                self._leave()
+                await self._close_left()
                 await asyncio.sleep(RELAY_LOOK_SECONDS)
-                if self._raft.leader() is None:
-                    # Calls from before the link was cut would wait until their deadline.
-                    self._leave()
-                    await self._close_left()
         except BaseException:
             self._relay = None
             await caller.close()

@@ -5,7 +5,8 @@ metadata. For callers without a certificate these fields are empty, but present:
 leader would take the follower itself for the caller.
 
 A manager that cannot reach the leader sends its own calls to a relay: a follower that forwards them
-like those of any client (decision 0075). Calls of other nodes never go to a relay.
+like those of any client (decision 0075). Calls of other nodes never go to a relay. They are refused
+at once, so that these nodes try another manager.
 
 See docs/reference/protocol.md#forwarding-to-the-leader.
 """
@@ -227,7 +228,9 @@ class LeaderProxy:
         while True:
             if leadership is None or leadership.is_leader():
                 return None
-            if origin.own and (relay := leadership.relay()) is not None:
+            if (relay := leadership.relay()) is not None:
+                if not origin.own:
+                    raise NotLeader(NO_LEADER)
                 return _Hop(relay, to_relay=True)
             try:
                 return _Hop(await leadership.leader_caller())

@@ -88,6 +88,35 @@ def test_a_manager_without_a_link_to_the_leader_follows_rotations(monkeypatch):
     assert run_seed(0, plot.split(), managers=3).tally["R4"]
 
 
+@pytest.mark.parametrize(
+    ("link", "timing", "heartbeat_seconds"),
+    [("cut", "fast", 2), ("barred", "fast", 2), ("cut", "stock", 3)],
+)
+def test_no_node_is_down_when_its_manager_loses_the_link_to_the_leader(
+    monkeypatch, link, timing, heartbeat_seconds
+):
+    """Worker d has its session through manager c. Leader a must miss neither c nor d."""
+
+    async def cut(story):
+        a, _, c, d, *_ = story._world.hosts
+        await a.process.spawn(story._operator.set_heartbeat(heartbeat_seconds))
+        while story._network.at(d.membership._chosen.addr) is not c:
+            d.membership._agent.reopen()
+            await asyncio.sleep(3)
+        await asyncio.sleep(story._chance.uniform(6, 9))
+        getattr(story._network, link).add((c, a))
+        if link == "cut":
+            story._network.cut.add((a, c))
+        await asyncio.sleep(20)
+        assert not [line for line in story._world.lines if "heartbeat failure" in line]
+        assert story._network.at(d.membership._chosen.addr) is not c
+
+    if timing == "stock":
+        monkeypatch.setattr("swarmd.manager.raftnode.timers.RaftTimers.mark", nothing)
+    monkeypatch.setattr(Story, "cut", cut)
+    run_seed(5, ["cut"], managers=3)
+
+
 def test_a_seed_is_a_run():
     run = partial(run_seed, plot=["join", "doom", "demote", "rotate", "kill"], managers=3)
     assert run(1) == run(1) != run(2)

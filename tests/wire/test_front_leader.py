@@ -416,9 +416,10 @@ async def test_own_calls_reach_the_leader_through_a_relay_once_and_in_their_own_
 async def test_calls_of_other_nodes_never_go_to_a_relay() -> None:
     """They would get this manager's rights, and could circle between two relays."""
     async with cluster() as at, dialled(at.follower, at.root.issue("m3", "swarm-manager")) as to:
-        at.leadership.caller, at.leadership.through = None, at.to_leader
+        at.leadership.through = at.to_leader
         with pytest.raises(SwarmError, match=NO_LEADER):
             await call(to, "Control/UpdateNode", timeout=5)
+        assert not at.leadership.asked, "the caller must not wait for a connection to the leader"
         assert at.at_leader == at.at_follower == []
 
 

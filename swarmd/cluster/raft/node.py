@@ -115,6 +115,11 @@ class RawNode:
         """Whether this member leads, as far as it knows."""
         return self._raft.role is Role.LEADER
 
+    @property
+    def waited_ticks(self) -> int:
+        """For a follower, the ticks since the last message of its leader."""
+        return self._raft.election_elapsed
+
     def bootstrap(self, peers: Sequence[tuple[int, bytes]]) -> None:
         """Start a new group that consists of `peers` (id, context). The storage must be empty.
 

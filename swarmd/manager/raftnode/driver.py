@@ -167,9 +167,10 @@ class RaftNode:
         )
 
     def _reaches(self, raft_id: int) -> bool:
-        """Whether a member is reachable: messages arrive there, and it answers if we lead."""
+        """Whether messages arrive at a member, and it is heard if it or this member leads."""
         heard = self._role is not Role.LEADER or self._answers.recent(raft_id)
-        return heard and self._transport.active(raft_id)
+        silent = raft_id == self._lead and self._timers.misses_leader(self._raw)
+        return heard and not silent and self._transport.active(raft_id)
 
     async def serves(self, raft_id: int) -> bool:
         """Ask a member now whether it serves Raft."""

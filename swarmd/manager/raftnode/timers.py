@@ -18,7 +18,7 @@ from collections.abc import Collection
 
 from swarmd.api import raftpb
 from swarmd.cluster.model.quorum import majority
-from swarmd.cluster.raft import NONE, Role, Timing
+from swarmd.cluster.raft import NONE, RawNode, Role, Timing
 
 PARTS = 10  # ticks of the core per tick of the settings
 STOCK_ELECTION, STOCK_HEARTBEAT = 10 * PARTS, PARTS
@@ -38,6 +38,9 @@ EAGER_TICKS = 3 * PARTS
 # Maximum time without any leader, in core ticks (60 s). After that a member returns to stock
 # timing, because the group may have changed.
 LEADERLESS_TICKS_MAX = 60 * PARTS
+# Maximum time without a message from the leader, in core ticks (3 s). After that a follower counts
+# the leader as unreachable, although with stock timing it does not start an election yet.
+SILENT_TICKS_MAX = 3 * PARTS
 
 # The marks. Any other value means nothing, such as the 0 that stock managers send.
 HELLO = 0x73776D31  # "I know these marks"
@@ -71,6 +74,10 @@ class RaftTimers:
         if self._role is Role.LEADER:
             return QUICK_LEADER if self.fast or self._eager > 0 else STOCK
         return FAST_FOLLOWER if self.told or self._started else STOCK
+
+    def misses_leader(self, raw: RawNode | None) -> bool:
+        """True if the follower `raw` has not heard from its leader for too long."""
+        return raw is not None and raw.waited_ticks > SILENT_TICKS_MAX
 
     def tick(self) -> None:
         """Count one tick of the Raft core's clock."""

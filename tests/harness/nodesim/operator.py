@@ -87,6 +87,11 @@ class Operator:
         cluster.spec.ca_config.force_rotate += 1
         await _update(cluster)
 
+    async def set_heartbeat(self, seconds: int) -> None:
+        cluster = edit(self._ledger.cluster)
+        cluster.spec.dispatcher.heartbeat_period.seconds = seconds
+        await _update(cluster)
+
     async def force(self, host: Host) -> Manager | None:
         """Force a new cluster; return its manager, or None if that did not work."""
         try:
