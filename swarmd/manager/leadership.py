@@ -32,6 +32,7 @@ LEAVE_SECONDS = 0.5
 RELAY = "swarmd.relay"
 RELAY_LOOK_SECONDS = 1.0  # interval for seeking a relay, and for checking the one in use
 RELAY_ANSWER_SECONDS = 5.0  # a relay that takes longer for a check is given up
+MANAGER_STOPPED = "the manager on this node has stopped"
 
 
 class RaftLeadership:
@@ -174,7 +175,7 @@ class RaftLeadership:
     async def _try(self) -> tuple[Caller | None, Unavailable]:
         """Return the connection to the leader, or None and the reason why there is none yet."""
         if self._closed:
-            raise NotLeader(NO_LEADER)
+            raise NotLeader(MANAGER_STOPPED)
         if self._raft.is_leader():
             raise SwarmError("this manager leads")
         leader = self._raft.leader()

@@ -279,7 +279,7 @@ def test_calls_that_wait_for_a_leader_fail_when_their_manager_ends() -> None:
         await leadership.close()
         await asyncio.wait({waiting}, timeout=5)
         assert waiting.done(), "it would wait until its own time limit"
-        with pytest.raises(NotLeader, match=NO_LEADER):
+        with pytest.raises(NotLeader, match="the manager on this node has stopped"):
             waiting.result()
 
     run_virtual(main())
