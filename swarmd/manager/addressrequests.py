@@ -66,7 +66,7 @@ class AddressRequests:
         """
         peer = self._own_peer(addr)
         if unchecked:
-            await self._membership.add(peer.node_id, addr)
+            await self._membership.add(peer.node_id, addr, _refuse_new_member)
         else:
             await self._joining.join(api.JoinRequest(addr=addr), peer)
 
@@ -79,3 +79,8 @@ class AddressRequests:
         except TimeoutError:
             raise Unavailable("no other manager has taken over leadership yet") from None
         log.info("handed leadership over to manager %s", successor.node_id)
+
+
+def _refuse_new_member() -> None:
+    """Keep a change of address from adding this manager again after its removal."""
+    raise Unavailable("this manager is not a member any more")

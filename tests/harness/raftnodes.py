@@ -211,7 +211,7 @@ class Group:
     async def join(self, leader: One, name: str, **how: Any) -> One:
         """Add and start another member, as the Join call does."""
         number = self._seed + 1
-        raft_id = await leader.membership.add(f"node-{name}", f"10.0.0.1:{number}")
+        raft_id = await leader.membership.add(f"node-{name}", f"10.0.0.1:{number}", lambda: None)
         joined = api.JoinResponse(raft_id=raft_id, members=leader.node.membership.all())
         return await self.start(self.make(name, joined, **how))
 

@@ -348,10 +348,10 @@ class GroupWays:
         leads = [other for other in self.everybody if other.node.is_leader()]
         if not leads:
             raise NotLeader(NO_LEADER)
-        await leads[0].membership.add(f"node-{self.one.name}", addr)
+        await leads[0].membership.add(f"node-{self.one.name}", addr, lambda: None)
 
     async def ask_self(self, addr: str, *, unchecked: bool) -> None:
-        await self.one.membership.add(f"node-{self.one.name}", addr)
+        await self.one.membership.add(f"node-{self.one.name}", addr, lambda: None)
 
     async def let_another_lead(self) -> None:
         try:
@@ -421,7 +421,7 @@ async def test_managers_that_swapped_addresses_are_listed_where_they_are(group: 
 async def test_a_new_member_may_have_the_address_of_a_dead_one(group: Group) -> None:
     a, _, c = await three(group)
     taken = listed(a, c)
-    await a.membership.add("node-rebuilt", taken)
+    await a.membership.add("node-rebuilt", taken, lambda: None)
     assert [m.addr for m in a.node.members()].count(taken) == 2
 
 

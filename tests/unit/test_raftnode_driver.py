@@ -474,7 +474,7 @@ async def test_a_removed_member_stops_and_cannot_come_back(group: Group) -> None
     with pytest.raises(ChangeRefused, match="raft: node doesn't exist"):
         await one.membership.remove(gone)
     await eventually(lambda: len(two.node.members()) == 2)
-    back = await one.membership.add("node-c", "10.0.0.9:1")
+    back = await one.membership.add("node-c", "10.0.0.9:1", lambda: None)
     assert back != gone
 
 
@@ -552,13 +552,13 @@ async def test_a_removed_leader_leads_on_until_the_others_know(group: Group) -> 
 
 async def test_a_member_that_moves_keeps_its_id(group: Group) -> None:
     one, two, _ = await three(group)
-    same = await one.membership.add("node-b", "10.9.9.9:2377")
+    same = await one.membership.add("node-b", "10.9.9.9:2377", lambda: None)
     assert same == two.node.id
     await eventually(
         lambda: {m.addr for m in two.node.members() if m.node_id == "node-b"} == {"10.9.9.9:2377"}
     )
     before = one.node.commit_index()
-    assert await one.membership.add("node-b", "10.9.9.9:2377") == same
+    assert await one.membership.add("node-b", "10.9.9.9:2377", lambda: None) == same
     assert one.node.commit_index() == before, "nothing to change"
 
 

@@ -38,7 +38,7 @@ class MemberChanges:
         # Held until the change is applied: the core would drop a second one before that.
         self._one = asyncio.Lock()
 
-    async def add(self, node_id: str, addr: str, admit: Callable[[], None] = lambda: None) -> int:
+    async def add(self, node_id: str, addr: str, admit: Callable[[], None]) -> int:
         """Make a node a member, or change its address; return its raft id.
 
         A node that is already a member keeps its id. Another member may still be listed at the same
