@@ -120,7 +120,8 @@ async def _verified(
     anchors = promoted(chain[1:], roots, clock.now())
     if not anchors:
         raise refusal
-    return await _shake(host, port, client_context(credentials, anchors), server_name)
+    credentials = replace(credentials, roots_pem=b"\n".join([roots, *anchors]))
+    return await _shake(host, port, client_context(credentials), server_name)
 
 
 def _with_times(

@@ -60,7 +60,7 @@ def server_context(credentials: Credentials, now: float) -> ssl.SSLContext:
     context.verify_mode = ssl.CERT_OPTIONAL
     context.options |= ssl.OP_NO_TICKET | ssl.OP_CIPHER_SERVER_PREFERENCE
     context.num_tickets = 0
-    _trust(context, trusted(credentials, now), ())
+    context.load_verify_locations(cadata=trusted(credentials, now).decode("ascii"))
     return context
 
 
@@ -89,8 +89,8 @@ def _with_root(cert_pem: bytes, roots_pem: bytes) -> bytes:
     return b"\n".join([cert_pem, *signers[:1]])
 
 
-def client_context(credentials: Credentials, anchors: Iterable[bytes] = ()) -> ssl.SSLContext:
-    """Return the settings of a connection to a manager; `anchors` are PEM from `promoted`.
+def client_context(credentials: Credentials) -> ssl.SSLContext:
+    """Return the settings of a connection to a manager.
 
     ALPN h2 is offered, but not required: engines before 28.0 no longer select it after a renewal of
     their certificate.
@@ -101,7 +101,7 @@ def client_context(credentials: Credentials, anchors: Iterable[bytes] = ()) -> s
         context.verify_mode = ssl.CERT_NONE
     else:
         context.hostname_checks_common_name = False
-        _trust(context, credentials.roots_pem, anchors)
+        context.load_verify_locations(cadata=credentials.roots_pem.decode("ascii"))
     return context
 
 
@@ -169,10 +169,3 @@ def load_pair(context: ssl.SSLContext, cert_pem: bytes, key_pem: bytes) -> None:
         context.load_cert_chain(f"/proc/self/fd/{fd}")
     finally:
         os.close(fd)
-
-
-def _trust(context: ssl.SSLContext, roots_pem: bytes, anchors: Iterable[bytes]) -> None:
-    extra = list(anchors)
-    context.load_verify_locations(cadata=b"\n".join([roots_pem, *extra]).decode("ascii"))
-    if extra:
-        context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
