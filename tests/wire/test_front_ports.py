@@ -36,8 +36,11 @@ def run(request: pytest.FixtureRequest) -> Run:
 
 
 @asynccontextmanager
-async def manager(listen: str) -> AsyncIterator[tuple[Server, Credentials]]:
+async def manager(host: str) -> AsyncIterator[tuple[Server, Credentials]]:
     """Run a server. Yields it with the credentials of a worker."""
+    # A port that the kernel picks for one address alone may be in use at another.
+    with socket.create_server(("::", 0), family=socket.AF_INET6, dualstack_ipv6=True) as probe:
+        listen = f"{host}:{probe.getsockname()[1]}"
     root = Root()
     credentials = root.issue("m1", "swarm-manager")
     async with serving(dummy_services([]), credentials, listen=listen) as server:
@@ -75,7 +78,7 @@ def demand_closed_to_others(addr: str) -> None:
 
 def test_one_address_then_all_and_back(run: Run) -> None:
     async def work() -> None:
-        async with manager("127.0.0.1:0") as (server, worker):
+        async with manager("127.0.0.1") as (server, worker):
             first, other = f"127.0.0.1:{server.port}", f"127.0.0.5:{server.port}"
             everywhere = f"0.0.0.0:{server.port}"
             async with dialled(server, worker) as before:
@@ -104,7 +107,7 @@ def test_one_address_then_all_and_back(run: Run) -> None:
 
 def test_all_addresses_then_one(run: Run) -> None:
     async def work() -> None:
-        async with manager("0.0.0.0:0") as (server, worker):
+        async with manager("0.0.0.0") as (server, worker):
             one = f"127.0.0.1:{server.port}"
             assert not await server.listen_also(one), "it is one of all"
             await answers_at(one, worker)
@@ -116,10 +119,7 @@ def test_all_addresses_then_one(run: Run) -> None:
 @pytest.mark.parametrize("wildcard", ["0.0.0.0", "[::]"])
 def test_a_wildcard_serves_ipv4_and_ipv6(run: Run, wildcard: str) -> None:
     async def work() -> None:
-        # A port that the kernel picks for ::1 alone may be in use at an IPv4 address.
-        with socket.create_server(("::", 0), family=socket.AF_INET6, dualstack_ipv6=True) as probe:
-            port = probe.getsockname()[1]
-        async with manager(f"[::1]:{port}") as (server, worker):
+        async with manager("[::1]") as (server, worker):
             first = f"[::1]:{server.port}"
             assert await server.listen_also(f"127.0.0.1:{server.port}")
             everywhere = f"{wildcard}:{server.port}"
@@ -138,7 +138,7 @@ def test_a_wildcard_serves_ipv4_and_ipv6(run: Run, wildcard: str) -> None:
 
 def test_a_stranger_on_the_port_is_not_shared_with(run: Run) -> None:
     async def work() -> None:
-        async with manager("127.0.0.1:0") as (server, worker):
+        async with manager("127.0.0.1") as (server, worker):
             first = f"127.0.0.1:{server.port}"
             with socket.create_server(("127.0.0.9", server.port)) as stranger:
                 async with dialled(server, worker) as before:
@@ -164,7 +164,7 @@ def test_a_wildcard_stays_if_what_it_replaced_cannot_be_had(
         raise OSError(errno.EADDRNOTAVAIL, f"{name} is gone")
 
     async def work() -> None:
-        async with manager("127.0.0.1:0") as (server, worker):
+        async with manager("127.0.0.1") as (server, worker):
             everywhere = f"0.0.0.0:{server.port}"
             assert await server.listen_also(everywhere)
             monkeypatch.setattr(ports, "_listening", gone)
