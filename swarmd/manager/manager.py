@@ -140,14 +140,7 @@ class Manager:
             self._ca.refusals.note_host_name,
         )
         self._broker = Broker(self.store, entropy)
-        self._joining = RaftMembershipService(
-            self.raft,
-            self._membership,
-            self._check_address,
-            self._peers,
-            self._may_join,
-            on_moved=config.joiner.found_at if config.joiner is not None else None,
-        )
+        self._joining = self._make_joining()
         self._authorizer = StoreAuthorizer(self.store, config.organization, self.raft.is_leader)
         self._services = self._make_services()
         self.address = self._make_address()
@@ -161,6 +154,17 @@ class Manager:
             self._services, self.credentials, self._authorizer, self.leadership, clock=clock
         )
         self._stream_ender = Removals(self.store, self._server)
+
+    def _make_joining(self) -> RaftMembershipService:
+        joiner = self._config.joiner
+        return RaftMembershipService(
+            self.raft,
+            self._membership,
+            self._check_address,
+            self._peers,
+            self._may_join,
+            on_moved=joiner.found_at if joiner is not None else None,
+        )
 
     def _make_address(self) -> OwnAddress:
         requests = AddressRequests(
