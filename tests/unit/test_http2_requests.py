@@ -66,22 +66,9 @@ def test_metadata_keeps_order_repeats_and_empty_values() -> None:
     ]
 
 
-@pytest.mark.parametrize(
-    ("value", "expected"),
-    [
-        ("", [b""]), ("AAE=", [b"\0\1"]), ("AAE", [b"\0\1"]), ("AAE,/w", [b"\0\1", b"\xff"]),
-        ("AAE=, /w==", [b"\0\1", b"\xff"]),
-    ],
-)  # fmt: skip
-def test_binary_metadata(value: str, expected: list[bytes]) -> None:
-    got = request.read([*BASE, (b"x-bin", value.encode())]).metadata
-    assert got == [("x-bin", item) for item in expected]
-
-
-@pytest.mark.parametrize("value", [b"A", b"!!!!", b"AA=A", b"\xff\xff"])
-def test_binary_metadata_that_is_none(value: bytes) -> None:
-    with pytest.raises(Refused, match="malformed binary metadata"):
-        request.read([*BASE, (b"x-bin", value)])
+@pytest.mark.parametrize("value", [b"AAE=", b"!!!!", b"," * 4000])
+def test_binary_metadata_is_left_out(value: bytes) -> None:
+    assert request.read([*BASE, (b"x-bin", value), (b"x", b"1")]).metadata == [("x", "1")]
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,6 @@ The error texts are those of grpc-go, which stock managers send as well.
 
 from __future__ import annotations
 
-import base64
-import binascii
 import functools
 import re
 
@@ -18,8 +16,7 @@ from swarmd.rpc.http2 import headers, wire
 from swarmd.rpc.http2.headers import Header
 from swarmd.rpc.http2.wire import StreamFault
 
-Value = str | bytes
-Metadata = list[tuple[str, Value]]
+Metadata = list[tuple[str, str]]
 
 CONTENT_TYPE = b"application/grpc"
 TEXT_MAX = 256
@@ -118,7 +115,7 @@ def read(fields: list[Header]) -> CallHeaders:
     _check(known)
     encoding = known.get(b"grpc-encoding", b"")
     if encoding and encoding != b"identity":
-        shown = quote(encoding)
+        shown = _shown(encoding)
         raise Refused(
             Code.UNIMPLEMENTED, f"grpc: Decompressor is not installed for grpc-encoding {shown}"
         )
@@ -132,10 +129,10 @@ def _check(known: dict[bytes, bytes]) -> None:
         raise StreamFault(wire.PROTOCOL_ERROR, "no method, path or scheme")
     kind = known.get(b"content-type", b"")
     if not is_grpc(kind):
-        text = f"invalid gRPC request content-type {quote(kind)}"
+        text = f"invalid gRPC request content-type {_shown(kind)}"
         raise Refused(Code.INVALID_ARGUMENT, text, 415)
     if method != b"POST":
-        text = f"Received a HEADERS frame with :method {quote(method)} which should be POST"
+        text = f"Received a HEADERS frame with :method {_shown(method)} which should be POST"
         raise Refused(Code.INTERNAL, text, 405)
 
 
@@ -146,34 +143,29 @@ def is_grpc(kind: bytes) -> bool:
 
 
 def _custom(name: bytes, value: bytes) -> Metadata:
-    """Return the metadata entries that one request header contains, usually one."""
+    """Return the metadata entry of one request header; none if it is binary.
+
+    No method reads binary metadata, and one such header can list thousands of values.
+    """
     if name in _OF_A_CONNECTION or not _NAME.fullmatch(name):
         raise StreamFault(wire.PROTOCOL_ERROR, "impossible header")
-    key = name.decode()
-    if key.endswith("-bin"):
-        return [(key, _binary(key, piece)) for piece in value.split(b",")]
+    if name.endswith(b"-bin"):
+        return []
     if not _TEXT.fullmatch(value):
         raise StreamFault(wire.PROTOCOL_ERROR, "impossible header value")
-    return [(key, value.decode())]
+    return [(name.decode(), value.decode())]
 
 
-def _binary(key: str, value: bytes) -> bytes:
-    """Decode base64 with or without padding."""
-    value = value.strip(b" ")
-    bare = value.rstrip(b"=")
-    try:
-        return base64.b64decode(bare + b"=" * (-len(bare) % 4), validate=True)
-    except binascii.Error as error:
-        shown = quote(value)
-        text = f'malformed binary metadata {shown} in header "{key}": {error}'
-        raise Refused(Code.INTERNAL, text, 400) from error
+def _shown(value: bytes) -> str:
+    """Quote as much of a header's value as fits into the text of a refusal."""
+    return quote(value[:TEXT_MAX])
 
 
 def seconds_of(text: bytes) -> float:
     """Return `grpc-timeout` in seconds: up to eight digits and a unit. Raises `Refused`."""
     found = _TIMEOUT.fullmatch(text)
     if found is None:
-        raise Refused(Code.INTERNAL, f"malformed grpc-timeout: {quote(text)}", 400)
+        raise Refused(Code.INTERNAL, f"malformed grpc-timeout: {_shown(text)}", 400)
     return int(found[1]) * _UNIT_SECONDS[found[2]]
 
 
