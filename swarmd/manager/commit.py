@@ -39,6 +39,9 @@ _ACTION_FRAME_BYTES = 8
 # Maximum seconds to wait for more callers before an entry is begun. Normally an entry's own
 # duration decides; this is the limit on slow disks.
 gather_seconds_max = 0.02
+# Seconds after which no further change is added to a transaction; the others wait for the next
+# entry. Changes that are refused take time, too, but never fill an entry.
+transaction_seconds_max = 0.015
 
 _changes = metrics.counter("commit_changes", "Changes combined into Raft log entries")
 _entries = metrics.counter("commit_entries", "Raft log entries proposed")
@@ -208,8 +211,12 @@ class Committer:
         first, second = self._queue, self._loop_queue
         if self._loops_first:
             first, second = second, first
+        monotonic = self._clock.monotonic
+        begun = monotonic()
         for queue, share in ((first, 0.5), (second, 1.0), (first, 1.0)):
             while queue and not batch.fills(share):
+                if batch.calls and monotonic() - begun > share * transaction_seconds_max:
+                    break
                 call = queue.popleft()
                 if not call.answer.done():  # a cancelled caller changes nothing
                     _run(batch, call)

@@ -13,10 +13,11 @@ from swarmd.base.clock import ManualClock
 from swarmd.base.errors import Conflict, NotLeader
 from swarmd.base.limits import changes_per_entry_max, entry_bytes_max
 from swarmd.cluster.store import Batch, NameConflict, ObjectMissing, Store, Transaction, edit
-from swarmd.manager.commit import Committer, gather_seconds_max
+from swarmd.manager.commit import Committer, gather_seconds_max, transaction_seconds_max
 from swarmd.manager.raftnode import Confirmation, Proposal, RequestTooLarge
 from swarmd.manager.raftnode.proposals import encode_request
 from tests.harness.virtual import run_virtual
+from tests.harness.waiting import eventually
 
 
 class FakeLog:
@@ -384,6 +385,25 @@ async def test_a_caller_cancelled_in_flight_does_not_stop_the_entry(scene: Scene
     await other
     assert asked.cancelled()
     assert scene.ids() == ["a", "b"]
+
+
+async def test_slow_changes_leave_time_for_other_work_even_if_they_are_refused() -> None:
+    scene = Scene()
+
+    def slow(tx: Transaction) -> None:
+        scene.clock.advance(0.3 * transaction_seconds_max)
+        raise ObjectMissing
+
+    asked = [scene.ask(slow) for _ in range(12)]
+    await eventually(lambda: len(scene.log.doubts) == 3)
+    scene.log.doubts[0].on_confirm()
+    await asyncio.wait(asked[:4])
+    assert not any(task.done() for task in asked[4:])
+    for doubt in scene.log.doubts[1:]:
+        doubt.on_confirm()
+    for task in asked:
+        with pytest.raises(ObjectMissing):
+            await task
 
 
 class LoopClock:
