@@ -176,7 +176,7 @@ class Front:
         self.ports = Ports(lambda: Visitor(self), handlers.spawn)
         """The listening sockets."""
         self.turns = ReadingTurns(clock.monotonic)
-        """Limits how long workers' data may keep the event loop busy."""
+        """Limits how long the data of workers and strangers may keep the event loop busy."""
         self._newcomers = Newcomers()
         self._links: set[Visitor] = set()
         # Each connection is counted in one of these groups at a time, in this order.
@@ -185,12 +185,12 @@ class Front:
             limits.handshakes_max, limits.handshakes_per_address_max
         )
         self._strangers = Crowd(
-            STRANGER_ALLOWANCE,
+            replace(STRANGER_ALLOWANCE, has_time=self.turns.has_time),
             Places(limits.strangers_max, limits.strangers_per_address_max, is_idle),
             limits.strangers_bytes_max,
         )
         self._workers = Crowd(
-            WORKER_ALLOWANCE,
+            replace(WORKER_ALLOWANCE, has_time=self.turns.has_time),
             Places(limits.workers_max, limits.per_node_max, is_idle),
             limits.workers_bytes_max,
         )
@@ -433,14 +433,25 @@ class Visitor(TlsLink):
                     self.rest = data[at:]
                     return
                 if self.work is None and not self._front.turns.has_time():
-                    self.rest = data[at:]
-                    self.hold()
-                    self._front.turns.wait(self._continue)
+                    self._wait(data[at:])
                     return
-            calls = self._calls
-            super().data_received(data[at:end])
-            self._front.turns.count_calls(self._calls - calls)
+            if not self._read(super().data_received, data[at:end]):
+                self._wait(data[end:])
+                return
             at = end
+
+    def _read(self, read: Callable[[bytes], None], data: bytes) -> bool:
+        """Let `read` process `data`. Returns False if frames are left because the turn is over."""
+        calls = self._calls
+        read(data)
+        self._front.turns.count_calls(self._calls - calls)
+        return self.line is None or not self.line.behind
+
+    def _wait(self, rest: bytes) -> None:
+        """Read nothing more until the next turn, which begins with `rest`."""
+        self.rest = rest
+        self.hold()
+        self._front.turns.wait(self._continue)
 
     @property
     def _calls(self) -> int:
@@ -448,6 +459,12 @@ class Visitor(TlsLink):
 
     def _continue(self) -> None:
         """Process received data that had to wait for its turn."""
+        line = self.line
+        if line is not None and line.behind and not self.closing:
+            done = self._front.turns.has_time() and self._read(line.send, b"")
+            if not done:
+                self._wait(self.rest)
+                return
         self.release()
         self.data_received(b"")
 

@@ -42,7 +42,8 @@ _CALLS = metrics.counter("rpc_calls", "Calls answered on the manager port", "met
 _SECONDS = metrics.histogram("rpc_unary_seconds", "Time to answer one unary call", "method")
 _BYE = "transport is closing"
 # Only one message larger than this is read in each iteration of the event loop. Reading the largest
-# of a worker takes some 5 ms, and it may finish hundreds of them at the same time.
+# of a worker takes some 5 ms, and it may finish hundreds of them at the same time. The same holds
+# for messages with invalid UTF-8.
 LARGE_BYTES = 16 << 10
 # Messages of one stream that are read in one iteration of the event loop. Thousands of small ones
 # may have arrived.
@@ -368,27 +369,34 @@ class _Handlers:
 
     async def _request(self, method: Method, call: ServerCall) -> Any:
         """Read the only request message of a call."""
-        raw = await self._read(call)
+        raw = await call.read()
         if raw is None:
             raise Internal(f"{method.short}: no request message")
-        return _parse(method, raw)
+        return await self._parse(method, call, raw)
 
     async def _requests(self, method: Method, call: ServerCall) -> AsyncGenerator[Any, None]:
         """Iterate over the messages of a client stream; ends only when the sender has finished."""
         for number in itertools.count(1):
-            raw = await self._read(call)
+            raw = await call.read()
             if raw is None:
                 return
-            yield _parse(method, raw)
+            yield await self._parse(method, call, raw)
             if number % STREAM_MESSAGES == 0:
                 await asyncio.sleep(0)
 
-    async def _read(self, call: ServerCall) -> bytes | None:
-        raw = await call.read()
-        if raw is not None and len(raw) > LARGE_BYTES:
-            async with self._large:
-                await asyncio.sleep(0)
-        return raw
+    async def _parse(self, method: Method, call: ServerCall, raw: bytes) -> Any:
+        """Decode a request. One that is large, or whose texts must be mended, waits for its turn.
+
+        Texts are mended only for callers with a certificate.
+        """
+        if len(raw) <= LARGE_BYTES:
+            try:
+                return method.request.FromString(raw)
+            except DecodeError:
+                pass
+        async with self._large:
+            await asyncio.sleep(0)
+        return _parse(method, raw, parsing.FIELDS_MAX if call.connection.subject else 0)
 
     async def _pass(
         self,
@@ -465,9 +473,9 @@ def _origin(call: ServerCall) -> Origin:
     )
 
 
-def _parse(method: Method, raw: bytes) -> Any:
+def _parse(method: Method, raw: bytes, fields_max: int = parsing.FIELDS_MAX) -> Any:
     try:
-        return parsing.parse(method.request, raw, parsing.FIELDS_MAX)
+        return parsing.parse(method.request, raw, fields_max)
     except DecodeError as error:
         # The code and the start of the text are those of grpc-go.
         raise Internal(f"grpc: error unmarshalling request: {error}") from error

@@ -1,6 +1,6 @@
 """Shares the event loop between the connections of the manager port.
 
-A worker may send thousands of tiny frames in one piece, and reading them all would stop everything
+A client may send thousands of tiny frames in one piece, and reading them all would stop everything
 else for a quarter of a second. So connections may only use a short time together before the event
 loop continues with other work. Those that have data left wait for one of the next turns.
 """

@@ -14,6 +14,7 @@ from swarmd import api
 from swarmd.rpc import server as server_module
 from swarmd.rpc import turns
 from swarmd.rpc.http2 import wire
+from swarmd.rpc.http2.connection import ServerEndpoint
 from swarmd.rpc.http2.line import ServerConnection
 from swarmd.rpc.methods import PACKAGE
 from swarmd.rpc.peer import Peer
@@ -34,7 +35,8 @@ def settings(node: Credentials, file: Path) -> ssl.SSLContext:
     file.write_bytes(node.cert_pem + node.key_pem)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    context.load_cert_chain(file)
+    if node.cert_pem:
+        context.load_cert_chain(file)
     return context
 
 
@@ -105,6 +107,33 @@ async def test_other_work_goes_on_between_the_records_of_workers(
     assert first[0] < second[-1] and second[0] < first[-1], "one worker had to wait for the other"
 
 
+@pytest.mark.parametrize("certified", [True, False])
+async def test_other_work_goes_on_between_the_frames_of_one_record(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, certified: bool
+) -> None:
+    monkeypatch.setattr(turns, "TURN_SECONDS", 0.0)  # one frame each time
+    rounds, read_in = Rounds(), list[tuple[int, bytes]]()
+    handle = ServerEndpoint._frame
+
+    def noting(self: ServerEndpoint, kind: int, flags: int, number: int, payload: bytes) -> None:
+        read_in.append((rounds.number, payload))
+        handle(self, kind, flags, number, payload)
+
+    monkeypatch.setattr(ServerEndpoint, "_frame", noting)
+    root = Root()
+    sent = [number.to_bytes(8) for number in range(20)]
+    pings = b"".join(wire.frame(wire.PING, 0, 0, payload) for payload in sent)
+    async with serving(dummy_services([]), root.issue(role="swarm-manager")) as server:
+        node = root.issue("w1") if certified else Credentials(root.pem)
+        pieces = [HELLO + pings[:200], pings[200:]]
+        writer, data = await connect(server.port, node, tmp_path / "w1", pieces)
+        writer.write(data)
+        await eventually(lambda: len(read_in) == 1 + len(sent))
+        writer.close()
+    assert [payload for _, payload in read_in[1:]] == sent
+    assert max(Counter(number for number, _ in read_in).values()) <= 2
+
+
 async def test_calls_that_arrive_together_begin_in_several_iterations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -134,8 +163,9 @@ async def test_calls_that_arrive_together_begin_in_several_iterations(
     assert max(Counter(begun).values()) <= 10
 
 
-async def test_large_messages_that_arrive_together_are_read_one_by_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("body", [b"\x0a\x0dmore than ten", b"\x0a\x01\xff"])
+async def test_large_or_invalid_messages_that_arrive_together_are_read_one_by_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, body: bytes
 ) -> None:
     monkeypatch.setattr(server_module, "LARGE_BYTES", 10)
     rounds, read_in = Rounds(), list[int]()
@@ -152,7 +182,6 @@ async def test_large_messages_that_arrive_together_are_read_one_by_one(
         (":path", f"/{PACKAGE}.Dispatcher/UpdateVolumeStatus"),
         *h2peer.CALL[3:],
     ]
-    body = api.UpdateVolumeStatusRequest(session_id="more than ten").SerializeToString()
     calls = [
         client.headers(stream, call=call) + h2peer.frame("DATA", stream, h2peer.message(body), 1)
         for stream in range(1, 41, 2)
@@ -165,6 +194,34 @@ async def test_large_messages_that_arrive_together_are_read_one_by_one(
         await eventually(lambda: len(read_in) == len(calls))
         writer.close()
     assert len(set(read_in)) == len(calls)
+
+
+@pytest.mark.parametrize(("certified", "wanted"), [(True, ["\ufffd"]), (False, [])])
+async def test_invalid_text_is_mended_only_for_callers_with_a_certificate(
+    tmp_path: Path, certified: bool, wanted: list[str]
+) -> None:
+    seen: list[str] = []
+
+    async def note(
+        request: api.NodeCertificateStatusRequest, peer: Peer
+    ) -> api.NodeCertificateStatusResponse:
+        seen.append(request.node_id)
+        return api.NodeCertificateStatusResponse()
+
+    root, client, name = Root(), h2peer.Peer(), "NodeCA/NodeCertificateStatus"
+    call = [*h2peer.CALL[:2], (":path", f"/{PACKAGE}.{name}"), *h2peer.CALL[3:]]
+    body = h2peer.frame("DATA", 1, h2peer.message(b"\x0a\x01\xff"), 1)
+    async with serving(
+        dummy_services([], {name: note}), root.issue(role="swarm-manager")
+    ) as server:
+        node = root.issue("w1") if certified else Credentials(root.pem)
+        pieces = [HELLO + client.headers(1, call=call) + body]
+        writer, data = await connect(server.port, node, tmp_path / "w1", pieces)
+        writer.write(data)
+        [link] = server._front._links
+        await eventually(lambda: link.line and link.line._protocol.opened and link.line.idle)
+        writer.close()
+    assert seen == wanted
 
 
 async def test_a_stream_of_many_small_messages_leaves_time_for_other_work(

@@ -48,6 +48,8 @@ class Allowance(Struct, frozen=True):
 
     A KiB of data counts as one more frame, a call as `CALL_WORK` more.
     """
+    has_time: Callable[[], bool] | None = None
+    """Returns whether the next frame may be read now. If not, it waits (`Endpoint.behind`)."""
     untaken_bytes_max: int = UNTAKEN_BYTES_MAX
     """Maximum bytes of answers that wait for a client which does not read.
 
@@ -86,6 +88,7 @@ class ServerEndpoint(Endpoint[Stream]):
             settings,
             work=allowance.work,
             untaken_max=allowance.untaken_bytes_max,
+            has_time=allowance.has_time,
         )
         self._accept = accept
         self._allowance = allowance

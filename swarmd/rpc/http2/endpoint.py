@@ -52,6 +52,7 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
         "_continuations",
         "_forgotten",
         "_greeted",
+        "_has_time",
         "_last",
         "_late",
         "_now",
@@ -63,6 +64,7 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
         "_window_bytes",
         "_work",
         "begun",
+        "behind",
         "fault",
         "leaving",
         "sender",
@@ -86,15 +88,19 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
         *,
         work: Budget | None = None,
         untaken_max: int = UNTAKEN_BYTES_MAX,
+        has_time: Callable[[], bool] | None = None,
     ) -> None:
         """`window_bytes`: unread bytes that one stream may hold; the connection may hold more.
 
         `useless_max`: frames without effect that the peer may send in one burst; after that, a
         quarter of this number per second. `settings`: what is sent to the peer, after the client's
         `preface`. `work`: limits all frames, useful or not. `untaken_max`: bytes that wait for a
-        peer which does not read.
+        peer which does not read. `has_time` is asked between frames that arrived together.
         """
         self._work = work
+        self._has_time = has_time
+        self.behind = False
+        """True while frames wait for lack of time. The next `receive` goes on with them."""
         self._untaken_max = untaken_max
         self._window_bytes = window_bytes
         self._reader = HeaderReader()
@@ -215,7 +221,7 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
     # Incoming frames.
 
     def _receive(self, data: bytes) -> None:
-        at, end = 0, len(data)
+        at, end, self.behind = 0, len(data), False
         if not self._greeted:
             at = self._greeting(data)
             if not self._greeted:
@@ -235,6 +241,9 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
             if self.sender.untaken > self._untaken_max:
                 raise ConnectionFault(wire.ENHANCE_YOUR_CALM, "answers are left unread")
             at = stop
+            if at < end and self._has_time is not None and not self._has_time():
+                self.behind = True
+                break
         self._rest = data[at:] if at < end else b""
 
     def _frame(self, kind: int, flags: int, number: int, payload: bytes) -> None:

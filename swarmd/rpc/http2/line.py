@@ -103,6 +103,11 @@ class ServerConnection(PlainEnd[ServerEndpoint]):
         return self._protocol.begun
 
     @property
+    def behind(self) -> bool:
+        """True while received frames wait for their turn; `send` goes on with them."""
+        return self._protocol.behind
+
+    @property
     def idle(self) -> bool:
         """True when no call is in progress and no answer waits to be sent."""
         return not self.calls and not self._protocol.streams
