@@ -156,6 +156,8 @@ class Planner(Protocol):
     """Seconds without events before a key is planned; 0 means in the next turn of the loop."""
     burst_seconds: float = BURST_SECONDS_MAX
     """Maximum seconds from the first event to planning, even if events keep coming."""
+    hurries: bool = False
+    """True if tasks wait for its plans, so that `quiet_seconds` is cut short during bulk work."""
 
     def all_keys(self, view: View) -> Iterable[Key]:
         """All keys that may need a plan, in a fixed order. A key is, for example, a service id.
@@ -167,6 +169,13 @@ class Planner(Protocol):
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
         """The keys to plan again because of an event. `view` is the state after it."""
         ...
+
+    def is_urgent(self, event: Event, view: View) -> bool:
+        """True if the keys for this event are planned without waiting for `quiet_seconds`.
+
+        It is asked about the last event of a commit that named a key.
+        """
+        return False
 
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Return what is needed now for one key, such as a service id.

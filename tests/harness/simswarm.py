@@ -1,7 +1,8 @@
 """A swarm in virtual time: the real control loops and Control service, with simulated workers.
 
 There is no Raft and there are no sockets: changes are committed after a few milliseconds. Nodes and
-tasks behave as the test says, see `SimWorker` and `Behaviour`.
+tasks behave as the test says, see `SimWorker` and `Behaviour`. The dispatcher is simulated, too,
+with the pauses of the real one.
 """
 
 from __future__ import annotations
@@ -22,9 +23,11 @@ from swarmd.cluster.model.defaults import ingress_network
 from swarmd.cluster.orchestrator import ConstraintEnforcer, Orchestrator, TaskReaper
 from swarmd.cluster.planning import Planner
 from swarmd.cluster.scheduler import Scheduler
-from swarmd.cluster.store import Batch, Store, Transaction, edit
+from swarmd.cluster.store import Action, Batch, Event, Store, Transaction, edit
 from swarmd.manager.controlapi import Control, Needs
+from swarmd.manager.dispatcher import dispatcher, tenure
 from swarmd.manager.leader.reconciler import Reconciler
+from swarmd.manager.pace import Pace
 from tests.harness.controlroom import FakeMembership
 from tests.harness.virtual import LoopClock
 from tests.harness.watchedplanners import Twice, Watched
@@ -33,9 +36,6 @@ T = TypeVar("T")
 
 COMMIT_SECONDS = 0.001
 DOWN_SECONDS = 3.0
-# Seconds for which dispatchers collect messages to nodes, and reports from them.
-ASSIGN_SECONDS = 0.1
-REPORT_SECONDS = 0.08
 # Seconds until nodes have found a new leader.
 HELLO_SECONDS = 0.4
 
@@ -287,7 +287,11 @@ class SimSwarm:
         self.tasks = tasks
         self.entropy = entropy
         self.workers: dict[str, SimWorker] = {}
+        self._pace = Pace()
         self._reports: list[tuple[str, api.TaskStatus]] = []
+        self._written_at = 0.0
+        self._unsent: dict[SimWorker, dict[str, Event]] = {}  # the last event of each task
+        self._send_timers: dict[SimWorker, asyncio.TimerHandle] = {}
         needs = Needs(
             store=self.store,
             committer=self.committer,
@@ -401,9 +405,13 @@ class SimSwarm:
 
     async def _take_reports(self) -> None:
         await self._led.wait()
-        now = asyncio.get_running_loop().time()
-        await asyncio.sleep(REPORT_SECONDS - now % REPORT_SECONDS)
+        loop = asyncio.get_running_loop()
+        pause = tenure.until_next_write(self._pace, self._written_at, loop.time())
+        await asyncio.sleep(
+            tenure.flush_quiet_seconds if self._pace.is_bulk(loop.time()) else pause
+        )
         await self.committer.update(self._write_reports)
+        self._written_at = loop.time()
 
     def _write_reports(self, tx: Transaction) -> None:
         reports, self._reports = self._reports, []
@@ -418,13 +426,37 @@ class SimSwarm:
             tx.update(draft)
 
     def _assign(self, batch: Batch) -> None:
-        """Send assignments to the nodes after a change of the store, as the dispatcher does."""
+        """Collect changed assignments until a node has had none for a moment."""
         loop = asyncio.get_running_loop()
+        self._pace.count(batch, loop.time())
+        pause = self._pace.pause(dispatcher.quiet_seconds, loop.time())
         for event in batch.events:
             task = event.object
-            if isinstance(task, api.Task) and (worker := self.workers.get(task.node_id)):
-                gone = event.action.name == "DELETE"
-                loop.call_later(ASSIGN_SECONDS, worker.forget if gone else worker.follow, task)
+            worker = self.workers.get(task.node_id) if isinstance(task, api.Task) else None
+            if worker is None or not _is_news(event):
+                continue
+            unsent = self._unsent.setdefault(worker, {})
+            unsent[task.id] = event
+            if timer := self._send_timers.get(worker):
+                timer.cancel()
+            full = len(unsent) >= dispatcher.modifications_max
+            self._send_timers[worker] = loop.call_later(0 if full else pause, self._send, worker)
+
+    def _send(self, worker: SimWorker) -> None:
+        for event in self._unsent.pop(worker).values():
+            assert isinstance(event.object, api.Task)
+            (worker.forget if event.action is Action.DELETE else worker.follow)(event.object)
+
+
+def _is_news(event: Event) -> bool:
+    """Whether the dispatcher tells a task's node about this change of the task."""
+    task, old = event.object, event.old
+    assert isinstance(task, api.Task)
+    if event.action is not Action.UPDATE or not isinstance(old, api.Task):
+        return event.action is Action.DELETE or task.status.state >= _State.ASSIGNED
+    if old.status.state < _State.ASSIGNED:
+        return task.status.state >= _State.ASSIGNED
+    return old.desired_state != task.desired_state
 
 
 @asynccontextmanager

@@ -25,6 +25,7 @@ class Watched(Planner):
         self.sees_tasks = planner.sees_tasks
         self.quiet_seconds = planner.quiet_seconds
         self.burst_seconds = planner.burst_seconds
+        self.hurries = planner.hurries
 
     def all_keys(self, view: View) -> Iterable[Key]:
         """Return the wrapped planner's answer: all keys that may need a plan."""
@@ -33,6 +34,10 @@ class Watched(Planner):
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
         """Return the wrapped planner's answer: the keys to plan again because of an event."""
         return self._planner.keys_for(event, view)
+
+    def is_urgent(self, event: Event, view: View) -> bool:
+        """Return the wrapped planner's answer: whether the event is planned without a pause."""
+        return self._planner.is_urgent(event, view)
 
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Return the wrapped planner's plan for `key`, after checking which fields it changes."""

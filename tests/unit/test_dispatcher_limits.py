@@ -12,6 +12,7 @@ from swarmd import api
 from swarmd.base import limits
 from swarmd.base.errors import InvalidArgument, ResourceExhausted, Unavailable
 from swarmd.cluster.store import edit
+from swarmd.manager import pace
 from swarmd.manager.dispatcher import budgets, dispatcher, hub, sessions, tenure, writes
 from tests.harness.localstore import Caller
 from tests.harness.virtual import run_virtual
@@ -316,7 +317,12 @@ def test_a_node_that_waits_for_new_tasks_is_told_their_newest_state(
     run_virtual(main())
 
 
-def test_a_task_reaches_its_node_after_20_ms() -> None:
+@pytest.mark.parametrize(
+    ("others", "pause"), [(0, 0.1), (pace.bulk_changes_min, pace.bulk_pause_seconds)]
+)
+def test_a_task_reaches_its_node_after_100_ms_but_sooner_after_many_others(
+    others: int, pause: float
+) -> None:
     async def main() -> float:
         world = World()
         async with world.leading(), contextlib.AsyncExitStack() as stack:
@@ -325,12 +331,38 @@ def test_a_task_reaches_its_node_after_20_ms() -> None:
             stack.push_async_callback(session.aclose)
             stack.push_async_callback(stream.aclose)
             await anext(stream)
+            world.put(*[a_task(f"other{number}", "b") for number in range(others)])
+            await asyncio.sleep(0.2)
             begun = asyncio.get_running_loop().time()
             world.put(a_task("t", "a"))
             await anext(stream)
             return asyncio.get_running_loop().time() - begun
 
-    assert run_virtual(main()) == pytest.approx(0.02)
+    assert run_virtual(main()) == pytest.approx(pause)
+
+
+@pytest.mark.parametrize(
+    ("others", "after", "pause"),
+    [(0, 0.23, 0.07), (0, 5.03, 0.0), (pace.bulk_changes_min, 0.23, tenure.flush_quiet_seconds)],
+    ids=["few changes", "idle", "bulk work"],
+)
+def test_reports_are_written_every_100_ms_but_sooner_when_idle_or_during_bulk_work(
+    others: int, after: float, pause: float
+) -> None:
+    async def main() -> float:
+        world, loop = World(), asyncio.get_running_loop()
+        async with world.leading():
+            session, message = await world.register("a")
+            world.put(a_task("t"), *[a_task(f"other{number}", "b") for number in range(others)])
+            await asyncio.sleep(after)
+            begun, written = loop.time(), asyncio.Event()
+            world.store.subscribe(lambda _: written.set())
+            await world.report("a", message.session_id, t=S.RUNNING)
+            await written.wait()
+            await session.aclose()
+            return loop.time() - begun
+
+    assert run_virtual(main()) == pytest.approx(pause, abs=0.005)
 
 
 def _shut_down(task: api.Task) -> None:

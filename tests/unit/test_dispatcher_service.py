@@ -821,12 +821,12 @@ async def test_a_full_queue_is_written_at_once(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tenure, "reports_max", 3)
-    monkeypatch.setattr(tenure, "flush_seconds_min", 3600.0)
+    monkeypatch.setattr(tenure, "flush_seconds", 3600.0)
     world.put(*[a_task(f"t{i}") for i in range(4)])
     async with world.leading():
         stream, message = await world.register()
         await world.report("a", message.session_id, t0=S.RUNNING)
-        await settles(world, lambda: world.task("t0").status.state == S.RUNNING)  # after a pause
+        await settles(world, lambda: world.task("t0").status.state == S.RUNNING)  # it was idle
         await world.report("a", message.session_id, t1=S.RUNNING, t2=S.RUNNING)
         await asyncio.sleep(0.02)
         assert world.task("t1").status.state == S.ASSIGNED  # less than an hour has passed
@@ -839,9 +839,9 @@ async def test_only_the_last_of_several_reports_is_written(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tenure, "reports_max", 2)
-    monkeypatch.setattr(tenure, "flush_quiet_seconds", 3600.0)
-    world.put(a_task("t0"), a_task("t1"))
+    monkeypatch.setattr(tenure, "flush_seconds", 3600.0)
     async with world.leading():
+        world.put(a_task("t0"), a_task("t1"))
         stream, message = await world.register()
         seen: list[Batch] = []
         world.store.subscribe(seen.append)

@@ -23,19 +23,18 @@ class TaskReaper(Planner):
 
     name = "task-reaper"
     owns = {"Task"}
-    quiet_seconds = 0.2
-    burst_seconds = 0.2
+    # As in stock managers, any change of a task starts the pause, and no further one extends it.
+    quiet_seconds = 0.25
+    burst_seconds = 0.25
 
     def all_keys(self, view: View) -> Iterable[Key]:
         """Return the ids of all services that have tasks."""
         return sorted({task.service_id for task in view.all(api.Task)})
 
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
-        """Return the service id of a task that is new, or that ended and is to be removed."""
-        task, old = event.object, event.old
+        """Return the service id of a task that is new or has changed."""
+        task = event.object
         if not isinstance(task, api.Task) or event.action is Action.DELETE:
-            return []
-        if isinstance(old, api.Task) and not _may_go(task):
             return []
         return [task.service_id]
 

@@ -53,8 +53,9 @@ class Scheduler(Planner):
 
     name = "scheduler"
     owns = {"Task.node_id", "Task.status", "Task.assigned_generic_resources", "Task.volumes"}
-    quiet_seconds = 0.02
+    quiet_seconds = 0.05  # as in stock managers
     burst_seconds = 0.1  # nodes can start the first tasks while others are created
+    hurries = True
 
     def __init__(self) -> None:
         self._stamp: object = None
@@ -92,6 +93,18 @@ class Scheduler(Planner):
             self._occupancy.set_task(obj)
         before = old if isinstance(old, api.Task) else None
         return [KEY] if _asks_for_a_look(event, obj, before) else []
+
+    def is_urgent(self, event: Event, view: View) -> bool:
+        """Return True for a node that is joining, and for the tasks that are bound to it.
+
+        Waiting tasks then say that the node is not available yet, as in stock swarms, although it
+        registers in less than `quiet_seconds` here.
+        """
+        obj = event.object
+        if isinstance(obj, api.Node):
+            return event.action is Action.CREATE
+        node = view.get(api.Node, obj.node_id) if isinstance(obj, api.Task) else None
+        return node is not None and node.status.state == api.NodeStatus.State.UNKNOWN
 
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Assign waiting tasks: first those that already have a node, then the others in groups.

@@ -30,9 +30,8 @@ FOREIGN_TASK = "cannot update a task not assigned this node"
 
 manager_weight = 10
 # Changes are sent after this many seconds without a further change, or when this many changes have
-# been collected. Stock managers wait for 0.1 s; each step of a rolling update takes two
-# such pauses.
-quiet_seconds = 0.02
+# been collected. Both are as in stock managers; bulk work shortens the pause (`manager.pace`).
+quiet_seconds = 0.1
 modifications_max = 100
 
 
@@ -103,7 +102,7 @@ class Dispatcher:
             self._node_id,
             self._on_refused,
         )
-        unsubscribe = [self._store.subscribe(tenure.hub.on_batch)]
+        unsubscribe = [self._store.subscribe(tenure.on_batch)]
         try:
             await tenure.take_over()
             self._managers = self._list_managers()
@@ -323,7 +322,7 @@ class Dispatcher:
                 break
             if fresh := self._look(tenure, told, listener, session_id):
                 modified += fresh
-                quiet_at = loop.time() + quiet_seconds
+                quiet_at = loop.time() + tenure.pace.pause(quiet_seconds, loop.time())
 
     def _look(
         self, tenure: Tenure, told: AssignmentSet, listener: Listener, session_id: str

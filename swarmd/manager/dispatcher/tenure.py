@@ -1,7 +1,7 @@
 """The dispatcher's state while this manager leads, and the writes that follow from it.
 
 Registrations are written immediately (the committer merges simultaneous ones into one entry).
-Reports on tasks and volumes, and nodes that have fallen silent, are collected for at most 100 ms.
+Reports on tasks and volumes, and nodes that have fallen silent, are written every 100 ms.
 Heartbeats are never written.
 """
 
@@ -20,7 +20,7 @@ from swarmd.base.entropy import Entropy
 from swarmd.base.errors import Aborted, PermissionDenied, ResourceExhausted, SwarmError
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.admission import name_refusal
-from swarmd.cluster.store import Store, Transaction
+from swarmd.cluster.store import Batch, Store, Transaction
 from swarmd.manager.budgets import NodeBudgets
 from swarmd.manager.dispatcher import budgets, writes
 from swarmd.manager.dispatcher.hub import Hub
@@ -30,6 +30,7 @@ from swarmd.manager.dispatcher.sessions import (
     grace_periods_unknown,
     heartbeat_seconds_default,
 )
+from swarmd.manager.pace import Pace
 from swarmd.manager.portions import portions
 from swarmd.manager.ports import StoreWriter
 
@@ -43,13 +44,13 @@ GIVE_UP = (
     "so that the node stops trying)"
 )
 
-# Reports are written when none has come for `flush_quiet_seconds`, at the latest after
-# `flush_seconds_max`, or when `reports_max` are queued. A task reports several states soon after
-# each other, and then only the last one has to be written. `flush_seconds_min` is the pause between
-# two writes.
+# Reports are written every `flush_seconds`, counted from the last write, as in stock managers.
+# During bulk work they are written when none has come for `flush_quiet_seconds`, at the latest
+# after `flush_seconds_max`: a task reports several states soon after each other, and then only the
+# last one has to be written. When `reports_max` are queued, they are written immediately.
 reports_max = 10_000
+flush_seconds = 0.1
 flush_quiet_seconds = 0.02
-flush_seconds_min = 0.1
 flush_seconds_max = 0.5
 retry_seconds = 1.0
 # How long other nodes wait in a crowded swarm for each new or changed task that one is sent. Its
@@ -65,6 +66,14 @@ REGISTERED = metrics.gauge("dispatcher_nodes", "Nodes registered with this manag
 _start_seconds = metrics.stock_histogram(
     "swarm_dispatcher_scheduling_delay_seconds", "Time from the creation of a task until it runs"
 )
+
+
+def until_next_write(pace: Pace, written_at: float, now: float) -> float:
+    """Return the seconds that a report waits outside of bulk work; none in an idle swarm.
+
+    `written_at` is the end of the last write of reports.
+    """
+    return 0.0 if pace.is_idle(now) else flush_seconds - (now - written_at) % flush_seconds
 
 
 class Tenure:
@@ -88,6 +97,7 @@ class Tenure:
         self.hub = Hub(
             self._read_period, on_node_created=self._expect, on_node_deleted=self._forget
         )
+        self.pace = Pace()
         self.closed = False
         self._registering: dict[str, int] = {}  # registrations being written, per node
         self._statuses: dict[str, api.TaskStatus] = {}
@@ -100,6 +110,11 @@ class Tenure:
         self._sending = asyncio.Lock()
         self._pending = asyncio.Event()
         self._full = asyncio.Event()
+
+    def on_batch(self, batch: Batch) -> None:
+        """Handle the events of one commit (called synchronously by the store)."""
+        self.pace.count(batch, asyncio.get_running_loop().time())
+        self.hub.on_batch(batch)
 
     def close(self) -> None:
         """End all streams with a last message, because the leadership is over."""
@@ -309,16 +324,10 @@ class Tenure:
     async def watch_queues(self) -> None:
         """Write queued reports until cancelled."""
         loop = asyncio.get_running_loop()
-        next_at = loop.time()
         while True:
+            written_at = loop.time()
             await self._pending.wait()
-            begun = loop.time()
-            pause = max(flush_quiet_seconds, next_at - begun)
-            while self._pending.is_set() and loop.time() < begun + flush_seconds_max:
-                self._pending.clear()
-                if await until(self._full, pause):
-                    break
-                pause = flush_quiet_seconds
+            await self._collect(written_at)
             try:
                 await self.flush()
             except SwarmError as error:
@@ -326,7 +335,20 @@ class Tenure:
                 # cancelled before it tries again.
                 log.warning("could not write node and task reports: %s", error)
                 await asyncio.sleep(retry_seconds)
-            next_at = loop.time() + flush_seconds_min
+
+    async def _collect(self, written_at: float) -> None:
+        """Wait until the queued reports are due. `written_at` is the end of the last write."""
+        loop = asyncio.get_running_loop()
+        begun = loop.time()
+        if self._held:  # a node is at its limit, which is meant for writes at the usual intervals
+            await until(self._full, flush_seconds)
+        elif not self.pace.is_bulk(begun):
+            await until(self._full, until_next_write(self.pace, written_at, begun))
+        else:
+            while self._pending.is_set() and loop.time() < begun + flush_seconds_max:
+                self._pending.clear()
+                if await until(self._full, flush_quiet_seconds):
+                    break
 
     async def flush(self) -> None:
         """Write queued reports to the store, and mark nodes that fell silent as down.
