@@ -170,13 +170,6 @@ class Planner(Protocol):
         """The keys to plan again because of an event. `view` is the state after it."""
         ...
 
-    def is_urgent(self, event: Event, view: View) -> bool:
-        """True if the keys for this event are planned without waiting for `quiet_seconds`.
-
-        It is asked about the last event of a commit that named a key.
-        """
-        return False
-
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Return what is needed now for one key, such as a service id.
 

@@ -36,6 +36,8 @@ T = TypeVar("T")
 
 COMMIT_SECONDS = 0.001
 DOWN_SECONDS = 3.0
+# Seconds from the creation of a node until it registers.
+JOIN_SECONDS = 0.03
 # Seconds until nodes have found a new leader.
 HELLO_SECONDS = 0.4
 
@@ -355,7 +357,8 @@ class SimSwarm:
         """Add a node and connect it. `name` is its name in the rules of `Behaviour`."""
         node.status.state = _Node.UNKNOWN
         await self.committer.update(lambda tx: tx.create(node))
-        await asyncio.sleep(0.03)
+        await asyncio.sleep(JOIN_SECONDS)
+        await asyncio.sleep(tenure.until_first_registration(self.store.view()))
         worker = self.workers[node.id] = SimWorker(self, node.id, name)
         await self.connect(worker)
         return worker

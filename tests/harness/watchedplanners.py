@@ -35,10 +35,6 @@ class Watched(Planner):
         """Return the wrapped planner's answer: the keys to plan again because of an event."""
         return self._planner.keys_for(event, view)
 
-    def is_urgent(self, event: Event, view: View) -> bool:
-        """Return the wrapped planner's answer: whether the event is planned without a pause."""
-        return self._planner.is_urgent(event, view)
-
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Return the wrapped planner's plan for `key`, after checking which fields it changes."""
         plan = self._planner.plan(view, key, moment)

@@ -109,6 +109,7 @@ def test_a_task_does_not_stay_on_a_node_that_changed_while_it_was_assigned(
                 node = api.Node(id=id, role=api.NodeRole.WORKER)
                 node.spec.annotations.labels["zone"] = "a"
                 await swarm.add_node(node, id)
+            await asyncio.sleep(Scheduler.burst_seconds)  # so that the task starts a new pause
 
             def write(tx: Transaction) -> None:
                 node = tx.get(api.Node, "n0")

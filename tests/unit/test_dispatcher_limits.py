@@ -365,5 +365,24 @@ def test_reports_are_written_every_100_ms_but_sooner_when_idle_or_during_bulk_wo
     assert run_virtual(main()) == pytest.approx(pause, abs=0.005)
 
 
+@pytest.mark.parametrize(("state", "pause"), [(S.PENDING, 0.1), (S.RUNNING, 0.0)])
+def test_a_first_registration_takes_100_ms_only_while_tasks_wait(
+    state: api.TaskState, pause: float
+) -> None:
+    async def main() -> list[float]:
+        world, loop = World(), asyncio.get_running_loop()
+        world.put(api.Node(id="new"), a_task("t", "b", state))
+        taken = []
+        async with world.leading():
+            for _ in range(2):
+                begun = loop.time()
+                session, _ = await world.register("new")
+                taken.append(loop.time() - begun)
+                await session.aclose()
+        return taken
+
+    assert run_virtual(main()) == pytest.approx([pause, 0.0], abs=0.005)
+
+
 def _shut_down(task: api.Task) -> None:
     task.desired_state = S.SHUTDOWN

@@ -94,18 +94,6 @@ class Scheduler(Planner):
         before = old if isinstance(old, api.Task) else None
         return [KEY] if _asks_for_a_look(event, obj, before) else []
 
-    def is_urgent(self, event: Event, view: View) -> bool:
-        """Return True for a node that is joining, and for the tasks that are bound to it.
-
-        Waiting tasks then say that the node is not available yet, as in stock swarms, although it
-        registers in less than `quiet_seconds` here.
-        """
-        obj = event.object
-        if isinstance(obj, api.Node):
-            return event.action is Action.CREATE
-        node = view.get(api.Node, obj.node_id) if isinstance(obj, api.Task) else None
-        return node is not None and node.status.state == api.NodeStatus.State.UNKNOWN
-
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Assign waiting tasks: first those that already have a node, then the others in groups.
 

@@ -1,6 +1,6 @@
 """The dispatcher's state while this manager leads, and the writes that follow from it.
 
-Registrations are written immediately (the committer merges simultaneous ones into one entry).
+Most registrations are written immediately (the committer merges simultaneous ones into one entry).
 Reports on tasks and volumes, and nodes that have fallen silent, are written every 100 ms.
 Heartbeats are never written.
 """
@@ -20,7 +20,8 @@ from swarmd.base.entropy import Entropy
 from swarmd.base.errors import Aborted, PermissionDenied, ResourceExhausted, SwarmError
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.admission import name_refusal
-from swarmd.cluster.store import Batch, Store, Transaction
+from swarmd.cluster.store import Batch, Store, Transaction, View
+from swarmd.cluster.store.kinds import number
 from swarmd.manager.budgets import NodeBudgets
 from swarmd.manager.dispatcher import budgets, writes
 from swarmd.manager.dispatcher.hub import Hub
@@ -74,6 +75,17 @@ def until_next_write(pace: Pace, written_at: float, now: float) -> float:
     `written_at` is the end of the last write of reports.
     """
     return 0.0 if pace.is_idle(now) else flush_seconds - (now - written_at) % flush_seconds
+
+
+def until_first_registration(view: View) -> float:
+    """Return the seconds that the registration of a joining node waits; none if no task waits.
+
+    In stock managers every registration waits for the next write of reports. Meanwhile the
+    scheduler notes in waiting tasks that the joining node is not available yet.
+    """
+    states = (api.TaskState.NEW, api.TaskState.PENDING)
+    waiting = any(view.by(api.Task, "waiting", number(state)) for state in states)
+    return flush_seconds if waiting else 0.0
 
 
 class Tenure:
@@ -191,6 +203,9 @@ class Tenure:
             self.table.expect(node_id, now, grace_periods)
         self._registering[node_id] = self._registering.get(node_id, 0) + 1
         try:
+            node = self._store.view().get(api.Node, node_id)
+            if node is not None and not node.HasField("description"):
+                await asyncio.sleep(until_first_registration(self._store.view()))
             await self.write_ready(node_id, description, addr)
         finally:
             self._registering[node_id] -= 1

@@ -279,9 +279,8 @@ class Reconciler:
         view, now = self._store.view(), self._now()
         try:
             keys_for = queue.planner.keys_for
-            causes = {key: event for event in batch.events for key in keys_for(event, view)}
-            for key, event in causes.items():
-                queue.mark(key, now, queue.planner.is_urgent(event, view))
+            for key in {key: None for event in batch.events for key in keys_for(event, view)}:
+                queue.mark(key, now, urgent=False)
         except InvariantViolation:
             raise
         except Exception:
