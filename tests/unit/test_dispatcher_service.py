@@ -461,9 +461,11 @@ async def test_a_node_has_no_session_under_a_name_its_join_token_does_not_admit(
     assert world.node("a").description.hostname == "renamed"
 
 
-async def test_a_new_node_that_never_registers_is_down(world: World) -> None:
+@pytest.mark.parametrize("period", [1.0, 5.0])
+async def test_a_new_node_that_never_registers_is_down(world: World, period: float) -> None:
     """Its join was broken off. Updates of global services would wait for it."""
     async with world.leading():
+        world.tenure.table.period = period
         world.put(a_node("late"))
         await world.pass_seconds(25)
         assert world.node("late").status.state == N.UNKNOWN

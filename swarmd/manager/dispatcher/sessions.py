@@ -24,6 +24,9 @@ heartbeat_jitter_seconds = 0.5
 heartbeats_per_second_max = 400
 grace_periods = 3
 grace_periods_unknown = 6
+# Minimum seconds that a new node has for its first session; then it is down. The time that a join
+# takes does not depend on the heartbeat period, which the node does not know yet.
+join_seconds_min = 30.0
 # A node whose connection was closed has so long to come back. Stock nodes try five times by then.
 return_seconds = 4.0
 rate_limit_seconds = 8.0
@@ -75,6 +78,12 @@ class NodeTable:
         """Give a node `periods` heartbeat periods to open a session. After that, it expires."""
         self._records[node_id] = Record(session_id="", registered=float("-inf"))
         self._expect_by(node_id, now + self.choose_period() * periods)
+
+    def expect_new(self, node_id: str, now: float) -> None:
+        """Give a node that is joining time to open its first session. After that, it expires."""
+        self._records[node_id] = Record(session_id="", registered=float("-inf"))
+        usual = self.choose_period() * grace_periods_unknown
+        self._expect_by(node_id, now + max(join_seconds_min, usual))
 
     def _expect_by(self, node_id: str, at: float) -> None:
         self._closed.pop(node_id, None)

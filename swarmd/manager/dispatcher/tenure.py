@@ -176,7 +176,7 @@ class Tenure:
     def _expect(self, node_id: str) -> None:
         """Give a new node time to register; if it does not, `tick` marks it as down."""
         if node_id not in self.table:
-            self.table.expect(node_id, self._clock.monotonic(), grace_periods_unknown)
+            self.table.expect_new(node_id, self._clock.monotonic())
 
     def _forget(self, node_id: str) -> None:
         """Forget a deleted node, and end its streams."""
