@@ -180,6 +180,7 @@ class Allocator(Planner):
             if len(changes) == changes_per_plan_max:
                 break
             gone = task.service_id and view.get(api.Service, task.service_id) is None
+            gone = gone or (task.node_id and view.get(api.Node, task.node_id) is None)
             if gone or not is_wanted(task):
                 continue
             try:

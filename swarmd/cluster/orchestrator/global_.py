@@ -76,4 +76,6 @@ def _replace_at_once(
 def _forget_missing_nodes(changes: ServiceChanges, held: Mapping[str, Sequence[api.Task]]) -> None:
     for node_id, tasks in held.items():
         if changes.view.get(api.Node, node_id) is None:
-            changes.delete(task for task in tasks if has_ended(task))
+            changes.delete(
+                task for task in tasks if has_ended(task) or task.status.state == _State.NEW
+            )

@@ -166,6 +166,8 @@ def _release(changes: ServiceChanges, task: api.Task) -> None:
 
     If not, plan the service again at the end of the delay.
     """
+    if _is_left_behind(changes, task):
+        return
     there = _tasks_there(changes, task)
     at = release_at(changes.service, task, there, changes.view, changes.now)
     if at <= changes.now:
@@ -176,13 +178,24 @@ def _release(changes: ServiceChanges, task: api.Task) -> None:
 
 def _restart(changes: ServiceChanges, task: api.Task) -> None:
     """Shut down an ended task, and create its replacement if the restart policy allows one."""
-    refused = is_global(changes.service) and not _node_takes_another(changes, task.node_id)
+    refused = is_global(changes.service) and not (
+        _is_left_behind(changes, task) or _node_takes_another(changes, task.node_id)
+    )
     if refused or not should_restart(changes.service, task, _tasks_there(changes, task)):
         changes.desire([task], _State.SHUTDOWN)
     elif is_global(changes.service):
         changes.create(node_id=task.node_id, desired=_State.READY, instead_of=[task])
     else:
         changes.create(slot=task.slot, desired=_State.READY, instead_of=[task])
+
+
+def _is_left_behind(changes: ServiceChanges, task: api.Task) -> bool:
+    """True for a task of a global service (not a job) whose node was removed.
+
+    As in stock managers it gets a replacement, which is never started but deleted with it.
+    """
+    mode = changes.service.spec.WhichOneof("mode")
+    return mode == "global" and changes.view.get(api.Node, task.node_id) is None
 
 
 def _node_takes_another(changes: ServiceChanges, node_id: str) -> bool:
