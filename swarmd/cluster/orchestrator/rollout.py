@@ -214,15 +214,14 @@ def is_past(service: api.Service, run: Run | None) -> bool:
 def is_watching(run: Run | None, changes: ServiceChanges) -> bool:
     """True when an update must count a failed task before that task is replaced.
 
-    False for an update to a former spec, and while all updated slots or nodes only wait for their
-    delay. In stock managers, counting and replacing run concurrently; this rule has the same
-    result.
+    That is so while it waits for a new task to run. In stock managers, counting and replacing run
+    concurrently; this rule has their usual result.
     """
     if run is None:
         return is_taken_over(changes)
     if run.spec != changes.service.spec:
         return False
-    return not run.work or any(item.rest_until is None for item in run.work.values())
+    return any(item.rest_until is None for item in run.work.values())
 
 
 def is_planned(run: Run | None, place: SlotOrNode) -> bool:
