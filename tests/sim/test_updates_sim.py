@@ -167,6 +167,23 @@ def test_the_way_back_takes_no_restart_delay_and_is_watched() -> None:
     assert watched.states[-1] == "ROLLBACK_PAUSED"
 
 
+@pytest.mark.parametrize("delay", [0, 5])
+def test_a_removed_node_keeps_no_global_task(delay: int) -> None:
+    """Without a restart delay, a replacement must not be started, given up and replaced again."""
+
+    async def script(swarm: SimSwarm) -> Watched:
+        spec = service()
+        getattr(spec, "global").SetInParent()
+        spec.task.restart.condition = _Condition.ANY
+        spec.task.restart.delay.seconds = delay
+        watched = await begin(swarm, spec)
+        await swarm.control.remove_node(api.RemoveNodeRequest(node_id="n0", force=True), None)
+        await asyncio.sleep(0.1)
+        return watched
+
+    assert sorted(task.node_id for task in played(script).tasks) == ["n1", "n2"]
+
+
 def test_a_way_back_began_when_the_update_did() -> None:
     seen = []
 

@@ -59,6 +59,12 @@ def test_unfinished_tasks_of_missing_nodes_are_given_up() -> None:
     assert seconds(task.status.timestamp) == NOW
 
 
+def test_a_new_replacement_on_a_missing_node_is_left_to_the_orchestrator() -> None:
+    task = a_task("replacement", "gone", S.NEW)
+    task.desired_state = S.READY
+    assert not settle(Orphans(), store_of(task), NOW)
+
+
 @pytest.mark.parametrize(("count", "size"), [(4, 800_000), (changes_per_plan_max + 10, 10)])
 def test_a_node_is_removed_however_many_tasks_it_had(count: int, size: int) -> None:
     """The first leader ends after the first part of the tasks. The next leader does the rest."""

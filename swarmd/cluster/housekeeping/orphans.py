@@ -52,11 +52,17 @@ class Orphans(Planner):
         """
         if view.get(api.Node, key) is not None:
             return Plan()
-        left = [t for t in view.by(api.Task, "node", key) if not has_ended(t)]
+        tasks = view.by(api.Task, "node", key)
+        left = [task for task in tasks if not has_ended(task) and not _is_new_replacement(task)]
         return Plan(
             changes=tuple(Update(_orphaned(task, moment)) for task in left[:changes_per_plan_max]),
             reason=f"{len(left)} tasks belonged to a node that was removed",
         )
+
+
+def _is_new_replacement(task: api.Task) -> bool:
+    """True for a replacement that was just created. The orchestrator deletes or starts it next."""
+    return task.status.state == api.TaskState.NEW and task.desired_state == api.TaskState.READY
 
 
 def _orphaned(task: api.Task, moment: Moment) -> api.Task:
