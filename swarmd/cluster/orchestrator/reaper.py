@@ -32,11 +32,14 @@ class TaskReaper(Planner):
         return sorted({task.service_id for task in view.all(api.Task)})
 
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
-        """Return the service id of a task that is new or has changed."""
+        """Return the service id of a task that is new, or that ended and is to be removed.
+
+        Any other change only starts the pause. For it the key is "", which has few tasks to read.
+        """
         task = event.object
         if not isinstance(task, api.Task) or event.action is Action.DELETE:
             return []
-        return [task.service_id]
+        return [task.service_id if event.action is Action.CREATE or _may_go(task) else ""]
 
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Delete old tasks of the service `key`.
