@@ -66,7 +66,7 @@ def test_a_joining_manager_finds_the_only_other_one_after_its_move(monkeypatch, 
 
     monkeypatch.setattr(MemberChanges, "add", add_and_die)
     monkeypatch.setattr(Story, "join", join)
-    assert run_seed(0, ["join", "glance"], managers=1).tally["M5"]
+    assert run_seed(0, ["join", "glance"], managers=1).tally["M2"]
 
 
 @pytest.mark.parametrize("meanwhile", ["age", "rotate"])
