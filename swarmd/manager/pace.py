@@ -32,12 +32,12 @@ class Pace:
         self._bulk_until = -math.inf
 
     def count(self, batch: Batch, now: float) -> None:
-        """Count the changes of one commit, if it has changed tasks."""
+        """Count the changes of tasks in one commit."""
         if api.Task not in batch.kinds:
             return
         if now >= self._window_until:
             self._window_until, self._changes = now + window_seconds, 0
-        self._changes += len(batch.events)
+        self._changes += sum(isinstance(event.object, api.Task) for event in batch.events)
         if self._changes >= bulk_changes_min:
             self._bulk_until = now + bulk_seconds
 
@@ -46,7 +46,7 @@ class Pace:
         return now < self._bulk_until
 
     def is_idle(self, now: float) -> bool:
-        """True if no task has changed for a while."""
+        """True if no task has changed for about `idle_seconds`."""
         return now > self._window_until + idle_seconds
 
     def pause(self, seconds: float, now: float) -> float:
