@@ -157,7 +157,7 @@ class Planner(Protocol):
     burst_seconds: float = BURST_SECONDS_MAX
     """Maximum seconds from the first event to planning, even if events keep coming."""
     hurries: bool = False
-    """True if tasks wait for its plans, so that `quiet_seconds` is cut short during bulk work."""
+    """True if `quiet_seconds` is shortened during bulk work, because tasks wait for its plans."""
 
     def all_keys(self, view: View) -> Iterable[Key]:
         """All keys that may need a plan, in a fixed order. A key is, for example, a service id.

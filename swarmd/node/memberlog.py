@@ -71,8 +71,7 @@ class MemberLog:
     def found_at(self, node_id: str, addr: str) -> None:
         """Ask the manager `node_id` also at `addr`, if it is one of the known managers.
 
-        Any other node may be a former manager, which could make this node a member of its own
-        group.
+        Other nodes are ignored: a former manager could make this node a member of its own group.
         """
         if any(remote.node_id == node_id for remote in self._remotes()):
             self._moved[node_id] = addr

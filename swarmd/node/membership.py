@@ -179,6 +179,7 @@ class Membership:
         raise PermissionDenied(self.refusal)
 
     async def _meet_managers(self) -> None:
+        """Learn the managers before the first join request; required if their ids are unknown."""
         if len(self.remotes) > 1 or self._state.may_be_member():  # it has asked before
             return
         required = any(not remote.node_id for remote in self.remotes.all())

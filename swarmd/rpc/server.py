@@ -372,7 +372,7 @@ class _Handlers:
         raw = await call.read()
         if raw is None:
             raise Internal(f"{method.short}: no request message")
-        return await self._parse(method, call, raw)
+        return await self._parse_in_turn(method, call, raw)
 
     async def _requests(self, method: Method, call: ServerCall) -> AsyncGenerator[Any, None]:
         """Iterate over the messages of a client stream; ends only when the sender has finished."""
@@ -380,14 +380,14 @@ class _Handlers:
             raw = await call.read()
             if raw is None:
                 return
-            yield await self._parse(method, call, raw)
+            yield await self._parse_in_turn(method, call, raw)
             if number % STREAM_MESSAGES == 0:
                 await asyncio.sleep(0)
 
-    async def _parse(self, method: Method, call: ServerCall, raw: bytes) -> Any:
-        """Decode a request. One that is large, or whose texts must be mended, waits for its turn.
+    async def _parse_in_turn(self, method: Method, call: ServerCall, raw: bytes) -> Any:
+        """Decode a request. One that is large or has invalid UTF-8 waits for its turn.
 
-        Texts are mended only for callers with a certificate.
+        Invalid UTF-8 is replaced only for callers with a certificate; others are refused.
         """
         if len(raw) <= LARGE_BYTES:
             try:
@@ -396,7 +396,7 @@ class _Handlers:
                 pass
         async with self._large:
             await asyncio.sleep(0)
-        return _parse(method, raw, parsing.FIELDS_MAX if call.connection.subject else 0)
+        return _parse(method, raw, mend=call.connection.subject is not None)
 
     async def _pass(
         self,
@@ -473,9 +473,9 @@ def _origin(call: ServerCall) -> Origin:
     )
 
 
-def _parse(method: Method, raw: bytes, fields_max: int = parsing.FIELDS_MAX) -> Any:
+def _parse(method: Method, raw: bytes, *, mend: bool = True) -> Any:
     try:
-        return parsing.parse(method.request, raw, fields_max)
+        return parsing.parse(method.request, raw, parsing.FIELDS_MAX if mend else 0)
     except DecodeError as error:
         # The code and the start of the text are those of grpc-go.
         raise Internal(f"grpc: error unmarshalling request: {error}") from error

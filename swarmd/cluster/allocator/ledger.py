@@ -220,7 +220,7 @@ def _hosts(text: str) -> tuple[Block, ...]:
     if address is None:
         return ()
     kind = IPv4Network if address.version == 4 else IPv6Network
-    return (Block(kind(int(address)), None),)  # an address itself would be parsed again
+    return (Block(kind(int(address)), None),)  # an address object would be parsed again
 
 
 def _task_claims(task: api.Task) -> _Claims:

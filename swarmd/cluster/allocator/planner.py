@@ -101,7 +101,10 @@ class Allocator(Planner):
                 return []
             self._suspects[obj.node_id] = None
             return [KEY]
-        freed = (self._ledger.strike if event.action is Action.DELETE else self._ledger.enter)(obj)
+        if event.action is Action.DELETE:
+            freed = self._ledger.strike(obj)
+        else:
+            freed = self._ledger.enter(obj)
         if freed or isinstance(obj, api.Network):
             self._suspects.update(dict.fromkeys(self._starved))
         if isinstance(obj, api.Network):
@@ -216,7 +219,8 @@ class Allocator(Planner):
                 room = changes_per_plan_max - len(changes)
                 changes += map(Update, islice(explain_waiting(view, id, errors), room))
             # What this plan takes or writes may never be stored. Then the node is looked at again.
-            if not (errors and (changes or desk.mark())):
+            provisional = bool(changes) or desk.mark() > 0
+            if not (errors and provisional):
                 del self._suspects[id]
         failures.update(self._starved)
         return changes

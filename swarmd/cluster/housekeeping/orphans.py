@@ -21,7 +21,8 @@ ORPHANED_MESSAGE = "Task belonged to a node that has been deleted"
 class Orphans(Planner):
     """Sets unfinished tasks of deleted nodes to ORPHANED.
 
-    It plans for one deleted node at a time: a key is the node's id.
+    It plans for one deleted node at a time: a key is the node's id. New replacements are left to
+    the orchestrator.
     """
 
     name = "orphans"

@@ -42,7 +42,7 @@ def with_removed(cluster: api.Cluster, nodes: Iterable[api.Node], now: float) ->
     return draft
 
 
-def changes_removed(event: Event) -> bool:
+def affects_removed_nodes(event: Event) -> bool:
     """True if an event can have changed the cluster's list of removed nodes."""
     new, old = event.object, event.old
     if not isinstance(new, api.Cluster):
@@ -86,7 +86,7 @@ class AbsentNodes(Planner):
         its absence.
         """
         if isinstance(event.object, api.Cluster):
-            return [_KEY] if changes_removed(event) else []
+            return [_KEY] if affects_removed_nodes(event) else []
         states = (event.object, event.old)
         nodes = [node for node in states if isinstance(node, api.Node)]
         return [_KEY] if any(absence_allowed(node) is not None for node in nodes) else []

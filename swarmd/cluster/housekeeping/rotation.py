@@ -20,7 +20,7 @@ from swarmd import api
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.ca import chains, root
 from swarmd.cluster.ca.errors import CAError
-from swarmd.cluster.housekeeping.removal import changes_removed
+from swarmd.cluster.housekeeping.removal import affects_removed_nodes
 from swarmd.cluster.planning import Key, Moment, Plan, Planner, Update
 from swarmd.cluster.store import Event, View, edit
 
@@ -161,7 +161,7 @@ class Blacklist(Planner):
 
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
         """Return the planner's only key if the list of removed nodes changed."""
-        return [_BLACKLIST_KEY] if changes_removed(event) else []
+        return [_BLACKLIST_KEY] if affects_removed_nodes(event) else []
 
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Remove expired entries, and plan again when the next one expires."""

@@ -35,7 +35,7 @@ class ConstraintEnforcer(Planner):
         return [node.id for node in view.all(api.Node)]
 
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
-        """Return the id of a node with tasks if its update can matter to what they demand."""
+        """Return the node's id if it has tasks, and its update can make them unfit for it."""
         node, old = event.object, event.old
         if not isinstance(node, api.Node) or event.action is not Action.UPDATE:
             return []

@@ -74,6 +74,7 @@ def _replace_at_once(
 
 
 def _forget_missing_nodes(changes: ServiceChanges, held: Mapping[str, Sequence[api.Task]]) -> None:
+    """Delete the ended tasks of removed nodes, and their replacements, which never leave NEW."""
     for node_id, tasks in held.items():
         if changes.view.get(api.Node, node_id) is None:
             changes.delete(

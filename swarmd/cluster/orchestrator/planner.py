@@ -166,7 +166,7 @@ def _release(changes: ServiceChanges, task: api.Task) -> None:
 
     If not, plan the service again at the end of the delay.
     """
-    if _is_left_behind(changes, task):
+    if _is_global_on_removed_node(changes, task):
         return
     there = _tasks_there(changes, task)
     at = release_at(changes.service, task, there, changes.view, changes.now)
@@ -179,7 +179,7 @@ def _release(changes: ServiceChanges, task: api.Task) -> None:
 def _restart(changes: ServiceChanges, task: api.Task) -> None:
     """Shut down an ended task, and create its replacement if the restart policy allows one."""
     refused = is_global(changes.service) and not (
-        _is_left_behind(changes, task) or _node_takes_another(changes, task.node_id)
+        _is_global_on_removed_node(changes, task) or _node_takes_another(changes, task.node_id)
     )
     if refused or not should_restart(changes.service, task, _tasks_there(changes, task)):
         changes.desire([task], _State.SHUTDOWN)
@@ -189,7 +189,7 @@ def _restart(changes: ServiceChanges, task: api.Task) -> None:
         changes.create(slot=task.slot, desired=_State.READY, instead_of=[task])
 
 
-def _is_left_behind(changes: ServiceChanges, task: api.Task) -> bool:
+def _is_global_on_removed_node(changes: ServiceChanges, task: api.Task) -> bool:
     """True for a task of a global service (not a job) whose node was removed.
 
     As in stock managers it gets a replacement, which is never started but deleted with it.

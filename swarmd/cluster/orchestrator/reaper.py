@@ -12,13 +12,15 @@ from swarmd.cluster.orchestrator.tasks import created_at, is_global, is_job
 from swarmd.cluster.planning import Delete, Key, Moment, Plan, Planner, changes_per_plan_max
 from swarmd.cluster.store import Action, Event, View
 
+NO_SERVICE: Key = ""
+
 _State = api.TaskState
 
 
 class TaskReaper(Planner):
     """Deletes old tasks: it keeps only some ended tasks for each slot or node of a service.
 
-    It plans one service at a time: a key is a service id, or "" for tasks without a service.
+    It plans one service at a time: a key is a service id, or `NO_SERVICE`.
     """
 
     name = "task-reaper"
@@ -34,12 +36,13 @@ class TaskReaper(Planner):
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
         """Return the service id of a task that is new, or that ended and is to be removed.
 
-        Any other change only starts the pause. For it the key is "", which has few tasks to read.
+        For any other change, return the key of tasks without a service. It is cheap to plan, and
+        starts the pause that all keys share.
         """
         task = event.object
         if not isinstance(task, api.Task) or event.action is Action.DELETE:
             return []
-        return [task.service_id if event.action is Action.CREATE or _may_go(task) else ""]
+        return [task.service_id if event.action is Action.CREATE or _may_go(task) else NO_SERVICE]
 
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Delete old tasks of the service `key`.

@@ -167,7 +167,7 @@ class RaftNode:
         )
 
     def _reaches(self, raft_id: int) -> bool:
-        """Whether messages arrive at a member, and it is heard if it or this member leads."""
+        """Whether messages reach a member. Between leader and follower, one must have come back."""
         heard = self._role is not Role.LEADER or self._answers.recent(raft_id)
         silent = raft_id == self._lead and self._timers.misses_leader(self._raw)
         return heard and not silent and self._transport.active(raft_id)

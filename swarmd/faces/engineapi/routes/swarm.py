@@ -135,7 +135,7 @@ async def _merge(context: Context, fields: Fields, forced: bool) -> None:
         if not spec.annotations.name:
             spec.annotations.name = "default"
         if spec == cluster.spec and not forced:
-            return  # the request had no settings
+            return  # the settings equal the defaults
         request = api.UpdateClusterRequest(
             cluster_id=cluster.id, cluster_version=cluster.meta.version, spec=spec
         )
