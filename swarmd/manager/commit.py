@@ -1,9 +1,9 @@
 """Group commit: merges the writes of many callers into one log entry at a time.
 
 `Committer` is the only way to write to the store. Callers queue a synchronous change. While one
-entry is being committed, new changes wait. When it is applied, all waiting changes run in one
-transaction, in order of arrival, and become the next entry: one proposal and one fsync, however
-many callers there are. With only one entry in flight, every change is checked against the state
+entry is being committed, new changes wait. When it is applied, the waiting changes run in one
+transaction, in order of arrival and up to its limits, and become the next entry: one proposal and
+one fsync for all callers. With only one entry in flight, every change is checked against the state
 after the previous entry, and its version stamp is the commit index of that moment.
 
 Control loops may want thousands of changes in a row. They have a queue of their own, and each entry
