@@ -8,6 +8,7 @@ import itertools
 import logging
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -16,9 +17,10 @@ from swarmd.api import raftpb
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
-from swarmd.base.errors import FailedPrecondition, NotLeader
+from swarmd.base.errors import FailedPrecondition, NotLeader, Unavailable
 from swarmd.cluster.ca.envelope import decryptor, secretbox
 from swarmd.cluster.store import Transaction, edit
+from swarmd.manager.addressrequests import AddressRequests
 from swarmd.manager.raftlog import DiskDamaged, DiskFailed, RaftDisk
 from swarmd.manager.raftlog.files import Files
 from swarmd.manager.raftnode import (
@@ -34,6 +36,7 @@ from swarmd.manager.raftnode.proposals import (
     encode_request,
     request_number,
 )
+from swarmd.rpc.peer import Peer
 from tests.harness.raftnodes import KEY, Group, One
 from tests.harness.waiting import eventually
 
@@ -116,6 +119,17 @@ async def test_a_restart_leads_at_once_and_has_everything(group: Group) -> None:
     assert [member.addr for member in again.node.members()] == [
         member.addr for member in one.node._members.all()
     ]
+
+
+async def test_a_change_of_address_adds_no_member(group: Group) -> None:
+    one = await group.found("a", tick_seconds=NEVER)
+    unused: Any = None
+    requests = AddressRequests(
+        one.node, one.membership, unused, unused, unused, lambda addr: Peer("node-removed")
+    )
+    with pytest.raises(Unavailable, match="not a member any more"):
+        await requests.ask_self("127.0.0.1:1", unchecked=True)
+    assert len(one.node.members()) == 1
 
 
 async def test_nothing_can_be_asked_before_and_after(group: Group) -> None:
