@@ -11,11 +11,12 @@ import pytest
 from swarmd import api
 from swarmd.cluster.orchestrator.planner import Orchestrator
 from swarmd.cluster.planning import make_possible
-from swarmd.cluster.store import edit
+from swarmd.cluster.store import Transaction, edit
+from tests.harness import simswarm
 from tests.harness.planners import a_moment, store_of
 from tests.harness.simservice import Watched, begin, fail_over, played
 from tests.harness.simswarm import SimSwarm
-from tests.harness.virtual import LoopClock
+from tests.harness.virtual import LoopClock, run_virtual
 
 _State = api.TaskState
 _Action = api.UpdateConfig.FailureAction
@@ -182,6 +183,44 @@ def test_a_removed_node_keeps_no_global_task(delay: int) -> None:
         return watched
 
     assert sorted(task.node_id for task in played(script).tasks) == ["n1", "n2"]
+
+
+@pytest.mark.parametrize(
+    ("delay", "commit_seconds", "after"),
+    [(5, 0.001, 0.42), (0, 0.01, 0.105)],
+    ids=["its replacement", "the failed task"],
+)
+def test_a_rollback_goes_on_if_the_reaper_deletes_a_task_at_once(
+    monkeypatch: pytest.MonkeyPatch, delay: int, commit_seconds: float, after: float
+) -> None:
+    """The task fails `after` seconds after another service has started the reaper's pause."""
+    monkeypatch.setattr(simswarm, "COMMIT_SECONDS", commit_seconds)
+
+    def keep_no_history(tx: Transaction) -> None:
+        cluster = edit(tx.all(api.Cluster)[0])
+        cluster.spec.orchestration.task_history_retention_limit = 1
+        tx.update(cluster)
+
+    async def main() -> list[str]:
+        async with simswarm.running(committer=simswarm.MergingCommitter) as swarm:
+            await swarm.committer.update(keep_no_history)
+            spec = service(1, failure_action="ROLLBACK")
+            spec.update.monitor.seconds = 10
+            spec.task.restart.condition = _Condition.ANY
+            spec.task.restart.delay.seconds = delay
+            watched = await begin(swarm, spec, 3)
+            await watched.change(second_image)
+            await asyncio.sleep(4)
+            [new] = [task for task in watched.tasks if task.status.state == _State.RUNNING]
+            other = service(1)
+            other.annotations.name = "other"
+            await swarm.control.create_service(api.CreateServiceRequest(spec=other), None)
+            await asyncio.sleep(after)
+            await swarm.workers[new.node_id]._finish(new.id, 1)
+            await asyncio.sleep(25)
+            return watched.states
+
+    assert run_virtual(main())[-1] == "ROLLBACK_COMPLETED"
 
 
 def test_a_way_back_began_when_the_update_did() -> None:

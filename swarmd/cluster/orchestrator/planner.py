@@ -70,7 +70,7 @@ class Orchestrator(Planner):
         """Return the next changes that bring the tasks of the service `key` closer to its spec.
 
         Waiting replacements are released and ended tasks replaced first. The rest is planned after
-        these changes are stored. During an update that monitors its tasks, a failure is counted
+        these changes are stored. While an update waits for a new task to run, it acts on a failure
         before the failed task is replaced: after a rollback, the new task must be made from the
         former spec.
         """
@@ -91,6 +91,8 @@ class Orchestrator(Planner):
         if update_first or not changes.all:
             run = _reconcile(changes, tasks, run, purge=0 <= memo.version != version)
             memo = Memo(run, version)
+        else:
+            memo = Memo(rollout.observe(changes, run), memo.version)
         if update_first and not changes.all:
             _replace_ended(changes, wanted)
         return Plan(changes=changes.all, wake_at=changes.wake_at, memo=memo)
@@ -214,7 +216,7 @@ def _matters(event: Event, task: api.Task, view: View) -> bool:
     """True when the service must be planned again after this change of a task."""
     old = event.old
     if event.action is Action.DELETE:
-        return is_wanted(task)
+        return is_wanted(task) or not has_ended(task)  # a replacement may wait for its end
     if event.action is Action.CREATE or not isinstance(old, api.Task):
         return task.desired_state < _State.RUNNING
     if old.desired_state != task.desired_state:

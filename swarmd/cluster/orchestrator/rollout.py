@@ -113,12 +113,10 @@ def advance(changes: ServiceChanges, run: Run | None, places: TasksByPlace) -> R
             return None
     config = Config.of(service)
     made = _Made(run, changes.view)
-    run = _observe(run, made, changes.now)
-    if config.action != _Action.CONTINUE:
-        run = _count_failures(run, config, made)
-        if _as_float32(len(run.failed) / run.total) > config.ratio:
-            _act_on_failure(changes, config, run.failed[-1])
-            return run  # wait until the new status is stored
+    run = _take_note(run, config, made, changes.now)
+    if run.failed and _as_float32(len(run.failed) / run.total) > config.ratio:
+        _act_on_failure(changes, config, run.failed[-1])
+        return run  # wait until the new status is stored
     run = _go_on(changes, run, config, places)
     if _is_unheard(made, changes.view):
         changes.wake(changes.now + UNHEARD_SECONDS)
@@ -128,6 +126,21 @@ def advance(changes: ServiceChanges, run: Run | None, places: TasksByPlace) -> R
         # Without that status, a task that reaches RUNNING does not cause a new plan.
         changes.wake(changes.now + QUIET_UPDATE_SECONDS)
     return _finish(changes, run, config)
+
+
+def observe(changes: ServiceChanges, run: Run | None) -> Run | None:
+    """Return the update's progress with the new tasks that have started or failed; change nothing.
+
+    For plans that do not call `advance`: a failed task may be deleted before the next one does.
+    """
+    if run is None or run.spec != changes.service.spec:
+        return run
+    return _take_note(run, Config.of(changes.service), _Made(run, changes.view), changes.now)
+
+
+def _take_note(run: Run, config: Config, made: _Made, now: float) -> Run:
+    run = _note_starts(run, made, now)
+    return run if config.action == _Action.CONTINUE else _count_failures(run, config, made)
 
 
 def _as_float32(number: float) -> float:
@@ -253,7 +266,7 @@ class _Made:
         self.states = {id: task.status.state for id, task in self.tasks.items()}
 
 
-def _observe(run: Run, made: _Made, now: float) -> Run:
+def _note_starts(run: Run, made: _Made, now: float) -> Run:
     """Return the update's progress with the start times of new tasks that run now."""
     fresh = {
         id: min(reported_at(made.tasks[id]), now)
