@@ -16,7 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.base.aio import Lane
+from swarmd.base.aio import Lane, until
 from swarmd.base.clock import Clock, SystemClock
 from swarmd.base.errors import Unavailable
 from swarmd.cluster.audit import OK, Entry, Kept
@@ -30,9 +30,10 @@ from swarmd.rpc.peer import Peer
 log = logging.getLogger(__name__)
 T = TypeVar("T")
 
-# Seconds after a write in which further entries are only collected. A write takes two flushes, and
-# many nodes may join at once.
+# Seconds after a write in which entries about joining nodes are only collected. A write takes two
+# flushes, and many nodes may join at once. Any other entry ends the pause.
 PAUSE_SECONDS = 0.25
+_OF_JOINS = ("node-join", "node-register")
 # Seconds until entries that could not be written are tried again.
 RETRY_SECONDS = 10.0
 # Nodes joined with one token that get an entry at once; after these, one per `JOIN_SECONDS`. The
@@ -86,6 +87,7 @@ class AuditLog:
         self._pending: list[Entry] = []
         self._written = 0  # number of the last line that is not pending any more
         self._more = asyncio.Event()
+        self._urgent = asyncio.Event()
         self._asking: dict[str, list[Peer]] = {}
         self._joins = EntryRate(joins_burst, JOIN_SECONDS)
 
@@ -100,6 +102,8 @@ class AuditLog:
         if self._lane is not None:
             self._pending.append(entry)
             self._more.set()
+            if entry.action not in _OF_JOINS:
+                self._urgent.set()
 
     def asking(self, object_id: str, peer: object) -> AbstractContextManager[None]:
         """Name the caller `peer` in all entries about this object that a `with` block causes.
@@ -135,8 +139,9 @@ class AuditLog:
             while True:
                 await self._more.wait()
                 self._more.clear()
+                self._urgent.clear()
                 if await self._write(lane, files):
-                    await asyncio.sleep(PAUSE_SECONDS)
+                    await until(self._urgent, PAUSE_SECONDS)
                 else:
                     await asyncio.sleep(RETRY_SECONDS)
                     self._more.set()
@@ -186,7 +191,7 @@ class AuditLog:
 
         Only joins and registrations of nodes are left out: those above the limit (`joins_burst`).
         """
-        if entry.action not in ("node-join", "node-register"):
+        if entry.action not in _OF_JOINS:
             return entry.detail
         # The detail of a join names the token.
         kind = entry.detail if entry.action == "node-join" else entry.action

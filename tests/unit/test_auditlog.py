@@ -105,7 +105,7 @@ async def test_a_restart_neither_repeats_nor_loses_entries(tmp_path: Path) -> No
     assert shown(tmp_path / "audit") == HISTORY + more
 
 
-async def test_entries_that_follow_a_write_are_written_together_or_when_they_are_read(
+async def test_joins_after_a_write_wait_for_a_reader_or_another_entry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(auditlog, "PAUSE_SECONDS", 3600.0)
@@ -113,13 +113,16 @@ async def test_entries_that_follow_a_write_are_written_together_or_when_they_are
     async with following(tmp_path / "audit", world) as audit:
         audit.note("first", "")
         await eventually(lambda: not audit._pending)
-        for action in ("second", "third"):
+        for action in ("node-join", "node-register"):
             audit.note(action, "")
             await asyncio.sleep(0)
         assert len(audit._pending) == 2
         readers = [audit.read(lambda kept: len(kept.lines)) for _ in range(2)]
         assert await asyncio.gather(*readers) == [3, 3]
-    assert [action for action, _, _ in shown(tmp_path / "audit")] == ["first", "second", "third"]
+        audit.note("token-rotate", "")
+        await eventually(lambda: not audit._pending)
+    actions = [action for action, _, _ in shown(tmp_path / "audit")]
+    assert actions == ["first", "node-join", "node-register", "token-rotate"]
 
 
 async def test_the_first_manager_needed_no_token(tmp_path: Path) -> None:
