@@ -26,7 +26,7 @@ from swarmd.cluster.housekeeping.rolemanager import (
 from swarmd.cluster.housekeeping.signer import SignExternally
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.names import MANAGER_ROLE
-from swarmd.cluster.store import Event, Store
+from swarmd.cluster.store import Batch, Event, Store
 from swarmd.manager.addressrequests import HAND_OVER_SECONDS, AddressRequests
 from swarmd.manager.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer, NodeCA, StoreAuthorizer
@@ -373,18 +373,34 @@ class Manager:
         """Replace connections after a change of our certificate, our roots or our address.
 
         Connections keep the credentials they were made with, and those from an old address would
-        hang for a while.
+        hang for a while. Other managers close those with our old certificate at the end of a root
+        rotation, so a change of the cluster is noticed immediately.
         """
         used = self.credentials(), self.address.known
-        with changes(self.raft.subscribe) as changed:
+        with changes(self._subscribe_to_cluster) as changed:
             while True:
                 await until(changed, CREDENTIALS_SECONDS)
                 changed.clear()
                 now = self.credentials(), self.address.known
                 if now != used:
                     used = now
+                    self._server.check_roots()
                     await self._peers.refresh()
                     await self.leadership.refresh()
+
+    def _subscribe_to_cluster(self, callback: Callable[[], None]) -> Callable[[], None]:
+        """Call `callback` after changes of leader, members or the cluster object."""
+
+        def hear(batch: Batch) -> None:
+            if api.Cluster in batch.kinds:
+                callback()
+
+        def unsubscribe() -> None:
+            for end in ends:
+                end()
+
+        ends = self.raft.subscribe(callback), self.store.subscribe(hear)
+        return unsubscribe
 
     async def hand_over(self) -> None:
         """Before an orderly stop, hand leadership over, so that no election timeout has to pass.

@@ -3,6 +3,8 @@
 The manager port checks a caller only when a call begins. But a stream of Watch reports every change
 of the store, including secrets, and lasts as long as its connection. It may be open on another
 manager than the one that removes the node.
+
+The end of a root rotation is reported to the port here, too, before any call can read its result.
 """
 
 from __future__ import annotations
@@ -46,6 +48,7 @@ class Removals:
 
     def _hear(self, batch: Batch) -> None:
         if batch.restored or api.Cluster in batch.kinds:
+            self._server.check_roots()
             before, self._removed = self._removed, self._listed()
             for node_id in sorted(self._removed - before):
                 self._end(node_id, "was removed from swarm", lambda method: True)

@@ -1,8 +1,9 @@
 """The TLS side of port 2377: accepts connections with and without a client certificate.
 
 Nodes join without a certificate and later work with one, on the same port. Each new connection uses
-the current credentials, so certificates and roots can change without a restart. Connections refused
-here are counted, and logged up to a limit, before any call is read.
+the current credentials, so certificates and roots can change without a restart. A connection ends
+when its root is no longer trusted. Connections refused here are counted, and logged up to a limit,
+before any call is read.
 
 See docs/reference/front.md#one-port-optional-certificates.
 """
@@ -26,6 +27,7 @@ from swarmd.base.places import Places, network_of
 from swarmd.base.tlslink import RECORD_BYTES_MAX, RECORD_HEAD_BYTES, HandshakeEnded, TlsLink
 from swarmd.cluster.model import names
 from swarmd.rpc import address
+from swarmd.rpc.anchors import Anchors
 from swarmd.rpc.crowd import (
     MANAGER_ALLOWANCE,
     STRANGER_ALLOWANCE,
@@ -201,6 +203,7 @@ class Front:
         )
         self._used: Credentials | None = None
         self._context: ssl.SSLContext | None = None
+        self._anchors: Anchors | None = None
         self._changed = asyncio.Event()
 
     async def listen(self, addresses: Sequence[str]) -> None:
@@ -308,7 +311,10 @@ class Front:
             except ValueError as error:
                 self._refuse(link, "certificate", error)
                 return
-            link.work = None
+            if link.tls.context is not self._context and not self._is_trusted(link):
+                self._refuse(link, "certificate", "its root was dropped during the handshake")
+                return
+            link.subject, link.work = subject, None
             if self._newcomers.proved(link.host, self._clock.monotonic()):
                 self._delay(link.host, link.remote_addr)
         crowd, peer = self._crowd_of(subject, link)
@@ -366,7 +372,10 @@ class Front:
         link.finish()
 
     def context(self) -> ssl.SSLContext:
-        """Return the TLS settings for the current credentials."""
+        """Return the TLS settings for the current credentials.
+
+        If these lack a root that was trusted before, the connections that depend on it are closed.
+        """
         credentials = self._credentials()
         if self._context is None or credentials != self._used:
             try:
@@ -375,8 +384,27 @@ class Front:
                 if self._context is None:
                     raise
                 log.error("new credentials cannot be used, keeping the old: %s", error)
+            else:
+                self._trust(Anchors(credentials, self._clock.now()))
             self._used = credentials
         return self._context
+
+    def check_roots(self) -> None:
+        """Use changed credentials now, without waiting for the next connection."""
+        self.context()
+
+    def _trust(self, anchors: Anchors) -> None:
+        before, self._anchors = self._anchors, anchors
+        if before is None or before.keys <= anchors.keys:
+            return
+        ended = [one for one in self._links if one.subject and not self._is_trusted(one)]
+        for link in ended:
+            link.dismiss()
+        if ended:
+            log.info("closed %d connections whose root is no longer trusted", len(ended))
+
+    def _is_trusted(self, link: Visitor) -> bool:
+        return self._anchors is not None and self._anchors.cover(link.tls, self._clock.now())
 
 
 class Visitor(TlsLink):
@@ -391,6 +419,7 @@ class Visitor(TlsLink):
         "places",
         "remote_addr",
         "rest",
+        "subject",
         "work",
     )
 
@@ -404,6 +433,8 @@ class Visitor(TlsLink):
         """Where the connection is counted."""
         self.work: StrangerWork | None = None
         """Limits what the client may send until it has shown a certificate."""
+        self.subject: ShownSubject | None = None
+        """From the client's certificate, once it is verified."""
         self.is_manager = False
         """True once the client has shown a manager's certificate."""
         self.rest = b""
@@ -483,6 +514,12 @@ class Visitor(TlsLink):
         """
         self.dropped = why
         self.abort()
+
+    def dismiss(self) -> None:
+        """Close the connection with a GOAWAY, so that the client opens another. Calls fail."""
+        if self.line is not None:
+            self.line.goodbye()
+        self.finish()
 
     def greeted(self) -> None:
         """Tell the manager port (`Front`) that the TLS handshake has begun."""

@@ -182,6 +182,11 @@ class Server:
         """
         return self._calls.end(wanted, error or Unavailable(_BYE))
 
+    def check_roots(self) -> None:
+        """Read the credentials now, and close the connections of roots that they no longer have."""
+        if self._front is not None:
+            self._front.check_roots()
+
     def broke(self, error: InvariantViolation) -> None:
         """Let `run` raise `error`, because a handler found a bug."""
         if self._broken is not None and not self._broken.done():

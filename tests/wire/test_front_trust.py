@@ -61,7 +61,7 @@ async def served_serial(server: Server) -> int:
     return serial
 
 
-async def test_new_certificate_and_roots_are_used_at_once_and_old_connections_live() -> None:
+async def test_new_certificate_and_roots_are_used_at_once() -> None:
     old, new = Root(), Root()
     first, second = old.issue("m1", "swarm-manager"), new.issue("m1", "swarm-manager")
     current = [first]
@@ -74,11 +74,13 @@ async def test_new_certificate_and_roots_are_used_at_once_and_old_connections_li
             current[0] = trusting(first, old, new)
             async with dialled(server, trusting(new.issue("w2"), old)) as early:
                 await beat(early)
+            await beat(kept)
             current[0] = second
             assert await served_serial(server) == serial_of_pem(second)
             async with dialled(server, new.issue("w3")) as late:
                 await beat(late)
-            await beat(kept)
+            with pytest.raises(Unavailable):
+                await beat(kept)
             with pytest.raises(Unavailable):
                 async with dialled(server, trusting(old.issue("w4"), new)) as too_late:
                     await beat(too_late)

@@ -98,12 +98,25 @@ class Port:
         self.network, self.handlers, self.credentials = network, handlers, credentials
         self.process, self.context = PROCESS.get(), contextvars.copy_context()
         self.ports = _Sockets(self.process)
+        self._roots_pem = credentials().roots_pem
 
     async def listen(self, addresses: Sequence[str]) -> None:
         self.process.port, self.ports.addresses = self, addresses
 
     def changed(self) -> None:
         """Do nothing: `finish_calls` does not wait for the end of calls."""
+
+    def check_roots(self) -> None:
+        """Close the connections whose certificates the current roots do not verify."""
+        ours, now = self.credentials(), self.network.clock.now() // 60 * 60
+        for connection in list(self.network.connections):
+            shown = connection.cert_pem
+            if connection.port is self and shown and ours.roots_pem != self._roots_pem:
+                try:
+                    _verified(shown, ours, now)
+                except Disconnected:
+                    connection.end_server()
+        self._roots_pem = ours.roots_pem
 
     async def finish_calls(self, seconds: float) -> None:
         await asyncio.sleep(self.network.latency())
@@ -224,7 +237,7 @@ class Connection:
 
     def __init__(self, client: Client, port: Port, peer: PeerConnection) -> None:
         self.network, self.client, self._addr = client.network, client.process, client.addr
-        self.port, self.peer = port, peer
+        self.port, self.peer, self.cert_pem = port, peer, client.credentials.cert_pem
         self.loop, self.latency = asyncio.get_running_loop(), self.network.latency()
         self.up = Pipe(self, self.client, port.process)
         self.down = Pipe(self, port.process, self.client)
