@@ -277,7 +277,7 @@ async def test_pieces_that_do_not_belong_together(change: Callable[[Any], None],
     pieces = list(requests_for(snapshot(b"s" * 900), 500))
     change(pieces[1])
     with pytest.raises(SwarmError) as caught:
-        await desk.service.stream_raft_message(stream(pieces), PEER)
+        await desk.service.stream_raft_message(stream(pieces), SENDER)
     assert (caught.value.code, caught.value.message) == (Code.INVALID_ARGUMENT, text)
     assert desk.node.stepped == []
 
@@ -286,7 +286,7 @@ async def test_two_ordinary_messages_in_one_stream() -> None:
     desk = Desk()
     twice = [*requests_for(message()), *requests_for(message())]
     with pytest.raises(SwarmError, match="Raft message chunk is not of type 7"):
-        await desk.service.stream_raft_message(stream(twice), PEER)
+        await desk.service.stream_raft_message(stream(twice), SENDER)
     assert desk.node.stepped == []
 
 

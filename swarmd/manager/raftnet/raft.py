@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import AsyncIterable, Callable
 from contextlib import aclosing
 
@@ -21,8 +22,10 @@ from swarmd.base.errors import (
     InvalidArgument,
     NotFound,
     PermissionDenied,
+    ResourceExhausted,
     SwarmError,
 )
+from swarmd.base.limits import MIB
 from swarmd.manager.raftnet.transport import Peers
 from swarmd.manager.raftnode import NotMember, RaftNode
 from swarmd.rpc.peer import Peer
@@ -32,6 +35,13 @@ log = logging.getLogger(__name__)
 
 NOT_YET_MEMBER = "raft: node is not yet part of a raft cluster"
 OPENING_SECONDS = 1.0  # well under the 2 s that senders give a message
+# Maximum bytes of unfinished snapshots in memory, of all senders together. It is the size of the
+# largest protobuf message. The stream that exceeds it is refused.
+streams_bytes_max = 2048 * MIB
+# The same for senders that are not in the member list, such as a leader that joined recently.
+unlisted_bytes_max = 512 * MIB
+# Maximum messages of one node that wait until their sender is reached. Further ones are ignored.
+searches_per_node_max = 8
 _ASKS_VOTE = (raftpb.MsgVote, raftpb.MsgPreVote)
 
 
@@ -55,13 +65,15 @@ class RaftService:
         self._peers = peers
         self._opened = opened
         self._is_manager = is_manager
+        self._held = Counter[bool]()  # bytes of streams, by whether the sender is a listed member
+        self._searches = Counter[str]()  # by node id
 
     async def process_raft_message(
         self, request: api.ProcessRaftMessageRequest, peer: Peer
     ) -> api.ProcessRaftMessageResponse:
         """Receive one Raft message from another member."""
-        if request.HasField("message"):
-            await self._receive(request.message, peer)
+        if request.HasField("message") and await self._accepts(request.message, peer):
+            await self._take_when_open(request.message)
         return api.ProcessRaftMessageResponse()
 
     def process_raft_message_at_once(
@@ -79,12 +91,45 @@ class RaftService:
     ) -> api.StreamRaftMessageResponse:
         """Receive one Raft message, which may be a snapshot in several pieces.
 
-        Raises `InvalidArgument` if the pieces do not match.
+        The sender is checked before a second piece is read. Raises `InvalidArgument` if the pieces
+        do not match, `ResourceExhausted` if streams hold too much memory.
         """
-        message = await assemble(requests)
-        if message is not None:
-            await self._receive(message, peer)
+        async with aclosing(as_generator(requests)) as received:
+            async for request in received:
+                if request.HasField("message"):
+                    if await self._accepts(request.message, peer):
+                        await self._assemble(request.message, received, peer)
+                        await self._take_when_open(request.message)
+                    break
         return api.StreamRaftMessageResponse()
+
+    async def _assemble(
+        self, first: raftpb.Message, rest: AsyncIterable[api.StreamRaftMessageRequest], peer: Peer
+    ) -> None:
+        """Append the data of all further pieces to the snapshot in `first`."""
+        is_listed = self._node.membership.get(getattr(first, "from")) is not None
+        more, held = bytearray(), first.ByteSize()
+        try:
+            self._hold(held, is_listed)
+            async for request in rest:
+                _check_piece(request.message, first)
+                self._needs_search(first, peer)  # raises if the sender has lost its rights
+                data = request.message.snapshot.data
+                held += len(data)
+                self._hold(len(data), is_listed)
+                more += data
+        finally:
+            self._held[is_listed] -= held
+        self._needs_search(first, peer)
+        if more:
+            first.snapshot.data += more
+
+    def _hold(self, size: int, is_listed: bool) -> None:
+        """Count bytes that a stream keeps. Raises `ResourceExhausted` after counting too many."""
+        self._held[is_listed] += size
+        is_full = not is_listed and self._held[False] > unlisted_bytes_max
+        if is_full or self._held.total() > streams_bytes_max:
+            raise ResourceExhausted("raft: too many bytes of unfinished snapshots")
 
     async def resolve_address(
         self, request: api.ResolveAddressRequest, peer: object
@@ -101,9 +146,19 @@ class RaftService:
             raise NotFound(f"member {request.raft_id:x} not found")
         return api.ResolveAddressResponse(addr=member.addr)
 
-    async def _receive(self, message: raftpb.Message, peer: Peer) -> None:
-        if self._needs_search(message, peer) and not await self._is_found(message):
-            return
+    async def _accepts(self, message: raftpb.Message, peer: Peer) -> bool:
+        """Check the sender. False if its message is to be ignored; raises as `_needs_search`."""
+        if not self._needs_search(message, peer):
+            return True
+        if self._searches[peer.node_id] >= searches_per_node_max:
+            return False
+        self._searches[peer.node_id] += 1
+        try:
+            return await self._is_found(message)
+        finally:
+            self._searches -= Counter([peer.node_id])  # also deletes an entry of zero
+
+    async def _take_when_open(self, message: raftpb.Message) -> None:
         # The leader's first messages may arrive before its answer to Join. If they were lost, it
         # would repeat them only after a heartbeat.
         if not self._opened.is_set():
@@ -162,32 +217,12 @@ class RaftService:
         return True
 
 
-async def assemble(
-    requests: AsyncIterable[api.StreamRaftMessageRequest],
-) -> raftpb.Message | None:
-    """Return the message that a stream carries in one or several pieces; None without any.
-
-    Raises `InvalidArgument` if the pieces do not match.
-    """
-    message: raftpb.Message | None = None
-    pieces: list[bytes] = []
-    async with aclosing(as_generator(requests)) as received:
-        async for request in received:
-            piece = request.message
-            if message is None:
-                if not request.HasField("message"):
-                    continue
-                message = piece
-                pieces.append(piece.snapshot.data)
-                continue
-            if piece.index != message.index:
-                raise InvalidArgument(
-                    f"Raft message chunk with index {piece.index} is different from the "
-                    f"previously received raft message index {message.index}"
-                )
-            if {piece.type, message.type} != {raftpb.MsgSnap}:
-                raise InvalidArgument(f"Raft message chunk is not of type {raftpb.MsgSnap}")
-            pieces.append(piece.snapshot.data)
-    if message is not None and len(pieces) > 1:
-        message.snapshot.data = b"".join(pieces)
-    return message
+def _check_piece(piece: raftpb.Message, first: raftpb.Message) -> None:
+    """Raise `InvalidArgument` unless `piece` continues the snapshot that begins with `first`."""
+    if piece.index != first.index:
+        raise InvalidArgument(
+            f"Raft message chunk with index {piece.index} is different from the "
+            f"previously received raft message index {first.index}"
+        )
+    if {piece.type, first.type} != {raftpb.MsgSnap}:
+        raise InvalidArgument(f"Raft message chunk is not of type {raftpb.MsgSnap}")
