@@ -295,15 +295,15 @@ async def test_two_ordinary_messages_in_one_stream() -> None:
 
 async def test_addresses_of_members() -> None:
     desk = Desk()
-    answer = await desk.service.resolve_address(api.ResolveAddressRequest(raft_id=2), None)
+    answer = await desk.service.resolve_address(api.ResolveAddressRequest(raft_id=2), PEER)
     assert answer.addr == "10.0.0.2:2377"
     for raft_id, text in ((3, "member 3 not found"), (0xABC, "member abc not found")):
         with pytest.raises(SwarmError) as caught:
-            await desk.service.resolve_address(api.ResolveAddressRequest(raft_id=raft_id), None)
+            await desk.service.resolve_address(api.ResolveAddressRequest(raft_id=raft_id), PEER)
         assert (caught.value.code, caught.value.message) == (Code.NOT_FOUND, text)
     desk.node.id = 0
     with pytest.raises(SwarmError) as caught:
-        await desk.service.resolve_address(api.ResolveAddressRequest(raft_id=2), None)
+        await desk.service.resolve_address(api.ResolveAddressRequest(raft_id=2), PEER)
     assert caught.value.code is Code.FAILED_PRECONDITION
     assert caught.value.message == "raft: node is not yet part of a raft cluster"
 

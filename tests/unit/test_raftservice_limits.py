@@ -94,3 +94,13 @@ def test_few_messages_of_one_node_wait_for_a_search(monkeypatch: pytest.MonkeyPa
             assert len(desk.node.stepped) == rounds * raft.searches_per_node_max
 
     run_virtual(test())
+
+
+async def test_a_former_manager_gets_no_addresses_while_a_leader_is_known() -> None:
+    desk, request = Desk(), api.ResolveAddressRequest(raft_id=1)
+    desk.former |= {PEER.node_id, SENDER.node_id}
+    with pytest.raises(PermissionDenied, match="node joiner is not a manager any more"):
+        await desk.service.resolve_address(request, PEER)
+    assert (await desk.service.resolve_address(request, SENDER)).addr, "it is still a member"
+    desk.node.leads = False
+    assert (await desk.service.resolve_address(request, PEER)).addr, "it may have been promoted"

@@ -132,19 +132,32 @@ class RaftService:
             raise ResourceExhausted("raft: too many bytes of unfinished snapshots")
 
     async def resolve_address(
-        self, request: api.ResolveAddressRequest, peer: object
+        self, request: api.ResolveAddressRequest, peer: Peer
     ) -> api.ResolveAddressResponse:
         """Return the address of the member with the requested raft id.
 
-        Raises `NotFound`, and `FailedPrecondition` while this node is not a member itself.
+        Raises `NotFound`, `FailedPrecondition` while this node is not a member itself, and
+        `PermissionDenied` for a former manager.
         """
         if not self._node.id:
             raise FailedPrecondition(NOT_YET_MEMBER)
+        if self.is_former_manager(peer.node_id):
+            raise PermissionDenied(f"node {peer.node_id} is not a manager any more")
         members = self._node.membership
         member = members.get(request.raft_id) or members.expected(request.raft_id)
         if member is None:
             raise NotFound(f"member {request.raft_id:x} not found")
         return api.ResolveAddressResponse(addr=member.addr)
+
+    def is_former_manager(self, node_id: str) -> bool:
+        """True if a node is neither a manager by its stored role nor a member.
+
+        False while no leader is known. This manager may then lack the entries that promoted the
+        node, and may need that node to get them.
+        """
+        if self._is_manager(node_id) or self._node.membership.of_node(node_id) is not None:
+            return False
+        return self._node.leader() is not None
 
     async def _accepts(self, message: raftpb.Message, peer: Peer) -> bool:
         """Check the sender. False if its message is to be ignored; raises as `_needs_search`."""
