@@ -25,7 +25,7 @@ from swarmd.cluster.housekeeping.rolemanager import (
 )
 from swarmd.cluster.housekeeping.signer import SignExternally
 from swarmd.cluster.model.defaults import ClusterStart
-from swarmd.cluster.model.names import MANAGER_ROLE
+from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.store import Batch, Event, Store
 from swarmd.manager.addressrequests import HAND_OVER_SECONDS, AddressRequests
 from swarmd.manager.auditlog import AuditLog
@@ -142,6 +142,7 @@ class Manager:
         self._broker = Broker(self.store, entropy)
         self._joining = self._make_joining()
         self._authorizer = StoreAuthorizer(self.store, config.organization, self.raft.is_leader)
+        self._raft_service = RaftService(self.raft, self._peers, self._raft_open, self._is_manager)
         self._services = self._make_services()
         self.address = self._make_address()
         """The address in the member list, and the way to change it."""
@@ -150,10 +151,29 @@ class Manager:
         self._caller = self._own_caller("")
         self._watched: dict[int, StoreWatch] = {}
         self._caller_addr = ""
-        self._server = Server(
-            self._services, self.credentials, self._authorizer, self.leadership, clock=clock
-        )
+        self._server = self._make_server()
         self._stream_ender = Removals(self.store, self._server)
+
+    def _make_server(self) -> Server:
+        return Server(
+            self._services,
+            self.credentials,
+            self._authorizer,
+            self.leadership,
+            clock=self._clock,
+            role_now=self._role_now,
+        )
+
+    def _role_now(self, node_id: str, shown: str) -> str:
+        """Return the role whose limits apply to a certificate with the role `shown`; "" if removed.
+
+        A leader that was promoted recently needs a manager's limits to send its log. Until that has
+        arrived this manager knows no leader, and so takes no node for a former manager.
+        """
+        if self._authorizer.is_blacklisted(node_id):
+            return ""
+        is_demoted = shown == MANAGER_ROLE and self._raft_service.is_former_manager(node_id)
+        return WORKER_ROLE if is_demoted else shown
 
     def _make_joining(self) -> RaftMembershipService:
         joiner = self._config.joiner
@@ -196,7 +216,7 @@ class Manager:
             Control(needs),
             ResourceAllocator(self.committer, self._clock, self._entropy),
             Watch(self.store),
-            RaftService(self.raft, self._peers, self._raft_open, self._is_manager),
+            self._raft_service,
             self._joining,
             self._health,
         ]
@@ -288,7 +308,11 @@ class Manager:
         Raises `OSError` when the port cannot be opened, `CannotJoin`, `NotMember` once this
         manager is removed, and what the Raft member raises.
         """
-        unfollow = self._stream_ender.follow(), self._own_removal.follow()
+        unfollow = (
+            self._stream_ender.follow(),
+            self._own_removal.follow(),
+            self.raft.subscribe(self._server.regroup),
+        )
         try:
             async with Tasks() as tasks:
                 audit_ready = asyncio.Event()

@@ -1,4 +1,4 @@
-"""Ends the streams of nodes that were removed or demoted.
+"""Ends the streams and connections of nodes that were removed or demoted.
 
 The manager port checks a caller only when a call begins. But a stream of Watch reports every change
 of the store, including secrets, and lasts as long as its connection. It may be open on another
@@ -52,10 +52,12 @@ class Removals:
             before, self._removed = self._removed, self._listed()
             for node_id in sorted(self._removed - before):
                 self._end(node_id, "was removed from swarm", lambda method: True)
+            self._server.regroup(self._removed - before)
         if batch.restored or (api.Node in batch.kinds and any(map(_changes_role, batch.events))):
             before, self._managers = self._managers, self._stored_managers()
             for node_id in sorted(before - self._managers - self._removed):
                 self._end(node_id, "is not a manager any more", _is_for_managers)
+            self._server.regroup()
 
     def _end(self, node_id: str, reason: str, wanted: Callable[[Method], bool]) -> None:
         def is_its(method: Method, peer: Peer) -> bool:

@@ -1,19 +1,27 @@
 """The connections of each group of clients on the manager port: their limits and their memory.
 
 The groups are clients without a certificate (strangers), workers and managers. Each has its own
-limits, so that none can take the place of another. A certificate's role decides on the group;
-permissions are checked for each call.
+limits, so that none can take the place of another. A certificate's role decides on the group,
+unless its node was demoted or removed since. Permissions are checked for each call.
 """
 
 from __future__ import annotations
 
-from typing import Protocol
+from collections.abc import Callable
+from typing import Protocol, TypeAlias
 
 from msgspec import Struct
 
 from swarmd.base.places import Places
 from swarmd.rpc.http2.connection import Allowance
 from swarmd.rpc.http2.line import ServerConnection
+
+RoleNow: TypeAlias = Callable[[str, str], str]
+"""Takes the node id and role of a certificate; returns the role whose limits apply, "" for none."""
+
+# Seconds until a connection of a node that was demoted or removed is closed. Until then its calls
+# can get their refusals, and new ones have the lower limits.
+REGROUP_SECONDS = 1.0
 
 STRANGER_ALLOWANCE = Allowance(
     # A joining node makes one call at a time, with a few kilobytes. With these limits all strangers

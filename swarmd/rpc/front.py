@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 from msgspec import Struct
@@ -30,10 +30,12 @@ from swarmd.rpc import address
 from swarmd.rpc.anchors import Anchors
 from swarmd.rpc.crowd import (
     MANAGER_ALLOWANCE,
+    REGROUP_SECONDS,
     STRANGER_ALLOWANCE,
     WORKER_ALLOWANCE,
     Crowd,
     CrowdMember,
+    RoleNow,
     is_idle,
 )
 from swarmd.rpc.http2.line import CallHandlers, ServerConnection
@@ -168,7 +170,10 @@ class Front:
         clock: Clock,
         limits: Limits,
         refusals: Refusals,
+        *,
+        role_now: RoleNow,
     ) -> None:
+        self._role_now = role_now
         self._handlers = handlers
         self._credentials = credentials
         self._registry = registry
@@ -181,6 +186,7 @@ class Front:
         """Limits how long the data of workers and strangers may keep the event loop busy."""
         self._newcomers = Newcomers()
         self._links: set[Visitor] = set()
+        self._shown_managers: set[Visitor] = set()  # those with a manager's certificate
         # Each connection is counted in one of these groups at a time, in this order.
         self.silent = Places[CrowdMember](limits.silent_max, limits.silent_per_address_max)
         self._shaking = Places[CrowdMember](
@@ -314,10 +320,14 @@ class Front:
             if link.tls.context is not self._context and not self._is_trusted(link):
                 self._refuse(link, "certificate", "its root was dropped during the handshake")
                 return
-            link.subject, link.work = subject, None
+            link.subject = subject
+            if names.MANAGER_ROLE in subject.roles:
+                self._shown_managers.add(link)
+        crowd, peer = self._crowd_of(link)
+        if crowd is not self._strangers:
+            link.work = None
             if self._newcomers.proved(link.host, self._clock.monotonic()):
                 self._delay(link.host, link.remote_addr)
-        crowd, peer = self._crowd_of(subject, link)
         link.is_manager = crowd is self._managers
         if not self._place(link, crowd.places, peer):
             return
@@ -327,7 +337,7 @@ class Front:
             self._registry.drop(connection)
 
         allowance = crowd.allowance
-        if subject is None:
+        if crowd is self._strangers:
             allowance = replace(allowance, work=link.work)
             link.limit_unsent(allowance.untaken_bytes_max)
         line = ServerConnection(link, connection, self._handlers, allowance, lost, crowd.keep)
@@ -336,19 +346,39 @@ class Front:
         line.begin(self._limits.preface_seconds, lambda: link.fail(late))
         link.attach(line)
 
-    def _crowd_of(self, subject: ShownSubject | None, link: Visitor) -> tuple[Crowd, str]:
+    def _crowd_of(self, link: Visitor) -> tuple[Crowd, str]:
         """Return the group in which a connection is counted, and its client.
 
-        The client is a node id or, without a certificate, an IP address.
+        The client is a node id or, for strangers and removed nodes, an IP address.
         """
-        if subject is None:
-            return self._strangers, link.host
-        crowd = self._managers if names.MANAGER_ROLE in subject.roles else self._workers
-        return crowd, subject.node_id
+        if (subject := link.subject) is not None:
+            shown = names.MANAGER_ROLE if link in self._shown_managers else names.WORKER_ROLE
+            if role := self._role_now(subject.node_id, shown):
+                crowd = self._managers if role == names.MANAGER_ROLE else self._workers
+                return crowd, subject.node_id
+        return self._strangers, link.host
+
+    def regroup(self, removed: Collection[str]) -> None:
+        """End connections that belong to another group now, so that their clients open new ones.
+
+        Checks those with a manager's certificate, and those of the nodes `removed`.
+        """
+        links = self._links if removed else ()
+        theirs = {one for one in links if one.subject and one.subject.node_id in removed}
+        for link in self._shown_managers | theirs:
+            line, (crowd, _) = link.line, self._crowd_of(link)
+            if line is None or replace(line.allowance, work=None) == crowd.allowance:
+                continue
+            if crowd is self._managers:
+                line.goodbye()
+            else:
+                line.allowance = crowd.allowance
+                asyncio.get_running_loop().call_later(REGROUP_SECONDS, link.dismiss)
 
     def gone(self, link: Visitor, error: Exception | None) -> None:
         """Clean up after a connection has ended. If it was refused, count and log the reason."""
         self._links.discard(link)
+        self._shown_managers.discard(link)
         link.places.leave(link)
         _OPEN.dec()
         self.changed()

@@ -11,7 +11,7 @@ import asyncio
 import functools
 import itertools
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Coroutine, Sequence
 from contextlib import aclosing
 from typing import Any
 
@@ -23,6 +23,7 @@ from swarmd.base.clock import Clock, SystemClock
 from swarmd.base.errors import Code, Internal, InvariantViolation, SwarmError, Unavailable
 from swarmd.rpc import identity, methods
 from swarmd.rpc.authorize import authorize
+from swarmd.rpc.crowd import RoleNow
 from swarmd.rpc.front import Front, Limits, Refusals, granted
 from swarmd.rpc.http2.call import ServerCall
 from swarmd.rpc.http2.line import Answer
@@ -65,7 +66,9 @@ class Server:
         *,
         clock: Clock | None = None,
         front_limits: Limits | None = None,
+        role_now: RoleNow = lambda node_id, role: role,
     ) -> None:
+        self._role_now = role_now
         self._credentials = credentials
         self._clock = clock or SystemClock()
         self._limits = front_limits or granted(Limits())
@@ -131,6 +134,7 @@ class Server:
                 self._clock,
                 self._limits,
                 self.refusals,
+                role_now=self._role_now,
             )
             self._handlers.open(tasks, front.changed)
             try:
@@ -186,6 +190,11 @@ class Server:
         """Read the credentials now, and close the connections of roots that they no longer have."""
         if self._front is not None:
             self._front.check_roots()
+
+    def regroup(self, removed: Collection[str] = ()) -> None:
+        """Ask `role_now` again for connected managers, and for the nodes `removed`."""
+        if self._front is not None:
+            self._front.regroup(removed)
 
     def broke(self, error: InvariantViolation) -> None:
         """Let `run` raise `error`, because a handler found a bug."""

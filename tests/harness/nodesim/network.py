@@ -93,7 +93,12 @@ class Port:
     """Takes the place of `rpc.front.Front`. It listens on all addresses of its host."""
 
     def __init__(
-        self, network: Network, handlers: Any, credentials: Callable[[], Credentials], *_: object
+        self,
+        network: Network,
+        handlers: Any,
+        credentials: Callable[[], Credentials],
+        *_: object,
+        **__: object,
     ) -> None:
         self.network, self.handlers, self.credentials = network, handlers, credentials
         self.process, self.context = PROCESS.get(), contextvars.copy_context()
@@ -117,6 +122,9 @@ class Port:
                 except Disconnected:
                     connection.end_server()
         self._roots_pem = ours.roots_pem
+
+    def regroup(self, removed: object) -> None:
+        """Do nothing: connections have no limits here."""
 
     async def finish_calls(self, seconds: float) -> None:
         await asyncio.sleep(self.network.latency())
