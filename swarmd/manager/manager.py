@@ -26,7 +26,7 @@ from swarmd.cluster.housekeeping.rolemanager import (
 from swarmd.cluster.housekeeping.signer import SignExternally
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
-from swarmd.cluster.store import Batch, Event, Store
+from swarmd.cluster.store import Event, Store
 from swarmd.manager.addressrequests import HAND_OVER_SECONDS, AddressRequests
 from swarmd.manager.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer, NodeCA, StoreAuthorizer
@@ -106,6 +106,7 @@ class Manager:
         self._entropy = entropy
         self.store = Store()
         self._raft_open = asyncio.Event()
+        self._check_connections = asyncio.Event()
         self._peers = Peers(self._dial_manager, entropy, lambda peer: self._own_removal.hear(peer))
         self.raft = RaftNode(
             config.member_files,
@@ -397,11 +398,12 @@ class Manager:
         """Replace connections after a change of our certificate, our roots or our address.
 
         Connections keep the credentials they were made with, and those from an old address would
-        hang for a while. Other managers close those with our old certificate at the end of a root
-        rotation, so a change of the cluster is noticed immediately.
+        hang for a while.
         """
         used = self.credentials(), self.address.known
-        with changes(self._subscribe_to_cluster) as changed:
+        changed = self._check_connections
+        unsubscribe = self.raft.subscribe(changed.set)
+        try:
             while True:
                 await until(changed, CREDENTIALS_SECONDS)
                 changed.clear()
@@ -409,22 +411,18 @@ class Manager:
                 if now != used:
                     used = now
                     self._server.check_roots()
-                    await self._peers.refresh()
                     await self.leadership.refresh()
+                    await self._peers.refresh()
+        finally:
+            unsubscribe()
 
-    def _subscribe_to_cluster(self, callback: Callable[[], None]) -> Callable[[], None]:
-        """Call `callback` after changes of leader, members or the cluster object."""
+    def note_renewal(self) -> None:
+        """Replace the connections to other managers now, because the node has a new certificate.
 
-        def hear(batch: Batch) -> None:
-            if api.Cluster in batch.kinds:
-                callback()
-
-        def unsubscribe() -> None:
-            for end in ends:
-                end()
-
-        ends = self.raft.subscribe(callback), self.store.subscribe(hear)
-        return unsubscribe
+        Other managers close those with the old one when a root rotation ends, which may be as soon
+        as this node has opened its next session.
+        """
+        self._check_connections.set()
 
     async def hand_over(self) -> None:
         """Before an orderly stop, hand leadership over, so that no election timeout has to pass.

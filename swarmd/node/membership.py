@@ -564,5 +564,7 @@ class Membership:
             return
         self._root_pem = self._granted.root_pem
         self._newest = outcome.identity
+        if self.manager is not None:
+            self.manager.note_renewal()
         self._role_changed.set()
         self._agent.tls_changed(self._root_pem)

@@ -147,7 +147,7 @@ def test_a_removed_member_that_goes_on_ends_when_its_node_is_promoted_again(tmp_
 def test_a_member_takes_a_workers_certificate_only_after_its_removal(tmp_path: Path) -> None:
     """The manager of a forced cluster issues such certificates to members of a healthy majority."""
     kit, raft = Kit(tmp_path, MANAGER_ROLE), Raft()
-    manager: Any = SimpleNamespace(raft=raft)
+    manager: Any = SimpleNamespace(raft=raft, note_renewal=lambda: None)
     kit.node.manager = manager
     kit.offered = WORKER_ROLE
 
