@@ -68,12 +68,14 @@ class Browser:
     """
 
     def __init__(self, host: Host | None = None, options: Sequence[str] = ()) -> None:
-        """Prepare a browser on `host`, or on this machine if that is None.
+        """Prepare a browser on `host`, or on this machine and without any network if that is None.
 
         `options` are passed to Chromium, in addition to the usual ones.
         """
         self._host = host
         self._options = [*OPTIONS, *options]
+        if host is None:  # Chromium looks up its maker's hosts, and this machine may have a route
+            self._options.append("--host-resolver-rules=MAP * ~NOTFOUND")
         self._stack = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
