@@ -107,8 +107,13 @@ def test_a_rotation_moves_both_kinds_of_workers(lan: Lan) -> None:
         assert join(worker, mixed, manager).stderr.strip() == BAD_TOKEN
         assert join(worker, new_token, manager).returncode == 0
         # All changes survive a restart of all nodes.
-        for node in (manager, engine, worker):
-            node.restart()
+        # The workers stop first: later they could be in the middle of a handshake.
+        wait_ready(manager, "m", "e", "w")
+        for node in (engine, worker):
+            assert node.stop() == 0
+        manager.restart()
+        for node in (engine, worker):
+            node.start()
         wait_ready(manager, "m", "e", "w")
         assert trusted(manager) == root
         assert "refused connection" not in manager.log  # no node caused an error
