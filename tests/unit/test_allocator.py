@@ -657,6 +657,25 @@ class TestPorts:
         found = [(port.published_port, port.target_port) for port in service.endpoint.ports]
         assert found == expected
 
+    @pytest.mark.parametrize(
+        ("published", "state", "reason"),
+        [
+            (65_535, api.TaskState.PENDING, ""),
+            (65_536, api.TaskState.NEW, "published port 65536 is not in the range 1 to 65535"),
+        ],
+    )
+    def test_a_task_waits_if_its_published_port_is_too_high(
+        self, lab: Lab, published: int, state: int, reason: str
+    ) -> None:
+        service = api.Service(id="s")
+        service.spec.endpoint.ports.add(published_port=published, target_port=80)
+        lab.change(lambda tx: [tx.create(service), tx.create(api.Task(id="t", service_id="s"))])
+        lab.settle()
+        stored, task = lab.store.view().get(api.Service, "s"), lab.store.view().get(api.Task, "t")
+        assert stored is not None and task is not None
+        assert (task.status.state, task.status.err) == (state, reason)
+        assert stored.HasField("endpoint") == (not reason)
+
 
 class TestNewLeader:
     def test_what_is_held_stays_and_nothing_is_given_twice(self, lab: Lab) -> None:

@@ -21,6 +21,8 @@ from swarmd.cluster.model.resources import Port
 
 # Range of the published ports that are chosen for services that name none.
 PORTS = Span(30_000, 32_767)
+# Highest port number. A service that asks for a higher published port gets no endpoint.
+port_max = 65_535
 # Maximum entries in `Cursors.recent`. At the limit they are moved to `Cursors.addresses`, and the
 # entries of deleted networks are dropped.
 recent_max = 256
@@ -151,8 +153,10 @@ class Desk:
     def take_port(self, protocol: int, wanted: int = 0) -> int:
         """Take the published port `wanted`, or the next free one if it is 0. Returns the port.
 
-        Raises CannotAllocate if `wanted`, or every port, is in use.
+        Raises CannotAllocate if `wanted`, or every port, is in use, or if `wanted` is too high.
         """
+        if wanted > port_max:
+            raise CannotAllocate(f"published port {wanted} is not in the range 1 to {port_max}")
         number: int | None = wanted
         if not wanted:
             number = next_number(
