@@ -66,7 +66,7 @@ class StockEngine:
             return web.json_response(body)
         if path == "/events":
             return await self.events(request)
-        if path == "/networks":
+        if path in ("/networks", "/networks/"):
             return web.json_response(self.networks)
         if path == "/networks/create":
             self.bodies.append(await request.json())
@@ -156,6 +156,11 @@ def a_manager() -> FakeBackend:
 def names(networks: list[dict[str, Any]]) -> list[str]:
     """Return the names of networks."""
     return [network["Name"] for network in networks]
+
+
+async def test_the_list_is_the_same_with_a_trailing_slash(tmp_path: Path) -> None:
+    async with both(tmp_path) as (rest, _):
+        assert names(await rest.get("/v1.41/networks/")) == ["net1", "ingress", "bridge"]
 
 
 async def test_without_engine_the_cluster_is_all_there_is(tmp_path: Path) -> None:

@@ -307,6 +307,7 @@ async def _prune_cluster(context: Context, filters: Filters, until: int | None) 
 
 ROUTES: Table = {
     ("GET", "/networks"): list_networks,
+    ("GET", "/networks/"): list_networks,
     ("GET", "/networks/*"): inspect,
     ("POST", "/networks/create"): create,
     ("POST", "/networks/prune"): prune,
