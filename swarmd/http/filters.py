@@ -106,11 +106,11 @@ def _read_values(items: object) -> list[str]:
         return []
     if isinstance(items, dict):
         for flag in items.values():
-            if not isinstance(flag, bool):
+            if flag is not None and not isinstance(flag, bool):
                 raise _wrong(flag, "bool")
         return list(items)
-    if isinstance(items, list) and all(isinstance(item, str) for item in items):
-        return items
+    if isinstance(items, list) and all(item is None or isinstance(item, str) for item in items):
+        return [item or "" for item in items]  # Go reads null as an empty string
     raise _wrong(items, "map[string]bool")
 
 

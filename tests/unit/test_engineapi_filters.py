@@ -64,6 +64,11 @@ def test_junk_is_refused_as_the_clients_time_did(text: str, why: str) -> None:
     assert len(Filters.parse("")) == len(Filters.parse("null")) == 0
 
 
+def test_null_is_an_empty_value_or_a_flag() -> None:
+    assert Filters.parse('{"name":[null,"a"]}').get("name") == ["", "a"]
+    assert Filters.parse('{"name":{"a":null}}').get("name") == ["a"]
+
+
 def test_unknown_keys_are_named() -> None:
     stored = (partial(stored_filters, keys=keys) for keys in (SECRET_KEYS, CONFIG_KEYS))
     for convert in (node_filters, *stored, NetworkFilter):
