@@ -212,6 +212,7 @@ async def test_the_last_lists_error_is_the_answer() -> None:
         ("1795278386.5", 1795278386_500000000),
         ("1795278386.085438649", 1795278386_085438649),
         ("1.0000000019", 1_000000001),
+        ("+1", 1_000000000),
         ("-5", -5_000000000),
     ],
 )
@@ -219,7 +220,7 @@ def test_unix_times(text: str, nanos: int) -> None:
     assert unix_nanos(text) == nanos
 
 
-@pytest.mark.parametrize("text", ["x", "1.x", "", "1.5.5", "+1", "1." + "1" * 21])
+@pytest.mark.parametrize("text", ["x", "1.x", "", "1.5.5", "++1", "1." + "1" * 21])
 def test_bad_unix_times(text: str) -> None:
     with pytest.raises(ValueError, match="invalid timestamp"):
         unix_nanos(text)

@@ -145,6 +145,20 @@ def at(nanos: int, kind: str) -> bytes:
     return json.dumps({"Type": kind, "timeNano": nanos}).encode() + b"\n"
 
 
+@pytest.mark.parametrize("query", ["?since=0&until=0", "?until=0", "?since=%2B0&until=%2B100"])
+async def test_until_zero_means_all_past_events(tmp_path: Path, query: str) -> None:
+    async with both(tmp_path) as (rest, engine):
+        async with listening(rest) as stream:
+            rest.backend.messages.put_nowait(created("network", "n1", 10))
+            await stream.next()
+        engine.past = [at(5, "image")]
+        rest.clock.advance(100 - rest.clock.now())
+        async with listening(rest, query) as past:
+            assert [(await past.next())["Type"] for _ in range(2)] == ["image", "network"]
+            assert await past.ended()
+        assert engine.seen[-1].endswith("/events?since=0.000000000&until=100.000000000")
+
+
 async def test_what_is_past_comes_in_the_order_of_its_time(tmp_path: Path) -> None:
     second = 1_000_000_000
     async with both(tmp_path) as (rest, engine):

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from swarmd.base.go.durations import SECOND, parse_duration
 from swarmd.base.go.strconv import parse_int
 
-_UNIX = re.compile(r"(-?[0-9]+)(?:\.([0-9]{0,20}))?")
+_UNIX = re.compile(r"([+-]?[0-9]+)(?:\.([0-9]{0,20}))?")
 
 
 def unix_nanos(text: str) -> int:

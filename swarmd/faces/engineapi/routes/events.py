@@ -63,6 +63,8 @@ async def events(context: Context, call: RestCall) -> web.StreamResponse:
     if end is not None and since is not None and end < since:
         raise bad_request(_BAD_RANGE.format(since=call.query["since"], until=call.query["until"]))
     now = int(context.clock.now() * 1e9)
+    if end == 0:  # stock engines send all past events for this, and no new ones
+        end = now
     link = None if filters.get("scope") == ["swarm"] else context.engine
     response, mark = _response(call)
     # Listening starts before past events are read, so that no event is missed in between.
