@@ -10,7 +10,7 @@ import json
 import re
 from collections.abc import Iterable, Mapping
 
-from swarmd.base.go.jsontext import decoding_trouble, kind_of
+from swarmd.base.go.jsontext import decode, decoding_trouble, kind_of
 from swarmd.http.refusal import bad_request
 
 
@@ -89,7 +89,7 @@ def _read(text: str) -> dict[str, list[str]]:
     Each key has either of two forms: `{"value": true}`, or `["value"]` as old clients send it.
     """
     try:
-        raw = json.loads(text)
+        raw = decode(text)
     except json.JSONDecodeError as error:
         raise ValueError(decoding_trouble(error)) from None
     except RecursionError:

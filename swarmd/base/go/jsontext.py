@@ -1,13 +1,46 @@
-"""Write JSON as Go does, and give the error texts of Go's decoder."""
+"""Read and write JSON as Go does, and give the error texts of Go's decoder."""
 
 from __future__ import annotations
 
 import re
-from json import JSONDecodeError, JSONEncoder
+from json import JSONDecodeError, JSONDecoder, JSONEncoder
+from typing import Any
 
 TRUNCATED = "unexpected end of JSON input"
 _encode = JSONEncoder(ensure_ascii=False, separators=(",", ":"), check_circular=False).encode
 _PIECES = r'"(?:[^"\\]|\\.)*"|[{}\[\],:]|[^\s"{}\[\],:]+'
+# An escaped backslash, an escaped surrogate pair, or (as group 1) half a pair.
+_SURROGATES = (
+    r"\\(?:\\|u[dD][89abAB][0-9a-fA-F]{2}\\u[dD][c-fC-F][0-9a-fA-F]{2}"
+    r"|(u[dD][89a-fA-F][0-9a-fA-F]{2}))"
+)
+_decoder = JSONDecoder()
+
+
+def decode(text: str, *, first: bool = False) -> Any:
+    """Return the value in a JSON text. Raises JSONDecodeError.
+
+    With `first`, the text must begin with the value, and what follows it is ignored. Half a
+    surrogate pair becomes U+FFFD, as in Go, because neither UTF-8 nor protobuf can hold it.
+    """
+    if "\\" in text and ("\\ud" in text or "\\uD" in text):
+        text = re.sub(_SURROGATES, lambda found: "\\ufffd" if found[1] else found[0], text)
+    try:
+        return _decoder.raw_decode(text)[0] if first else _decoder.decode(text)
+    except JSONDecodeError:
+        raise
+    except ValueError:
+        # Python refuses integers with thousands of digits. Go accepts them in members it ignores.
+        # The slower decoder is used only for such texts.
+        slow = JSONDecoder(parse_int=_int_or_infinity)
+        return slow.raw_decode(text)[0] if first else slow.decode(text)
+
+
+def _int_or_infinity(digits: str) -> int | float:
+    try:
+        return int(digits)
+    except ValueError:
+        return float(digits)
 
 
 def encode(value: object) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any
 from urllib.parse import unquote_plus
@@ -34,8 +35,12 @@ def encode_json(value: Any) -> bytes:
 
 
 def encode_item(value: Any) -> bytes:
-    """Return compact JSON for use inside a larger text."""
-    return encode(value).encode("utf-8", "surrogatepass")
+    """Return compact JSON for use inside a larger text. It is always valid UTF-8."""
+    text = encode(value)
+    try:
+        return text.encode()
+    except UnicodeEncodeError:  # half a surrogate pair, as from a header that is not UTF-8
+        return re.sub(r"[\ud800-\udfff]", "\ufffd", text).encode()
 
 
 class Replies:

@@ -5,10 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from swarmd.base.go.jsontext import TRUNCATED, decoding_trouble
+from swarmd.base.go.jsontext import TRUNCATED, decode, decoding_trouble
 from swarmd.faces.engineapi.errors import bad_request
-
-_decode_first = json.JSONDecoder().raw_decode
 
 
 def media_type(content_type: str) -> str:
@@ -26,8 +24,8 @@ def decode_json(body: bytes, *, strict: bool) -> Any:
     begin = "invalid JSON: " if strict else ""
     try:
         if strict:
-            return json.loads(body)
-        return _decode_first(body.decode("utf-8", "replace").lstrip(" \t\r\n"))[0]
+            return decode(body.decode(json.detect_encoding(body)))
+        return decode(body.decode("utf-8", "replace").lstrip(" \t\r\n"), first=True)
     except UnicodeDecodeError:
         raise bad_request("invalid JSON: invalid UTF-8 in request body") from None
     except json.JSONDecodeError as error:

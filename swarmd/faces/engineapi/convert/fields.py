@@ -98,6 +98,8 @@ class Fields:
             return 0.0
         if isinstance(value, bool) or not isinstance(value, (int, float)):
             raise self._wrong(name, value, "float32")
+        if abs(value) > _FLOAT32_MAX:
+            raise self._wrong(name, value, "float32")
         return float(value)
 
     def strings(self, name: str) -> list[str] | None:
@@ -163,6 +165,7 @@ def fields_of(raw: object, type_name: str) -> Fields:
     return Fields(raw, type_name.rpartition(".")[2])
 
 
+_FLOAT32_MAX = 3.4028235e38
 _RANGES: dict[str, tuple[int, int]] = {
     "int": (-(1 << 63), (1 << 63) - 1),
     "int64": (-(1 << 63), (1 << 63) - 1),
