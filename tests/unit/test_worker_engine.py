@@ -392,4 +392,26 @@ async def test_a_worker_that_dies_at_any_moment_leaves_one_container(
         place.assign(known)
         await place.reaches(S.RUNNING)
         assert [one["State"]["Status"] for one in place.engine.containers.values()] == ["running"]
-        assert place.engine.asked.count(("POST", f"/containers/{NAME}/start")) <= 2
+        assert 1 <= sum(path.endswith("/start") for _, path in place.engine.asked) <= 2
+
+
+async def test_a_renamed_container_stays_the_container_of_its_task(tmp_path: Path) -> None:
+    async with a_place(tmp_path) as place:
+        place.engine.log = struct.pack(">BxxxI", 1, 25) + b"2023-11-14T22:10:00Z  hi\n"
+        place.assign(a_task(S.READY))
+        await place.reaches(S.READY)
+        container = place.engine.container(NAME)
+        container["Name"] = "/other"
+        place.assign(a_task())
+        await place.reaches(S.RUNNING)
+
+        restarted = Place(tmp_path)
+        restarted.memory.rmdir()
+        seen = await restarted.executor.look(a_task())
+        assert seen is not None and seen.id == container["Id"]
+        lines = restarted.executor.logs(a_task(), api.LogSubscriptionOptions())
+        assert [line.data async for line in lines] == [b"hi\n"]
+
+        place.assign(a_task(S.SHUTDOWN))
+        await place.reaches(S.SHUTDOWN)
+        assert [one["State"]["Status"] for one in place.engine.containers.values()] == ["exited"]

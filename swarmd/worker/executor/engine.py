@@ -98,7 +98,7 @@ class EngineExecutor:
         self._spec(task)
 
     async def look(self, task: api.Task) -> Container | None:
-        """Return the state of the container with this task's name and label; None without one."""
+        """Return the state of the container with this task's label; None without one."""
         info = await self._inspect(task)
         with translated():
             return None if info is None else container_of(info)
@@ -132,15 +132,17 @@ class EngineExecutor:
 
     async def start(self, task: api.Task) -> None:
         """Start the container."""
-        with translated("starting container failed: "):
-            await self._calls().post(f"{_path(task)}/start")
+        if info := await self._inspect(task):
+            with translated("starting container failed: "):
+                await self._calls().post(f"{_path(info)}/start")
 
     async def stop(self, task: api.Task) -> None:
         """Send the stop signal, and SIGKILL after the grace period.
 
         The container's settings contain both.
         """
-        await self._stop(_path(task))
+        if info := await self._inspect(task):
+            await self._stop(info)
 
     async def remove(self, task_id: str) -> None:
         """Stop and remove the task's containers, their anonymous volumes, and the task's files.
@@ -148,10 +150,9 @@ class EngineExecutor:
         The containers are found by their label.
         """
         for found in await self._list(f"{TASK_LABEL}={task_id}"):
-            path = f"/containers/{segment(found['Id'])}"
-            await self._stop(path)
+            await self._stop(found)
             with translated(gone_is_fine=True):
-                await self._calls().delete(path, v=1, force=1)
+                await self._calls().delete(_path(found), v=1, force=1)
         self._files.remove(task_id)
 
     async def tasks(self, node_id: str) -> list[str]:
@@ -176,7 +177,7 @@ class EngineExecutor:
             head, _ = await calls.link.call("GET", "/_ping")
             podman = head.header("Libpod-API-Version") is not None
             reader = LogReader(context, terminal=terminal, details=not podman)
-            target = calls.target(f"{_path(task)}/logs", **query_of(options))
+            target = calls.target(f"{_path(info)}/logs", **query_of(options))
             async with aclosing(calls.pieces("GET", target)) as pieces:
                 async for piece in pieces:
                     for message in reader.feed(piece):
@@ -186,9 +187,9 @@ class EngineExecutor:
 
     # Parts
 
-    async def _stop(self, path: str) -> None:
+    async def _stop(self, container: Json) -> None:
         with translated(gone_is_fine=True):
-            link = self._calls().link
+            link, path = self._calls().link, _path(container)
             head, data = await link.call("POST", f"{path}/stop", reply_seconds=stop_seconds_max)
             link.decode(head, data)
 
@@ -205,9 +206,21 @@ class EngineExecutor:
             raise TaskFailed(str(error)) from None
 
     async def _inspect(self, task: api.Task) -> Json | None:
+        """Return the task's container, also after `docker rename`.
+
+        The name is tried first: that is one request, and labels can be copied to other containers.
+        """
+        if info := await self._inspect_as(task, task_name(task)):
+            return info
+        for found in await self._list(f"{TASK_LABEL}={task.id}"):
+            if info := await self._inspect_as(task, str(found.get("Id"))):
+                return info
+        return None
+
+    async def _inspect_as(self, task: api.Task, name: str) -> Json | None:
         try:
             with translated():
-                info: Json = await self._calls().get(f"{_path(task)}/json")
+                info: Json = await self._calls().get(f"/containers/{segment(name)}/json")
                 found = task_of((info.get("Config") or {}).get("Labels") or {})
         except Gone:
             return None
@@ -271,8 +284,8 @@ class Taken(TaskFailed):
 _KINDS = {404: Gone, 409: Taken}
 
 
-def _path(task: api.Task) -> str:
-    return f"/containers/{segment(task_name(task))}"
+def _path(container: Json) -> str:
+    return f"/containers/{segment(container['Id'])}"
 
 
 @contextmanager
