@@ -268,6 +268,9 @@ def unsupported(task: api.Task) -> str:
         if not is_predefined(network):
             name = network.spec.annotations.name
             return f"this node cannot connect containers to the swarm's network {name}"
+    if len(task.networks) > 1:
+        names = ", ".join(one.network.spec.annotations.name for one in task.networks)
+        return f"this node connects a container to one network only, and the task has: {names}"
     if task.volumes or any(
         mount.type == api.Mount.Type.CLUSTER for mount in task.spec.container.mounts
     ):
