@@ -84,6 +84,7 @@ class TaskEngine(FakeEngine):
         match parts[1:]:
             case ["start"]:
                 if self.start_error:
+                    found["State"]["ExitCode"] = 127
                     return web.json_response({"message": self.start_error}, status=500)
                 await self.becomes(found["Id"], "start", Status="running", Pid=7)
                 return web.Response(status=204)

@@ -185,6 +185,7 @@ async def test_what_the_engine_refuses_ends_the_task(tmp_path: Path) -> None:
         place.assign(a_task())
         status = await place.reaches(S.FAILED)
         assert status.err == "starting container failed: no such program"
+        assert status.container.exit_code == 127
 
 
 async def test_tasks_this_node_cannot_run_are_rejected(tmp_path: Path) -> None:

@@ -210,7 +210,8 @@ class Runner:
             ended = task is None or task.status.state > api.TaskState.RUNNING
             if task is not None and not ended and isinstance(trouble, TaskFailed):
                 log.warning("task %s failed: %s", self.id, trouble)
-                self._report(task, failed(task.status.state, trouble.message), None)
+                seen = await self._look_after(task, trouble)
+                self._report(task, failed(task.status.state, trouble.message), seen)
                 continue
             log.log(logging.DEBUG if attempt else logging.WARNING, "task %s: %s", self.id, trouble)
             await until(self._ended, RETRY.delay(attempt, self._worker.entropy))
@@ -261,6 +262,15 @@ class Runner:
         elif self._unhealthy:
             return replace(seen, health=Health.UNHEALTHY)
         return seen
+
+    async def _look_after(self, task: api.Task, trouble: TaskFailed) -> Container | None:
+        """Return the container that failed to start: the engine has given it an exit code."""
+        if self._last is not Act.START or trouble.message == ENGINE_AWAY:
+            return None
+        try:
+            return await self._executor.look(task)
+        except SwarmError:
+            return None
 
     async def _unless_ended(self, work: Coroutine[Any, Any, None]) -> None:
         """Run `work`, and cancel it if the task is told to stop meanwhile."""
