@@ -53,14 +53,24 @@ class TaskEngine(FakeEngine):
         self.queries.append(dict(request.query))
         self.headers.append(dict(request.headers))
         if path == "/containers/json":
-            [label] = json.loads(request.query["filters"])["label"]
-            name, _, value = label.partition("=")
+            [(by, [wanted])] = json.loads(request.query["filters"]).items()
+            name, _, value = wanted.partition("=")
             found = [
                 {"Id": id, "Labels": one["Config"]["Labels"]}
                 for id, one in self.containers.items()
-                if one["Config"]["Labels"].get(name) == value
+                if (by == "label" and one["Config"]["Labels"].get(name) == value)
+                or (by == "network" and one["HostConfig"].get("NetworkMode") == wanted)
             ]
             return web.json_response(found)
+        if path == "/networks/create":
+            network = json.loads(body)
+            if any(one["Name"] == network["Name"] for one in self.networks):
+                return web.json_response({"message": "network exists"}, status=409)
+            self.networks.append(network)
+            return web.json_response({"Id": network["Name"]}, status=201)
+        if path.startswith("/networks/") and request.method == "DELETE":
+            self.networks = [one for one in self.networks if path != f"/networks/{one['Name']}"]
+            return web.Response(status=204)
         if path == "/images/create" and self.pulling is not None:
             await self.pulling.wait()
         return await super()._object(request, path, body)

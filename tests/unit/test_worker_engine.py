@@ -428,3 +428,30 @@ async def test_a_task_with_two_networks_is_rejected(tmp_path: Path) -> None:
         place.assign(task)
         status = await place.reaches(S.REJECTED)
         assert status.err.endswith("one network only, and the task has: bridge, host")
+
+
+async def test_a_bridge_network_of_the_swarm_comes_and_goes_with_its_tasks(tmp_path: Path) -> None:
+    network = api.Network(id="n" * 25, driver_state=api.Driver(name="bridge", options={"a": "b"}))
+    network.spec.annotations.name, network.spec.network, network.spec.internal = "sb", "conf", True
+    network.ipam.configs.add(subnet="10.9.0.0/24")
+    first, waiting = a_task(), a_task(S.READY)
+    waiting.id = "t2"
+    async with a_place(tmp_path) as place:
+        place.engine.networks.append({"Name": "sb"})  # the operator's own
+        for task in (first, waiting):
+            task.networks.add(network=network)
+            place.assign(task)
+        await place.reaches(S.RUNNING)
+        await place.reaches(S.READY, "t2")
+        own, copy = place.engine.networks
+        assert copy["Name"] == f"sb.swarmd-{network.id}"
+        assert place.engine.container(NAME)["HostConfig"]["NetworkMode"] == copy["Name"]
+        assert (copy["Driver"], copy["Options"], copy["Internal"]) == ("bridge", {"a": "b"}, True)
+        assert copy["ConfigFrom"] == {"Network": "conf"}
+        assert copy["IPAM"]["Config"][0]["Subnet"] == "10.9.0.0/24"
+
+        place.remove(first)
+        await place.executor.remove(first.id)
+        assert place.engine.networks == [own, copy]
+        place.remove(waiting)
+        await eventually(lambda: place.engine.networks == [own])

@@ -15,6 +15,7 @@ from swarmd.base import images
 from swarmd.base.timestamps import nanoseconds
 from swarmd.cluster.model.names import task_name
 from swarmd.cluster.model.networks import is_predefined
+from swarmd.worker.executor.networks import local_name, needs_copy
 
 Json = dict[str, Any]
 LABEL = "com.docker.swarm"
@@ -124,7 +125,7 @@ def host_config(
         driver = task.log_driver
         config["LogConfig"] = {"Type": driver.name, "Config": dict(driver.options)}
     if task.networks:
-        config["NetworkMode"] = task.networks[0].network.spec.annotations.name
+        config["NetworkMode"] = local_name(task.networks[0].network)
     return config
 
 
@@ -265,7 +266,7 @@ def unsupported(task: api.Task) -> str:
         return "this node runs containers only"
     for attachment in task.networks:
         network = attachment.network
-        if not is_predefined(network):
+        if not is_predefined(network) and not needs_copy(network):
             name = network.spec.annotations.name
             return f"this node cannot connect containers to the swarm's network {name}"
     if len(task.networks) > 1:

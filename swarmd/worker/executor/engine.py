@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import aclosing, contextmanager
+from contextlib import aclosing, contextmanager, nullcontext, suppress
 
 from swarmd import api
 from swarmd.base import images
@@ -34,6 +35,7 @@ from swarmd.worker.executor.container import (
 )
 from swarmd.worker.executor.logs import LogReader, query_of
 from swarmd.worker.executor.memory import MemoryFiles
+from swarmd.worker.executor.networks import is_copy, needs_copy, network_request
 from swarmd.worker.executor.payloads import files_of
 from swarmd.worker.executor.status import container_of
 
@@ -63,6 +65,8 @@ class EngineExecutor:
         self._node = node
         self._files = files
         self._clock = clock
+        # Held from the creation of a network to that of its container, when it looks unused.
+        self._networks = asyncio.Lock()
 
     async def follow(self, changed: Callable[[str], None]) -> None:
         """Call `changed` with a task's id when its container changes, and first with "" for all.
@@ -121,7 +125,7 @@ class EngineExecutor:
             with translated():
                 for volume in volume_requests(spec):
                     await self._calls().post("/volumes/create", volume)
-                await self._calls().post("/containers/create", body, name=task_name(task))
+            await self._create(task, body)
         except Taken:
             if await self._inspect(task) is None:
                 raise  # the name belongs to another container
@@ -147,13 +151,15 @@ class EngineExecutor:
     async def remove(self, task_id: str) -> None:
         """Stop and remove the task's containers, their anonymous volumes, and the task's files.
 
-        The containers are found by their label.
+        The containers are found by their label. Networks that were created for tasks go with their
+        last container.
         """
         for found in await self._list(f"{TASK_LABEL}={task_id}"):
             await self._stop(found)
             with translated(gone_is_fine=True):
                 await self._calls().delete(_path(found), v=1, force=1)
         self._files.remove(task_id)
+        await self._remove_unused_networks()
 
     async def tasks(self, node_id: str) -> list[str]:
         """Return the ids of tasks that have a container with this node's label, or files here."""
@@ -186,6 +192,34 @@ class EngineExecutor:
             yield message
 
     # Parts
+
+    async def _create(self, task: api.Task, body: Json) -> None:
+        """Create the container, and before it the networks that the engine lacks."""
+        networks = [one.network for one in task.networks if needs_copy(one.network)]
+        async with self._networks if networks else nullcontext():
+            for network in networks:
+                prefix = f"creating network {network.spec.annotations.name} failed: "
+                with suppress(Taken), translated(prefix):
+                    await self._calls().post("/networks/create", network_request(network))
+            with translated():
+                await self._calls().post("/containers/create", body, name=task_name(task))
+
+    async def _remove_unused_networks(self) -> None:
+        """Remove the copies of swarm networks that no container has.
+
+        The engine itself would also remove one whose containers are yet to start.
+        """
+        try:
+            with translated():
+                names = [one["Name"] for one in await self._calls().get("/networks") or []]
+                copies = [name for name in names if is_copy(name)]
+            for name in copies:
+                async with self._networks:
+                    if not await self._list(name, by="network"):
+                        with translated(gone_is_fine=True):
+                            await self._calls().delete(f"/networks/{segment(name)}")
+        except TaskFailed as error:  # the removal of the next task tries again
+            log.warning("unused networks cannot be removed: %s", error)
 
     async def _stop(self, container: Json) -> None:
         with translated(gone_is_fine=True):
@@ -226,11 +260,9 @@ class EngineExecutor:
             return None
         return info if found == task.id else None
 
-    async def _list(self, label: str) -> list[Json]:
+    async def _list(self, value: str, by: str = "label") -> list[Json]:
         with translated():
-            found = await self._calls().get(
-                "/containers/json", all=True, filters={"label": [label]}
-            )
+            found = await self._calls().get("/containers/json", all=True, filters={by: [value]})
             return [one for one in found or [] if isinstance(one, dict)]
 
     async def _pull(self, spec: api.ContainerSpec) -> str:
