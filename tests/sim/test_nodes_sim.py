@@ -11,6 +11,7 @@ import pytest
 from swarmd.api import raftpb
 from swarmd.cluster.ca.chains import Subject
 from swarmd.cluster.model.names import MANAGER_ROLE
+from swarmd.cluster.raft import Timing
 from swarmd.manager.raftnode import MemberChanges
 from tests.harness.nodesim.hosts import PROCESS
 from tests.harness.nodesim.story import Story, run_seed
@@ -113,6 +114,24 @@ def test_no_node_is_down_when_its_manager_loses_the_link_to_the_leader(
 
     if timing == "stock":
         monkeypatch.setattr("swarmd.manager.raftnode.timers.RaftTimers.mark", nothing)
+    monkeypatch.setattr(Story, "cut", cut)
+    run_seed(5, ["cut"], managers=3)
+
+
+@pytest.mark.parametrize("heartbeat_ticks", [40, 50])
+def test_rare_heartbeats_of_a_stock_leader_are_no_cut(monkeypatch, heartbeat_ticks):
+    async def idle(*arguments):
+        """Replace the operator's reads, which cause additional heartbeats."""
+
+    async def cut(story):
+        await asyncio.sleep(90)
+        assert not [line for line in story._world.lines if "commands go through" in line]
+
+    monkeypatch.setattr("swarmd.manager.raftnode.timers.RaftTimers.mark", nothing)
+    monkeypatch.setattr("swarmd.manager.raftnode.timers.EAGER_TICKS", 0)
+    monkeypatch.setattr("swarmd.manager.raftnode.timers.STOCK", Timing(100, heartbeat_ticks))
+    monkeypatch.setattr("swarmd.rpc.leaderproxy.LeaderProxy.be_certain", idle)
+    monkeypatch.setattr("tests.harness.nodesim.operator.Operator.write_and_read", idle)
     monkeypatch.setattr(Story, "cut", cut)
     run_seed(5, ["cut"], managers=3)
 

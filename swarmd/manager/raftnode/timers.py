@@ -14,6 +14,7 @@ no healthy leader.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Collection
 
 from swarmd.api import raftpb
@@ -38,9 +39,12 @@ EAGER_TICKS = 3 * PARTS
 # Maximum time without any leader, in core ticks (60 s). After that a member returns to stock
 # timing, because the group may have changed.
 LEADERLESS_TICKS_MAX = 60 * PARTS
-# Maximum time without a message from the leader, in core ticks (3 s). After that a follower counts
-# the leader as unreachable, although with stock timing it does not start an election yet.
-SILENT_TICKS_MAX = 3 * PARTS
+# Maximum delay of a heartbeat, in core ticks (2 s). After that a follower counts the leader as
+# unreachable, although with stock timing it does not start an election yet.
+LATE_TICKS_MAX = 2 * PARTS
+# Number of intervals between heartbeats that a follower remembers. It expects the next heartbeat
+# after the longest of them, because a stock leader may be configured to send fewer heartbeats.
+INTERVALS_KEPT = 3
 
 # The marks. Any other value means nothing, such as the 0 that stock managers send.
 HELLO = 0x73776D31  # "I know these marks"
@@ -64,6 +68,8 @@ class RaftTimers:
         self._greeted = False  # the leader's last heartbeat had any mark
         self._eager = 0
         self._leaderless = 0
+        self._since_heartbeat: int | None = None  # None until this leader's first heartbeat
+        self._intervals: deque[int] = deque(maxlen=INTERVALS_KEPT)
         self._leader = NONE
         self._role = Role.FOLLOWER
         self.fast = False
@@ -76,12 +82,19 @@ class RaftTimers:
         return FAST_FOLLOWER if self.told or self._started else STOCK
 
     def misses_leader(self, raw: RawNode | None) -> bool:
-        """True if the follower `raw` has not heard from its leader for too long."""
-        return raw is not None and raw.waited_ticks > SILENT_TICKS_MAX
+        """True if the follower `raw` has not heard from its leader for too long.
+
+        That is 3 s at least. False until `INTERVALS_KEPT` intervals of this leader are measured.
+        """
+        if raw is None or len(self._intervals) < INTERVALS_KEPT:
+            return False
+        return raw.waited_ticks > max(STOCK_HEARTBEAT, *self._intervals) + LATE_TICKS_MAX
 
     def tick(self) -> None:
         """Count one tick of the Raft core's clock."""
         self._eager = max(0, self._eager - 1)
+        if self._since_heartbeat is not None:
+            self._since_heartbeat += 1
         self._leaderless = self._leaderless + 1 if self._leader == NONE else 0
         if self._leaderless > LEADERLESS_TICKS_MAX:
             self.told = self._started = False
@@ -97,6 +110,9 @@ class RaftTimers:
             self.fast = False
             if leader not in (NONE, self._leader, own_id):
                 self.told = False  # until the new leader marks a heartbeat, too
+        if leader != self._leader:
+            self._since_heartbeat = None
+            self._intervals.clear()
         self._role, self._leader = role, leader
         self._started = self._started and leader == NONE
 
@@ -114,11 +130,16 @@ class RaftTimers:
         """Note what the sender of a message tells about shorter timeouts.
 
         A follower tells that it supports them, the leader whether to use them. `term` is this
-        member's own.
+        member's own. Also measures the interval between the leader's heartbeats.
         """
+        is_heartbeat = message.type == raftpb.MsgHeartbeat and message.term >= term
+        if is_heartbeat:
+            if self._since_heartbeat:  # heartbeats that arrive together count as one
+                self._intervals.append(self._since_heartbeat)
+            self._since_heartbeat = 0
         if not self._allowed:
             return
-        if message.type == raftpb.MsgHeartbeat and message.term >= term:
+        if is_heartbeat:
             self.told = message.rejectHint == FAST
             self._greeted = message.rejectHint in (FAST, HELLO)
         elif message.type == raftpb.MsgHeartbeatResp and message.term == term:
