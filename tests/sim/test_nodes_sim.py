@@ -11,7 +11,7 @@ import pytest
 from swarmd.api import raftpb
 from swarmd.cluster.ca.chains import Subject
 from swarmd.cluster.model.names import MANAGER_ROLE
-from swarmd.cluster.raft import Timing
+from swarmd.cluster.raft import Role, Timing
 from swarmd.manager.raftnode import MemberChanges
 from tests.harness.nodesim.hosts import PROCESS
 from tests.harness.nodesim.story import Story, run_seed
@@ -39,7 +39,9 @@ def test_a_manager_finds_another_that_moved_while_it_was_away(monkeypatch):
     assert run_seed(0, plot.split(), managers=3).tally["M2"]
 
 
-@pytest.mark.parametrize("also", ["", "another port", "no list of managers", "a restart"])
+@pytest.mark.parametrize(
+    "also", ["", "another port", "no list of managers", "a restart", "an empty log"]
+)
 def test_a_joining_manager_finds_the_only_other_one_after_its_move(monkeypatch, also):
     """Manager a makes c a voter, dies before it answers, and returns at another address."""
     add = MemberChanges.add
@@ -62,8 +64,17 @@ def test_a_joining_manager_finds_the_only_other_one_after_its_move(monkeypatch, 
             c.start()
             await asyncio.sleep(60)
             assert c.state.may_be_member()
-        a.addrs = ["127.0.2.1:4000" if also == "another port" else "127.0.2.1:2377"]
+        a.addrs = [
+            "127.0.2.1:4000" if also in ("another port", "an empty log") else "127.0.2.1:2377"
+        ]
         a.start()
+        if also == "an empty log":  # c votes for a, and dies before the first entry arrives
+            for _ in range(120_000):
+                await asyncio.sleep(0.001)
+                if a.manager and a.manager.raft._role is Role.LEADER:
+                    break
+            c.process.kill()
+            c.start()
 
     monkeypatch.setattr(MemberChanges, "add", add_and_die)
     monkeypatch.setattr(Story, "join", join)

@@ -95,8 +95,15 @@ def on_vote_response(raft: Raft, message: raftpb.Message) -> None:
 
 
 def tick(raft: Raft) -> None:
-    """Count one tick of a follower or candidate; start an election after the timeout."""
+    """Count one tick of a follower or candidate; start an election after the timeout.
+
+    A member that cannot campaign only forgets its leader, so that the driver learns of the loss.
+    """
     raft.election_elapsed += 1
-    if raft.election_elapsed >= raft.randomized_ticks and raft.can_campaign():
+    if raft.election_elapsed < raft.randomized_ticks:
+        return
+    if raft.can_campaign():
         raft.election_elapsed = 0
         hup(raft)
+    else:
+        raft.leader = NONE
