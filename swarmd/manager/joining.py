@@ -10,8 +10,9 @@ from typing import Protocol
 from swarmd import api
 from swarmd.base.errors import LOST_LEADERSHIP, Code, SwarmError, Unavailable
 from swarmd.manager.ports import Dial
-from swarmd.manager.raftnet.membership import CANNOT_DIAL_BACK
-from swarmd.rpc.peer import Caller
+from swarmd.manager.raftnet.membership import CANNOT_DIAL_BACK, UNKNOWN_MANAGER
+from swarmd.rpc.identity import KNOWN_MANAGERS
+from swarmd.rpc.peer import Caller, Metadata
 
 log = logging.getLogger(__name__)
 
@@ -33,7 +34,19 @@ _FINAL = (
 )
 
 
-class Joiner(Protocol):
+class StoredManagers(Protocol):
+    """The list of managers on a joining node's disk, which it would ask after a restart."""
+
+    async def stored_ids(self) -> Collection[str]:
+        """Return the node ids in the list. Raises `SwarmError`."""
+        ...
+
+    async def store(self, node_id: str, addr: str) -> None:
+        """Add a manager that the leader has named. Raises `SwarmError` if the disk fails."""
+        ...
+
+
+class Joiner(StoredManagers, Protocol):
     """Prepares and keeps a node's files while it becomes a Raft member. See `node.memberlog`."""
 
     def managers(self) -> Sequence[str]:
@@ -95,6 +108,7 @@ async def join_group(
     lost: Collection[int] = (),
     *,
     unsure: bool = False,
+    stored: StoredManagers | None = None,
 ) -> api.JoinResponse:
     """Ask the other managers in turn to make this node a member that listens on `addr`.
 
@@ -106,7 +120,8 @@ async def join_group(
     Raises `CannotJoin` when this node is not a member. After a request without a clear answer it
     may be one: the leader may have died after the commit, and the others then wait for this node's
     vote. So it asks until it knows, however long that takes. `unsure`: there was such a request
-    before a restart.
+    before a restart. With `stored`, a swarmd leader adds this node only once all members are in
+    that list.
     """
     attempt = 0
     while True:
@@ -118,7 +133,7 @@ async def join_group(
                 trouble = error
                 continue
             try:
-                return await _join(caller, addr, lost)
+                return await _join(caller, addr, lost, stored)
             except SwarmError as error:
                 if _ends(error, unsure):
                     raise CannotJoin(error) from error
@@ -144,14 +159,36 @@ def _ends(error: SwarmError, unsure: bool) -> bool:
     return is_final(error) and not unsure
 
 
-async def _join(caller: Caller, addr: str, lost: Collection[int]) -> api.JoinResponse:
-    answer = await _ask(caller, addr)
+async def _join(
+    caller: Caller, addr: str, lost: Collection[int], stored: StoredManagers | None
+) -> api.JoinResponse:
+    answer = await _ask_and_learn(caller, addr, stored)
     if answer.raft_id in lost:
         await _give_up(caller, answer.raft_id)
-        answer = await _ask(caller, addr)
+        answer = await _ask_and_learn(caller, addr, stored)
         if answer.raft_id in lost:
             raise Unavailable(f"an old member list still has raft member {answer.raft_id:x}")
     return answer
+
+
+async def _ask_and_learn(
+    caller: Caller, addr: str, stored: StoredManagers | None
+) -> api.JoinResponse:
+    """Ask to join and name the stored managers. If the leader names another, store it and retry."""
+    if stored is None:
+        return await _ask(caller, addr)
+    known = await stored.stored_ids()
+    while True:
+        try:
+            return await _ask(caller, addr, [(KNOWN_MANAGERS, ",".join(sorted(known)))])
+        except SwarmError as error:
+            if not error.message.startswith(UNKNOWN_MANAGER):
+                raise
+            node_id, _, its_addr = error.message.removeprefix(UNKNOWN_MANAGER).partition(" at ")
+            await stored.store(node_id, its_addr)
+            before, known = known, await stored.stored_ids()
+            if len(known) <= len(before):  # without progress, retry only after a pause
+                raise
 
 
 async def ask_to_join(dial: Dial, via: str, addr: str) -> api.JoinResponse:
@@ -166,10 +203,10 @@ async def ask_to_join(dial: Dial, via: str, addr: str) -> api.JoinResponse:
         await caller.close()
 
 
-async def _ask(caller: Caller, addr: str) -> api.JoinResponse:
+async def _ask(caller: Caller, addr: str, metadata: Metadata = ()) -> api.JoinResponse:
     request = api.JoinRequest(addr=addr)
     answer: api.JoinResponse = await caller.unary(
-        "RaftMembership/Join", request, timeout=JOIN_SECONDS
+        "RaftMembership/Join", request, timeout=JOIN_SECONDS, metadata=metadata
     )
     return answer
 

@@ -362,7 +362,9 @@ class Manager:
         unsure = not new or await joiner.has_asked()
         lost = await joiner.prepare() if new else ()
         addr = self._config.member_files.addr
-        answer = await join_group(self._dial_manager, joiner.managers, addr, lost, unsure=unsure)
+        answer = await join_group(
+            self._dial_manager, joiner.managers, addr, lost, unsure=unsure, stored=joiner
+        )
         if not new and answer.raft_id != self.raft.id:
             raise NotMember  # the others removed the member with this empty log
         self.raft.joined(answer)

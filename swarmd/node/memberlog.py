@@ -22,6 +22,7 @@ from swarmd.cluster.model.managers import Remote
 from swarmd.manager.joining import CannotJoin
 from swarmd.manager.raftlog import RaftDisk
 from swarmd.node.keystore import KeyStore
+from swarmd.node.remotes import Remotes
 from swarmd.node.statedir import StateDir, StateError, sync_directory
 
 log = logging.getLogger(__name__)
@@ -41,15 +42,17 @@ class MemberLog:
         keys: KeyStore,
         lane: Lane,
         remotes: Callable[[], Sequence[Remote]],
+        known: Remotes,
     ) -> None:
         """`remotes` returns the other managers, the best first.
 
-        It raises `SwarmError` if none is known.
+        It raises `SwarmError` if none is known. `known` is the list from which it takes them.
         """
         self._state = state
         self._keys = keys
         self._lane = lane
         self._remotes = remotes
+        self._known = known
         self._moved: dict[str, str] = {}  # new addresses of known managers, by node id
 
     @property
@@ -75,6 +78,18 @@ class MemberLog:
         """
         if any(remote.node_id == node_id for remote in self._remotes()):
             self._moved[node_id] = addr
+
+    async def stored_ids(self) -> Collection[str]:
+        """Return the node ids of the managers in the list on disk. Raises `StateError`."""
+        return {one.node_id for one in await self._lane.run(self._state.remotes) if one.node_id}
+
+    async def store(self, node_id: str, addr: str) -> None:
+        """Add a manager to the known ones, and write them to disk. Raises `StateError`."""
+        self._known.add(Remote(node_id, addr))
+        try:
+            await self._lane.run(partial(self._state.save_remotes, self._known.all()))
+        except OSError as error:
+            raise StateError(f"the list of managers was not written down: {error}") from error
 
     async def has_asked(self) -> bool:
         """True if an earlier attempt to join ended without a clear answer."""

@@ -109,7 +109,7 @@ class Membership:
             self._root_pem,
             outfit.executor() if outfit.executor is not None else None,
         )
-        self._log = MemberLog(state, keys, lane, self._other_managers)
+        self._log = MemberLog(state, keys, lane, self._other_managers, self.remotes)
         self._granted: Granted | None = None
         self._renewer = Renewer(
             lambda: self._identity, self._renew, self._on_renewed, outfit.clock, outfit.entropy

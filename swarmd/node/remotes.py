@@ -90,6 +90,10 @@ class Remotes:
         if remote in self._weights:
             self._observe(remote, weight)
 
+    def add(self, remote: Remote) -> None:
+        """Add a manager that another one has named, within the limits of `replace`."""
+        self.replace([*self._weights.items(), (remote, OBSERVATION)])
+
     def remove(self, remote: Remote) -> None:
         """Forget a manager."""
         if self._weights.pop(remote, None) is not None:

@@ -19,6 +19,8 @@ FORWARDED_ORGANIZATION = "forwarded_cert_org"
 FORWARDED_ROLE = "forwarded_cert_ou"
 REMOTE_ADDR = "remote_addr"
 REDIRECT = "redirect"
+# In a request to join: the node ids of the managers that the caller knows, separated by commas.
+KNOWN_MANAGERS = "swarmd-known-managers"
 
 
 class ShownSubject(Subject, frozen=True):
@@ -48,6 +50,12 @@ class Forwarded(Struct, frozen=True):
     def complete(self) -> bool:
         """False when the original caller had no certificate."""
         return bool(self.node_id and self.organization and self.roles)
+
+
+def known_managers(metadata: Iterable[tuple[str, str]]) -> frozenset[str] | None:
+    """Return the node ids of the managers that a caller says it knows; None if it does not say."""
+    value = dict(metadata).get(KNOWN_MANAGERS)
+    return None if value is None else frozenset(value.split(","))
 
 
 def forwarded(metadata: Iterable[tuple[str, str]]) -> Forwarded | None:

@@ -37,6 +37,8 @@ class Peer(Struct, frozen=True):
     """Node id of the manager that forwarded the call, or empty."""
     local: bool = False
     """True for calls that this manager makes to itself; they need no authorisation."""
+    known_managers: frozenset[str] | None = None
+    """Node ids of the managers that a joining node says it knows; None if it does not say."""
 
 
 class Disconnected(Unavailable):

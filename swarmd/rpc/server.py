@@ -16,6 +16,7 @@ from contextlib import aclosing
 from typing import Any
 
 from google.protobuf.message import DecodeError
+from msgspec.structs import replace
 
 from swarmd.base import metrics, parsing
 from swarmd.base.aio import Tasks
@@ -444,14 +445,17 @@ class _Handlers:
         method. For all other methods that claim is ignored.
         """
         may_be_forwarded = method.proxied or method.proxied_in_process
-        return authorize(
+        said = told(metadata) if metadata and may_be_forwarded else None
+        peer = authorize(
             method,
             connection.subject,
-            identity.forwarded(told(metadata)) if metadata and may_be_forwarded else None,
+            identity.forwarded(said) if said else None,
             connection.remote_addr,
             self._authorizer,
             self._server.clock.now(),
         )
+        known = identity.known_managers(said) if said else None
+        return peer if known is None else replace(peer, known_managers=known)
 
     def _refusal(self, method: Method, error: Exception) -> CallStatus:
         if isinstance(error, InvariantViolation):

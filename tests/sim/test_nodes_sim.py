@@ -81,6 +81,37 @@ def test_a_joining_manager_finds_the_only_other_one_after_its_move(monkeypatch, 
     assert run_seed(0, ["join", "glance"], managers=1).tally["M2"]
 
 
+@pytest.mark.parametrize("restart", [False, True])
+@pytest.mark.parametrize("seed", range(3))
+def test_two_managers_that_join_at_once_outlive_the_first(monkeypatch, seed, restart):
+    """Manager a makes c and d voters, and dies before it answers the second of them."""
+    add = MemberChanges.add
+
+    async def join(story):
+        a, _, c, d, *_ = story._world.hosts
+
+        async def add_and_die(changes, node_id, *arguments):
+            raft_id = await add(changes, node_id, *arguments)
+            if len(story._ledger.members) == 3 and a.process.alive:
+                second = story._ledger.host_of[node_id]
+                await asyncio.sleep(0.5)  # the first of them learns of the commit
+                a.process.kill()
+                if restart:
+                    second.process.kill()
+            return raft_id
+
+        monkeypatch.setattr(MemberChanges, "add", add_and_die)
+        for host in (c, d):
+            host.process.spawn(story._operator.join(host, a, "manager"))
+        await asyncio.sleep(10)
+        assert not a.process.alive
+        for host in (c, d):
+            host.start()
+
+    monkeypatch.setattr(Story, "join", join)
+    assert run_seed(seed, ["join", "glance"], managers=1).tally["M2"]
+
+
 @pytest.mark.parametrize("meanwhile", ["age", "rotate"])
 def test_a_node_that_missed_the_end_of_a_rotation_returns(monkeypatch, meanwhile):
     """Manager c holds the rotation up until worker d has renewed and is away."""

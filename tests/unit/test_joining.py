@@ -19,7 +19,7 @@ from swarmd.base.errors import (
     Unavailable,
 )
 from swarmd.manager.joining import CannotJoin, ask_to_join, join_group
-from swarmd.manager.raftnet.membership import CANNOT_DIAL_BACK
+from swarmd.manager.raftnet.membership import CANNOT_DIAL_BACK, UNKNOWN_MANAGER
 from swarmd.rpc.peer import Caller, Disconnected
 from tests.harness.virtual import run_virtual
 
@@ -46,7 +46,9 @@ class Group:
         self.open += 1
         return cast(Caller, self)
 
-    async def unary(self, method: str, request: Any, *, timeout: float | None = None) -> Any:
+    async def unary(
+        self, method: str, request: Any, *, timeout: float | None = None, metadata: Any = ()
+    ) -> Any:
         assert timeout
         self.calls.append(method)
         if self.changes_of_leader:
@@ -138,6 +140,30 @@ def test_a_change_of_leader_is_waited_for(error: SwarmError) -> None:
         return group.calls
 
     assert run_virtual(main()) == [JOIN] * 4
+
+
+@pytest.mark.parametrize(("room", "seconds"), [(True, 0), (False, 0.5)])
+def test_a_manager_that_the_leader_names_is_stored(room: bool, seconds: float) -> None:
+    """The request is repeated at once, or after a pause if the list has not grown."""
+    addresses: dict[str, str] = {}
+
+    class Stored:
+        async def stored_ids(self) -> set[str]:
+            return set(addresses) if room else set()
+
+        async def store(self, node_id: str, addr: str) -> None:
+            addresses[node_id] = addr
+
+    async def main() -> float:
+        group, loop = Group(), asyncio.get_running_loop()
+        group.changes_of_leader = [FailedPrecondition(f"{UNKNOWN_MANAGER}n3 at [::3]:2377")]
+        begun = loop.time()
+        await join_group(group.dial, lambda: group.managers, "10.0.0.2:2377", stored=Stored())
+        assert group.calls == [JOIN] * 2
+        return loop.time() - begun
+
+    assert run_virtual(main()) == pytest.approx(seconds)
+    assert addresses == {"n3": "[::3]:2377"}
 
 
 def test_managers_that_were_never_reached_are_not_waited_for_long() -> None:

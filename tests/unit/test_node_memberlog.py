@@ -21,6 +21,7 @@ from swarmd.manager.raftnode.members import raft_member
 from swarmd.node.founding import ensure_log_key
 from swarmd.node.keystore import KeyStore
 from swarmd.node.memberlog import MemberLog, logs_aside_max
+from swarmd.node.remotes import Remotes
 from swarmd.node.statedir import StateDir, raft_ids_max
 from tests.harness.ca_kit import World
 
@@ -37,7 +38,7 @@ class Node:
         self.keys = KeyStore(self.state, SeededEntropy(1))
         self.state.save_root(world.root.pem)
         self.keys.write(world.pair("n1", MANAGER_ROLE))
-        self.log = MemberLog(self.state, self.keys, lane, lambda: OTHERS)
+        self.log = MemberLog(self.state, self.keys, lane, lambda: OTHERS, Remotes(OTHERS))
 
     def make_log(self, raft_id: int) -> None:
         """Create the log that a member with this id leaves on disk."""

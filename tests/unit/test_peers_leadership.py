@@ -38,7 +38,9 @@ class Line:
         self.addr, self.answer, self.closed, self.retired = addr, answer, False, False
         self.asked: list[tuple[str, Any, float | None]] = []
 
-    async def unary(self, method: str, request: Any, *, timeout: float | None = None) -> Any:
+    async def unary(
+        self, method: str, request: Any, *, timeout: float | None = None, metadata: Any = ()
+    ) -> Any:
         self.asked.append((method, request, timeout))
         if isinstance(self.answer, SwarmError):
             raise self.answer

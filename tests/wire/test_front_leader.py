@@ -284,6 +284,16 @@ async def test_without_a_leader_a_member_that_joins_again_is_answered_here() -> 
             await call(caller, "RaftMembership/Leave", timeout=5)
 
 
+async def test_the_managers_that_a_joining_node_knows_reach_the_leader() -> None:
+    async with (
+        cluster() as at,
+        dialled(at.follower, at.root.issue("m3", "swarm-manager")) as caller,
+    ):
+        for said in ([], [("swarmd-known-managers", "m1,m2")]):
+            await call(caller, "RaftMembership/Join", timeout=5, metadata=said)
+        assert [seen.peer.known_managers for seen in at.at_leader] == [None, {"m1", "m2"}]
+
+
 async def test_a_follower_that_became_leader_answers_itself() -> None:
     async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as caller:
         at.leadership.leads = True

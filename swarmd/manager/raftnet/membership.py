@@ -34,6 +34,8 @@ DIAL_BACK_SECONDS = 5.0
 CANNOT_DIAL_BACK = (
     "could not connect to prospective new cluster member using its advertised address"
 )
+# Begins the refusal of a node that does not know all members. A node id and an address follow.
+UNKNOWN_MANAGER = "the joining node does not know this manager yet: "
 
 CheckAddress = Callable[[str, float, str], Awaitable[None]]
 MayJoin = Callable[[str], bool]
@@ -78,7 +80,8 @@ class RaftMembershipService:
         be reached.
 
         Raises the stock errors, and `PermissionDenied` for a node that is no manager by its stored
-        role: a demoted node keeps its old certificate for a while.
+        role: a demoted node keeps its old certificate for a while. Raises `FailedPrecondition` for
+        a new member that names the managers it knows, if one is missing.
         """
         if self._on_moved and self._node.id not in self._node.membership and not peer.forwarded_by:
             # The caller may be the manager that this node is trying to ask. A forwarded call does
@@ -100,7 +103,7 @@ class RaftMembershipService:
             self._peers.found_at(known, addr)
         if known is None or leads:
             # The node may be demoted, and its member removed, while this call waits.
-            raft_id = await self._changes.add(peer.node_id, addr, lambda: self._admit(peer))
+            raft_id = await self._changes.add(peer.node_id, addr, lambda: self._admit_now(peer))
         else:
             raft_id = known.raft_id
         log.info("manager %s at %s is raft member %x", peer.node_id, addr, raft_id)
@@ -110,6 +113,19 @@ class RaftMembershipService:
     def _admit(self, peer: Peer) -> None:
         if not self._may_join(peer.node_id):
             raise PermissionDenied(f"node {peer.node_id} is not a manager: promote it first")
+
+    def _admit_now(self, peer: Peer) -> None:
+        """Check a new member just before it is proposed, while the member list cannot change.
+
+        If this manager dies before it answers, the node must be able to ask each of the others.
+        """
+        self._admit(peer)
+        if peer.known_managers is None:
+            return
+        for member in self._node.membership.all():
+            if member.addr and member.node_id not in peer.known_managers:
+                addr = self._peers.address(member)
+                raise FailedPrecondition(f"{UNKNOWN_MANAGER}{member.node_id} at {addr}")
 
     async def _dial_back(self, addr: str, node_id: str) -> None:
         try:
