@@ -63,6 +63,9 @@ DIAL_SECONDS = 5.0
 # Maximum seconds that a new member waits for the leader's state before it reports that it is ready.
 FIRST_LEADER_SECONDS = 10.0
 CREDENTIALS_SECONDS = 5.0  # interval for noticing new certificates or roots
+# Pause in seconds before a leader starts its parts again, after Raft has refused their first write.
+# It refuses all writes while leadership is being handed over.
+LEAD_AGAIN_SECONDS = 0.25
 
 
 class ManagerConfig(Struct, frozen=True):
@@ -449,6 +452,8 @@ class Manager:
                 changed.clear()
                 if self.raft.is_leader():
                     await self._lead(changed)
+                    if self.raft.is_leader():
+                        await until(changed, LEAD_AGAIN_SECONDS)
                 else:
                     await changed.wait()
 

@@ -9,10 +9,11 @@ from functools import partial
 import pytest
 
 from swarmd.api import raftpb
+from swarmd.base.errors import NotLeader
 from swarmd.cluster.ca.chains import Subject
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.cluster.raft import Role, Timing
-from swarmd.manager.raftnode import MemberChanges
+from swarmd.manager.raftnode import MemberChanges, RaftNode
 from tests.harness.nodesim.hosts import PROCESS
 from tests.harness.nodesim.story import Story, run_seed
 from tests.harness.raft_checks import first_failure
@@ -176,6 +177,28 @@ def test_rare_heartbeats_of_a_stock_leader_are_no_cut(monkeypatch, heartbeat_tic
     monkeypatch.setattr("tests.harness.nodesim.operator.Operator.write_and_read", idle)
     monkeypatch.setattr(Story, "cut", cut)
     run_seed(5, ["cut"], managers=3)
+
+
+def test_a_new_leader_whose_writes_are_refused_pauses_between_attempts(monkeypatch):
+    """Raft refuses them during a hand-over, which a manager that has moved begins at once."""
+    submit, times = RaftNode.submit, []
+
+    def refuse(*arguments):
+        times.append(asyncio.get_running_loop().time())
+        if len(times) == 10:
+            monkeypatch.setattr(RaftNode, "submit", submit)
+        raise NotLeader
+
+    async def restart(story):
+        a = story._world.hosts[0]
+        a.process.kill()
+        monkeypatch.setattr(RaftNode, "submit", refuse)
+        a.start()
+        await asyncio.sleep(10)
+        assert times[-1] - times[0] > 1
+
+    monkeypatch.setattr(Story, "restart", restart)
+    run_seed(0, ["restart", "glance"], managers=1)
 
 
 def test_a_seed_is_a_run():
