@@ -454,8 +454,9 @@ class _Handlers:
             self._authorizer,
             self._server.clock.now(),
         )
-        known = identity.known_managers(said) if said else None
-        return peer if known is None else replace(peer, known_managers=known)
+        if said and method.short == "RaftMembership/Join":
+            return replace(peer, known_managers=identity.known_managers(said))
+        return peer
 
     def _refusal(self, method: Method, error: Exception) -> CallStatus:
         if isinstance(error, InvariantViolation):
