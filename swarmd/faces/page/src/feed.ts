@@ -70,6 +70,7 @@ export class Feed {
   /** Whether the daemon is swarmd, which answers more than a stock one. */
   ours = false;
   #dirty: Record<Kind, Set<string>> = { node: new Set(), service: new Set(), network: new Set() };
+  /** Nodes and services that were read after an event, and whose tasks were not read since. */
   #unread = new Set<string>();
   #reading = false;
   /** Ends the pause before the tasks of a stock daemon are read. */
@@ -201,7 +202,6 @@ export class Feed {
     // Events from before the lists were read are only shown.
     if (dirty === undefined || happening.time < begun - SECOND) return;
     dirty.add(happening.id);
-    this.#unread.add(happening.id);
     void this.#readChanged();
   }
 
@@ -225,6 +225,7 @@ export class Feed {
             this.swarm.listNetworks(found.map(objects.network), ids),
           ),
         ]);
+        for (const id of [...node, ...service]) this.#unread.add(id);
         this.#wake();
         this.changed();
       } catch {
@@ -271,7 +272,10 @@ export class Feed {
   async #readTasks(signal: AbortSignal): Promise<void> {
     let rested = -Infinity; // the time at which the pauses for all readings so far are over
     for (let pause = SECOND; !signal.aborted; pause = Math.min(SECOND, pause * 2)) {
-      await Promise.race([sleep(pause), new Promise<void>((done) => (this.#wake = done))]);
+      // An event may have come during the last reading.
+      if (this.#unread.size === 0) {
+        await Promise.race([sleep(pause), new Promise<void>((done) => (this.#wake = done))]);
+      }
       await sleep(Math.max(0, rested - OWED_MAX - performance.now()));
       if (signal.aborted) return;
       if (this.#unread.size > 0) pause = GATHER;

@@ -1493,6 +1493,7 @@ var Feed = class {
   /** Whether the daemon is swarmd, which answers more than a stock one. */
   ours = false;
   #dirty = { node: /* @__PURE__ */ new Set(), service: /* @__PURE__ */ new Set(), network: /* @__PURE__ */ new Set() };
+  /** Nodes and services that were read after an event, and whose tasks were not read since. */
   #unread = /* @__PURE__ */ new Set();
   #reading = false;
   /** Ends the pause before the tasks of a stock daemon are read. */
@@ -1607,7 +1608,6 @@ var Feed = class {
     const dirty = this.#dirty[happening.kind];
     if (dirty === void 0 || happening.time < begun - SECOND) return;
     dirty.add(happening.id);
-    this.#unread.add(happening.id);
     void this.#readChanged();
   }
   /** Read the objects that events named. Events during a reading wait for the next one. */
@@ -1636,6 +1636,7 @@ var Feed = class {
             (found, ids) => this.swarm.listNetworks(found.map(network), ids)
           )
         ]);
+        for (const id of [...node2, ...service2]) this.#unread.add(id);
         this.#wake();
         this.changed();
       } catch {
@@ -1673,7 +1674,9 @@ var Feed = class {
   async #readTasks(signal) {
     let rested = -Infinity;
     for (let pause = SECOND; !signal.aborted; pause = Math.min(SECOND, pause * 2)) {
-      await Promise.race([sleep(pause), new Promise((done) => this.#wake = done)]);
+      if (this.#unread.size === 0) {
+        await Promise.race([sleep(pause), new Promise((done) => this.#wake = done)]);
+      }
       await sleep(Math.max(0, rested - OWED_MAX - performance.now()));
       if (signal.aborted) return;
       if (this.#unread.size > 0) pause = GATHER;
