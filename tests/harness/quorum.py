@@ -13,6 +13,10 @@ Node: TypeAlias = Engine | Swarmd
 
 # With this option a dead node is noticed after six seconds instead of fifteen.
 SOON_MISSED = ("--dispatcher-heartbeat", "2s")
+# Seconds that two stock managers may need to elect one of them after their leader's death. If one
+# lacks the last entry it cannot win, and each time it stands first, both wait another 10 to 19 s.
+# That can happen in every second round, so this allows 16 rounds of average length.
+STOCK_ELECTION_SECONDS = 210
 
 
 def init(node: Node, *options: str) -> None:

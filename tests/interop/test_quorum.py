@@ -9,6 +9,7 @@ import pytest
 from tests.harness.engines import Engine, Lan, import_busybox, wait_until
 from tests.harness.quorum import (
     SOON_MISSED,
+    STOCK_ELECTION_SECONDS,
     Node,
     change,
     containers,
@@ -130,7 +131,7 @@ def test_stock_takes_over_our_swarm_and_gives_it_back(lan: Lan) -> None:
         e1.docker("secret", "create", "ours", "/etc/hostname")  # through a follower
         label(e1, "w1", "by-stock-follower")
         m1.kill()
-        first = wait_leader(e1, "e1", "e2")
+        first = wait_leader(e1, "e1", "e2", timeout=STOCK_ELECTION_SECONDS)
         wait_listed(e1, w1="Ready", w2="Ready")
         assert "ours" in e1.docker("secret", "ls").stdout
         assert label_of(e2, "w1") == "by-stock-follower"

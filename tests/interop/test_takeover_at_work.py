@@ -11,7 +11,15 @@ from urllib.parse import quote
 import pytest
 
 from tests.harness.engines import Engine, Lan, import_busybox, wait_until
-from tests.harness.quorum import Node, init, join, rest, wait_leader, wait_listed
+from tests.harness.quorum import (
+    STOCK_ELECTION_SECONDS,
+    Node,
+    init,
+    join,
+    rest,
+    wait_leader,
+    wait_listed,
+)
 from tests.harness.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
@@ -155,6 +163,6 @@ def test_stock_goes_on_where_our_leader_died(lan: Lan) -> None:
         path = f"/services/{bare['ID']}/update?version={bare['Version']['Index']}"
         rest(m1, "POST", path, bare["Spec"])
         m1.kill()
-        wait_leader(e1, "e1", "w")
+        wait_leader(e1, "e1", "w", timeout=STOCK_ELECTION_SECONDS)
         check_all_ends_well(e1)
         assert "panic" not in e1.log + worker.log
