@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import ssl
 
-# The only group for key exchange: OpenSSL's name of P-256, which every TLS 1.3 client must support.
+# The group for key exchange: OpenSSL's name of P-256, which every TLS 1.3 client must support.
 # With OpenSSL's own list a client may ask for ffdhe8192, and each handshake costs 170 ms of
 # processor time. Python can set only one group, so a client that begins with another one needs one
 # more round trip.
 GROUP = "prime256v1"
 
 
-def new_context(protocol: int) -> ssl.SSLContext:
+def new_context(protocol: int, *, any_group: bool = False) -> ssl.SSLContext:
     """Return a context for TLS 1.2 or later, with a key exchange that needs little CPU time.
 
-    `protocol` is a constant of `ssl`, such as `PROTOCOL_TLS_SERVER`.
+    `protocol` is a constant of `ssl`, such as `PROTOCOL_TLS_SERVER`. With `any_group` the context
+    has OpenSSL's own list of groups and needs TLS 1.3; the caller must check what clients ask for.
     """
     context = ssl.SSLContext(protocol)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.set_ecdh_curve(GROUP)
+    if any_group:
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+    else:
+        context.minimum_version = ssl.TLSVersion.TLSv1_2
+        context.set_ecdh_curve(GROUP)
     context.options |= ssl.OP_NO_RENEGOTIATION  # each renegotiation costs as much as a handshake
     return context

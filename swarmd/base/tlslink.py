@@ -174,25 +174,16 @@ class HandshakeEnded(ConnectionError):
 class TlsLink(TransportLink, abc.ABC):
     """A TLS connection, as server or client. `partner` processes the decrypted bytes.
 
-    Subclasses define what happens next. `opened` is called once after the handshake, when no
-    application data was sent or read yet; `attach` then starts reading. `closed` is called once at
-    the very end, with the error that caused it, if any.
+    Subclasses call `use` before the first data, and define what happens next. `opened` is called
+    once after the handshake, when no application data was sent or read yet; `attach` then starts
+    reading. `closed` is called once at the very end, with the error that caused it, if any.
     """
 
     __slots__ = ("_error", "_in", "_out", "_shaken", "_taken", "_timer", "_unread", "tls")
 
-    def __init__(
-        self,
-        context: ssl.SSLContext,
-        *,
-        server_side: bool,
-        server_name: str | None = None,
-    ) -> None:
+    def __init__(self) -> None:
         super().__init__()
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self.tls = context.wrap_bio(
-            self._in, self._out, server_side=server_side, server_hostname=server_name
-        )
         self._shaken = False
         self._taken = 0  # bytes received during the handshake
         self._unread = 0  # bytes that OpenSSL sent by itself since the peer last read everything
@@ -225,15 +216,22 @@ class TlsLink(TransportLink, abc.ABC):
         """True once the handshake succeeded."""
         return self._shaken
 
-    def begin(self, seconds: float | None = None) -> None:
-        """Start the handshake. The connection is closed if it takes longer than `seconds`.
+    def use(
+        self, context: ssl.SSLContext, *, server_side: bool, server_name: str | None = None
+    ) -> None:
+        """Set the TLS settings of this connection."""
+        self.tls = context.wrap_bio(
+            self._in, self._out, server_side=server_side, server_hostname=server_name
+        )
 
-        None means no limit.
-        """
-        if seconds is not None:
-            late = TimeoutError("handshake timeout")
-            self._timer = asyncio.get_running_loop().call_later(seconds, self.fail, late)
-        if not self.tls.server_side:  # the client speaks first
+    def limit_handshake(self, seconds: float) -> None:
+        """Close the connection if its handshake is not complete after `seconds`."""
+        late = TimeoutError("handshake timeout")
+        self._timer = asyncio.get_running_loop().call_later(seconds, self.fail, late)
+
+    def begin(self) -> None:
+        """Start the handshake. A server need not call this: the client speaks first."""
+        if not self.tls.server_side:
             self._shake()
 
     def attach(self, partner: Partner) -> None:

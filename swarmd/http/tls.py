@@ -27,7 +27,8 @@ class TLSLayer(TlsLink):
 
         With `server_name` this is a client, otherwise a server.
         """
-        super().__init__(context, server_side=server_name is None, server_name=server_name)
+        super().__init__()
+        self.use(context, server_side=server_name is None, server_name=server_name)
         self.app = app
         # Completed with the app's transport; a client waits for it.
         self.ready: asyncio.Future[TLSTransport] = asyncio.get_running_loop().create_future()
@@ -37,7 +38,8 @@ class TLSLayer(TlsLink):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the handshake (called by the event loop)."""
         super().connection_made(transport)
-        self.begin(HANDSHAKE_SECONDS)
+        self.limit_handshake(HANDSHAKE_SECONDS)
+        self.begin()
 
     def opened(self) -> None:
         """Connect the app, because the handshake has succeeded."""

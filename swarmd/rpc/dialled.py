@@ -48,7 +48,8 @@ class Dialled(TlsLink):
     __slots__ = ("ready",)
 
     def __init__(self, context: ssl.SSLContext, server_name: str | None) -> None:
-        super().__init__(context, server_side=False, server_name=server_name)
+        super().__init__()
+        self.use(context, server_side=False, server_name=server_name)
         self.ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     @property

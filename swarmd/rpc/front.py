@@ -38,12 +38,14 @@ from swarmd.rpc.crowd import (
     RoleNow,
     is_idle,
 )
+from swarmd.rpc.hello import ServerContexts
 from swarmd.rpc.http2.line import CallHandlers, ServerConnection
 from swarmd.rpc.identity import ShownSubject, subject_of
 from swarmd.rpc.newcomers import Newcomers, StrangerWork
 from swarmd.rpc.ports import Ports
+from swarmd.rpc.refusals import Refusals
 from swarmd.rpc.registry import Registry
-from swarmd.rpc.tls import Credentials, server_context
+from swarmd.rpc.tls import Credentials
 from swarmd.rpc.turns import ReadingTurns
 
 log = logging.getLogger(__name__)
@@ -52,9 +54,6 @@ delays.addFilter(Sparing())
 _OPEN = metrics.gauge("rpc_connections", "TLS connections open on the manager port")
 _DELAYED = metrics.gauge(
     "rpc_delayed_addresses", "Addresses whose new connections to the manager port wait"
-)
-_REFUSED = metrics.counter(
-    "rpc_refused_connections", "Connections refused on the manager port", "why"
 )
 # The first byte of a TLS record: change of cipher, alert, handshake or data.
 _RECORD_KINDS = range(20, 24)
@@ -129,36 +128,6 @@ def granted(limits: Limits) -> Limits:
     )
 
 
-class Refusals:
-    """Logs why connections are refused: each host and reason once a minute, up to a limit."""
-
-    def __init__(self, limits: Limits, clock: Clock) -> None:
-        self._limits = limits
-        self._clock = clock
-        self._since = float("-inf")
-        self._told: set[tuple[str, str]] = set()  # reasons and hosts logged since then
-        self._untold = 0
-
-    def note(self, why: str, remote_addr: str, detail: object, what: str = "connection") -> None:
-        """Count one refusal and log it, unless the same or too many others were logged recently.
-
-        `what` is what was refused, `why` the reason as a label of the metric, and `detail` the
-        error.
-        """
-        _REFUSED.labels(why).inc()
-        now = self._clock.monotonic()
-        if now - self._since >= self._limits.log_seconds:
-            if self._untold:
-                log.info("%d more refusals were not logged", self._untold)
-            self._since, self._told, self._untold = now, set(), 0
-        same = (why, remote_addr.rpartition(":")[0])
-        if same in self._told or len(self._told) >= self._limits.log_lines_max:
-            self._untold += 1
-            return
-        self._told.add(same)
-        log.info("refused %s from %s: %s (%s)", what, remote_addr, why, detail)
-
-
 class Front:
     """The manager port: does TLS handshakes, identifies clients, limits and runs their calls."""
 
@@ -208,7 +177,7 @@ class Front:
             limits.managers_bytes_max,
         )
         self._used: Credentials | None = None
-        self._context: ssl.SSLContext | None = None
+        self._contexts: ServerContexts | None = None
         self._anchors: Anchors | None = None
         self._changed = asyncio.Event()
 
@@ -218,7 +187,7 @@ class Front:
         The first credentials are loaded here, so a manager with an unusable certificate fails at
         start.
         """
-        self.context()
+        self.contexts()
         for text in addresses:
             await self.ports.open(text)
 
@@ -263,7 +232,7 @@ class Front:
         # Without a reference to `link`, which would be a cycle.
         link.work = StrangerWork(partial(self._count, link.host, link.remote_addr))
         if self._place(link, self.silent, link.host):
-            link.begin(self._limits.handshake_seconds)
+            link.limit_handshake(self._limits.handshake_seconds)
 
     def _count(self, host: str, remote_addr: str) -> bool:
         """Count a new connection from `host`, or other work that costs as much.
@@ -317,7 +286,7 @@ class Front:
             except ValueError as error:
                 self._refuse(link, "certificate", error)
                 return
-            if link.tls.context is not self._context and not self._is_trusted(link):
+            if link.contexts is not self._contexts and not self._is_trusted(link):
                 self._refuse(link, "certificate", "its root was dropped during the handshake")
                 return
             link.subject = subject
@@ -401,27 +370,23 @@ class Front:
         self._refusals.note(why, link.remote_addr, detail)
         link.finish()
 
-    def context(self) -> ssl.SSLContext:
+    def contexts(self) -> ServerContexts:
         """Return the TLS settings for the current credentials.
 
         If these lack a root that was trusted before, the connections that depend on it are closed.
         """
         credentials = self._credentials()
-        if self._context is None or credentials != self._used:
+        if self._contexts is None or credentials != self._used:
             try:
-                self._context = server_context(credentials, self._clock.now())
+                self._contexts = ServerContexts(credentials, self._clock.now())
             except (ValueError, ssl.SSLError) as error:
-                if self._context is None:
+                if self._contexts is None:
                     raise
                 log.error("new credentials cannot be used, keeping the old: %s", error)
             else:
                 self._trust(Anchors(credentials, self._clock.now()))
             self._used = credentials
-        return self._context
-
-    def check_roots(self) -> None:
-        """Use changed credentials now, without waiting for the next connection."""
-        self.context()
+        return self._contexts
 
     def _trust(self, anchors: Anchors) -> None:
         before, self._anchors = self._anchors, anchors
@@ -442,6 +407,7 @@ class Visitor(TlsLink):
 
     __slots__ = (
         "_front",
+        "contexts",
         "dropped",
         "host",
         "is_manager",
@@ -454,8 +420,10 @@ class Visitor(TlsLink):
     )
 
     def __init__(self, front: Front) -> None:
-        super().__init__(front.context(), server_side=True)
+        super().__init__()
         self._front = front
+        self.contexts: ServerContexts | None = None
+        """The TLS settings that were current when the client's first record came."""
         self.dropped = ""
         """The limit because of which the connection was dropped."""
         self.line: ServerConnection | None = None
@@ -496,6 +464,9 @@ class Visitor(TlsLink):
                 if self.work is None and not self._front.turns.has_time():
                     self._wait(data[at:])
                     return
+                if self.contexts is None:
+                    self.contexts = self._front.contexts()
+                    self.use(self.contexts.for_hello(data[at:end]), server_side=True)
             if not self._read(super().data_received, data[at:end]):
                 self._wait(data[end:])
                 return

@@ -25,7 +25,7 @@ from swarmd.base.errors import Code, Internal, InvariantViolation, SwarmError, U
 from swarmd.rpc import identity, methods
 from swarmd.rpc.authorize import authorize
 from swarmd.rpc.crowd import RoleNow
-from swarmd.rpc.front import Front, Limits, Refusals, granted
+from swarmd.rpc.front import Front, Limits, granted
 from swarmd.rpc.http2.call import ServerCall
 from swarmd.rpc.http2.line import Answer
 from swarmd.rpc.http2.request import Metadata, Refused
@@ -33,6 +33,7 @@ from swarmd.rpc.http2.shortcut import AnswerAtOnce
 from swarmd.rpc.leaderproxy import LeaderProxy, Origin, told
 from swarmd.rpc.methods import Bound, Method
 from swarmd.rpc.peer import Authorizer, Leadership, Peer
+from swarmd.rpc.refusals import Refusals
 from swarmd.rpc.registry import PeerConnection, Registry
 from swarmd.rpc.status import CallStatus, refusal_of
 from swarmd.rpc.streams import ActiveCalls, as_generator, being_cancelled
@@ -75,7 +76,7 @@ class Server:
         self._limits = front_limits or granted(Limits())
         self._registry = Registry()
         self._calls = ActiveCalls()
-        self.refusals = Refusals(self._limits, self._clock)
+        self.refusals = Refusals(self._limits.log_lines_max, self._limits.log_seconds, self._clock)
         """Counts and logs refused connections and requests."""
         self._broken: asyncio.Future[None] | None = None
         self._front: Front | None = None
@@ -190,7 +191,7 @@ class Server:
     def check_roots(self) -> None:
         """Read the credentials now, and close the connections of roots that they no longer have."""
         if self._front is not None:
-            self._front.check_roots()
+            self._front.contexts()
 
     def regroup(self, removed: Collection[str] = ()) -> None:
         """Ask `role_now` again for connected managers, and for the nodes `removed`."""

@@ -46,17 +46,20 @@ class Credentials(Confidential, frozen=True):
     key_pem: bytes = b""
 
 
-def server_context(credentials: Credentials, now: float) -> ssl.SSLContext:
+def server_context(
+    credentials: Credentials, now: float, *, any_group: bool = False
+) -> ssl.SSLContext:
     """Return the settings of port 2377: optional client certificate, ALPN h2, no session tickets.
 
     Raises `ValueError` or `ssl.SSLError` for certificates or keys that cannot be used.
+    `any_group`: see `new_context`.
     """
     if not credentials.roots_pem or not credentials.cert_pem:
         raise ValueError("a server needs roots and a certificate")
     complete = replace(
         credentials, cert_pem=_with_root(credentials.cert_pem, credentials.roots_pem)
     )
-    context = _context(ssl.PROTOCOL_TLS_SERVER, complete)
+    context = _prepared(new_context(ssl.PROTOCOL_TLS_SERVER, any_group=any_group), complete)
     context.verify_mode = ssl.CERT_OPTIONAL
     context.options |= ssl.OP_NO_TICKET | ssl.OP_CIPHER_SERVER_PREFERENCE
     context.num_tickets = 0
@@ -95,7 +98,7 @@ def client_context(credentials: Credentials) -> ssl.SSLContext:
     ALPN h2 is offered, but not required: engines before 28.0 no longer select it after a renewal of
     their certificate.
     """
-    context = _context(ssl.PROTOCOL_TLS_CLIENT, credentials)
+    context = _prepared(new_context(ssl.PROTOCOL_TLS_CLIENT), credentials)
     if credentials.roots_pem is None:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
@@ -149,8 +152,7 @@ def peer_chain(tls: ssl.SSLObject) -> list[x509.Certificate]:
     return chain
 
 
-def _context(protocol: int, credentials: Credentials) -> ssl.SSLContext:
-    context = new_context(protocol)
+def _prepared(context: ssl.SSLContext, credentials: Credentials) -> ssl.SSLContext:
     context.set_ciphers(_SUITES)
     context.set_alpn_protocols(["h2"])
     # A trusted root need not be self-signed: stock engines accept such a root, too (measured).

@@ -24,9 +24,9 @@ from swarmd.base.errors import (
     Unimplemented,
 )
 from swarmd.rpc import methods
-from swarmd.rpc.front import Limits, Refusals
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Caller, Peer
+from swarmd.rpc.refusals import Refusals
 from swarmd.rpc.streams import ActiveCalls, as_generator
 from tests.wire.rpc_kit import Seen, call, dummy_services
 
@@ -275,7 +275,7 @@ def test_refusals_are_capped_per_minute_and_say_how_many_were_left_out(
 ) -> None:
     caplog.set_level(logging.INFO)
     clock = ManualClock()
-    refusals = Refusals(Limits(log_lines_max=3, log_seconds=60), clock)
+    refusals = Refusals(3, 60, clock)
     for number in range(10):
         refusals.note("tls", f"192.0.2.{number}:1", "bad")
     assert len(caplog.records) == 3

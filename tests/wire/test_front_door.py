@@ -245,7 +245,7 @@ async def test_bad_input_is_refused_once_and_others_go_on(
         await good.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         assert {call.peer.node_id for call in at.seen} <= {"w1", "w2"}
         await eventually(lambda: len(at.server.registry) == 1)  # only the good connection remains
-    lines = [record.getMessage() for record in caplog.records if record.name.endswith("front")]
+    lines = [record.getMessage() for record in caplog.records if record.name.endswith("refusals")]
     (line,) = lines
     what = "request" if bad is oversized else "connection"
     assert f": {REASON[bad]} (" in line and line.startswith(f"refused {what} from 127.0.0.1:")
