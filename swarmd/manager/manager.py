@@ -11,7 +11,7 @@ from pathlib import Path
 from msgspec import Struct
 
 from swarmd import api
-from swarmd.base.aio import Tasks, changes, until, until_true
+from swarmd.base.aio import Tasks, changes, subscribed, until, until_true
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import DeadlineExceeded, NotLeader, SwarmError
@@ -23,7 +23,7 @@ from swarmd.cluster.housekeeping.rolemanager import (
     RoleManager,
     TransferLeadership,
 )
-from swarmd.cluster.housekeeping.signer import SignExternally
+from swarmd.cluster.housekeeping.signer import Signer, SignExternally
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.store import Event, Store
@@ -133,7 +133,7 @@ class Manager:
         self._health.set(RELAY, True)
         self._cas = CfsslClient(pair)
         self.audit = AuditLog(config.audit, self.store, self.raft.applied_index, clock)
-        self._ca = CAServer(self.store, self.committer, config.organization, self.audit, roots_pem)
+        self._ca = self._make_ca()
         self._dispatcher = Dispatcher(
             self.store,
             self.committer,
@@ -157,6 +157,17 @@ class Manager:
         self._caller_addr = ""
         self._server = self._make_server()
         self._stream_ender = Removals(self.store, self._server)
+
+    def _make_ca(self) -> CAServer:
+        signer, clock, entropy = Signer(), self._clock, self._entropy
+        return CAServer(
+            self.store,
+            self.committer,
+            self._config.organization,
+            self.audit,
+            self._roots_pem,
+            lambda node, cluster: signer.sign_new(node, cluster, clock.now(), entropy),
+        )
 
     def _make_server(self) -> Server:
         return Server(
@@ -407,8 +418,7 @@ class Manager:
         """
         used = self.credentials(), self.address.known
         changed = self._check_connections
-        unsubscribe = self.raft.subscribe(changed.set)
-        try:
+        with subscribed(self.raft.subscribe, changed.set):
             while True:
                 await until(changed, CREDENTIALS_SECONDS)
                 changed.clear()
@@ -418,8 +428,6 @@ class Manager:
                     self._server.check_roots()
                     await self.leadership.refresh()
                     await self._peers.refresh()
-        finally:
-            unsubscribe()
 
     def note_renewal(self) -> None:
         """Replace the connections to other managers now, because the node has a new certificate.

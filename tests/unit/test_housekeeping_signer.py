@@ -101,6 +101,40 @@ def test_no_certificate_is_issued_for_a_role_that_was_taken_away() -> None:
     assert chains.subject_of(leaf).roles == (WORKER_ROLE,)
 
 
+def sign_new(world: World) -> tuple[api.Node, api.Node]:
+    """Return the node n1, and what `Signer.sign_new` makes of it."""
+    node = world.store.view().get(api.Node, "n1")
+    assert node is not None
+    return node, Signer().sign_new(node, world.cluster, NOW, SeededEntropy(1))
+
+
+def test_a_new_node_gets_the_certificate_that_a_plan_would_give_it() -> None:
+    world = World()
+    world.add_node("n1", state=State.PENDING, csr=CSR)
+    _, signed = sign_new(world)
+    assert signed.certificate.status.state == State.ISSUED
+    ours, planned = (
+        verify(node.certificate.certificate, world.root.pem, NOW).leaf.tbs_certificate_bytes
+        for node in (signed, only_update(plan(world)))
+    )
+    assert ours == planned
+
+
+@pytest.mark.parametrize("trouble", ["request", "not accepted", "no key", "external CA"])
+def test_a_new_node_that_the_local_key_cannot_sign_is_left_to_the_plan(trouble: str) -> None:
+    world = World()
+    world.add_node("n1", state=State.PENDING, csr=b"junk" if trouble == "request" else CSR)
+    if trouble == "not accepted":
+        pending = api.NodeSpec.Membership.PENDING
+        world.change_node("n1", lambda draft: setattr(draft.spec, "membership", pending))
+    elif trouble == "no key":
+        world.change_cluster(lambda draft: draft.root_ca.ClearField("ca_key"))
+    elif trouble == "external CA":
+        world.change_cluster(lambda draft: draft.spec.ca_config.external_cas.add(url=URL))
+    node, signed = sign_new(world)
+    assert signed == node
+
+
 def test_an_unknown_role_fails() -> None:
     world = World()
     world.add_node("n1", state=State.PENDING, csr=CSR)

@@ -512,7 +512,7 @@ async def test_refusals_are_not_logged_without_end(caplog: pytest.LogCaptureFixt
     async with house() as at:
         for _ in range(20):
             await plain_http(at)
-    lines = [record for record in caplog.records if record.name.endswith("front")]
+    lines = [record for record in caplog.records if record.name.endswith("refusals")]
     assert len(lines) == 1, "the same host for the same reason"
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from cryptography import x509
@@ -48,6 +49,14 @@ _NODE_KEY_USAGE = x509.KeyUsage(
     encipher_only=False,
     decipher_only=False,
 )
+_NODE_PURPOSES = x509.ExtendedKeyUsage(
+    [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
+)
+_NO_CA = x509.BasicConstraints(ca=False, path_length=None)
+_NODE_EXTENSIONS: list[x509.Extension[Any]] = [
+    x509.Extension(value.oid, critical, value)
+    for value, critical in ((_NODE_KEY_USAGE, True), (_NODE_PURPOSES, False), (_NO_CA, True))
+]
 
 
 class KeyPair(Confidential, frozen=True):
@@ -143,33 +152,36 @@ def sign(
         raise NoSigner
     public_key = csr_public_key(csr_pem)
     role = subject.roles[0]
-    issuer = root.signer.certificate
     start = whole_minute(now) - BACKDATE
     end = start + BACKDATE + (expiry if expiry >= EXPIRY_MIN else DEFAULT_EXPIRY)
-    builder = (
-        x509.CertificateBuilder(issuer.subject, node_name(subject), public_key)
-        .serial_number(new_serial(entropy))
-        .not_valid_before(datetime.fromtimestamp(start, UTC))
-        .not_valid_after(datetime.fromtimestamp(end, UTC))
-        .add_extension(_NODE_KEY_USAGE, critical=True)
-        .add_extension(
-            x509.ExtendedKeyUsage(
-                [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-            ),
-            critical=False,
-        )
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(public_key), critical=False)
-        .add_extension(authority_key(issuer), critical=False)
-        .add_extension(
-            x509.SubjectAlternativeName(
-                [x509.DNSName(name) for name in hosts(subject.node_id, role)]
-            ),
-            critical=False,
-        )
+    issuer_name, issuer_key = _issuer_parts(root.signer.certificate)
+    names = [x509.DNSName(name) for name in hosts(subject.node_id, role)]
+    builder = x509.CertificateBuilder(
+        issuer_name,
+        node_name(subject),
+        public_key,
+        new_serial(entropy),
+        datetime.fromtimestamp(start, UTC),
+        datetime.fromtimestamp(end, UTC),
+        [
+            *_NODE_EXTENSIONS,
+            _extension(x509.SubjectKeyIdentifier.from_public_key(public_key)),
+            issuer_key,
+            _extension(x509.SubjectAlternativeName(names)),
+        ],
     )
     leaf = builder.sign(root.signer.key, keys.signature_hash(root.signer.key))
     return chains.to_pem(leaf) + root.intermediates
+
+
+@lru_cache(maxsize=2)
+def _issuer_parts(issuer: x509.Certificate) -> tuple[x509.Name, x509.Extension[Any]]:
+    """Return the name and the key identifier of a root. Reading them takes as long as signing."""
+    return issuer.subject, _extension(authority_key(issuer))
+
+
+def _extension(value: x509.ExtensionType) -> x509.Extension[Any]:
+    return x509.Extension(value.oid, False, value)
 
 
 def csr_public_key(csr_pem: bytes) -> keys.PublicKey:

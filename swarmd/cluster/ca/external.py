@@ -37,12 +37,11 @@ def urls_for(wanted: bytes, current: bytes, external: Iterable[api.ExternalCA]) 
 
     An external CA without its own root certificate belongs to the `current` root.
     """
-    target = pem.normalize(wanted)
     return [
         entry.url
         for entry in external
         if entry.protocol == api.ExternalCA.CFSSL
-        and pem.normalize(entry.ca_cert or current) == target
+        and pem.normalize(entry.ca_cert or current) == pem.normalize(wanted)
     ]
 
 

@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from swarmd import api
 from swarmd.base.confidential import Confidential
 from swarmd.cluster.ca import certificates, chains, external, keys, pem, root
+from swarmd.cluster.ca.chance import Chance
 from swarmd.cluster.ca.errors import CAError, ExternalCAError, NoSigner
 from swarmd.cluster.ca.root import RootCA
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
@@ -166,29 +167,35 @@ class Signer(Planner):
             return Plan(changes=(Update(failed(node, error.message)),), reason=error.message)
         if urls:
             return _ask_outside(node, cluster, subject, urls, moment)
-        return self._sign_here(node, cluster, subject, moment)
+        return self._sign_here(node, cluster, moment)
 
-    def _sign_here(
-        self, node: api.Node, cluster: api.Cluster, subject: chains.Subject, moment: Moment
-    ) -> Plan:
+    def sign_new(
+        self, node: api.Node, cluster: api.Cluster, now: float, entropy: Chance
+    ) -> api.Node:
+        """Return a node that is about to be stored with its certificate, which saves a write.
+
+        If the local key cannot sign it now, return the node as it is; `plan` then takes care of it.
+        """
+        if not needs_signing(node) or external.urls_of_cluster(cluster):
+            return node
+        try:
+            signing = self._signing_root(cluster.root_ca, now)
+            return _signed(node, cluster, signing, now, entropy)
+        except CAError:
+            return node
+
+    def _sign_here(self, node: api.Node, cluster: api.Cluster, moment: Moment) -> Plan:
         try:
             signing = self._signing_root(cluster.root_ca, moment.now)
         except CAError as error:
             return _later(moment, f"invalid Root CA object in cluster: {error}")
         try:
-            chain = certificates.sign(
-                signing,
-                node.certificate.csr,
-                subject,
-                now=moment.now,
-                entropy=moment,
-                expiry=certificates.expiry_seconds(cluster),
-            )
+            signed = _signed(node, cluster, signing, moment.now, moment)
         except NoSigner as error:
             return _later(moment, error.message)
         except CAError as error:
             return Plan(changes=(Update(failed(node, error.message)),), reason=error.message)
-        return Plan(changes=(Update(issued(node, chain)),), reason="certificate issued")
+        return Plan(changes=(Update(signed),), reason="certificate issued")
 
     def _signing_root(self, wanted: api.RootCA, now: float) -> RootCA:
         # Checking a root costs more than signing with it, and many renewals in a row use the same
@@ -198,6 +205,21 @@ class Signer(Planner):
             self._root = root.root_from_api(wanted, now)
             self._root_made_from = source
         return self._root
+
+
+def _signed(
+    node: api.Node, cluster: api.Cluster, signing: RootCA, now: float, entropy: Chance
+) -> api.Node:
+    """Return a copy of the node with a certificate from the local key. Raises `CAError`."""
+    chain = certificates.sign(
+        signing,
+        node.certificate.csr,
+        subject_for(node, cluster.id),
+        now=now,
+        entropy=entropy,
+        expiry=certificates.expiry_seconds(cluster),
+    )
+    return issued(node, chain)
 
 
 def _ask_outside(

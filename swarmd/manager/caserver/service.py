@@ -1,8 +1,8 @@
 """The services CA and NodeCA of a manager.
 
-The handlers only check the caller and store the request. A control loop signs it later
-(`cluster.housekeeping.signer`). Only the leader runs that, so other managers forward these calls to
-the leader. `CAServer.run` is part of the leader's task group.
+The handlers check the caller and store the request. A new node's is signed first if possible; a
+control loop signs all others later (`cluster.housekeeping.signer`). Only the leader runs that, so
+other managers forward these calls to the leader. `CAServer.run` is part of the leader's task group.
 
 See docs/reference/protocol.md#issuing-certificates.
 """
@@ -58,8 +58,13 @@ class CAServer:
         organization: str,
         audit: AuditLog,
         root_pem: Callable[[], bytes] = lambda: b"",
+        sign_new: Callable[[api.Node, api.Cluster], api.Node] = lambda node, cluster: node,
     ) -> None:
-        """`root_pem` returns the root certificates while the store has no cluster yet."""
+        """`root_pem` returns the root certificates while the store has no cluster yet.
+
+        `sign_new` returns a joining node with its certificate, or unchanged if that has to wait.
+        """
+        self.sign_new = sign_new
         self.store = store
         self.committer = committer
         self.organization = organization
@@ -246,7 +251,7 @@ class NodeCA:
             node = _new_node(wanted, request, token.role, cluster.VXLANUDPPort)
             token.admit(tx, node, peer.remote_addr)
             callers.enter_context(self._server.audit.asking(node.id, peer))
-            return tx.create(node), True
+            return tx.create(self._server.sign_new(node, cluster)), True
 
         with contextlib.ExitStack() as callers:
             node, is_new = await self._server.committer.update(change)
