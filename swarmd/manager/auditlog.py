@@ -184,7 +184,7 @@ class AuditLog:
                 entry = self._with_caller(entry, entry.node or event.object.id)
                 detail = self._limited(entry)
                 if detail is not None:
-                    self._add(replace(entry, detail=detail))
+                    self._add(entry if detail == entry.detail else replace(entry, detail=detail))
 
     def _limited(self, entry: Entry) -> str | None:
         """Return the text to log for the entry, or None to leave it out.
@@ -205,10 +205,12 @@ class AuditLog:
 
         Only the leader knows that node. Other managers return the entry unchanged.
         """
-        callers = self._asking.get(object_id, ())
+        callers = self._asking.get(object_id)
+        if not callers:
+            return entry
         by = _listed(_named(peer) for peer in callers)
         address = entry.address or _listed(host_of(peer.remote_addr) for peer in callers)
-        return replace(entry, by=by, address=address) if callers else entry
+        return replace(entry, by=by, address=address)
 
     async def read(self, look: Callable[[Kept], T], after: int = 0) -> T | None:
         """Read the log in a thread, pass it to `look`, and return the result of `look`.

@@ -264,7 +264,6 @@ class Committer:
         Called after all earlier entries of the log were applied.
         """
         self._took = self._clock.monotonic() - self._proposed
-        _entry_seconds.observe(self._took)
         batch = self._batch
         invariant(batch is not None, "an entry was committed that nobody proposed")
         assert batch is not None
@@ -301,11 +300,8 @@ class Committer:
     def _finish(self, calls: Sequence[_Call]) -> None:
         self._batch = None
         self._expected = sum(not call.of_loop for call in calls) + len(self._queue)
-        _changes.inc(len(calls))
         took = self._clock.monotonic() - self._begun
-        _batch_seconds.observe(took)
-        if any(call.of_loop for call in calls):
-            _loop_seconds.observe(took)
+        asyncio.get_running_loop().call_soon(_count, calls, self._took, took)  # after the callers
         self._go_on()
 
     def _settle(self, calls: Sequence[_Call]) -> None:
@@ -315,6 +311,15 @@ class Committer:
     def _go_on(self) -> None:
         if self._queue or self._loop_queue:
             self._schedule(asyncio.get_running_loop())
+
+
+def _count(calls: Sequence[_Call], entry_seconds: float, batch_seconds: float) -> None:
+    """Update the metrics for one committed batch."""
+    _changes.inc(len(calls))
+    _entry_seconds.observe(entry_seconds)
+    _batch_seconds.observe(batch_seconds)
+    if any(call.of_loop for call in calls):
+        _loop_seconds.observe(batch_seconds)
 
 
 def _run(batch: _Batch, call: _Call) -> None:

@@ -47,7 +47,8 @@ class Removals:
         return frozenset(node.id for node in found)
 
     def _hear(self, batch: Batch) -> None:
-        if batch.restored or api.Cluster in batch.kinds:
+        of_cluster = batch.events if api.Cluster in batch.kinds else ()
+        if batch.restored or any(map(_changes_trust, of_cluster)):
             self._server.check_roots()
             before, self._removed = self._removed, self._listed()
             for node_id in sorted(self._removed - before):
@@ -80,3 +81,16 @@ def _changes_role(event: Event) -> bool:
     if not isinstance(event.object, api.Node):
         return False
     return not isinstance(event.old, api.Node) or event.old.role != event.object.role
+
+
+def _changes_trust(event: Event) -> bool:
+    """True if the cluster has other roots or other removed nodes."""
+    new, old = event.object, event.old
+    if not isinstance(new, api.Cluster):
+        return False
+    return (
+        not isinstance(old, api.Cluster)
+        or old.root_ca.ca_cert != new.root_ca.ca_cert
+        or old.root_ca.root_rotation.ca_cert != new.root_ca.root_rotation.ca_cert
+        or set(old.blacklisted_certificates) != set(new.blacklisted_certificates)
+    )

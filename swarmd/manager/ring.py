@@ -19,7 +19,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks, first_of
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError
-from swarmd.cluster.store import Batch, Store, View
+from swarmd.cluster.store import Batch, Event, Store, View
 from swarmd.gossip import Address, GossipPort, KeyRing, answers
 from swarmd.manager.ownaddress import OwnAddress
 from swarmd.manager.raftnode import RaftNode
@@ -146,7 +146,7 @@ class Ring:
 
     def _hear(self, batch: Batch) -> None:
         """Use new gossip keys from the time when the dispatcher sends them to the nodes."""
-        if batch.restored or api.Cluster in batch.kinds:
+        if batch.restored or (api.Cluster in batch.kinds and any(map(_changes_keys, batch.events))):
             self._take_keys()
 
     def _take_keys(self) -> None:
@@ -226,3 +226,10 @@ def _reachable(addr: str) -> Address | None:
     except (SwarmError, ValueError):
         return None
     return None if ip.is_loopback or ip.is_unspecified else Address(str(ip))
+
+
+def _changes_keys(event: Event) -> bool:
+    new, old = event.object, event.old
+    if not isinstance(new, api.Cluster) or not isinstance(old, api.Cluster):
+        return isinstance(new, api.Cluster)
+    return bool(old.network_bootstrap_keys != new.network_bootstrap_keys)

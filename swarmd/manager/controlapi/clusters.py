@@ -120,6 +120,8 @@ class ClusterCalls(ObjectCalls):
     def _set_unlock_keys(self, cluster: api.Cluster, rotate: bool) -> None:
         """Set the managers' unlock key: a new one if missing or `rotate`; none without autolock."""
         locked = cluster.spec.encryption_config.auto_lock_managers
+        if not locked and not cluster.unlock_keys:
+            return
         keys = [key for key in cluster.unlock_keys if locked or key.subsystem != MANAGER_KEYS]
         own = next((key for key in keys if key.subsystem == MANAGER_KEYS), None)
         if locked and own is None:

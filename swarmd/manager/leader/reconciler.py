@@ -54,7 +54,7 @@ from swarmd.cluster.planning import (
     make_possible,
     size_of,
 )
-from swarmd.cluster.store import Batch, Store
+from swarmd.cluster.store import Batch, Store, View
 from swarmd.manager.pace import Pace
 from swarmd.manager.portions import portions
 from swarmd.manager.ports import StoreWriter
@@ -222,7 +222,8 @@ class Reconciler:
                 await self._start(tasks)
                 while True:
                     for queue in self._queues:
-                        self._plan_due(queue, tasks)
+                        if queue.dirty:
+                            self._plan_due(queue, tasks)
                     if self._pause() > 0:
                         ready.set()
                     await self._rest()
@@ -267,16 +268,16 @@ class Reconciler:
             self._batches.clear()
             for queue in self._running:
                 self._mark_all(queue)
+        view, now = self._store.view(), self._now()
         while self._batches:
             batch = self._batches.popleft()
             only_tasks = batch.kinds == {api.Task}
             for queue in self._running:
                 if queue.planner.sees_tasks or not only_tasks:
-                    self._mark_for(queue, batch)
+                    self._mark_for(queue, batch, view, now)
         self._queued = 0
 
-    def _mark_for(self, queue: _PlannerQueue, batch: Batch) -> None:
-        view, now = self._store.view(), self._now()
+    def _mark_for(self, queue: _PlannerQueue, batch: Batch, view: View, now: float) -> None:
         try:
             keys_for = queue.planner.keys_for
             for key in {key: None for event in batch.events for key in keys_for(event, view)}:

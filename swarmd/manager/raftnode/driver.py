@@ -463,7 +463,8 @@ class RaftNode:
             self._apply(raw, entry)
         raw.advance()
         self._confirming.hear(raw, ready.read_states)
-        self._snapshot_when_due(raw)
+        if ready.committed and raw.has_ready():  # otherwise `_loop` looks before it waits
+            self._snapshot_when_due(raw)
 
     def _send(self, messages: Sequence[raftpb.Message]) -> None:
         if not messages:
