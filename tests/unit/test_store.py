@@ -228,6 +228,9 @@ class TestIndexes:
         }
         for index, key in found.items():
             assert [t.id for t in store.view().by(api.Task, index, key)] == ["t1"], index
+            assert store.view().has(api.Task, index, key) and not store.view().has(
+                api.Task, index, "?"
+            )
         tx = store.begin(6, 1.0)
         draft = edit(store.view().all(api.Task)[0])
         draft.node_id = "n2"
@@ -235,6 +238,7 @@ class TestIndexes:
         draft.networks.clear()
         tx.update(draft)
         assert tx.by(api.Task, "node", "n1") == []
+        assert not tx.has(api.Task, "node", "n1") and tx.has(api.Task, "node", "n2")
         assert [t.id for t in tx.by(api.Task, "node", "n2")] == ["t1"]
         store.commit(tx, 7)
         view = store.view()

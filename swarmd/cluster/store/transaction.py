@@ -129,6 +129,10 @@ class Transaction(View):
                 ids.add(id)
         return self._present(kind, ids)
 
+    def has(self, kind: type[ObjectT], index: str, key: str) -> bool:
+        """Whether `by` would return an object."""
+        return bool(self.by(kind, index, key))
+
     def named(self, kind: type[ObjectT], name: str) -> ObjectT | None:
         """The object with this name, compared in lower case."""
         overlay = self._overlays.get(kind)

@@ -67,6 +67,10 @@ class View:
         table = self._table(kind)
         return [table.objects[id] for id in table.find(index, key)]
 
+    def has(self, kind: type[ObjectT], index: str, key: str) -> bool:
+        """Whether `by` would return an object."""
+        return bool(self._table(kind).find(index, key))
+
     def named(self, kind: type[ObjectT], name: str) -> ObjectT | None:
         """The object with this name, compared in lower case; only for kinds with names."""
         table = self._table(kind)

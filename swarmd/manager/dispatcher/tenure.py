@@ -84,7 +84,7 @@ def until_first_registration(view: View) -> float:
     scheduler notes in waiting tasks that the joining node is not available yet.
     """
     states = (api.TaskState.NEW, api.TaskState.PENDING)
-    waiting = any(view.by(api.Task, "waiting", number(state)) for state in states)
+    waiting = any(view.has(api.Task, "waiting", number(state)) for state in states)
     return flush_seconds if waiting else 0.0
 
 
