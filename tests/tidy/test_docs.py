@@ -169,6 +169,18 @@ def test_the_examples_of_changes_work() -> None:
         test()
 
 
+def test_a_moved_swarm_is_in_one_place_only(tmp_path: Path) -> None:
+    section = (ROOT / "docs/guide/first-cluster.md").read_text().partition("## Move a stock")[2]
+    there, back = re.findall(r"^```sh\n(.*?)^```$", section, re.M | re.S)
+    (tmp_path / "docker/swarm").mkdir(parents=True)
+    (tmp_path / "docker/swarm/state.json").touch()
+    for commands, owner in ((there, "swarmd"), (back, "docker")):
+        (tmp_path / owner / "swarm").mkdir(parents=True)  # a daemon in no swarm may leave it empty
+        script = "systemctl() { :; }; chown() { :; }\n" + commands.replace("/var/lib/", "./")
+        subprocess.run(["bash", "-ec", script], cwd=tmp_path, check=True)
+        assert list(tmp_path.glob("*/swarm/*")) == [tmp_path / owner / "swarm/state.json"]
+
+
 def test_every_option_of_the_daemon_is_described() -> None:
     page = (ROOT / "docs/guide/daemon.md").read_text()
     shown = CliRunner().invoke(options.command, ["--help"]).output
