@@ -9,8 +9,10 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from swarmd import api
+from swarmd.faces.engineapi import texts
 from swarmd.faces.engineapi.engine import EngineLink
 from swarmd.faces.engineapi.errors import Refusal
+from swarmd.faces.engineapi.routes.swarm import engine_in_swarm
 
 log = logging.getLogger(__name__)
 
@@ -51,20 +53,28 @@ class DockerEngine:
         """`find` returns the path of the engine's socket, or None while there is no engine."""
         self._find = find
         self._trouble = ""
+        self._in_swarm = False
 
     async def describe(self) -> api.NodeDescription | None:
-        """Return the engine's part of the node's description; None while no engine answers."""
+        """Return the engine's part of the node's description; None while no engine answers.
+
+        Only for a node that is in a swarm: it warns, once, if the engine is in a swarm too.
+        """
         path = self._find()
         if path is None:
             return None
         try:
-            found = description_of(await EngineLink(path).get_object("/info"))
+            info = await EngineLink(path).get_object("/info")
+            found = description_of(info)
         except Refusal as error:
             trouble = error.message
         except (LookupError, TypeError, AttributeError, ValueError) as error:
             trouble = f"/info of {path} is unusable: {error!r:.200}"
         else:
             self._trouble = ""
+            was_in_swarm, self._in_swarm = self._in_swarm, engine_in_swarm(info)
+            if self._in_swarm and not was_in_swarm:
+                log.warning("%s", texts.ENGINE_IN_SWARM)
             return found
         level = logging.DEBUG if trouble == self._trouble else logging.WARNING
         log.log(level, "the engine is not used: %s", trouble)

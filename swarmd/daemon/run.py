@@ -39,7 +39,7 @@ from swarmd.faces.engineapi.interfaces import system_interfaces
 from swarmd.faces.engineapi.server import APIServer, TcpListen
 from swarmd.node.outfit import Outfit
 from swarmd.node.statedir import StateDir
-from swarmd.node.swarm import SwarmNode
+from swarmd.node.swarm import LocalNodeState, SwarmNode
 from swarmd.rpc.address import split
 from swarmd.rpc.client import dial
 
@@ -71,7 +71,7 @@ async def serve(config: DaemonConfig) -> None:
     """Run the node, the REST API and the metrics page until a signal arrives."""
     stop, hangup = asyncio.Event(), asyncio.Event()
     handle_signals(config, stop, hangup)
-    node, face = build(config)
+    node, face, engine = build(config)
     node_ready, face_ready, hub_ready, page_ready = (asyncio.Event() for _ in range(4))
     metrics = MetricsPage(partial(read_metrics, node))
     # Nested, so that requests in progress are answered before the node stops.
@@ -95,6 +95,10 @@ async def serve(config: DaemonConfig) -> None:
         await face_ready.wait()
         log.info("swarmd %s is ready on %s", VERSION, ", ".join(config.hosts))
         notify("READY=1")
+        if node.place is not LocalNodeState.INACTIVE:
+            # Warns of an engine that is in a swarm too. The agent would do so, but it does not
+            # start if that engine has taken the manager's port.
+            above.spawn(engine.describe(), "engine-check")
         # Managers and workers need half of all modules. In a daemon that is in no swarm they are
         # loaded now, so that neither the first answer nor `swarm init` waits for them.
         await asyncio.to_thread(import_module, "swarmd.node.membership")
@@ -138,8 +142,8 @@ def calm_collector() -> None:
     gc.enable()
 
 
-def build(config: DaemonConfig) -> tuple[SwarmNode, APIServer]:
-    """Create the node and the REST API, with everything they need."""
+def build(config: DaemonConfig) -> tuple[SwarmNode, APIServer, DockerEngine]:
+    """Create the node, the REST API and the local engine's describer, with all that they need."""
     clock, entropy = SystemClock(), SystemEntropy()
     find = partial(find_engine, config.engine)
     engine, own_id = DockerEngine(find), daemon_id(config.state_dir)
@@ -171,7 +175,7 @@ def build(config: DaemonConfig) -> tuple[SwarmNode, APIServer]:
         default_advertise=config.advertise_addr,
     )
     paths = [host.removeprefix("unix://") for host in config.hosts if host.startswith("unix://")]
-    return node, APIServer(app, unix_paths=paths, tcp=tcp_listeners(config))
+    return node, APIServer(app, unix_paths=paths, tcp=tcp_listeners(config)), engine
 
 
 def new_executor(

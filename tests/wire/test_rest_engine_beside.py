@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
@@ -14,6 +15,8 @@ import pytest
 from swarmd.daemon import engine as daemon_engine
 from swarmd.daemon.engine import DockerEngine, find_engine
 from swarmd.faces.engineapi import texts
+from tests.harness.daemons import Daemon, daemon_place
+from tests.harness.lan import wait_until
 from tests.wire.rest_kit import INACTIVE, MANAGER, FakeBackend, serving
 
 
@@ -83,3 +86,29 @@ async def test_a_host_does_not_become_two_nodes(tmp_path: Path, state: str) -> N
         assert (await rest.get("/info"))["Warnings"] is None
         backend.state = MANAGER
         assert (await rest.get("/info"))["Warnings"] == [f"WARNING: {texts.ENGINE_IN_SWARM}"]
+
+
+async def test_an_engine_in_a_swarm_is_logged_once_each_time(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    path = tmp_path / "docker.sock"
+    described = DockerEngine(lambda: str(path))
+    for state, warnings in (("inactive", 0), ("active", 1), ("active", 1), ("", 1), ("locked", 2)):
+        async with an_engine(path, state):
+            assert await described.describe() is not None
+        assert caplog.messages.count(texts.ENGINE_IN_SWARM) == warnings
+
+
+async def test_an_engine_that_took_the_managers_port_is_logged() -> None:
+    def restart_without_port(daemon: Daemon, engine: Path) -> None:
+        daemon.init()
+        daemon.kill()
+        daemon.args = ["--engine", f"unix://{engine}"]
+        with socket.create_server((daemon.ip, daemon.port)):
+            daemon.start()
+            wait_until("it warns", lambda: texts.ENGINE_IN_SWARM in daemon.log, 10)
+            assert "address already in use" in daemon.swarm()["Error"]
+
+    with daemon_place() as place, Daemon(place / "m") as daemon:
+        async with an_engine(place / "docker.sock", "active"):
+            await asyncio.to_thread(restart_without_port, daemon, place / "docker.sock")

@@ -76,7 +76,8 @@ TWO_MANAGERS = (
 PAGE_NOT_FOUND = "page not found"
 ENGINE_IN_SWARM = (
     "the Docker Engine of this host is part of a swarm by itself. One of the two has to leave: "
-    'run "docker swarm leave" at the engine, or start swarmd with --engine none'
+    'run "docker swarm leave" at the engine. To keep both, swarmd needs --engine none and a '
+    "port that the engine does not listen on"
 )
 NO_ENGINE = (
     "this node has no container engine and only takes part in the swarm. To use containers here, "
