@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any
 
 from swarmctl.command import ONE, Call, Command
 from swarmctl.commands.secretfile import only_one, read_secret
-from swarmctl.commands.unlocking import unlock_key
 from swarmctl.errors import CliError, only_swarmd
 from swarmctl.flags import Flag
 from swarmctl.kinds import BOOL, STRING
@@ -34,7 +33,8 @@ def _lock_for(call: Call) -> Lock | None:
     path = call.given["passphrase-file"]
     if path:
         return archive.from_passphrase(read_secret(path))
-    key = unlock_key(call)
+    with only_swarmd("make backups"):  # /swarm/unlockkey would need a leader
+        key = call.client.get("/swarmd/backup/unlockkey").json().get("UnlockKey")
     if not key:
         raise CliError(
             "say how to protect the backup: --passphrase-file FILE, or --no-encryption.\n"

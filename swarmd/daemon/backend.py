@@ -138,6 +138,18 @@ class NodeBackend:
         """Return a backup of the state of this node's manager."""
         return await self._node.backup()
 
+    def known_unlock_key(self) -> bytes:
+        """Return the unlock key in the state of this node's manager; empty without autolock."""
+        # Imported here, because a daemon without a swarm starts faster without it.
+        from swarmd.node.locker import unlock_key_of
+
+        membership = self._node.membership
+        manager = membership.manager if membership is not None else None
+        cluster = manager.store.view().cluster() if manager is not None else None
+        if cluster is None:
+            raise Unavailable(texts.MANAGER_PREPARING)
+        return unlock_key_of(cluster).key
+
     async def restore(self, request: RestoreRequest) -> str:
         """Start a cluster from a backup, with this node as its only manager.
 

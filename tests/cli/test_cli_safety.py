@@ -193,8 +193,10 @@ def test_an_address_that_is_refused(run: Run, daemon: FakeDaemon) -> None:
 def test_a_stock_daemon_does_none_of_this(run: Run, daemon: FakeDaemon, tmp_path: Path) -> None:
     stock = Reply.error(404, "page not found")
     daemon.on("POST", "/swarmd/backup", stock).on("GET", "/swarmd/backup/recovery", stock)
+    daemon.on("GET", "/swarmd/backup/unlockkey", stock)
     new = tmp_path / "new"
     for words, what in (
+        (("backup", "create", str(new)), "make backups"),
         (("backup", "create", "--no-encryption", str(new)), "make backups"),
         (("recover", "--dry-run"), "tell what a recovery would do"),
     ):
@@ -235,7 +237,7 @@ def test_a_backup_that_came_damaged_is_not_written(
 def test_the_unlock_key_is_used_without_being_asked_for(
     run: Run, daemon: FakeDaemon, tmp_path: Path
 ) -> None:
-    daemon.on("GET", "/swarm/unlockkey", {"UnlockKey": ""})
+    daemon.on("GET", "/swarmd/backup/unlockkey", {"UnlockKey": ""})
     ran = run("backup", "create", str(tmp_path / "b"))
     assert ran.err.startswith("say how to protect the backup: --passphrase-file FILE")
     assert "POST" not in json.dumps(daemon.asked())

@@ -222,6 +222,18 @@ def test_an_autolocked_swarm_needs_no_other_passphrase(place: Path) -> None:
         assert contents(m2) == before
 
 
+def test_the_unlock_key_encrypts_a_backup_without_a_leader(place: Path) -> None:
+    with Daemon(place / "m1") as m1, Daemon(place / "m2") as m2:
+        m1.init(EncryptionConfig={"AutoLockManagers": True})
+        m2.join(m1.token("Manager"), m1)
+        m1.wait_ready("m1", "m2")
+        (place / "key").write_text(m1.get("/swarm/unlockkey")["UnlockKey"])
+        wait_until("m2 has the state", lambda: ctl(m2, "backup", "create", place / "a").stdout)
+        m1.kill()
+        assert "the unlock key" in done(ctl(m2, "backup", "create", place / "b"))
+        done(ctl(None, "backup", "verify", "--unlock-key-file", place / "key", place / "b"))
+
+
 def flip(data: bytes, at: int) -> bytes:
     return data[:at] + bytes([data[at] ^ 4]) + data[at + 1 :]
 

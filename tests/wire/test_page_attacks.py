@@ -115,6 +115,7 @@ async def test_tricks_with_paths_lead_nowhere(browser: Browser, path: str) -> No
         "/secrets",
         "/swarm/unlockkey",
         "/swarmd/backup/recovery",
+        "/swarmd/backup/unlockkey",
         "/system/df",
         "/volumes",
     ],

@@ -72,7 +72,14 @@ async def test_a_backup_comes_whole(tmp_path: Path) -> None:
         (LOCKED, texts.LOCKED),
     ],
 )
-@pytest.mark.parametrize("call", [("POST", "/swarmd/backup"), ("GET", "/swarmd/backup/recovery")])
+@pytest.mark.parametrize(
+    "call",
+    [
+        ("POST", "/swarmd/backup"),
+        ("GET", "/swarmd/backup/recovery"),
+        ("GET", "/swarmd/backup/unlockkey"),
+    ],
+)
 async def test_only_managers_are_asked(
     tmp_path: Path, state: LocalState, text: str, call: tuple[str, str]
 ) -> None:

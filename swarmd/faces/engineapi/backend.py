@@ -211,6 +211,10 @@ class Backend(Protocol):
         """Return the state of the local manager as a bundle (`base.archive`), not encrypted."""
         ...
 
+    def known_unlock_key(self) -> bytes:
+        """Return the unlock key in the local manager's state; empty without autolock."""
+        ...
+
     async def restore(self, request: RestoreRequest) -> str:
         """Start as the only manager of the cluster in a backup. Returns this node's id.
 

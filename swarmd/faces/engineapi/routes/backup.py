@@ -10,6 +10,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from swarmd.base.errors import SwarmError
+from swarmd.cluster.ca.unlock import format_unlock_key
 from swarmd.faces.engineapi import addresses, texts
 from swarmd.faces.engineapi.backend import RestoreRequest
 from swarmd.faces.engineapi.call import RestCall
@@ -41,6 +42,19 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
         rest = rest[_PIECE_BYTES:]
     await response.write_eof()
     return response
+
+
+async def unlock_key(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return the unlock key as this manager knows it, to encrypt a backup with.
+
+    Unlike /swarm/unlockkey it works without a leader. The backup itself contains the same key.
+    """
+    _refuse_others(context)
+    try:
+        key = context.backend.known_unlock_key()
+    except SwarmError as error:
+        raise plain(error) from error
+    return call.replies.json({"UnlockKey": format_unlock_key(key) if key else ""})
 
 
 async def restore(context: Context, call: RestCall) -> web.StreamResponse:
@@ -114,6 +128,7 @@ def _refuse_others(context: Context) -> None:
 
 ROUTES: Table = {
     ("POST", "/swarmd/backup"): create,
+    ("GET", "/swarmd/backup/unlockkey"): unlock_key,
     ("POST", "/swarmd/backup/restore"): restore,
     ("GET", "/swarmd/backup/recovery"): recovery,
 }
