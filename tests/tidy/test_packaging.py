@@ -71,6 +71,13 @@ def test_systemd_understands_the_unit(tmp_path: Path) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
+def test_secrets_of_containers_stay_until_swarmd_is_removed() -> None:
+    unit = (ROOT / "swarmd/daemon/swarmd.service").read_text()
+    assert "RuntimeDirectoryPreserve=yes" in unit.splitlines()
+    removal = (ROOT / "docs/guide/install.md").read_text().partition("## Remove")[2]
+    assert "rm -rf /run/swarmd" in removal
+
+
 def build(kind: str, source: Path, out: Path) -> Path:
     """Build a "wheel" or "sdist" of `source` with the hook that pip calls."""
     code = f"import sys, backend; print(backend.build_{kind}(sys.argv[1]), file=sys.stderr)"
