@@ -95,6 +95,8 @@ async def serve(config: DaemonConfig) -> None:
         await face_ready.wait()
         log.info("swarmd %s is ready on %s", VERSION, ", ".join(config.hosts))
         notify("READY=1")
+        if node.place is LocalNodeState.LOCKED:
+            log.warning("this manager is locked and does not serve: run `swarmctl unlock`")
         if node.place is not LocalNodeState.INACTIVE:
             # Warns of an engine that is in a swarm too. The agent would do so, but it does not
             # start if that engine has taken the manager's port.

@@ -86,7 +86,9 @@ def test_a_locked_manager_waits_for_its_key(place: Path) -> None:
             409,
             "swarm is not locked",
         )
+        assert "swarmctl unlock" not in daemon.log
         daemon.restart()
+        wait_until("it says what to do", lambda: "run `swarmctl unlock`" in daemon.log, 10)
         info = daemon.swarm()
         assert (info["LocalNodeState"], info["ControlAvailable"]) == ("locked", False)
         assert info["Error"] == LOCKED
