@@ -65,8 +65,9 @@ def _outcome(found: Found) -> Iterator[str]:
     for one in found["Managers"]:
         if not one["Self"]:
             name = one["Hostname"] or one["NodeID"]
-            yield f"- remove {name} ({one['Addr']}) from the managers for good"
-    yield "Removed managers have to leave (`--force`) and join again before they take part."
+            yield f"- remove {name} ({one['Addr']}) from the managers"
+    yield "A removed swarmd manager that starts again rejoins by itself and counts for the quorum."
+    yield "To keep it out, run `swarmctl node rm --force NODE` here before it starts again."
 
 
 RECOVER = Command(

@@ -140,7 +140,9 @@ def test_recover_lists_what_force_would_do(run: Run, daemon: FakeDaemon) -> None
         "Quorum: 1 of 2 reachable, 2 needed: the quorum is lost",
         "Log:    term 3, committed up to entry 40, last entry 42",
         "- drop 2 entries after it that were not committed",
-        "- remove n2 (10.0.0.2:2377) from the managers for good",
+        "- remove n2 (10.0.0.2:2377) from the managers",
+        "A removed swarmd manager that starts again rejoins by itself and counts for the quorum.",
+        "To keep it out, run `swarmctl node rm --force NODE` here before it starts again.",
     ):
         assert line in ran.out.splitlines()
     assert [method for method, _ in map(str.split, daemon.asked()) if method != "HEAD"] == ["GET"]

@@ -67,6 +67,24 @@ def test_the_last_of_three_goes_on_with_everything(place: Path) -> None:
         assert m3.shape()["cluster"] == before["cluster"]
 
 
+def test_a_lost_manager_rejoins_unless_its_node_is_removed(place: Path) -> None:
+    with Daemon(place / "m1") as m1, Daemon(place / "m2") as m2:
+        m1.init()
+        m2.join(m1.token("Manager"), m1)
+        m1.wait_ready("m1", "m2")
+        lost = m2.swarm()["NodeID"]
+        m2.kill()
+        force(m1)
+        m2.start()
+        wait_until("m2 is a member again", lambda: set(managers(m1)) == {"m1", "m2"}, 90)
+        m2.kill()
+        force(m1)
+        m1.call("DELETE", f"/nodes/{lost}?force=1")
+        m2.start()
+        wait_until("m2 is refused", lambda: f"{lost} was removed from swarm" in m2.log, 60)
+        assert set(m1.nodes()) == set(managers(m1)) == {"m1"}
+
+
 def test_root_and_lock_stay_when_nothing_is_said_of_them(place: Path) -> None:
     with Daemon(place / "m1") as m1, Daemon(place / "w1") as w1:
         m1.init(EncryptionConfig={"AutoLockManagers": True})
