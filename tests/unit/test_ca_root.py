@@ -276,6 +276,21 @@ def test_malformed_requests_are_refused_for_good(csr: bytes, code: int) -> None:
     )
 
 
+def test_a_key_for_diffie_hellman_is_not_read() -> None:
+    """Reading it would test the prime. This one is none, so the text would be another."""
+
+    def der(tag: int, *parts: bytes) -> bytes:
+        return bytes([tag, sum(map(len, parts))]) + b"".join(parts)
+
+    numbers = der(0x30, der(2, b"\x0f"), der(2, b"\2"))
+    algorithm = der(0x30, der(6, bytes.fromhex("2a864886f70d010301")), numbers)
+    key = der(0x30, algorithm, der(3, b"\0", der(2, b"\4")))
+    signed_with = der(0x30, der(6, bytes.fromhex("2a8648ce3d040302")))
+    request = der(0x30, der(0x30, der(2, b"\0"), der(0x30), key, der(0xA0)), signed_with, b"\3\1\0")
+    with pytest.raises(CAError, match="unsupported public key"):
+        certificates.csr_public_key(pem.encode(pem.PemBlock("CERTIFICATE REQUEST", request)))
+
+
 def test_requests_with_weak_keys_are_refused() -> None:
     made = new_root(NOW, SeededEntropy(1))
     for key in (RSA_1024, P224):

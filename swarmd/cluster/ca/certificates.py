@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, PublicKeyAlgorithmOID
 from msgspec import Struct
 
 from swarmd import api
@@ -38,6 +38,11 @@ _SERIAL_BYTES = 20
 _STRING_TYPES: Any = getattr(x509.name, "_ASN1Type", None)
 _PRINTABLE = re.compile(r"[A-Za-z0-9 '()+,./:=?-]*\Z")
 _CSR_LABELS = ("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST")
+_KEY_ALGORITHMS = (
+    PublicKeyAlgorithmOID.EC_PUBLIC_KEY,
+    PublicKeyAlgorithmOID.RSAES_PKCS1_v1_5,
+    PublicKeyAlgorithmOID.ED25519,
+)
 _NODE_KEY_USAGE = x509.KeyUsage(
     digital_signature=True,
     content_commitment=False,
@@ -197,7 +202,10 @@ def csr_public_key(csr_pem: bytes) -> keys.PublicKey:
     if blocks[0].label not in _CSR_LABELS:
         raise InvalidCSR(_csr_error(9300, "not a csr"))
     try:
-        request = x509.load_der_x509_csr(blocks[0].der)
+        request: Any = x509.load_der_x509_csr(blocks[0].der)  # its type lacks the next attribute
+        # Not any key: reading one for Diffie-Hellman tests its prime, which can take a minute.
+        if request.public_key_algorithm_oid not in _KEY_ALGORITHMS:
+            raise InvalidCSR(_csr_error(9300, "unsupported public key"))
         key = request.public_key()
         valid = request.is_signature_valid
     except chains.PARSE_ERRORS:
