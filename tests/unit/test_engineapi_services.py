@@ -373,6 +373,15 @@ def test_log_lines_match_the_recording() -> None:
         assert log_line(message, details=False, timestamps=False) == message.data
 
 
+def test_too_many_log_details_are_left_out() -> None:
+    message = api.LogMessage(data=b"x" * 100_000)
+    message.attrs.add(key="a", value="b")
+    assert log_line(message, details=True, timestamps=False).startswith(b"a=b,com.docker")
+    message.attrs.extend([api.LogAttr()] * 10_000)
+    line = log_line(message, details=True, timestamps=False)
+    assert line.startswith(b"com.docker") and line.endswith(message.data)
+
+
 def test_log_details_are_escaped_and_sorted() -> None:
     message = api.LogMessage(data=b"x\n")
     message.attrs.add(key="a b", value="c,d")

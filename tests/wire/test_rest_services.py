@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from swarmd.base.errors import FailedPrecondition, NotFound
 from swarmd.cluster.scheduler.why import Verdict
 from swarmd.faces.engineapi.backend import Explained
 from swarmd.faces.engineapi.engine import EngineLink
+from swarmd.faces.engineapi.routes import logs
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
 from tests.harness.controlroom import Room, a_cluster, a_service_spec
@@ -426,6 +428,28 @@ async def test_logs_of_nothing_are_not_found_whatever_else_is_wrong(
     async with serving(tmp_path) as rest:
         reply = await rest.call("GET", f"/tasks/t/logs?{query}")
         assert (reply.status, reply.message) == (404, "task t not found")
+
+
+async def test_other_tasks_run_during_a_large_batch_of_lines(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    in_a_row = [0]
+
+    def counted(message: api.LogMessage, **_: bool) -> bytes:
+        if not in_a_row[-1]:
+            asyncio.get_running_loop().call_soon(in_a_row.append, 0)
+        in_a_row[-1] += 1
+        return b""
+
+    monkeypatch.setattr(logs, "log_line", counted)
+    control = FakeControl()
+    control.answers |= {
+        "Control/GetService": api.GetServiceResponse(service=api.Service(spec=a_service_spec("a"))),
+        "Logs/SubscribeLogs": [api.SubscribeLogsMessage(messages=[api.LogMessage()] * 3000)],
+    }
+    async with serving(tmp_path, FakeBackend(MANAGER, control)) as rest:
+        await rest.call("GET", "/services/a/logs?stdout=1")
+    assert sum(in_a_row) == 3000 and max(in_a_row) <= 256
 
 
 async def test_logs_of_one_task(tmp_path: Path) -> None:

@@ -29,6 +29,10 @@ from swarmd.http.hijack import when_lost
 _CONTENT_TYPE_SINCE = (1, 42)
 _PREFIX = "com.docker.swarm"
 _SYSTEM_ERROR = 3
+# Maximum bytes of a line's details. A node sends the labels that `--log-opt` names: a few.
+details_bytes_max = 16 * 1024
+# After lines of this many bytes other tasks have a turn. Each line counts `_LINE_WORK` more.
+_TURN_WORK, _LINE_WORK = 32 * 1024, 128
 _FRAME = struct.Struct(">BxxxI")
 
 
@@ -137,12 +141,17 @@ async def _copy(
     call: RestCall, response: web.StreamResponse, messages: AsyncIterator[Any], tty: bool
 ) -> None:
     details, timestamps = call.flag("details"), call.flag("timestamps")
+    work = 0
     try:
         async with aclosing(_as_generator(messages)) as stream:
             async for batch in stream:
                 for message in batch.messages:
                     line = log_line(message, details=details, timestamps=timestamps)
                     await response.write(line if tty else _framed(message.stream, line))
+                    work += _LINE_WORK + message.ByteSize()
+                    if work >= _TURN_WORK:  # `write` only waits for a slow client
+                        work = 0
+                        await asyncio.sleep(0)
     except SwarmError as error:
         # The response has begun, so the error can only be written into the stream.
         line = f"Error grabbing logs: {error.status_text}\n".encode()
@@ -180,7 +189,8 @@ def log_line(message: api.LogMessage, *, details: bool, timestamps: bool) -> byt
         out = f"{stamp[:19]}.{message.timestamp.nanos:09d}Z ".encode()
     if details:
         where = message.context
-        pairs = {attr.key: attr.value for attr in message.attrs}
+        fits = message.ByteSize() - len(message.data) <= details_bytes_max
+        pairs = {attr.key: attr.value for attr in message.attrs} if fits else {}
         pairs |= {
             f"{_PREFIX}.node.id": where.node_id,
             f"{_PREFIX}.service.id": where.service_id,
