@@ -16,6 +16,8 @@ import ssl
 from collections.abc import Sequence
 from typing import Protocol, cast
 
+from swarmd.base.clientchain import ChainCheck
+
 # Size in bytes of the pieces in which data passes TLS. It keeps the memory buffers, which never
 # shrink, near the size of one TLS record.
 PIECE_BYTES = 16 * 1024
@@ -23,8 +25,8 @@ PIECE_BYTES = 16 * 1024
 RECORD_HEAD_BYTES = 5
 RECORD_BYTES_MAX = RECORD_HEAD_BYTES + PIECE_BYTES + 256
 # Maximum bytes from the peer until its handshake is complete. Then the connection ends. A chain of
-# certificates takes some 3 KiB; OpenSSL would accept 100 KiB, and needs 80 ms to look for an issuer
-# among 280 certificates. The last piece may hold other data behind the handshake.
+# certificates takes some 3 KiB, and OpenSSL would accept 100 KiB. The last piece may hold
+# other data behind the handshake.
 HANDSHAKE_BYTES_MAX = PIECE_BYTES + 8 * 1024
 LINGER_SECONDS = 5.0
 # Maximum bytes of OpenSSL's own answers, as to a peer that asks for new keys, which wait for that
@@ -179,11 +181,12 @@ class TlsLink(TransportLink, abc.ABC):
     reading. `closed` is called once at the very end, with the error that caused it, if any.
     """
 
-    __slots__ = ("_error", "_in", "_out", "_shaken", "_taken", "_timer", "_unread", "tls")
+    __slots__ = ("_check", "_error", "_in", "_out", "_shaken", "_taken", "_timer", "_unread", "tls")
 
     def __init__(self) -> None:
         super().__init__()
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._check: ChainCheck | None = None  # during a handshake that asks for certificates
         self._shaken = False
         self._taken = 0  # bytes received during the handshake
         self._unread = 0  # bytes that OpenSSL sent by itself since the peer last read everything
@@ -220,6 +223,8 @@ class TlsLink(TransportLink, abc.ABC):
         self, context: ssl.SSLContext, *, server_side: bool, server_name: str | None = None
     ) -> None:
         """Set the TLS settings of this connection."""
+        if server_side and context.verify_mode != ssl.CERT_NONE:
+            self._check = ChainCheck(context)
         self.tls = context.wrap_bio(
             self._in, self._out, server_side=server_side, server_hostname=server_name
         )
@@ -269,8 +274,7 @@ class TlsLink(TransportLink, abc.ABC):
             if self._taken > HANDSHAKE_BYTES_MAX:
                 self.fail(ssl.SSLError(1, f"a handshake of more than {HANDSHAKE_BYTES_MAX} bytes"))
                 return
-            self._in.write(piece)
-            self._shake()
+            self._shake(bytes(piece))
 
     def eof_received(self) -> bool:
         """Close the connection, because the peer has stopped sending (called by the event loop)."""
@@ -315,9 +319,9 @@ class TlsLink(TransportLink, abc.ABC):
             self._flush()
         super().finish()
 
-    def _shake(self) -> None:
+    def _shake(self, received: bytes = b"") -> None:
         try:
-            self.tls.do_handshake()
+            self._step(received)
         except ssl.SSLWantReadError:
             if self._out.pending:
                 self._flush()
@@ -327,10 +331,22 @@ class TlsLink(TransportLink, abc.ABC):
             self.fail(error)
             return
         self._stop_timer()
-        self._shaken = True
+        self._shaken, self._check = True, None
         self._flush()
         self.hold()
         self.opened()
+
+    def _step(self, received: bytes) -> None:
+        """Let OpenSSL continue the handshake. Raises what `do_handshake` raises."""
+        check = self._check
+        if check is not None:
+            check.read(received)
+        self._in.write(received)
+        try:
+            self.tls.do_handshake()
+        finally:
+            if check is not None:
+                check.note_step(self.tls)
 
     def _drain(self) -> None:
         """Decrypt all received data and pass it to `partner`. Without a partner, keep it."""

@@ -29,8 +29,8 @@ log.addFilter(Sparing())
 
 # Seconds between two times at which connections are taken. Stock nodes and ours give up after 5 s.
 WAIT_SECONDS = 4.0
-# Connections that are served each time; the others are closed. Each costs up to 1.5 ms.
-ROUND_MAX = 8
+# Connections that are served each time; the others are closed. Each costs up to 4 ms.
+ROUND_MAX = 5
 # Connections that can wait, and the most that are looked at each time, closed ones included. Nodes
 # give up before their turn would come in a longer queue.
 BACKLOG = 128

@@ -1,0 +1,161 @@
+"""A client's certificates are checked before OpenSSL reads them, in each version and cipher."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import ssl
+import subprocess
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from swarmd.base.clientchain import ChainCheck, certificates_max, parts_max
+from swarmd.base.tls import new_context
+from swarmd.base.tlslink import TlsLink
+from swarmd.rpc.tls import load_pair
+from tests.wire.rpc_kit import Root
+
+WAYS = pytest.mark.parametrize(
+    "way",
+    [
+        "-tls1_2",
+        "-ciphersuites TLS_AES_128_GCM_SHA256",
+        "-ciphersuites TLS_AES_256_GCM_SHA384",
+        "-ciphersuites TLS_CHACHA20_POLY1305_SHA256",
+        "-groups P-256 -max_send_frag 512 -record_padding 256",
+    ],
+)
+
+
+class Door(TlsLink):
+    """A server that reports how its handshake ends: "open", or the error."""
+
+    def __init__(self, context: ssl.SSLContext, outcomes: asyncio.Queue[str]) -> None:
+        super().__init__()
+        self.use(context, server_side=True)
+        self._outcomes = outcomes
+
+    def opened(self) -> None:
+        self._outcomes.put_nowait("resumed" if self.tls.session_reused else "open")
+        self.finish()
+
+    def closed(self, error: Exception | None) -> None:
+        if not self.shaken:
+            self._outcomes.put_nowait(str(error))
+
+
+def asking_context(root: Root) -> ssl.SSLContext:
+    context, own = new_context(ssl.PROTOCOL_TLS_SERVER), root.issue("m1")
+    load_pair(context, own.cert_pem, own.key_pem)
+    context.load_verify_locations(cadata=root.pem.decode())
+    context.verify_mode = ssl.CERT_REQUIRED
+    return context
+
+
+@asynccontextmanager
+async def door(root: Root) -> AsyncIterator[tuple[int, asyncio.Queue[str]]]:
+    context, outcomes = asking_context(root), asyncio.Queue[str]()
+    loop = asyncio.get_running_loop()
+    async with await loop.create_server(lambda: Door(context, outcomes), "127.0.0.1", 0) as server:
+        yield server.sockets[0].getsockname()[1], outcomes
+
+
+async def knock(place: Path, root: Root, way: str, *chains: bytes) -> list[str]:
+    """Connect once for each of `chains`, which is sent behind a valid certificate."""
+    own = root.issue("w1")
+    (place / "own").write_bytes(own.key_pem + own.cert_pem)
+    found = []
+    async with door(root) as (port, outcomes):
+        for chain in chains:
+            (place / "chain").write_bytes(chain)
+            again = "-sess_in session" if found == ["open"] and "-sess_out" in way else ""
+            line = f"s_client -connect 127.0.0.1:{port} -cert own -cert_chain chain -ign_eof"
+            await asyncio.to_thread(openssl, place, f"{line} {way} {again}")
+            found.append(await asyncio.wait_for(outcomes.get(), 10))
+    return found
+
+
+def openssl(place: Path, line: str) -> bytes:
+    command = ["openssl", *line.split()]
+    return subprocess.run(command, cwd=place, input=b"", capture_output=True, timeout=30).stdout
+
+
+def with_own_curve(place: Path) -> bytes:
+    openssl(place, "ecparam -name prime256v1 -param_enc explicit -genkey -out curve")
+    return openssl(place, "req -x509 -key curve -subj /CN=curve")
+
+
+@WAYS
+async def test_only_short_chains_with_named_curves_reach_openssl(tmp_path: Path, way: str) -> None:
+    root = Root()
+    one = root.issue("other").cert_pem
+    large = root.issue("other", names=tuple(f"n{n}.{'x' * 50}" for n in range(200))).cert_pem
+    longest, curve = (certificates_max - 1) * one, with_own_curve(tmp_path)
+    assert await knock(tmp_path, root, way, longest + one, large, curve, longest) == [
+        "more than 5 certificates",
+        "certificates of more than 10240 bytes",
+        "a certificate that describes its own curve",
+        "open",
+    ]
+
+
+@pytest.mark.parametrize("version", ["-tls1_2", "-tls1_3"])
+async def test_a_session_can_be_resumed(tmp_path: Path, version: str) -> None:
+    root = Root()
+    found = await knock(tmp_path, root, f"{version} -sess_out session", root.pem, root.pem)
+    assert found == ["open", "resumed"]
+
+
+def record(kind: int, body: bytes) -> bytes:
+    return bytes([kind, 3, 3]) + len(body).to_bytes(2) + body
+
+
+@pytest.mark.parametrize(
+    ("sent", "why"),
+    [
+        (b"\x80\x2e\x01\x03\x03", "SSL 2"),
+        (record(23, bytes(40)), "data before the end"),
+        (record(22, b"\x19\0\0\0"), "compressed"),
+        (record(22, bytes(4 * parts_max)), "records and messages"),
+        (record(20, b"\1") * (parts_max + 1), "records and messages"),
+    ],
+)
+def test_what_cannot_be_followed_is_refused(sent: bytes, why: str) -> None:
+    check = ChainCheck(asking_context(Root()))
+    with pytest.raises(ssl.SSLError, match=why):
+        for byte in sent:
+            check.read(bytes([byte]))
+
+
+async def test_no_secret_stays_in_the_key_log() -> None:
+    root = Root()
+    own = root.issue("w1")
+    client = ssl.create_default_context(cadata=root.pem.decode())
+    load_pair(client, own.cert_pem, own.key_pem)
+    gc.collect()
+    before = key_logs()
+    async with door(root) as (port, outcomes):
+        _, writer = await asyncio.open_connection(
+            "127.0.0.1", port, ssl=client, server_hostname="m1"
+        )
+        assert await outcomes.get() == "open"
+        assert [os.stat(path).st_size for path in key_logs() - before] == [0, 0]
+        writer.transport.abort()
+
+
+def test_the_key_log_ends_with_its_context() -> None:
+    gc.collect()
+    before, context = key_logs(), asking_context(Root())
+    ChainCheck(context)
+    assert key_logs() - before
+    del context
+    assert key_logs() <= before
+
+
+def key_logs() -> set[str]:
+    paths = [f"/proc/self/fd/{name}" for name in os.listdir("/proc/self/fd")]
+    return {path for path in paths if "swarmd-handshake" in os.path.realpath(path)}
