@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.harness.engines import Engine, Lan, wait_until
-from tests.harness.quorum import Node, init, join, label, label_of, leader, wait_listed
+from tests.harness.quorum import Node, init, join, label, label_of, leader, rest, wait_listed
 from tests.harness.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
@@ -146,3 +146,17 @@ def test_a_stock_leader_and_a_stock_follower_follow_us(lan: Lan) -> None:
         lead.ctl("update-address", lead.ip)
         wait_known(managers)
         writes_go_on(managers, "ours-led")
+
+
+def test_a_stock_manager_joins_a_leader_that_has_moved(lan: Lan) -> None:
+    """The log is so long that the first address and the new one are not in the same message."""
+    with Swarmd("m1", lan=lan) as m1, Engine("e1", lan=lan) as e1:
+        init(m1)
+        for name in "abc":
+            rest(m1, "POST", "/configs/create", {"Name": name, "Data": "eHh4" * 20_000})
+        assert m1.host is not None
+        m1.host.change_ip(lan.spare_ip())
+        m1.ctl("update-address", m1.ip)
+        join(e1, m1, "manager")
+        wait_known([m1, e1])
+        writes_go_on([m1, e1], "joined")

@@ -528,6 +528,8 @@ class RaftNode:
 
     def _apply_change(self, raw: RawNode, entry: raftpb.Entry) -> None:
         change = raftpb.ConfChange.FromString(entry.Data)
+        if self._members.is_move(change):
+            self._snapshotter.member_moved(entry.Index)
         trouble = self._members.apply(change)
         raw.apply_conf_change(change)
         gone = change.node_id if change.type == raftpb.ConfChangeRemoveNode else NONE
@@ -567,13 +569,9 @@ class RaftNode:
         config = current_config(self.store)
         if not self._snapshotter.due(self._applied, config):
             return
+        members, store = self._members.save(), self.store.save()
         moment = SnapshotSource(
-            self._applied,
-            raw.conf_state(),
-            self._members.save(),
-            self.store.save(),
-            config,
-            self._snapshotter.log_bytes,
+            self._applied, raw.conf_state(), members, store, config, self._snapshotter.log_bytes
         )
         self._tasks.spawn(self._snapshotter.take(moment), "raft-snapshot")
 

@@ -85,6 +85,16 @@ class Members:
         self._expected.pop(raft_id, None)
         self._removed.add(raft_id)
 
+    def is_move(self, change: raftpb.ConfChange) -> bool:
+        """True if a change, which is not applied yet, gives a member another address."""
+        known = self._members.get(change.node_id)
+        if known is None or change.type == raftpb.ConfChangeRemoveNode:
+            return False
+        try:
+            return bool(api.RaftMember.FromString(change.context).addr != known.addr)
+        except DecodeError:
+            return False
+
     def apply(self, change: raftpb.ConfChange) -> str | None:
         """Apply a committed change as far as it is valid; return an error text for its proposer.
 

@@ -65,6 +65,7 @@ class Snapshotter:
         self._lane = lane  # the log's own lane
         self._files_lane = Lane("raft-snapshot")
         self._rotation_index: int | None = None
+        self._move_index = 0  # of the last entry that changed a member's address
         self.busy = asyncio.Lock()  # held while a snapshot is being taken
         self._asked = False  # one is being taken or about to be
         self._not_before = 0  # after a failure: index from which to try again
@@ -92,6 +93,8 @@ class Snapshotter:
         if self._asked or applied <= newest or applied < self._not_before:
             return False
         if self._rotation_index is not None and applied >= self._rotation_index:
+            return True
+        if newest < self._move_index:
             return True
         if config.snapshot_interval == 0:
             return False
@@ -149,6 +152,8 @@ class Snapshotter:
             return
         self._storage.create_snapshot(moment.index, moment.conf_state, data)
         kept = moment.index - moment.config.log_entries_for_slow_followers
+        if self._move_index <= moment.index:
+            kept = max(kept, self._move_index)
         if kept >= self._storage.first_index():
             self._storage.compact(kept)
 
@@ -156,6 +161,14 @@ class Snapshotter:
         """Note that a snapshot from the leader has replaced the log."""
         self.log_bytes = 0
         self._snapshot_bytes = len(snapshot.data)
+
+    def member_moved(self, index: int) -> None:
+        """Plan a snapshot that replaces the log up to entry `index`, which changes an address.
+
+        A new stock manager that is sent the earlier entries applies the leader's old address, and
+        sends its answers there. So it would never get the entry with the new one.
+        """
+        self._move_index = index
 
     def rotation_begun(self, index: int) -> None:
         """Plan a snapshot for when entry `index` is applied.
