@@ -291,6 +291,12 @@ def test_a_key_for_diffie_hellman_is_not_read() -> None:
         certificates.csr_public_key(pem.encode(pem.PemBlock("CERTIFICATE REQUEST", request)))
 
 
+@pytest.mark.parametrize("end", [b"\n", b"\r"])
+def test_a_request_of_countless_lines_is_not_read(end: bytes) -> None:
+    with pytest.raises(CAError, match="too many lines"):
+        certificates.csr_public_key(new_key_and_csr()[1] + end * 30_000)
+
+
 def test_requests_with_weak_keys_are_refused() -> None:
     made = new_root(NOW, SeededEntropy(1))
     for key in (RSA_1024, P224):

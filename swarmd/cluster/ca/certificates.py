@@ -34,6 +34,8 @@ DEFAULT_EXPIRY = 2160 * 3600.0
 EXPIRY_MIN = 3600.0
 BACKDATE = 3600.0
 csr_bytes_max = 64 * 1024
+# Maximum line ends in a request. One of that size in the usual form has about 1,000.
+csr_line_ends_max = 4096
 _SERIAL_BYTES = 20
 _STRING_TYPES: Any = getattr(x509.name, "_ASN1Type", None)
 _PRINTABLE = re.compile(r"[A-Za-z0-9 '()+,./:=?-]*\Z")
@@ -196,6 +198,8 @@ def csr_public_key(csr_pem: bytes) -> keys.PublicKey:
     """
     if len(csr_pem) > csr_bytes_max:
         raise InvalidCSR(_csr_error(9300, f"request is larger than {csr_bytes_max} bytes"))
+    if csr_pem.count(b"\n") + csr_pem.count(b"\r") > csr_line_ends_max:
+        raise InvalidCSR(_csr_error(9300, "request has too many lines"))
     blocks, _ = pem.decode(csr_pem)
     if not blocks:
         raise InvalidCSR(_csr_error(9002, "CSR Decode failed"))

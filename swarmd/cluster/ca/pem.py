@@ -48,6 +48,7 @@ def decode(text: bytes) -> tuple[list[PemBlock], bytes]:
     """
     blocks: list[PemBlock] = []
     label: bytes | None = None
+    last_line = b""
     inside: list[bytes] = []
     at = end = 0
     # Read the lines once. Searching the end of each block separately would take quadratic time.
@@ -56,7 +57,8 @@ def decode(text: bytes) -> tuple[list[PemBlock], bytes]:
         line = line.strip()
         if line.startswith(_BEGIN) and line.endswith(_TAIL):
             label, inside = line[len(_BEGIN) : -len(_TAIL)], []
-        elif label is not None and line == _END + label + _TAIL:
+            last_line = _END + label + _TAIL
+        elif label is not None and line == last_line:
             block = _block(label.decode("latin-1"), inside)
             if block is not None:
                 blocks.append(block)
