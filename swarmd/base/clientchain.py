@@ -21,10 +21,12 @@ certificates_max = 5
 chain_bytes_max = 10 * 1024
 # Maximum records and messages of a client's handshake together. A usual one has about ten.
 parts_max = 64
+# Maximum bytes of a client's first message. A browser's has about 2 KiB, and more with a ticket.
+hello_bytes_max = 6 * 1024
 
 # Numbers in TLS: of records, and of messages of the handshake.
 _HANDSHAKE, _ENCRYPTED = 22, 23
-_CERTIFICATE, _KEY_EXCHANGE, _FINISHED, _COMPRESSED_CERTIFICATE = 11, 16, 20, 25
+_HELLO, _CERTIFICATE, _KEY_EXCHANGE, _FINISHED, _COMPRESSED_CERTIFICATE = 1, 11, 16, 20, 25
 # OpenSSL's option SSL_OP_NO_RX_CERTIFICATE_COMPRESSION, which Python does not name.
 _NO_COMPRESSED_CERTIFICATES = 1 << 34
 # Begins the object identifiers of all kinds of field (1.2.840.10045.1). Only the description of a
@@ -99,6 +101,8 @@ class ChainCheck:
             self._count_part()
             if data[0] == _CERTIFICATE:
                 _check_chain(data[4:end], is_tls13=self._key is not None)
+            elif data[0] == _HELLO and end > hello_bytes_max:
+                raise _refusal(f"a first message of more than {hello_bytes_max} bytes")
             elif data[0] == _COMPRESSED_CERTIFICATE:
                 raise _refusal("compressed certificates")
             self._over = data[0] in (_KEY_EXCHANGE, _FINISHED)

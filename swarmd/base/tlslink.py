@@ -13,6 +13,7 @@ import abc
 import asyncio
 import socket
 import ssl
+import time
 from collections.abc import Sequence
 from typing import Protocol, cast
 
@@ -181,13 +182,26 @@ class TlsLink(TransportLink, abc.ABC):
     reading. `closed` is called once at the very end, with the error that caused it, if any.
     """
 
-    __slots__ = ("_check", "_error", "_in", "_out", "_shaken", "_taken", "_timer", "_unread", "tls")
+    __slots__ = (
+        "_check",
+        "_error",
+        "_in",
+        "_out",
+        "_shaken",
+        "_taken",
+        "_timer",
+        "_unread",
+        "handshake_seconds",
+        "tls",
+    )
 
     def __init__(self) -> None:
         super().__init__()
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._check: ChainCheck | None = None  # during a handshake that asks for certificates
         self._shaken = False
+        self.handshake_seconds = 0.0
+        """The processor time that OpenSSL has needed for the handshake so far."""
         self._taken = 0  # bytes received during the handshake
         self._unread = 0  # bytes that OpenSSL sent by itself since the peer last read everything
         self._error: Exception | None = None
@@ -342,9 +356,11 @@ class TlsLink(TransportLink, abc.ABC):
         if check is not None:
             check.read(received)
         self._in.write(received)
+        begun = time.thread_time()
         try:
             self.tls.do_handshake()
         finally:
+            self.handshake_seconds += time.thread_time() - begun
             if check is not None:
                 check.note_step(self.tls)
 

@@ -1,4 +1,4 @@
-"""Shares the event loop between the connections of the manager port.
+"""Shares the event loop between the connections of one listener.
 
 A client may send thousands of tiny frames in one piece, and reading them all would stop everything
 else for a quarter of a second. So connections may only use a short time together before the event

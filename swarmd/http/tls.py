@@ -10,9 +10,12 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable
+from functools import partial
 from typing import Any, cast
 
+from swarmd.base.clock import SystemClock
 from swarmd.base.tlslink import TlsLink
+from swarmd.base.turns import ReadingTurns
 
 HANDSHAKE_SECONDS = 20.0
 
@@ -184,13 +187,35 @@ class TLSTransport(asyncio.Transport):
         return self._tcp.get_write_buffer_size()
 
 
+class _ServerLayer(TLSLayer):
+    """A server's connection. The handshakes of one listener take turns with all other work."""
+
+    def __init__(self, context: ssl.SSLContext, app: asyncio.Protocol, turns: ReadingTurns) -> None:
+        super().__init__(context, app)
+        self._turns = turns
+
+    def data_received(self, data: bytes) -> None:
+        """Process received bytes now, or in one of the next turns (called by the event loop)."""
+        if self.shaken or self._turns.has_time():
+            super().data_received(data)
+        else:
+            self.hold()
+            self._turns.wait(partial(self._continue, data))
+
+    def _continue(self, data: bytes) -> None:
+        if not self.closing:
+            self.release()
+            self.data_received(data)
+
+
 def secured(
     factory: Callable[[], asyncio.Protocol], context: ssl.SSLContext | None
 ) -> Callable[[], asyncio.Protocol]:
     """Return `factory` with TLS added to its connections, or unchanged if `context` is None."""
     if context is None:
         return factory
-    return lambda: TLSLayer(context, factory())
+    turns = ReadingTurns(SystemClock().monotonic)
+    return lambda: _ServerLayer(context, factory(), turns)
 
 
 async def open_secured(

@@ -25,6 +25,7 @@ from swarmd.base.descriptors import share
 from swarmd.base.logs import Sparing
 from swarmd.base.places import Places, network_of
 from swarmd.base.tlslink import RECORD_BYTES_MAX, RECORD_HEAD_BYTES, HandshakeEnded, TlsLink
+from swarmd.base.turns import ReadingTurns
 from swarmd.cluster.model import names
 from swarmd.rpc import address
 from swarmd.rpc.anchors import Anchors
@@ -41,12 +42,11 @@ from swarmd.rpc.crowd import (
 from swarmd.rpc.hello import ServerContexts
 from swarmd.rpc.http2.line import CallHandlers, ServerConnection
 from swarmd.rpc.identity import ShownSubject, subject_of
-from swarmd.rpc.newcomers import Newcomers, StrangerWork
+from swarmd.rpc.newcomers import HANDSHAKE_SECONDS, Newcomers, StrangerWork
 from swarmd.rpc.ports import Ports
 from swarmd.rpc.refusals import Refusals
 from swarmd.rpc.registry import Registry
 from swarmd.rpc.tls import Credentials
-from swarmd.rpc.turns import ReadingTurns
 
 log = logging.getLogger(__name__)
 delays = logging.getLogger(f"{__name__}.delays")
@@ -351,6 +351,8 @@ class Front:
         link.places.leave(link)
         _OPEN.dec()
         self.changed()
+        if not link.shaken:
+            self._charge(link)
         line = link.line
         if link.dropped:
             self._refusals.note("limit", link.remote_addr, link.dropped)
@@ -365,6 +367,13 @@ class Front:
             log.debug("connection from %s ended: %s", link.remote_addr, error)
         else:
             self._refusals.note("garbage", link.remote_addr, error)
+
+    def _charge(self, link: Visitor) -> None:
+        """Count a failed handshake as further connections, if it has cost as much as they would."""
+        more = int(link.handshake_seconds / HANDSHAKE_SECONDS)
+        for _ in range(more):
+            if not self._count(link.host, link.remote_addr):
+                self.ports.charge(1)
 
     def _refuse(self, link: Visitor, why: str, detail: object) -> None:
         self._refusals.note(why, link.remote_addr, detail)
@@ -454,15 +463,15 @@ class Visitor(TlsLink):
             end = len(data)
             if not self.is_manager:
                 # One record at a time, so that `wordless` hears of each message of TLS itself.
+                end = _end_of_record(data, at)
+                if end <= len(data) and not self._front.turns.has_time():
+                    self._wait(data[at:])
+                    return
                 if self.work is not None and not self.work.spend(asyncio.get_running_loop().time()):
                     self.drop("too many TLS records without a certificate")
                     return
-                end = _end_of_record(data, at)
                 if end > len(data):
                     self.rest = data[at:]
-                    return
-                if self.work is None and not self._front.turns.has_time():
-                    self._wait(data[at:])
                     return
                 if self.contexts is None:
                     self.contexts = self._front.contexts()

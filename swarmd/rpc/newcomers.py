@@ -18,6 +18,9 @@ from swarmd.rpc.http2.budget import Budget
 # per `CONNECTION_SECONDS`.
 connections_burst = 200
 CONNECTION_SECONDS = 1.0
+# Processor time of a failed handshake that counts as one connection. A usual one takes half of it;
+# with chosen certificates it takes four times as much.
+HANDSHAKE_SECONDS = 0.003
 # Frames of one connection without a certificate. A joining node needs fewer. Each time a client
 # exceeds this number, it counts as one more connection.
 connection_work = 60

@@ -174,6 +174,12 @@ class Ports:
                 RETRY_SECONDS, lambda: self.delay(self._delayed)
             )
 
+    def charge(self, connections: int) -> None:
+        """Serve so many of the connections less that wait because of `delay`."""
+        for port in self._open:
+            if port.slow is not None:
+                port.slow.charge(connections)
+
     def _connect(self, sock: socket.socket) -> None:
         """Create the protocol object of a connection that had to wait because of `delay`."""
 

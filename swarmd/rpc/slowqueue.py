@@ -29,8 +29,10 @@ log.addFilter(Sparing())
 
 # Seconds between two times at which connections are taken. Stock nodes and ours give up after 5 s.
 WAIT_SECONDS = 4.0
-# Connections that are served each time; the others are closed. Each costs up to 4 ms.
+# Connections that are served each time; the others are closed.
 ROUND_MAX = 5
+# Maximum connections that are not served because earlier ones were expensive.
+DEBT_MAX = 5 * ROUND_MAX
 # Connections that can wait, and the most that are looked at each time, closed ones included. Nodes
 # give up before their turn would come in a longer queue.
 BACKLOG = 128
@@ -58,6 +60,7 @@ class SlowQueue:
         self._usual = usual
         self._connect = connect
         self._round_max = BACKLOG
+        self._debt = 0
         self._timer: asyncio.TimerHandle | None = None
         try:
             self._slow = socket.socket(usual.family, usual.type)
@@ -92,10 +95,16 @@ class SlowQueue:
         wait will be served: they were many nodes behind one address.
         """
         self._round_max = ROUND_MAX if networks else BACKLOG
+        if not networks:
+            self._debt = 0
         program = array.array("B", b"".join(_program(networks)))
         address, size = program.buffer_info()
         told = struct.pack("HP", size // _STEP.size, address)
         self._usual.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, told)
+
+    def charge(self, connections: int) -> None:
+        """Serve so many connections less, because an earlier one has cost as much as they would."""
+        self._debt = min(self._debt + connections, DEBT_MAX)
 
     def close(self) -> None:
         """End the queue. Connections that still wait in it are closed."""
@@ -120,7 +129,8 @@ class SlowQueue:
             pass
         except OSError as error:
             log.warning("delayed connections have to wait longer: %s", error)
-        room = self._round_max
+        paid = min(self._debt, self._round_max)
+        room, self._debt = self._round_max - paid, self._debt - paid
         for one in reversed(waiting):
             if room and _is_open(one):
                 room -= 1

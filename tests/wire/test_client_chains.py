@@ -8,16 +8,19 @@ import os
 import ssl
 import subprocess
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from swarmd.base import turns
 from swarmd.base.clientchain import ChainCheck, certificates_max, parts_max
 from swarmd.base.tls import new_context
 from swarmd.base.tlslink import TlsLink
+from swarmd.http.tls import secured
 from swarmd.rpc.tls import load_pair
-from tests.wire.rpc_kit import Root
+from tests.wire.rpc_kit import Root, serving
 
 WAYS = pytest.mark.parametrize(
     "way",
@@ -110,6 +113,38 @@ async def test_a_session_can_be_resumed(tmp_path: Path, version: str) -> None:
     assert found == ["open", "resumed"]
 
 
+@pytest.mark.parametrize("listener", ["manager port", "http"])
+async def test_handshakes_take_turns_with_other_work(
+    monkeypatch: pytest.MonkeyPatch, listener: str
+) -> None:
+    """With turns that end immediately, each iteration of the loop has one step of a handshake."""
+    loop, root, in_a_row = asyncio.get_running_loop(), Root(), [0]
+    step = TlsLink._step
+
+    def counted(link: TlsLink, received: bytes) -> None:
+        if not in_a_row[-1]:
+            loop.call_soon(in_a_row.append, 0)
+        in_a_row[-1] += 1
+        step(link, received)
+
+    monkeypatch.setattr(TlsLink, "_step", counted)
+    monkeypatch.setattr(turns, "TURN_SECONDS", 0.0)
+    client, own = ssl.create_default_context(cadata=root.pem.decode()), root.issue("w1")
+    load_pair(client, own.cert_pem, own.key_pem)
+    async with AsyncExitStack() as stack:
+        if listener == "http":
+            factory = secured(asyncio.Protocol, asking_context(root))
+            server = await loop.create_server(factory, "127.0.0.1", 0)
+            stack.callback(server.close)
+            port = server.sockets[0].getsockname()[1]
+        else:
+            port = (await stack.enter_async_context(serving([], root.issue("m1")))).port
+        connect = partial(asyncio.open_connection, "127.0.0.1", port, server_hostname="m1")
+        for _, writer in await asyncio.gather(*(connect(ssl=client) for _ in range(12))):
+            writer.transport.abort()
+    assert sum(in_a_row) >= 24 and max(in_a_row) <= 2
+
+
 def record(kind: int, body: bytes) -> bytes:
     return bytes([kind, 3, 3]) + len(body).to_bytes(2) + body
 
@@ -119,10 +154,12 @@ def record(kind: int, body: bytes) -> bytes:
     [
         (b"\x80\x2e\x01\x03\x03", "SSL 2"),
         (record(23, bytes(40)), "data before the end"),
+        (record(22, b"\1\0\x20\0" + bytes(0x2000)), "first message"),
         (record(22, b"\x19\0\0\0"), "compressed"),
         (record(22, bytes(4 * parts_max)), "records and messages"),
         (record(20, b"\1") * (parts_max + 1), "records and messages"),
     ],
+    ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_what_cannot_be_followed_is_refused(sent: bytes, why: str) -> None:
     check = ChainCheck(asking_context(Root()))

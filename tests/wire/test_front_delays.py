@@ -112,6 +112,27 @@ async def test_only_the_newest_waiting_connections_of_a_stranger_are_served(
             one.close()
 
 
+async def test_an_expensive_handshake_counts_as_several_connections(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(front, "HANDSHAKE_SECONDS", 1e-7)
+    monkeypatch.setattr(slowqueue, "DEBT_MAX", slowqueue.ROUND_MAX)
+    async with serving(dummy_services([]), Root().issue("m1", "swarm-manager")) as server:
+        first = await connect(server, "127.0.0.9")
+        first.write(b"GET / HTTP/1.1\r\n\r\n")
+        await eventually(lambda: delayed(server))
+        (queue,) = queues(server)
+        taken: list[socket.socket] = []
+        queue._connect = taken.append
+        for served in (0, 1):  # it has cost one round
+            late = await connect(server, "127.0.0.9")
+            queue._empty()
+            assert len(taken) == served
+            late.close()
+        for one in (first, *taken):
+            one.close()
+
+
 async def test_a_node_at_the_address_of_the_stranger_ends_the_delay() -> None:
     """They may share a NAT. The node itself has to wait once."""
     async with flooded("127.0.0.1:0", "127.0.0.1") as (server, node):

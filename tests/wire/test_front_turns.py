@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from swarmd import api
+from swarmd.base import turns
 from swarmd.rpc import server as server_module
-from swarmd.rpc import turns
 from swarmd.rpc.http2 import wire
 from swarmd.rpc.http2.connection import ServerEndpoint
 from swarmd.rpc.http2.line import ServerConnection
