@@ -451,3 +451,18 @@ async def test_a_node_that_fails_again_and_again_is_noted_so_often_only(world: W
 
 async def soon_result(task: asyncio.Future):
     return await asyncio.wait_for(task, 5)
+
+
+async def test_lines_lose_countless_details_but_not_their_text() -> None:
+    world = World()
+    world.put("t1", "a")
+    async with world.leading(), listening(world, "a") as nodes:
+        stream = world.subscribe(service_ids=["s"])
+        first = asyncio.ensure_future(anext(stream))
+        sent = lines((await heard(nodes["a"])).id, "a", "few", "many")
+        sent.messages[0].attrs.add(key="a")
+        sent.messages[1].attrs.extend([api.LogAttr()] * broker.details_per_message_max)
+        await world.publish("a", sent)
+        got = (await first).messages
+        assert [(one.data, len(one.attrs)) for one in got] == [(b"few", 1), (b"many", 0)]
+        await stream.aclose()

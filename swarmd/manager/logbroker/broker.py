@@ -36,6 +36,8 @@ TOO_SLOW = "too many log subscriptions wait to be read"
 outbox_messages_max = 64
 outbox_bytes_max = 1 << 20
 subscriptions_waiting_max = 1000
+# Maximum details (attributes) in all lines of one message. The lines after that lose theirs.
+details_per_message_max = 20_000
 
 
 class LogOutbox:
@@ -277,6 +279,7 @@ class LogBroker:
                 if request.close:
                     break
                 _check_sender(request, peer.node_id)
+                _drop_countless_details(request)
                 outbox = term.outboxes.get(subscription.id)
                 if outbox is not None:
                     await outbox.put(api.SubscribeLogsMessage(messages=request.messages))
@@ -316,3 +319,12 @@ def _check_sender(request: api.PublishLogsMessage, node_id: str) -> None:
         received = message.context.node_id
         if received != node_id:
             raise PermissionDenied(f"invalid NodeID: expected={node_id};received={received}")
+
+
+def _drop_countless_details(request: api.PublishLogsMessage) -> None:
+    """An empty detail takes two bytes, and each copy of the message takes time for it."""
+    count = 0
+    for message in request.messages:
+        count += len(message.attrs)
+        if count > details_per_message_max:
+            message.ClearField("attrs")

@@ -31,7 +31,8 @@ _PREFIX = "com.docker.swarm"
 _SYSTEM_ERROR = 3
 # Maximum bytes of a line's details. A node sends the labels that `--log-opt` names: a few.
 details_bytes_max = 16 * 1024
-# After lines of this many bytes other tasks have a turn. Each line counts `_LINE_WORK` more.
+# After lines of this many bytes other tasks have a turn. Each line, and each of its details,
+# counts `_LINE_WORK` more.
 _TURN_WORK, _LINE_WORK = 32 * 1024, 128
 _FRAME = struct.Struct(">BxxxI")
 
@@ -148,7 +149,7 @@ async def _copy(
                 for message in batch.messages:
                     line = log_line(message, details=details, timestamps=timestamps)
                     await response.write(line if tty else _framed(message.stream, line))
-                    work += _LINE_WORK + message.ByteSize()
+                    work += _LINE_WORK * (1 + len(message.attrs)) + len(line)
                     if work >= _TURN_WORK:  # `write` only waits for a slow client
                         work = 0
                         await asyncio.sleep(0)
