@@ -397,6 +397,10 @@ class Front:
             self._used = credentials
         return self._contexts
 
+    def check_roots(self) -> None:
+        """Use changed credentials now, without waiting for the next connection."""
+        self.contexts()
+
     def _trust(self, anchors: Anchors) -> None:
         before, self._anchors = self._anchors, anchors
         if before is None or before.keys <= anchors.keys:

@@ -191,7 +191,7 @@ class Server:
     def check_roots(self) -> None:
         """Read the credentials now, and close the connections of roots that they no longer have."""
         if self._front is not None:
-            self._front.contexts()
+            self._front.check_roots()
 
     def regroup(self, removed: Collection[str] = ()) -> None:
         """Ask `role_now` again for connected managers, and for the nodes `removed`."""

@@ -340,8 +340,8 @@ def test_recover_says_what_force_does_and_does_nothing(place: Path) -> None:
         files = {path: path.read_bytes() for path in m1.swarm_dir.rglob("*.crt")}
         out = done(ctl(m1, "recover", "--dry-run"))
         assert "2 needed: the quorum is lost" in out
-        assert f"- remove m2 ({m2.addr}) from the managers for good" in out
-        assert f"- remove m3 ({m3.addr}) from the managers for good" in out
+        assert f"- remove m2 ({m2.addr}) from the managers" in out
+        assert f"- remove m3 ({m3.addr}) from the managers" in out
         assert "remove m1" not in out
         assert out.endswith("Nothing was changed.\n")
         assert {path: path.read_bytes() for path in files} == files

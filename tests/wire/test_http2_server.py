@@ -380,7 +380,7 @@ async def test_a_flood_costs_its_own_connection_only(
         assert goaway is None or goaway.number == 11
         await call(good, "Health/Check", timeout=10)
         await eventually(lambda: len(server.registry) == 1)
-    lines = [record.getMessage() for record in caplog.records if record.name.endswith("front")]
+    lines = [record.getMessage() for record in caplog.records if record.name.endswith("refusals")]
     assert any(line.startswith("refused connection") and ": http2 (" in line for line in lines)
 
 
@@ -401,7 +401,7 @@ async def test_whoever_says_nothing_behind_the_handshake_is_cut_off(
         async with raw(server, root) as client:
             client.say(client.peer.call(1, b""))
             assert (await client.status())["grpc-status"] == "0"
-    lines = [record.getMessage() for record in caplog.records if record.name.endswith("front")]
+    lines = [record.getMessage() for record in caplog.records if record.name.endswith("refusals")]
     (line,) = lines  # one line for all three, because host and reason are the same
     assert ": timeout (" in line
 
