@@ -14,6 +14,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 
 from msgspec import Struct
@@ -180,6 +181,7 @@ class Front:
         self._contexts: ServerContexts | None = None
         self._anchors: Anchors | None = None
         self._changed = asyncio.Event()
+        self._closed = False
 
     async def listen(self, addresses: Sequence[str]) -> None:
         """Open the manager port on these addresses. Raises `OSError`.
@@ -200,10 +202,13 @@ class Front:
 
     async def close(self, seconds: float) -> None:
         """Close all connections; those that are still open after `seconds` are aborted."""
+        self._closed = True
         self.ports.close()
         for link in list(self._links):
             link.finish()
-        if not await self._until(lambda: not self._links, seconds):
+        try:
+            await self._until(lambda: not self._links, seconds)
+        finally:
             for link in list(self._links):
                 link.abort()
 
@@ -214,15 +219,12 @@ class Front:
     def _quiet(self) -> bool:
         return all(link.line is None or link.line.idle for link in self._links)
 
-    async def _until(self, true: Callable[[], bool], seconds: float) -> bool:
-        try:
+    async def _until(self, true: Callable[[], bool], seconds: float) -> None:
+        with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 while not true():
                     self._changed.clear()
                     await self._changed.wait()
-        except TimeoutError:
-            return False
-        return True
 
     def admit(self, link: Visitor) -> None:
         """Register a new TCP connection and start its handshake."""
@@ -231,7 +233,9 @@ class Front:
         self._count(link.host, link.remote_addr)
         # Without a reference to `link`, which would be a cycle.
         link.work = StrangerWork(partial(self._count, link.host, link.remote_addr))
-        if self._place(link, self.silent, link.host):
+        if self._closed:  # it was accepted just before the port was closed
+            link.abort()
+        elif self._place(link, self.silent, link.host):
             link.limit_handshake(self._limits.handshake_seconds)
 
     def _count(self, host: str, remote_addr: str) -> bool:

@@ -151,8 +151,10 @@ class Server:
                 self._front = None
                 front.ports.close()
                 self.end_streams(lambda method, peer: True)
-                await front.finish_calls(grace)
-                await front.close(grace)
+                try:
+                    await front.finish_calls(grace)
+                finally:  # also after a second cancellation
+                    await front.close(grace)
         return None
 
     async def listen_also(self, listen: str) -> bool:
