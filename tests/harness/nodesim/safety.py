@@ -113,9 +113,10 @@ class Ledger:
             if "swarmd.join-token" in node.spec.annotations.labels:
                 self._admitted += 1
                 self._demand(self._admitted <= TOKEN_USES, "R5", "a token admits too many nodes")
-        elif issued and issued != old.certificate.certificate:
+        if issued and (old is None or issued != old.certificate.certificate):
             (role,) = chains.subject_of(chains.parse(issued)[0]).roles
-            stored = map(certificates.role_name, (old.role, node.role))  # an entry may change both
+            roles = ((old or node).role, node.role)  # an entry may change both
+            stored = map(certificates.role_name, roles)
             self._demand(role in stored, "R2", f"{node.id} gets the certificate of a {role}")
 
     def _check_voter(self, node_id: str) -> None:
