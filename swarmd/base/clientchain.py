@@ -23,6 +23,9 @@ chain_bytes_max = 10 * 1024
 parts_max = 64
 # Maximum bytes of a client's first message. A browser's has about 2 KiB, and more with a ticket.
 hello_bytes_max = 6 * 1024
+# So many encrypted bytes pass unread. A client without a certificate sends no more, and no key that
+# takes long to read fits in.
+_HARMLESS_BYTES = 100
 
 # Numbers in TLS: of records, and of messages of the handshake.
 _HANDSHAKE, _ENCRYPTED = 22, 23
@@ -42,7 +45,7 @@ _key_logs: weakref.WeakKeyDictionary[ssl.SSLContext, int] = weakref.WeakKeyDicti
 class ChainCheck:
     """Follows the client's side of one handshake. Create it before the connection's `SSLObject`."""
 
-    __slots__ = ("_key", "_log", "_messages", "_over", "_parts", "_records")
+    __slots__ = ("_key", "_log", "_messages", "_over", "_parts", "_records", "_sealed")
 
     def __init__(self, context: ssl.SSLContext) -> None:
         """Raises `OSError` if the context has no key log yet, and no file can be opened."""
@@ -50,6 +53,7 @@ class ChainCheck:
         self._key: _RecordKey | None = None
         self._records = b""  # the beginning of a record
         self._messages = b""  # the beginning of a message
+        self._sealed: list[tuple[bytes, bytes]] = []  # head and body of records not decrypted yet
         self._parts = 0
         self._over = False  # no certificates can follow
 
@@ -86,16 +90,25 @@ class ChainCheck:
 
     def _read_record(self, head: bytes, body: bytes) -> None:
         self._count_part()
-        kind = head[0]
-        if kind == _ENCRYPTED:
-            if self._key is None:
+        key = self._key
+        if head[0] == _HANDSHAKE:
+            if key is not None:
+                raise _refusal("a message of the handshake without encryption")
+            self._read_messages(body)
+        elif head[0] == _ENCRYPTED:
+            if key is None:
                 raise _refusal("data before the end of the handshake")
-            plain = self._key.open(head, body).rstrip(b"\0") or b"\0"
-            kind, body = plain[-1], plain[:-1]
-        elif kind == _HANDSHAKE and self._key is not None:
-            raise _refusal("a message of the handshake without encryption")
-        if kind != _HANDSHAKE:
-            return
+            self._sealed.append((head, body))
+            if key.count or sum(len(one) for _, one in self._sealed) > _HARMLESS_BYTES:
+                self._read_sealed(key)
+
+    def _read_sealed(self, key: _RecordKey) -> None:
+        while self._sealed and not self._over:
+            plain = key.open(*self._sealed.pop(0)).rstrip(b"\0")
+            if plain and plain[-1] == _HANDSHAKE:
+                self._read_messages(plain[:-1])
+
+    def _read_messages(self, body: bytes) -> None:
         data = self._messages + body
         while len(data) >= (end := 4 + int.from_bytes(data[1:4])) and not self._over:
             self._count_part()
@@ -118,12 +131,13 @@ class ChainCheck:
 class _RecordKey:
     """Decrypts the client's records of a TLS 1.3 handshake, in their order."""
 
-    __slots__ = ("_count", "_secret", "_suite")
+    __slots__ = ("_secret", "_suite", "count")
 
     def __init__(self, suite: str, secret: bytes) -> None:
         self._suite = suite
         self._secret = secret
-        self._count = 0
+        self.count = 0
+        """How many records were decrypted."""
 
     def open(self, head: bytes, body: bytes) -> bytes:
         """Return the content of the next record. Raises `ssl.SSLError`."""
@@ -132,8 +146,8 @@ class _RecordKey:
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
         key = self._derive(b"key", 16 if "AES_128" in self._suite else 32)
-        nonce = (int.from_bytes(self._derive(b"iv", 12)) ^ self._count).to_bytes(12)
-        self._count += 1
+        nonce = (int.from_bytes(self._derive(b"iv", 12)) ^ self.count).to_bytes(12)
+        self.count += 1
         cipher = ChaCha20Poly1305(key) if "CHACHA20" in self._suite else AESGCM(key)
         try:
             return cipher.decrypt(nonce, body, head)

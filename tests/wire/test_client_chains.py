@@ -8,7 +8,7 @@ import os
 import ssl
 import subprocess
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -143,6 +143,25 @@ async def test_handshakes_take_turns_with_other_work(
         for _, writer in await asyncio.gather(*(connect(ssl=client) for _ in range(12))):
             writer.transport.abort()
     assert sum(in_a_row) >= 24 and max(in_a_row) <= 2
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+async def test_data_may_follow_a_handshake_without_certificates_in_the_same_piece(
+    version: ssl.TLSVersion,
+) -> None:
+    root, incoming, outgoing = Root(), ssl.MemoryBIO(), ssl.MemoryBIO()
+    server, context = asking_context(root), ssl.create_default_context(cadata=root.pem.decode())
+    server.verify_mode, context.maximum_version = ssl.CERT_OPTIONAL, version
+    client = context.wrap_bio(incoming, outgoing, server_hostname="m1")
+    outcomes = asyncio.Queue[str]()
+    link = Door(server, outcomes)
+    link._write = incoming.write
+    for _ in range(3):
+        with suppress(ssl.SSLWantReadError):
+            client.write(bytes(500))
+        if not link.shaken:
+            link.data_received(outgoing.read())
+    assert outcomes.get_nowait() == "open"
 
 
 def record(kind: int, body: bytes) -> bytes:
