@@ -111,7 +111,7 @@ class Roles:
         """Whether a new leader is expected after one or two seconds (docs/decisions/0007).
 
         This needs a quorum of swarmd managers without the leader, and no new member, because a new
-        one counts as a stock manager at first.
+        one is still starting.
         """
         after = self.after(plan.change)
         return (

@@ -160,7 +160,7 @@ class Member:
         if self.timers is None or self.node is None:
             return
         if self.leads():
-            self.timers.on_members(self.node.conf_state().voters, self.id)
+            self.timers.on_members(self.node.conf_state().voters)
         self.node.set_timers(self.timers.now())
 
     def leads(self) -> bool:

@@ -61,6 +61,7 @@ EPISODES = (
     "came back as the other kind",
     "follower restarted",
     "handed over",
+    "leader killed just after it took over",
 )
 
 
@@ -129,6 +130,7 @@ class Pace:
             (4, self._turn),
             (2, self._restart),
             (2, self._hand_over),
+            (3, self._heir_killed),
         )
 
     def run(self) -> None:
@@ -208,10 +210,7 @@ class Pace:
     def _has_mode(self) -> bool:
         """Whether all members use the right timing: fast if `_fast_expected`, else stock timing."""
         fast = self._fast_expected()
-        timers = self.leader.timers
-        if timers is not None and timers.fast != fast:
-            return False
-        return all(m.timers is None or m.timers.told == fast for m in self.followers)
+        return all(m.timers is None or m.timers.fast == fast for m in self.voters)
 
     def _check_waits(self) -> None:
         """Check the election timeout of every voter, and the leader's heartbeat interval.
@@ -445,8 +444,7 @@ class Pace:
         self.world.start(member)
         if late > 1.0 or self.leader.kind is Kind.STOCK:
             return
-        # The leader asks new members quickly: after two heartbeats all members should know the
-        # timing.
+        # After two fast heartbeats all members should know the timing.
         bound = self.world.now + NEWCOMER_SECONDS * self._slowest()
         slack = 6 * (self.world.weather.delay + self.world.weather.disk_delay)
         if not self.world.run_until(bound + slack, self._has_mode):
@@ -566,17 +564,36 @@ class Pace:
         self._others_lead(begun, self._changes_max())
         return True
 
+    def _transfer(self, heir: Member) -> None:
+        node = self.leader.node
+        assert node is not None
+        node.transfer_leadership(heir.id)
+        self.world.touched(self.leader)
+        if not self.world.run_until(self.world.now + 1.0, heir.leads, every=1):
+            raise Broken(f"{heir.id} did not take over")
+
     def _hand_over(self) -> bool:
         """Let the leader hand over, and check who leads next. Always possible: returns True."""
         self._begin("handed over")
         heir, term = self.chance.choice(self.followers), self._terms()
-        begun, node = len(self.world.leader_log), self.leader.node
-        assert node is not None
-        node.transfer_leadership(heir.id)
-        self.world.touched(self.leader)
+        begun = len(self.world.leader_log)
+        self._transfer(heir)
         self._linger(1.0, 1.5)
         if not heir.leads() or self._terms() != term + 1:
-            raise Broken(f"{heir.id} did not take over")
+            raise Broken(f"{heir.id} did not stay the leader")
         self._rest()
         self._others_lead(begun, 1)
+        return True
+
+    def _heir_killed(self) -> bool:
+        """Kill a leader in its first moments. False unless the group is fast under both leaders."""
+        heir = self.chance.choice(self.followers)
+        if not self._fast_expected() or heir.kind is Kind.STOCK:
+            return False
+        self._begin("leader killed just after it took over")
+        self._transfer(heir)
+        self._linger(0.0, 0.5)
+        self.world.crash(heir)
+        self._next_leader(self.world.now, fast=True)
+        self.world.start(heir)
         return True

@@ -346,7 +346,7 @@ class World:
             over = member.asked_over and core_of(member.node).term == member.asked_over + 1
             self.tally["leadership handed over"] += bool(over)
         if member.timers is not None:
-            member.timers.on_state(soft.role, soft.leader, member.id)
+            member.timers.on_state(soft.role, soft.leader)
             self.tune(member)
 
     def tune(self, member: Member) -> None:

@@ -32,10 +32,10 @@ def test_a_seed_is_a_run_of_the_timers():
     assert raft_pace.run_seed(3) != raft_pace.run_seed(4)
 
 
-def greedy(self, voters, own_id):
+def greedy(self, voters):
     """Count the leader as a voter for its own replacement."""
-    self._known.intersection_update(voters)
-    self.fast = self._role is Role.LEADER and 2 * len(self._known | {own_id}) > len(voters)
+    self._enough = 2 * len(set(voters) - self._stock) > len(voters)
+    self._eager = timers.EAGER_TICKS if self._enough else 0
 
 
 def hasty(self):
@@ -58,7 +58,7 @@ now = timers.RaftTimers.now
         (timers.RaftTimers, "on_members", greedy, "fast should be False"),
         (timers.RaftTimers, "now", hasty, "waits 10"),
         (timers.RaftTimers, "now", quick_to_resign, "was disturbed|10 ticks, not 100"),
-        (raft_member.Member, "pre_vote", False, "was disturbed"),
+        (raft_member.Member, "pre_vote", False, "was disturbed|2 leaders came"),
         (raft_world.World, "_beat", lambda self, member, node: None, "disk of a leader"),
         (raft_world, "SLOW_DISK_TICKS", 1 << 40, "no leader within"),
     ],

@@ -15,12 +15,10 @@ from swarmd.manager.raftnode.timers import (
     EAGER_TICKS,
     FAST,
     FAST_FOLLOWER,
-    FAST_HEARTBEAT,
     HELLO,
     LEADERLESS_TICKS_MAX,
     QUICK_LEADER,
     STOCK,
-    STOCK_HEARTBEAT,
     RaftTimers,
 )
 from tests.harness.pauses import TICK_SECONDS, Paused, run_members, run_paused
@@ -42,152 +40,121 @@ def answer(sender: int, mark: int, term: int = 5) -> raftpb.Message:
 
 def leading(*answers: raftpb.Message, voters: tuple[int, ...]) -> RaftTimers:
     timers = RaftTimers(True)
-    timers.on_state(Role.LEADER, 1, 1)
+    timers.on_state(Role.LEADER, 1)
     for one in answers:
         timers.hear(one, 5)
-    timers.on_members(voters, 1)
+    timers.on_members(voters)
     return timers
 
 
+def wait(timers: RaftTimers, ticks: int, voters: tuple[int, ...]) -> None:
+    for _ in range(ticks):
+        timers.tick()
+        timers.on_members(voters)
+
+
+def marked(timers: RaftTimers, kind: raftpb.MessageType) -> int:
+    sent = raftpb.Message(type=kind)
+    timers.mark(sent)
+    return sent.rejectHint
+
+
+FROM_A_LEADER = [raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap]
+
+
+@pytest.mark.parametrize("kind", FROM_A_LEADER)
 @pytest.mark.parametrize(
-    ("marked", "voters", "fast"),
+    ("stock", "voters", "fast"),
     [
         ((), (1,), False),
-        ((2,), (1, 2), False),  # without the leader there is no majority anyway
-        ((2,), (1, 2, 3), False),  # 3 is a stock engine, or has not answered yet
-        ((2, 3), (1, 2, 3), True),
-        ((2, 3), (1, 2, 3, 4), False),
-        ((2, 3, 4), (1, 2, 3, 4), True),
-        ((2, 3), (1, 2, 3, 4, 5), False),
-        ((2, 3, 4), (1, 2, 3, 4, 5), True),  # the three others can elect without the fifth
-        ((2, 3, 9), (1, 2, 3, 4, 5), False),  # 9 is not a member
+        ((), (1, 2), False),  # without the leader there is no majority anyway
+        ((3,), (1, 2, 3), False),
+        ((), (1, 2, 3), True),
+        ((4,), (1, 2, 3, 4), False),
+        ((), (1, 2, 3, 4), True),
+        ((4, 5), (1, 2, 3, 4, 5), False),
+        ((5,), (1, 2, 3, 4, 5), True),  # the three others can elect without the fifth
+        ((5, 9), (1, 2, 3, 4, 5), True),  # 9 is not a member
     ],
 )
-def test_a_leader_is_fast_where_the_marked_ones_could_replace_it(
-    marked: tuple[int, ...], voters: tuple[int, ...], fast: bool
+def test_a_leader_is_fast_where_no_stock_vote_is_needed_to_replace_it(
+    stock: tuple[int, ...], voters: tuple[int, ...], fast: bool, kind: raftpb.MessageType
 ) -> None:
-    timers = leading(*(answer(id, HELLO) for id in marked), voters=voters)
+    timers = leading(*(answer(id, 0) for id in stock), voters=voters)
     assert timers.fast == fast
+    wait(timers, EAGER_TICKS, voters)
     assert timers.now() == (QUICK_LEADER if fast else STOCK)
-    sent = heartbeat(0)
-    timers.mark(sent)
-    assert sent.rejectHint == (FAST if fast else HELLO)
+    assert marked(timers, kind) == (FAST if fast else HELLO)
 
 
-def test_an_answer_without_the_mark_ends_it() -> None:
+def test_the_last_answer_of_a_member_counts() -> None:
     timers = leading(answer(2, HELLO), answer(3, HELLO), voters=(1, 2, 3))
-    assert timers.fast
-    timers.hear(answer(3, 0), 5)  # a stock engine with the state of 3
-    timers.on_members((1, 2, 3), 1)
-    assert not timers.fast and timers.now() == STOCK
+    for mark, fast in ((0, False), (HELLO, True)):  # another program with the state of 3
+        timers.hear(answer(3, mark), 5)
+        timers.on_members((1, 2, 3))
+        assert timers.fast == fast
 
 
-def test_a_new_member_ends_it_until_it_is_heard_of() -> None:
-    timers = leading(answer(2, HELLO), answer(3, HELLO), voters=(1, 2, 3))
-    timers.on_members((1, 2, 3, 4), 1)
-    assert not timers.fast
-    timers.hear(answer(4, HELLO), 5)
-    timers.on_members((1, 2, 3, 4), 1)
-    assert timers.fast
+def test_heartbeats_stay_fast_while_the_followers_learn_to_wait_longer() -> None:
+    timers = leading(voters=(1, 2, 3))
+    wait(timers, 2 * EAGER_TICKS, (1, 2, 3))
+    timers.hear(answer(3, 0), 5)
+    wait(timers, EAGER_TICKS - 1, (1, 2, 3))
+    assert (marked(timers, raftpb.MsgHeartbeat), timers.now()) == (HELLO, QUICK_LEADER)
+    wait(timers, 1, (1, 2, 3))
+    assert timers.now() == STOCK
+
+
+@pytest.mark.parametrize(("after", "timing"), [((1,), STOCK), ((1, 4), QUICK_LEADER)])
+def test_a_new_member_gets_fast_heartbeats_for_a_time(after: tuple[int, ...], timing) -> None:
+    timers = leading(voters=(1, 2))
+    wait(timers, EAGER_TICKS, (1, 2))
+    timers.on_members(after)
+    assert not timers.fast and timers.now() == timing
+    wait(timers, EAGER_TICKS, after)
+    assert timers.now() == STOCK
 
 
 def test_answers_of_another_term_say_nothing() -> None:
-    timers = leading(answer(2, HELLO, 4), answer(3, HELLO, 4), voters=(1, 2, 3))
-    assert not timers.fast
+    timers = leading(answer(2, 0, 4), answer(3, 0, 4), voters=(1, 2, 3))
+    assert timers.fast
 
 
-def test_a_follower_waits_less_only_while_its_leader_says_so() -> None:
+@pytest.mark.parametrize("kind", FROM_A_LEADER)
+def test_a_follower_waits_less_only_while_its_leader_says_so(kind: raftpb.MessageType) -> None:
     timers = RaftTimers(True)
-    timers.on_state(Role.FOLLOWER, 2, 1)
-    assert timers.now() == STOCK
-    timers.hear(heartbeat(HELLO), 5)
-    assert timers.now() == STOCK
+    for mark, term, timing in (
+        (HELLO, 5, STOCK),
+        (FAST, 5, FAST_FOLLOWER),
+        (HELLO, 4, FAST_FOLLOWER),  # from an old leader
+        (0, 6, STOCK),  # from a stock leader
+    ):
+        timers.hear(raftpb.Message(type=kind, term=term, rejectHint=mark), 5)
+        timers.on_state(Role.FOLLOWER, 2)
+        assert timers.now() == timing
+
+
+def test_a_follower_stays_fast_from_one_fast_leader_to_the_next() -> None:
+    timers = RaftTimers(True)
     timers.hear(heartbeat(FAST), 5)
+    timers.on_state(Role.FOLLOWER, 2)
+    timers.on_state(Role.PRE_CANDIDATE, 0)
     assert timers.now() == FAST_FOLLOWER
-    timers.hear(heartbeat(HELLO, term=4), 5)  # from an old leader
+    timers.hear(raftpb.Message(type=raftpb.MsgApp, term=6, rejectHint=FAST), 5)
+    timers.on_state(Role.FOLLOWER, 3)
     assert timers.now() == FAST_FOLLOWER
-    timers.on_state(Role.PRE_CANDIDATE, 0, 1)
-    assert timers.now() == FAST_FOLLOWER, "it is in a hurry now"
-    timers.on_state(Role.FOLLOWER, 3, 1)
-    assert timers.now() == STOCK, "the new leader said nothing yet"
-    timers.hear(heartbeat(FAST), 6)
-    timers.hear(heartbeat(FAST, term=6), 6)
-    timers.hear(heartbeat(0, term=7), 6)  # from a stock leader
-    assert timers.now() == STOCK
 
 
 def test_long_without_a_leader_all_is_stock_again() -> None:
     timers = RaftTimers(True)
-    timers.on_state(Role.FOLLOWER, 2, 1)
+    timers.on_state(Role.FOLLOWER, 2)
     timers.hear(heartbeat(FAST), 5)
-    timers.on_state(Role.PRE_CANDIDATE, 0, 1)
+    timers.on_state(Role.PRE_CANDIDATE, 0)
     for _ in range(LEADERLESS_TICKS_MAX):
         timers.tick()
     assert timers.now() == FAST_FOLLOWER
     timers.tick()
     assert timers.now() == STOCK
-
-
-def test_a_new_leader_of_a_fast_group_asks_around_quickly() -> None:
-    timers = RaftTimers(True)
-    timers.on_state(Role.FOLLOWER, 2, 1)
-    timers.hear(heartbeat(FAST), 5)
-    timers.on_state(Role.LEADER, 1, 1)
-    assert not timers.fast and timers.now() == QUICK_LEADER
-    for _ in range(EAGER_TICKS):
-        timers.tick()
-    assert timers.now() == STOCK
-
-
-def heartbeats(timers: RaftTimers, ticks: int) -> list[int]:
-    """Return after how many ticks of the core the leader sends its next heartbeats."""
-    sent, elapsed = [], 0
-    for passed in range(1, ticks + 1):
-        timers.tick()
-        timers.on_members((1, 2, 3), 1)
-        elapsed += 1
-        if elapsed >= timers.now()[1]:
-            sent.append(passed)
-            elapsed = 0
-    return sent
-
-
-@pytest.mark.parametrize("others", [(), (answer(2, HELLO),)], ids=["unknown", "mixed"])
-def test_a_leader_whose_group_grew_asks_around_quickly(others: tuple[raftpb.Message, ...]) -> None:
-    """It does so for three seconds only, in case the new member does not know the marks."""
-    timers = leading(*others, voters=(1, 2))
-    assert timers.now() == STOCK
-    timers.on_members((1, 2, 3), 1)
-    assert not timers.fast and timers.now() == QUICK_LEADER
-    sent = heartbeats(timers, 2 * EAGER_TICKS)
-    quick = [tick for tick in sent if tick < EAGER_TICKS]
-    assert quick == list(range(FAST_HEARTBEAT, EAGER_TICKS, FAST_HEARTBEAT))
-    slow = [tick for tick in sent if tick >= EAGER_TICKS]
-    assert len(slow) == (2 * EAGER_TICKS - quick[-1]) // STOCK_HEARTBEAT
-    assert timers.now() == STOCK
-
-
-def test_a_group_of_three_is_fast_with_the_first_answer_of_the_third() -> None:
-    timers = leading(answer(2, HELLO), voters=(1, 2))
-    timers.on_members((1, 2, 3), 1)
-    heartbeats(timers, FAST_HEARTBEAT)
-    timers.hear(answer(3, HELLO), 5)
-    timers.on_members((1, 2, 3), 1)
-    assert timers.fast
-
-
-def test_nothing_but_growth_is_a_reason_to_ask_around() -> None:
-    timers = leading(voters=(1, 2, 3))
-    assert timers.now() == STOCK, "these were there when it was elected"
-    timers.on_members((1, 2), 1)
-    assert timers.now() == STOCK
-    timers.on_members((1, 4), 1)
-    assert timers.now() == QUICK_LEADER, "one went, but one came"
-    follower = RaftTimers(True)
-    follower.on_state(Role.FOLLOWER, 2, 1)
-    follower.on_members((1, 2), 1)
-    follower.on_members((1, 2, 3), 1)
-    assert follower.now() == STOCK
 
 
 @pytest.mark.parametrize(("greeting", "mark"), [(0, 0), (HELLO, HELLO), (FAST, HELLO)])
@@ -206,9 +173,8 @@ def test_nothing_happens_where_it_is_not_allowed() -> None:
     timers.mark(sent)
     timers.mark(response)
     assert (sent.rejectHint, response.rejectHint, timers.now()) == (0, 0, STOCK)
-    timers.on_state(Role.LEADER, 1, 1)
-    timers.on_members((1,), 1)
-    timers.on_members((1, 2), 1)
+    timers.on_state(Role.LEADER, 1)
+    timers.on_members((1, 2, 3))
     assert timers.now() == STOCK
 
 
@@ -228,9 +194,17 @@ def test_a_dead_leader_is_replaced_within_two_ticks(monkeypatch, tmp_path) -> No
         first, *rest = group.all
         await group.stop(first)
         assert await replaced(rest, 2.5 * TICK_SECONDS) < 2.5
-        # With one of three stopped, shorter timeouts have no advantage, so they are not used.
-        leader = next(one for one in rest if one.node.is_leader())
-        await eventually(lambda: not leader.node.fast)
+
+    run_paused(monkeypatch, tmp_path, story)
+
+
+def test_a_leader_that_dies_as_it_takes_over_is_replaced_as_fast(monkeypatch, tmp_path) -> None:
+    async def story(group: Paused) -> None:
+        first, second, third = group.all
+        first.node.transfer_leadership(second.node.id)
+        await eventually(second.node.is_leader)
+        await group.stop(second)
+        assert await replaced([first, third], 30 * TICK_SECONDS) < 2.5
 
     run_paused(monkeypatch, tmp_path, story)
 

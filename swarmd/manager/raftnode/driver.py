@@ -142,7 +142,7 @@ class RaftNode:
     @property
     def fast(self) -> bool:
         """True while a lost leader is replaced faster than among stock managers: see `timers`."""
-        return self._timers.fast or self._timers.told
+        return self._lead != NONE and self._timers.fast
 
     def leaderless_ticks(self) -> int:
         """Ticks of `tick_seconds` since a leader was known. Callers wait no longer than 10."""
@@ -420,7 +420,7 @@ class RaftNode:
     def _tune(self, raw: RawNode) -> None:
         """Set the core's timeouts: shorter ones if enough members support them (see `timers`)."""
         if self._role is Role.LEADER:
-            self._timers.on_members(raw.voters, self.id)
+            self._timers.on_members(raw.voters)
         raw.set_timers(self._timers.now())
 
     async def _loop(self, ready: asyncio.Event) -> None:
@@ -489,7 +489,7 @@ class RaftNode:
         if soft.role is Role.LEADER and self._role is not Role.LEADER:
             self._answers.begin()
         self._role = soft.role
-        self._timers.on_state(soft.role, soft.leader, self.id)
+        self._timers.on_state(soft.role, soft.leader)
         self._tune(self._core())
         if lost:
             log.warning("raft: %x lost leadership at term %d", self.id, self._term)

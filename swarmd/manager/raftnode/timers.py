@@ -2,14 +2,14 @@
 
 Stock managers send a heartbeat every second, and wait at least ten seconds without one before an
 election. (A second is one tick of the cluster's settings and ten ticks of the Raft core.) Only the
-leader decides whether its group is faster. Swarmd members put a mark on their answers to it. While
-the other members with a mark are a majority of the group by themselves, the leader marks its
-heartbeats "fast". A follower uses the shorter timeout only while the heartbeats of its current
-leader have that mark. A stock leader sends no marks and gets none, so under it all timing is stock.
+leader decides whether its group is faster. Swarmd members put a mark on their answers to it; a
+member that answers without one is a stock manager. While the other members without the stock ones
+are a majority of the group, the leader marks its messages "fast". A follower uses the shorter
+timeout only while the last message of a leader had that mark. A stock leader sends no marks and
+gets none, so under it all timing is stock.
 
-The marks travel in the field `rejectHint` of MsgHeartbeat and MsgHeartbeatResp, which stock
-managers do not read in these messages. docs/decisions/0007-fast-failover.md shows why this disturbs
-no healthy leader.
+The marks travel in the field `rejectHint`, which stock managers do not read in these messages.
+docs/decisions/0007-fast-failover.md shows why this disturbs no healthy leader.
 """
 
 from __future__ import annotations
@@ -32,9 +32,8 @@ QUICK_LEADER = Timing(STOCK_ELECTION, FAST_HEARTBEAT)
 # would still trust the leader and refuse their votes. If two candidates split the votes, each tries
 # again after 0.3 to 0.6 s.
 FAST_FOLLOWER = Timing(FAST_ELECTION, FAST_HEARTBEAT, (PARTS + 1, PARTS + 4), (3, 6))
-# How long a new leader of a fast group, or one whose group has grown, sends fast heartbeats to find
-# out which members have marks, in core ticks (3 s). The additional heartbeats do stock followers no
-# harm.
+# How long a leader sends fast heartbeats in a group that is not fast, in core ticks (3 s): after it
+# was fast, until all followers know, and after a member came, which catches up sooner then.
 EAGER_TICKS = 3 * PARTS
 # Maximum time without any leader, in core ticks (60 s). After that a member returns to stock
 # timing, because the group may have changed.
@@ -49,6 +48,8 @@ INTERVALS_KEPT = 3
 # The marks. Any other value means nothing, such as the 0 that stock managers send.
 HELLO = 0x73776D31  # "I know these marks"
 FAST = 0x73776D32  # leader to follower: "use the shorter timeout"
+# The messages that make a member follow their sender.
+_FROM_A_LEADER = frozenset((raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap))
 
 
 class RaftTimers:
@@ -57,29 +58,30 @@ class RaftTimers:
     def __init__(self, allowed: bool) -> None:
         """`allowed`: support shorter timeouts than stock, and tell the other members so."""
         self._allowed = allowed
-        self._known: set[int] = set()  # as leader: members whose last answer had the mark
-        self._voters: frozenset[int] | None = None  # as leader: the voters at the last look
-        self.told = False
-        """As follower: the last heartbeat of the current leader was marked "fast"."""
-        # True from the start until there is a first leader; then the shorter timeout applies. When
-        # a whole group starts, there is no leader to wait for. When there is one, its members
-        # refuse the pre-vote.
-        self._started = allowed
-        self._greeted = False  # the leader's last heartbeat had any mark
-        self._eager = 0
+        self._stock: set[int] = set()  # as leader: members whose last answer had no mark
+        self._enough = False  # as leader: the others could replace it without a stock vote
+        self._voters: Collection[int] = ()  # as leader: the voters at the last look
+        self._eager = 0  # as leader: for so many ticks it sends fast heartbeats
+        # The last message of a leader was marked "fast". True at first: when a whole group starts,
+        # there is no leader to wait for. When there is one, its members refuse the pre-vote.
+        self._told = allowed
+        self._greeted = False  # the last message of a leader had any mark
         self._leaderless = 0
         self._since_heartbeat: int | None = None  # None until this leader's first heartbeat
         self._intervals: deque[int] = deque(maxlen=INTERVALS_KEPT)
         self._leader = NONE
         self._role = Role.FOLLOWER
-        self.fast = False
-        """As leader: heartbeats are marked "fast" now."""
+
+    @property
+    def fast(self) -> bool:
+        """Whether this member uses the shorter timeout or, as leader, tells the others to."""
+        return self._enough if self._role is Role.LEADER else self._told
 
     def now(self) -> Timing:
         """Return the timeouts that the Raft core should use in its current role."""
         if self._role is Role.LEADER:
-            return QUICK_LEADER if self.fast or self._eager > 0 else STOCK
-        return FAST_FOLLOWER if self.told or self._started else STOCK
+            return QUICK_LEADER if self._eager > 0 else STOCK
+        return FAST_FOLLOWER if self._told else STOCK
 
     def misses_leader(self, raw: RawNode | None) -> bool:
         """True if the follower `raw` has not heard from its leader for too long.
@@ -97,34 +99,28 @@ class RaftTimers:
             self._since_heartbeat += 1
         self._leaderless = self._leaderless + 1 if self._leader == NONE else 0
         if self._leaderless > LEADERLESS_TICKS_MAX:
-            self.told = self._started = False
+            self._told = False
 
-    def on_state(self, role: Role, leader: int, own_id: int) -> None:
+    def on_state(self, role: Role, leader: int) -> None:
         """Note a change of role or leader."""
-        if role is Role.LEADER and self._role is not Role.LEADER:
-            self._known.clear()
-            self._voters = None
-            self._eager = EAGER_TICKS if self.told else 0
-            self.told = False
-        if role is not Role.LEADER:
-            self.fast = False
-            if leader not in (NONE, self._leader, own_id):
-                self.told = False  # until the new leader marks a heartbeat, too
         if leader != self._leader:
+            self._stock.clear()
+            self._voters = ()
             self._since_heartbeat = None
             self._intervals.clear()
         self._role, self._leader = role, leader
-        self._started = self._started and leader == NONE
 
-    def on_members(self, voters: Collection[int], own_id: int) -> None:
-        """As leader, decide whether enough voters support shorter timeouts."""
-        grown = self._voters is not None and not self._voters.issuperset(voters)
-        if grown and self._allowed and self._role is Role.LEADER:
+    def on_members(self, voters: Collection[int]) -> None:
+        """As leader, decide whether enough voters support shorter timeouts.
+
+        One that has not answered yet counts as if it did. Otherwise the group would be slow in the
+        first moments of every leader. If the guess is wrong, it only costs some heartbeats.
+        """
+        others = sum(id != self._leader and id not in self._stock for id in voters)
+        self._enough = self._allowed and others >= majority(len(voters))
+        if self._enough or (self._allowed and any(id not in self._voters for id in voters)):
             self._eager = EAGER_TICKS
-        self._voters = frozenset(voters)
-        self._known.intersection_update(voters)
-        answering = len(self._known - {own_id})
-        self.fast = self._role is Role.LEADER and answering >= majority(len(voters))
+        self._voters = voters
 
     def hear(self, message: raftpb.Message, term: int) -> None:
         """Note what the sender of a message tells about shorter timeouts.
@@ -132,31 +128,30 @@ class RaftTimers:
         A follower tells that it supports them, the leader whether to use them. `term` is this
         member's own. Also measures the interval between the leader's heartbeats.
         """
-        is_heartbeat = message.type == raftpb.MsgHeartbeat and message.term >= term
-        if is_heartbeat:
-            if self._since_heartbeat:  # heartbeats that arrive together count as one
-                self._intervals.append(self._since_heartbeat)
-            self._since_heartbeat = 0
-        if not self._allowed:
-            return
-        if is_heartbeat:
-            self.told = message.rejectHint == FAST
+        kind = message.type
+        if kind in _FROM_A_LEADER and message.term >= term:
+            self._told = self._allowed and message.rejectHint == FAST
             self._greeted = message.rejectHint in (FAST, HELLO)
-        elif message.type == raftpb.MsgHeartbeatResp and message.term == term:
+            if kind == raftpb.MsgHeartbeat:
+                if self._since_heartbeat:  # heartbeats that arrive together count as one
+                    self._intervals.append(self._since_heartbeat)
+                self._since_heartbeat = 0
+        elif kind == raftpb.MsgHeartbeatResp and message.term == term:
             sender: int = getattr(message, "from")
             if message.rejectHint == HELLO:
-                self._known.add(sender)
+                self._stock.discard(sender)
             else:
-                self._known.discard(sender)
+                self._stock.add(sender)
 
     def mark(self, message: raftpb.Message) -> None:
-        """Write into a heartbeat, or the answer to one, that this member supports shorter timeouts.
+        """Write into a message of a leader, or the answer to a heartbeat, that this is swarmd.
 
-        The heartbeats of a leader also tell whether to use them.
+        The messages of a leader also tell whether to use the shorter timeouts.
         """
         if not self._allowed:
             return
-        if message.type == raftpb.MsgHeartbeat:
+        kind = message.type
+        if kind in _FROM_A_LEADER:
             message.rejectHint = FAST if self.fast else HELLO
-        elif message.type == raftpb.MsgHeartbeatResp and self._greeted:
+        elif kind == raftpb.MsgHeartbeatResp and self._greeted:
             message.rejectHint = HELLO
