@@ -318,15 +318,15 @@ class Swarm:
     def _help_stock_nodes(self) -> None:
         """Do what an operator does for stock engines that do not recover by themselves.
 
-        One whose join was interrupted leaves. One that a stock leader lists as down although its
-        heartbeats arrive is restarted (docs/reference/protocol.md#heartbeats).
+        One whose join was interrupted leaves (docs/reference/protocol.md#as-a-manager). One that a
+        stock leader lists as down although its heartbeats arrive is restarted (#heartbeats there).
         """
         stock = self.roles().stock
         for name in sorted(stock - self._away):
             node, row = self.nodes[name], self._rows.get(name, {})
             with suppress(*TROUBLE):
                 state = ask(node, "GET", "/info")["Swarm"]["LocalNodeState"]
-                if state not in ("active", "inactive"):
+                if state not in ("active", "inactive") or _knows_no_member(node):
                     ask(node, "POST", "/swarm/leave?force=true")
                 elif row and row["Status"]["State"] == "down" and self._leader() in stock:
                     node.restart()
@@ -402,6 +402,15 @@ class Swarm:
             name = sorted(roles.workers)[0]
             ask(self.nodes[name], "POST", "/swarm/leave")
             self.settle()
+
+
+def _knows_no_member(node: Manager) -> bool:
+    """Whether a stock manager was started again with an empty log, and so can answer nobody."""
+    started = node.log.rpartition("Starting up")[2]
+    return (
+        "[peers: [], term: 1, commit: 0," in started
+        and "failed to find longest active peer" in started[-4096:]
+    )
 
 
 def set_role(via: Manager, id: str, role: str) -> None:
