@@ -337,7 +337,7 @@ class Membership:
             at_home = self._chosen is None
             if raft.leader() is None or (at_home and self._in_session):
                 attempt = 0
-            elif not at_home:
+            elif not at_home and self._own_manager() is not None:
                 self._own_reaches_leader = True
                 self._agent.reopen()
                 attempt += 1
@@ -345,9 +345,12 @@ class Membership:
     async def _until_promoted_again(self, raft: RaftNode) -> None:
         """Wait until this member was removed and its node promoted again; then raise `NotMember`.
 
-        This stops the removed member, so that the node can join as a new one.
+        This stops the removed member, so that the node can join as a new one. Meanwhile the agent
+        uses another manager.
         """
         await until_true(lambda: raft.membership.is_removed(raft.id), raft.subscribe)
+        if self._chosen is None:
+            self._agent.reopen()
         if self._demoted_early:
             self._renewer.renew_now()
         await self._promoted.wait()
@@ -416,8 +419,11 @@ class Membership:
         return self._identity.pair
 
     def _own_manager(self) -> Caller | None:
+        """Return the way to this node's manager, if it serves. A removed one finds no leader."""
         manager = self.manager
-        return manager.caller if manager is not None and manager.ready.is_set() else None
+        if manager is None or manager.raft.membership.is_removed(manager.raft.id):
+            return None
+        return manager.caller if manager.ready.is_set() else None
 
     # Used by the agent
 

@@ -8,12 +8,14 @@ from functools import partial
 
 import pytest
 
+from swarmd import api
 from swarmd.api import raftpb
 from swarmd.base.errors import NotLeader
 from swarmd.cluster.ca.chains import Subject
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.cluster.raft import Role, Timing
 from swarmd.manager.raftnode import MemberChanges, RaftNode
+from swarmd.node.identity import IdentityClient
 from tests.harness.nodesim.hosts import PROCESS
 from tests.harness.nodesim.story import Story, run_seed
 from tests.harness.raft_checks import first_failure
@@ -159,6 +161,25 @@ def test_no_node_is_down_when_its_manager_loses_the_link_to_the_leader(
         monkeypatch.setattr("swarmd.manager.raftnode.timers.RaftTimers.mark", nothing)
     monkeypatch.setattr(Story, "cut", cut)
     run_seed(5, ["cut"], managers=3)
+
+
+@pytest.mark.parametrize("managers", [2, 3])
+def test_a_demoted_manager_is_not_down_while_it_waits_for_its_certificate(monkeypatch, managers):
+    async def demote(story):
+        a, b, *_ = story._world.hosts
+        await a.process.spawn(story._operator.set_heartbeat(2))
+        await asyncio.sleep(20)
+        node_id = b.membership.identity.node_id
+        with monkeypatch.context() as patch:
+            patch.setattr(IdentityClient, "obtain", lambda *arguments: asyncio.Future())
+            await a.process.spawn(story._operator.set_role(node_id, api.NodeRole.WORKER))
+            await asyncio.sleep(50)
+        assert not [line for line in story._world.lines if "heartbeat failure" in line]
+        b.process.kill()  # its renewal would hang for ever
+        b.start()
+
+    monkeypatch.setattr(Story, "demote", demote)
+    run_seed(5, ["demote"], managers=managers)
 
 
 @pytest.mark.parametrize("heartbeat_ticks", [40, 50])
