@@ -18,32 +18,47 @@ CALL_SECONDS = 0.0002
 
 
 class ReadingTurns:
-    """Tells connections how long they may read, and lets those with data left continue later."""
+    """Tells connections how long they may read, and lets those with data left continue later.
+
+    A turn ends when its time is used up, however long that takes. So single small messages, which
+    are the usual case, cause no additional work for the event loop.
+    """
 
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
-        self._end: float | None = None  # of the current turn; None before anything was read in it
+        self._used = 0.0  # seconds of this turn, without the read in progress
+        self._begun = 0.0  # of the read in progress
+        self._over = False  # the next turn is scheduled
         self._waiting: deque[Callable[[], None]] = deque()
 
+    def run(self, read: Callable[[bytes], None], data: bytes) -> bool:
+        """Let `read` process `data` and return True, unless this turn is over."""
+        if self._over:
+            return False
+        self._begun = self._monotonic()
+        try:
+            read(data)
+        finally:
+            self._used += self._monotonic() - self._begun
+            if self._used >= TURN_SECONDS:
+                self._over = True
+                asyncio.get_running_loop().call_soon(self._next)
+        return True
+
     def has_time(self) -> bool:
-        """Return whether a connection may read more data in this turn."""
-        if self._end is None:
-            self._end = self._monotonic() + TURN_SECONDS
-            asyncio.get_running_loop().call_soon(self._next)
-            return True
-        return self._monotonic() < self._end
+        """Return whether the read in progress may go on in this turn."""
+        return self._used + (self._monotonic() - self._begun) < TURN_SECONDS
 
     def count_calls(self, number: int) -> None:
-        """Shorten this turn by the time that new calls, whose requests were read, will take."""
-        if self._end is not None:
-            self._end -= number * CALL_SECONDS
+        """Shorten this turn by the time that new calls of the read in progress will take."""
+        self._used += number * CALL_SECONDS
 
     def wait(self, read: Callable[[], None]) -> None:
-        """Call `read` in one of the next turns. Call this after `has_time` has returned False."""
+        """Call `read` in one of the next turns. Call this when there was no time for it."""
         self._waiting.append(read)
 
     def _next(self) -> None:
         """Begin a new turn with the connections that wait, as long as its time lasts."""
-        self._end = None
-        while self._waiting and (self._end is None or self._monotonic() < self._end):
+        self._used, self._over = 0.0, False
+        while self._waiting and not self._over:
             self._waiting.popleft()()

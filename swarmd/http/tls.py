@@ -196,9 +196,9 @@ class _ServerLayer(TLSLayer):
 
     def data_received(self, data: bytes) -> None:
         """Process received bytes now, or in one of the next turns (called by the event loop)."""
-        if self.shaken or self._turns.has_time():
+        if self.shaken:
             super().data_received(data)
-        else:
+        elif not self._turns.run(super().data_received, data):
             self.hold()
             self._turns.wait(partial(self._continue, data))
 

@@ -465,55 +465,57 @@ class Visitor(TlsLink):
         self._front.admit(self)
 
     def data_received(self, data: bytes) -> None:
-        """Process received bytes (called by the event loop)."""
-        data, at, self.rest = self.rest + data, 0, b""
-        while at < len(data) and not self.closing:
-            end = len(data)
-            if not self.is_manager:
-                # One record at a time, so that `wordless` hears of each message of TLS itself.
-                end = _end_of_record(data, at)
-                if end <= len(data) and not self._front.turns.has_time():
-                    self._wait(data[at:])
-                    return
-                if self.work is not None and not self.work.spend(asyncio.get_running_loop().time()):
-                    self.drop("too many TLS records without a certificate")
-                    return
-                if end > len(data):
-                    self.rest = data[at:]
-                    return
-                if self.contexts is None:
-                    self.contexts = self._front.contexts()
-                    self.use(self.contexts.for_hello(data[at:end]), server_side=True)
-            if not self._read(super().data_received, data[at:end]):
-                self._wait(data[end:])
+        """Process received bytes now, or in one of the next turns (called by the event loop)."""
+        data, self.rest = self.rest + data, b""
+        if self.is_manager:
+            super().data_received(data)
+        elif not self._front.turns.run(self._read, data):
+            self._wait(data)
+
+    def _read(self, received: bytes) -> None:
+        """Process the frames that had to wait, then `received`, as far as the turn lasts."""
+        turns, data = self._front.turns, memoryview(received)
+        while not self.closing:
+            line = self.line
+            calls = 0 if line is None else len(line.calls)
+            if line is not None and line.behind:
+                line.send(b"")
+            elif data:
+                data = data[self._read_record(data) :]
+            if (line := self.line) is not None and len(line.calls) != calls:
+                turns.count_calls(len(line.calls) - calls)
+            if not data and (line is None or not line.behind):
                 return
-            at = end
+            if not turns.has_time():
+                self._wait(bytes(data))
+                return
 
-    def _read(self, read: Callable[[bytes], None], data: bytes) -> bool:
-        """Let `read` process `data`. Returns False if frames are left because the turn is over."""
-        calls = self._calls
-        read(data)
-        self._front.turns.count_calls(self._calls - calls)
-        return self.line is None or not self.line.behind
+    def _read_record(self, data: memoryview) -> int:
+        """Process the first TLS record of `data`, or keep it until it is whole. Returns its size.
 
-    def _wait(self, rest: bytes) -> None:
-        """Read nothing more until the next turn, which begins with `rest`."""
-        self.rest = rest
+        One at a time, so that `wordless` hears of each message of TLS itself.
+        """
+        size = _record_size(data)
+        record = bytes(data[:size])
+        if self.work is not None and not self.work.spend(asyncio.get_running_loop().time()):
+            self.drop("too many TLS records without a certificate")
+        elif len(record) < size:
+            self.rest = record
+        else:
+            if self.contexts is None:
+                self.contexts = self._front.contexts()
+                self.use(self.contexts.for_hello(record), server_side=True)
+            super().data_received(record)
+        return size
+
+    def _wait(self, data: bytes) -> None:
+        """Read nothing more until the next turn, which goes on with `data`."""
+        self.rest += data
         self.hold()
         self._front.turns.wait(self._continue)
 
-    @property
-    def _calls(self) -> int:
-        return 0 if self.line is None else len(self.line.calls)
-
     def _continue(self) -> None:
         """Process received data that had to wait for its turn."""
-        line = self.line
-        if line is not None and line.behind and not self.closing:
-            done = self._front.turns.has_time() and self._read(line.send, b"")
-            if not done:
-                self._wait(self.rest)
-                return
         self.release()
         self.data_received(b"")
 
@@ -555,12 +557,11 @@ class Visitor(TlsLink):
         self._front.gone(self, error)
 
 
-def _end_of_record(data: bytes, at: int) -> int:
-    """Return where the TLS record ends that begins at `at`; the end of `data` if it is none."""
-    if data[at] not in _RECORD_KINDS:
+def _record_size(data: memoryview) -> int:
+    """Return the size of the TLS record that `data` begins with; that of `data` if it is none."""
+    if data[0] not in _RECORD_KINDS:
         return len(data)
-    size = int.from_bytes(data[at + 3 : at + RECORD_HEAD_BYTES])
-    return at + min(RECORD_HEAD_BYTES + size, RECORD_BYTES_MAX)
+    return min(RECORD_HEAD_BYTES + int.from_bytes(data[3:RECORD_HEAD_BYTES]), RECORD_BYTES_MAX)
 
 
 def _why(error: Exception) -> str:
