@@ -212,3 +212,12 @@ def test_timers_take_due_keys_in_order_and_ignore_stale_entries() -> None:
     assert timers.due(4.0) == []
     assert timers.due(5.0) == ["again"]
     assert timers.next() is None
+
+
+def test_a_deadline_that_was_moved_wakes_nobody() -> None:
+    timers = Timers()
+    for key, at in (("a", 1.0), ("b", 2.0), ("c", 3.0), ("a", 9.0), ("c", 8.0)):
+        timers.arm(key, at)
+    timers.disarm("b")
+    assert timers.next() == 8.0
+    assert timers.due(9.0) == ["c", "a"]

@@ -1,7 +1,7 @@
 """Many deadlines on one heap. Pure: time is an argument.
 
 Every heartbeat moves a deadline to a later time. This only changes a dictionary entry; the heap is
-corrected when the old deadline is reached. So a heartbeat needs no work on the heap.
+corrected when the old deadline comes to its top. So a heartbeat needs no work on the heap.
 """
 
 from __future__ import annotations
@@ -40,26 +40,24 @@ class Timers:
         return self._at.pop(key, None) is not None
 
     def next(self) -> float | None:
-        """Return when to call `due` again; None if there are no deadlines.
-
-        This is never later than the next deadline, but may be earlier.
-        """
-        return self._heap[0][0] if self._heap and self._at else None
+        """Return the earliest deadline; None if there is none."""
+        while self._heap:
+            queued, key = self._heap[0]
+            at = self._at.get(key)
+            if at == queued:
+                return at
+            heapq.heappop(self._heap)
+            if self._queued.get(key) == queued:  # otherwise an earlier entry has replaced this one
+                del self._queued[key]
+                if at is not None:
+                    self.arm(key, at)
+        return None
 
     def due(self, now: float) -> list[str]:
         """Remove and return all keys whose deadline has come, earliest first."""
         taken: list[str] = []
-        while self._heap and self._heap[0][0] <= now:
-            queued, key = heapq.heappop(self._heap)
-            if self._queued.get(key) != queued:
-                continue  # an earlier entry of this key was handled already
-            del self._queued[key]
-            at = self._at.get(key)
-            if at is None:
-                continue
-            if at <= now:
-                del self._at[key]
-                taken.append(key)
-            else:
-                self.arm(key, at)
+        while (at := self.next()) is not None and at <= now:
+            key = self._heap[0][1]
+            del self._at[key]
+            taken.append(key)
         return taken
