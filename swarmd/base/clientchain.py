@@ -16,6 +16,8 @@ import ssl
 import weakref
 from collections.abc import Iterator
 
+from swarmd.base.tls import RECORD_HEAD_BYTES, record_size
+
 # Limits of a client's chain. A node sends one or two certificates of about 600 bytes.
 certificates_max = 5
 chain_bytes_max = 10 * 1024
@@ -81,10 +83,10 @@ class ChainCheck:
         while data and not self._over:
             if data[0] & 0x80:  # OpenSSL would find the records elsewhere than we do
                 raise _refusal("a greeting in the format of SSL 2")
-            end = 5 + int.from_bytes(data[3:5])
+            end = record_size(data)
             if len(data) < end:
                 break
-            self._read_record(data[:5], data[5:end])
+            self._read_record(data[:RECORD_HEAD_BYTES], data[RECORD_HEAD_BYTES:end])
             data = data[end:]
         self._records = data
 

@@ -21,13 +21,8 @@ class Clock(Protocol):
 class SystemClock:
     """The clocks of the operating system."""
 
-    def now(self) -> float:
-        """Wall clock, seconds since the epoch (UTC)."""
-        return time.time()
-
-    def monotonic(self) -> float:
-        """Seconds that never go back."""
-        return time.monotonic()
+    now = staticmethod(time.time)
+    monotonic = staticmethod(time.monotonic)
 
 
 class ManualClock:

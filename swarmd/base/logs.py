@@ -124,6 +124,9 @@ def setup(level: str, style: str) -> None:
     names = {"warn": "WARNING", "fatal": "CRITICAL"}
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(_Json() if style == "json" else _Text())
+    # No format shows the source line, the thread or the process: see "Optimization" in the HOWTO.
+    logging._srcfile = None
+    logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(names.get(level, level.upper()))

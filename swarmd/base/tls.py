@@ -1,4 +1,4 @@
-"""The TLS settings that all listeners share."""
+"""The TLS settings that all listeners share, and the size of a TLS record."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import ssl
 # processor time. Python can set only one group, so a client that begins with another one needs one
 # more round trip.
 GROUP = "prime256v1"
+RECORD_HEAD_BYTES = 5
 
 
 def new_context(protocol: int, *, any_group: bool = False) -> ssl.SSLContext:
@@ -25,3 +26,11 @@ def new_context(protocol: int, *, any_group: bool = False) -> ssl.SSLContext:
         context.set_ecdh_curve(GROUP)
     context.options |= ssl.OP_NO_RENEGOTIATION  # each renegotiation costs as much as a handshake
     return context
+
+
+def record_size(data: bytes | memoryview) -> int:
+    """Return the size, with its head, that the TLS record at the beginning of `data` claims.
+
+    If the head is incomplete, the result is larger than `data`.
+    """
+    return RECORD_HEAD_BYTES + int.from_bytes(data[3:RECORD_HEAD_BYTES])

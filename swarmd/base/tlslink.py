@@ -18,12 +18,12 @@ from collections.abc import Sequence
 from typing import Protocol, cast
 
 from swarmd.base.clientchain import ChainCheck
+from swarmd.base.tls import RECORD_HEAD_BYTES
 
 # Size in bytes of the pieces in which data passes TLS. It keeps the memory buffers, which never
 # shrink, near the size of one TLS record.
 PIECE_BYTES = 16 * 1024
-# The head of a TLS record, and the largest record with its head. OpenSSL refuses larger ones.
-RECORD_HEAD_BYTES = 5
+# The largest TLS record with its head. OpenSSL refuses larger ones.
 RECORD_BYTES_MAX = RECORD_HEAD_BYTES + PIECE_BYTES + 256
 # Maximum bytes from the peer until its handshake is complete. Then the connection ends. A chain of
 # certificates takes some 3 KiB, and OpenSSL would accept 100 KiB. The last piece may hold
@@ -305,14 +305,13 @@ class TlsLink(TransportLink, abc.ABC):
     def send(self, data: bytes) -> None:
         """Encrypt `data`, and write it to the socket."""
         try:
-            pieces = _pieces(data)
-            if len(pieces) == 1:
+            if len(data) <= PIECE_BYTES:
                 self._encrypt(data)
-                self._flush()
+                self._write(self._out.read())
                 return
             # One write for all pieces, so that the peer's host wakes up only once.
             sealed = []
-            for piece in pieces:
+            for piece in _pieces(data):
                 self._encrypt(piece)
                 sealed.append(self._out.read())
             self._write(b"".join(sealed))

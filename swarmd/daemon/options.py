@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-import tomllib
 from importlib import import_module
 from ipaddress import ip_address
 from pathlib import Path
@@ -34,6 +33,8 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
     """Use the values in the TOML file `path` as defaults. Unknown keys are an error."""
     if path is None:
         return None
+    import tomllib  # only here: most daemons have no such file
+
     try:
         with open(path, "rb") as stream:
             values = tomllib.load(stream)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -19,6 +20,7 @@ from swarmd.cluster.audit import START, Entry, Kept, Tail, decode, encode
 # Maximum size of a file and maximum number of files. When all are full, the oldest is deleted.
 segment_bytes_max = 1 << 20
 segments_max = 8
+_SEGMENT = re.compile(r"\d+\.log")
 _HEAD_BYTES = 256  # written in place, so its length never changes
 
 
@@ -75,7 +77,8 @@ class AuditFiles:
                 os.truncate(segments[-1], end)
 
     def _segments(self) -> list[Path]:
-        return sorted(path for path in self._directory.glob("*.log") if path.stem.isdecimal())
+        names = sorted(filter(_SEGMENT.fullmatch, os.listdir(self._directory)))
+        return [self._directory / name for name in names]
 
     def append(self, entries: Sequence[Entry], applied: int) -> None:
         """Write entries and flush them. Raises `OSError`; then the log is as before.

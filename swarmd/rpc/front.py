@@ -25,7 +25,8 @@ from swarmd.base.clock import Clock
 from swarmd.base.descriptors import share
 from swarmd.base.logs import Sparing
 from swarmd.base.places import Places, network_of
-from swarmd.base.tlslink import RECORD_BYTES_MAX, RECORD_HEAD_BYTES, HandshakeEnded, TlsLink
+from swarmd.base.tls import record_size
+from swarmd.base.tlslink import RECORD_BYTES_MAX, HandshakeEnded, TlsLink
 from swarmd.base.turns import ReadingTurns
 from swarmd.cluster.model import names
 from swarmd.rpc import address
@@ -495,7 +496,8 @@ class Visitor(TlsLink):
 
         One at a time, so that `wordless` hears of each message of TLS itself.
         """
-        size = _record_size(data)
+        # Bytes that are no record go to TLS as they are, which refuses them.
+        size = min(record_size(data), RECORD_BYTES_MAX) if data[0] in _RECORD_KINDS else len(data)
         record = bytes(data[:size])
         if self.work is not None and not self.work.spend(asyncio.get_running_loop().time()):
             self.drop("too many TLS records without a certificate")
@@ -555,13 +557,6 @@ class Visitor(TlsLink):
         `error` is the reason, if there was an error.
         """
         self._front.gone(self, error)
-
-
-def _record_size(data: memoryview) -> int:
-    """Return the size of the TLS record that `data` begins with; that of `data` if it is none."""
-    if data[0] not in _RECORD_KINDS:
-        return len(data)
-    return min(RECORD_HEAD_BYTES + int.from_bytes(data[3:RECORD_HEAD_BYTES]), RECORD_BYTES_MAX)
 
 
 def _why(error: Exception) -> str:

@@ -8,7 +8,7 @@ groups, with the expensive ones. So that list is used for clients that cannot ge
 from __future__ import annotations
 
 import ssl
-from collections.abc import Iterator
+import struct
 from functools import cached_property
 
 from swarmd.rpc.tls import Credentials, server_context
@@ -17,7 +17,8 @@ from swarmd.rpc.tls import Credentials, server_context
 _HANDSHAKE, _CLIENT_HELLO = 22, 1
 _SUPPORTED_GROUPS, _KEY_SHARE = 10, 51
 _X25519, _X25519_MLKEM768 = 29, 4588
-_FINITE_FIELDS = range(256, 512)
+_FINITE_FIELD = 1  # the first byte of the groups 256 to 511
+_ITEM_HEAD = struct.Struct(">HH")
 # Offset of the session id: it follows the heads of record and message, the version and 32 bytes.
 _SESSION_ID_AT = 43
 # Larger messages are not read here, to save time. Those of nodes have up to 1,600 bytes.
@@ -54,18 +55,22 @@ def begins_with_x25519(record: bytes) -> bool:
     at = _SESSION_ID_AT
     for width in (1, 2, 1):  # skip the session id, the cipher suites and the kinds of compression
         at += width + int.from_bytes(record[at : at + width])
-    extensions = dict(_numbered(record[at:]))
-    keys = {group for group, _ in _numbered(extensions.get(_KEY_SHARE, b""))}
-    groups = extensions.get(_SUPPORTED_GROUPS, b"")
-    return keys - {_X25519_MLKEM768} == {_X25519} and not any(
-        int.from_bytes(groups[at : at + 2]) in _FINITE_FIELDS for at in range(2, len(groups), 2)
-    )
+    try:
+        extensions = _numbered(record, at)
+        keys = _numbered(extensions.get(_KEY_SHARE, b""), 0).keys()
+    except struct.error:
+        return False
+    # The first byte of each group; the list begins with its length.
+    kinds = extensions.get(_SUPPORTED_GROUPS, b"")[2::2]
+    return keys - {_X25519_MLKEM768} == {_X25519} and _FINITE_FIELD not in kinds
 
 
-def _numbered(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield number and content of each item in a list of TLS, which begins with its length."""
-    at = 2
-    while at < len(data):
-        end = at + 4 + int.from_bytes(data[at + 2 : at + 4])
-        yield int.from_bytes(data[at : at + 2]), data[at + 4 : end]
-        at = end
+def _numbered(data: bytes, at: int) -> dict[int, bytes]:
+    """Return the items by number of a list of TLS, whose length is at `at`. It ends with `data`."""
+    items, end = {}, len(data)
+    at += 2
+    while at < end:
+        number, size = _ITEM_HEAD.unpack_from(data, at)
+        at += _ITEM_HEAD.size + size
+        items[number] = data[at - size : at]
+    return items

@@ -112,7 +112,11 @@ class Desk:
 
         Returns the address. Raises CannotAllocate if `wanted`, or every address, is in use.
         """
-        is_taken = partial(self._is_taken, network_id)
+        held, given = self._ledger.holders(network_id), self._addresses.get(network_id, ())
+
+        def is_taken(number: int) -> bool:
+            return number in held or number in given
+
         if wanted is not None:
             if int(wanted) not in block.span or wanted.version != block.subnet.version:
                 raise CannotAllocate(f"address {wanted} is not to be had in {block.subnet}")
@@ -213,10 +217,6 @@ class Desk:
         given = self._addresses.setdefault(network_id, set())
         given.add(number)
         self._undo.append(partial(given.discard, number))
-
-    def _is_taken(self, network_id: str, number: int) -> bool:
-        held = self._ledger.holders(network_id)
-        return number in held or number in self._addresses.get(network_id, ())
 
     def _is_vxlan_taken(self, number: int) -> bool:
         return number in self._vxlans or self._ledger.holds_vxlan(number)

@@ -8,6 +8,7 @@ nothing is given twice.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import lru_cache
 from ipaddress import IPv4Network, IPv6Network
 from typing import Any, TypeAlias
 
@@ -215,6 +216,7 @@ def _claims_of(obj: Object) -> _Claims:
             return _NOTHING
 
 
+@lru_cache(maxsize=1024)  # each change of a node asks
 def _hosts(text: str) -> tuple[Block, ...]:
     address = parse_address(text) if text else None
     if address is None:

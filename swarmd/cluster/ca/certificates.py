@@ -231,13 +231,14 @@ def _csr_error(code: int, text: str) -> str:
 
 def node_name(subject: chains.Subject) -> x509.Name:
     """The subject of a node certificate. Its parts are in the stock order: O, OU, CN."""
-    return x509.Name(
-        [
-            attribute(NameOID.ORGANIZATION_NAME, subject.organization),
-            attribute(NameOID.ORGANIZATIONAL_UNIT_NAME, subject.roles[0]),
-            attribute(NameOID.COMMON_NAME, subject.node_id),
-        ]
-    )
+    own = x509.RelativeDistinguishedName([attribute(NameOID.COMMON_NAME, subject.node_id)])
+    return x509.Name([*_shared_parts(subject.organization, subject.roles[0]), own])
+
+
+@lru_cache(maxsize=4)
+def _shared_parts(organization: str, role: str) -> tuple[x509.RelativeDistinguishedName, ...]:
+    parts = (NameOID.ORGANIZATION_NAME, organization), (NameOID.ORGANIZATIONAL_UNIT_NAME, role)
+    return tuple(x509.RelativeDistinguishedName([attribute(*part)]) for part in parts)
 
 
 def attribute(oid: x509.ObjectIdentifier, value: str) -> x509.NameAttribute[str]:

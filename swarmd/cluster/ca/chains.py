@@ -9,6 +9,7 @@ See docs/reference/protocol.md#tls.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import NoReturn, TypeVar
@@ -117,17 +118,16 @@ def subject_of(certificate: x509.Certificate) -> Subject:
 
     Of several common names the last counts, of several organizations the first, as in Go.
     """
-    name = certificate.subject
+    values: defaultdict[str, list[str]] = defaultdict(list)
+    for part in certificate.subject:
+        value = part.value
+        text = value if isinstance(value, str) else value.decode("latin-1")
+        values[part.oid.dotted_string].append(text)
     return Subject(
-        node_id=next(reversed(_values(name, NameOID.COMMON_NAME)), ""),
-        organization=next(iter(_values(name, NameOID.ORGANIZATION_NAME)), ""),
-        roles=tuple(_values(name, NameOID.ORGANIZATIONAL_UNIT_NAME)),
+        node_id=next(reversed(values[NameOID.COMMON_NAME.dotted_string]), ""),
+        organization=next(iter(values[NameOID.ORGANIZATION_NAME.dotted_string]), ""),
+        roles=tuple(values[NameOID.ORGANIZATIONAL_UNIT_NAME.dotted_string]),
     )
-
-
-def _values(name: x509.Name, oid: x509.ObjectIdentifier) -> list[str]:
-    found = [attribute.value for attribute in name.get_attributes_for_oid(oid)]
-    return [value if isinstance(value, str) else value.decode("latin-1") for value in found]
 
 
 def issuer_of(signer: x509.Certificate) -> Issuer:

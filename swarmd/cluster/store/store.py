@@ -55,13 +55,14 @@ class Store:
     def __init__(self, strict: bool = False) -> None:
         self._tables = {kind.type: Table(kind) for kind in KINDS}
         self._applied = Applied(self._tables, strict)
+        self._view = View(self._applied)
         self._subscribers = Listeners[[Batch]]()
         self._prints: dict[tuple[str, str], bytes] = {}
         self._foreign: set[int] = set()
 
     def view(self) -> View:
         """Return a view of the current state, valid until the next entry is applied."""
-        return View(self._applied)
+        return self._view
 
     def begin(self, version: int, now: float) -> Transaction:
         """Start a transaction of the leader. It changes nothing until `commit`.
@@ -150,6 +151,7 @@ class Store:
         if not events and not restored:
             return
         self._applied.stamp = object()
+        self._view = View(self._applied)
         self._subscribers.call(Batch(events, version, restored))
 
     def _install_one(self, event: Event) -> None:

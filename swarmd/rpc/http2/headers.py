@@ -98,11 +98,12 @@ class HeaderReader:
 
     def _literal(self, block: bytes, at: int, first: int) -> tuple[Header, int]:
         indexed = first >= 0x40
-        index, at = _integer(block, at, 0x3F if indexed else 0x0F)
-        if index:
+        mask = 0x3F if indexed else 0x0F
+        if first & mask:
+            index, at = _integer(block, at, mask)
             name = self._table.get_by_index(index)[0]
         else:
-            name, at = _string(block, at)
+            name, at = _string(block, at + 1)
         value, at = _string(block, at)
         if indexed:
             self._table.add(name, value)
@@ -134,8 +135,8 @@ def _integer(block: bytes, at: int, mask: int) -> tuple[int, int]:
 
 
 def _string(block: bytes, at: int) -> tuple[bytes, int]:
-    packed = block[at] >= 0x80
-    size, at = _integer(block, at, 0x7F)
+    packed, size = block[at] >= 0x80, block[at] & 0x7F
+    size, at = (size, at + 1) if size < 0x7F else _integer(block, at, 0x7F)
     stop = at + size
     if stop > len(block) or size > _STRING_BYTES_MAX:
         raise IndexError("string longer than its block")
