@@ -50,7 +50,8 @@ class World:
         self.checker = Checker()
         self.tally: Counter[str] = Counter()
         self.leader_log: list[tuple[float, int]] = []
-        """Time and member for each new leader, in order of time."""
+        """Time and member for each new leader, in order of time, unless it `_is_overtaken`."""
+        self._elected = 0
         self.now = 0.0
         self.episode = ""
         """What is tried at the moment, for the report of a failure."""
@@ -250,8 +251,10 @@ class World:
                 self.stop(member)
                 return
             self.checker.look(member.node, member.seen)
-            if len(self.leader_log) < len(self.checker.leaders):
-                self.leader_log.append((self.now, member.id))
+            if self._elected < len(self.checker.leaders):
+                self._elected += 1
+                if not self._is_overtaken(member):
+                    self.leader_log.append((self.now, member.id))
                 if member.id in member.removed:
                     raise Broken(f"{member.id} was removed and is elected")
             if member.pending is not None:
@@ -408,6 +411,14 @@ class World:
             write = Compaction(member.applied, conf_state, member.encode(), drop_to)
             member.disk.compact(member.storage, write)
             member.snapshot_index = member.applied
+
+    def _is_overtaken(self, leader: Member) -> bool:
+        """Whether a new leader's last votes came so late that the next election has begun.
+
+        It then leads only until that candidate answers it, so the election is not over.
+        """
+        cores = [core_of(m.node) for m in self.members.values() if m.node and m.timers]
+        return any(core.role is Role.CANDIDATE and core.term > leader.seen.term for core in cores)
 
     # -- network -----------------------------------------------------------------------------
 
