@@ -18,6 +18,9 @@ from swarmd.base.tlslink import TlsLink
 from swarmd.base.turns import ReadingTurns
 
 HANDSHAKE_SECONDS = 20.0
+# Maximum pieces in which a client's handshake may arrive. Then the connection is closed. Usually
+# there are two or three; each costs processor time, even if it is a single byte.
+handshake_reads_max = 40
 
 
 class TLSLayer(TlsLink):
@@ -193,14 +196,22 @@ class _ServerLayer(TLSLayer):
     def __init__(self, context: ssl.SSLContext, app: asyncio.Protocol, turns: ReadingTurns) -> None:
         super().__init__(context, app)
         self._turns = turns
+        self._reads = 0
 
     def data_received(self, data: bytes) -> None:
         """Process received bytes now, or in one of the next turns (called by the event loop)."""
         if self.shaken:
             super().data_received(data)
-        elif not self._turns.run(super().data_received, data):
+        elif not self._turns.run(self._read_handshake, data):
             self.hold()
             self._turns.wait(partial(self._continue, data))
+
+    def _read_handshake(self, data: bytes) -> None:
+        self._reads += 1
+        if self._reads > handshake_reads_max:
+            self.abort()
+        else:
+            super().data_received(data)
 
     def _continue(self, data: bytes) -> None:
         if not self.closing:

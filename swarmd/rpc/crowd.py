@@ -13,6 +13,7 @@ from typing import Protocol, TypeAlias
 from msgspec import Struct
 
 from swarmd.base.places import Places
+from swarmd.rpc.http2.budget import Budget
 from swarmd.rpc.http2.connection import Allowance
 from swarmd.rpc.http2.line import ServerConnection
 
@@ -22,6 +23,10 @@ RoleNow: TypeAlias = Callable[[str, str], str]
 # Seconds until a connection of a node that was demoted or removed is closed. Until then its calls
 # can get their refusals, and new ones have the lower limits.
 REGROUP_SECONDS = 1.0
+
+# Frames of one connection without a certificate. A joining node needs fewer. Each time a client
+# exceeds this number, it counts as one more connection.
+connection_work = 60
 
 STRANGER_ALLOWANCE = Allowance(
     # A joining node makes one call at a time, with a few kilobytes. With these limits all strangers
@@ -89,6 +94,33 @@ class Crowd(Struct, eq=False):
             largest = max(self.places, key=_kept, default=None)
             if largest is not None:
                 largest.drop("too many bytes of unfinished requests")
+
+
+class StrangerWork(Budget):
+    """Limits the frames of one connection without a certificate.
+
+    Each time it has used up `connection_work` frames, it counts as one more connection of its
+    address. It ends when that address has too many.
+    """
+
+    __slots__ = ("_more",)
+
+    def __init__(self, more: Callable[[], bool]) -> None:
+        """`more` counts one more connection of the address; False if that is one too many."""
+        super().__init__(connection_work, 0.0)
+        self._more = more
+
+    def spend(self, now: float, amount: float = 1) -> bool:
+        """Count `amount` frames.
+
+        Returns False when the connection has to end, because of too many.
+        """
+        self._left -= amount
+        while self._left < 0:
+            if not self._more():
+                return False
+            self._left += self._burst
+        return True
 
 
 def is_idle(member: CrowdMember) -> bool:

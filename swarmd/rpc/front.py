@@ -24,6 +24,7 @@ from swarmd.base import descriptors, metrics
 from swarmd.base.clock import Clock
 from swarmd.base.descriptors import share
 from swarmd.base.logs import Sparing
+from swarmd.base.newcomers import HANDSHAKE_SECONDS, Newcomers
 from swarmd.base.places import Places, network_of
 from swarmd.base.tls import record_size
 from swarmd.base.tlslink import RECORD_BYTES_MAX, HandshakeEnded, TlsLink
@@ -39,12 +40,12 @@ from swarmd.rpc.crowd import (
     Crowd,
     CrowdMember,
     RoleNow,
+    StrangerWork,
     is_idle,
 )
 from swarmd.rpc.hello import ServerContexts
 from swarmd.rpc.http2.line import CallHandlers, ServerConnection
 from swarmd.rpc.identity import ShownSubject, subject_of
-from swarmd.rpc.newcomers import HANDSHAKE_SECONDS, Newcomers, StrangerWork
 from swarmd.rpc.ports import Ports
 from swarmd.rpc.refusals import Refusals
 from swarmd.rpc.registry import Registry

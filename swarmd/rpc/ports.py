@@ -21,9 +21,9 @@ from typing import Any
 
 from msgspec import Struct
 
+from swarmd.base.slowqueue import SlowQueue
 from swarmd.base.tlslink import keep_alive
 from swarmd.rpc import address
-from swarmd.rpc.slowqueue import SlowQueue
 
 log = logging.getLogger(__name__)
 

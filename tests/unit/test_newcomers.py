@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from swarmd.rpc import newcomers
-from swarmd.rpc.newcomers import (
+from swarmd.base import newcomers
+from swarmd.base.newcomers import (
     CONNECTION_SECONDS,
     DELAY_SECONDS,
     Newcomers,
-    StrangerWork,
-    connection_work,
     connections_burst,
 )
+from swarmd.rpc.crowd import StrangerWork, connection_work
 
 STRANGER, NODE = "192.0.2.1", "192.0.2.2"
 

@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
-from swarmd.rpc import front, newcomers, ports, slowqueue
+from swarmd.base import newcomers, slowqueue
+from swarmd.base.slowqueue import SlowQueue
+from swarmd.rpc import front, ports
 from swarmd.rpc.server import Server
-from swarmd.rpc.slowqueue import SlowQueue
 from swarmd.rpc.tls import Credentials
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import HEARTBEAT, Root, dialled, dummy_services, serving

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from swarmd.base import tlslink as link
+from swarmd.rpc.crowd import StrangerWork, connection_work
 from swarmd.rpc.front import Visitor
 from swarmd.rpc.http2 import wire
-from swarmd.rpc.newcomers import StrangerWork, connection_work
 from tests.harness.keyupdates import Stubborn, needs_library
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import Root, dummy_services, serving

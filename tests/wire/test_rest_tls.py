@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,11 +18,14 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from swarmd.base import newcomers, slowqueue
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.faces.engineapi import APIServer, EngineAPI, TcpListen
 from swarmd.faces.engineapi import server as engineapi_server
+from swarmd.http import guests, tls
 from tests.harness.tlsfiles import trusting
+from tests.harness.waiting import eventually
 from tests.wire.rest_kit import HOST, FakeBackend
 
 
@@ -117,3 +122,52 @@ async def test_silent_connections_do_not_keep_clients_out(
                 assert await asyncio.wait_for(reader.read(), 10) == b""
         for _, writer in crowd:
             writer.close()
+
+
+async def test_only_an_address_that_shows_no_certificate_has_to_wait(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(newcomers, "connections_burst", 5)
+    monkeypatch.setattr(newcomers, "CONNECTION_SECONDS", 3600.0)
+    monkeypatch.setattr(slowqueue, "WAIT_SECONDS", 3600.0)
+    served, queues = list[str](), list[slowqueue.SlowQueue]()
+    note, sort = guests._Delays.note, slowqueue.SlowQueue.sort
+
+    def noting(self: guests._Delays, layer: tls.TLSLayer, ip: str) -> None:
+        served.append(ip)
+        note(self, layer, ip)
+
+    def sorting(self: slowqueue.SlowQueue, networks: Collection[str]) -> None:
+        queues.append(self)
+        sort(self, networks)
+
+    monkeypatch.setattr(guests._Delays, "note", noting)
+    monkeypatch.setattr(slowqueue.SlowQueue, "sort", sorting)
+    async with listening(tmp_path) as (port, client):
+        connect = partial(asyncio.open_connection, "127.0.0.1", port, local_addr=("127.0.0.9", 0))
+        early = [await connect() for _ in range(5)]
+        await eventually(lambda: queues)
+        late = await connect()
+        for _ in range(20):
+            assert await ping(port, client("client")) == b"HTTP/1.1 200 OK\r\n"
+        assert served.count("127.0.0.9") == 5
+        queues[0]._empty()
+        await eventually(lambda: served.count("127.0.0.9") == 6)
+        for _, writer in (*early, late):
+            writer.close()
+    socket.create_server(("127.0.0.1", port)).close()  # the queue has ended with the listener
+
+
+async def test_a_handshake_that_comes_byte_by_byte_is_ended(tmp_path: Path) -> None:
+    async with listening(tmp_path) as (port, _), asyncio.timeout(10):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(b"\x16\x03\x01\x3f\xff")  # the head of a long record
+        sent = 0
+        with contextlib.suppress(ConnectionError):
+            while not reader.at_eof() and sent < 5000:
+                writer.write(b"\0")
+                await writer.drain()
+                await asyncio.sleep(0.001)
+                sent += 1
+        writer.close()
+    assert tls.handshake_reads_max - 1 <= sent < 5000

@@ -7,7 +7,7 @@ import grp
 import logging
 import os
 import ssl
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
 
 from msgspec import Struct
@@ -18,14 +18,12 @@ from swarmd.base.descriptors import share
 from swarmd.base.tls import new_context
 from swarmd.faces.engineapi.app import EngineAPI
 from swarmd.faces.engineapi.call import body_bytes_max
-from swarmd.http.guests import limited
+from swarmd.http.guests import limited, listen_mutual
 from swarmd.http.server import RawServer
 from swarmd.http.tls import secured
 from swarmd.http.unixsocket import listen_unix
 
 logger = logging.getLogger("engineapi")
-
-Factory = Callable[[], asyncio.Protocol]
 
 SOCKET_MODE = 0o660
 # Maximum connections that wait to be accepted.
@@ -84,8 +82,10 @@ class APIServer:
                 await listen_unix(stack, limited(web_server, most, most), path, backlog_max)
                 _give_to_group(path, self._group)
             for listen in self._tcp:
-                factory = limited(secured(web_server, tls_context(listen)), most, max(1, most // 2))
-                self.ports.append(await _listen_tcp(stack, factory, listen))
+                factory = secured(web_server, tls_context(listen))
+                where = {"host": listen.host, "port": listen.port, "backlog": backlog_max}
+                server = await listen_mutual(stack, factory, most, max(1, most // 2), **where)
+                self.ports.append(server.sockets[0].getsockname()[1])
             ready.set()
             await self.api.broken
 
@@ -122,12 +122,3 @@ def tls_context(listen: TcpListen) -> ssl.SSLContext:
         context.load_verify_locations(listen.ca_file)
     context.verify_mode = ssl.CERT_REQUIRED
     return context
-
-
-async def _listen_tcp(stack: AsyncExitStack, factory: Factory, listen: TcpListen) -> int:
-    server = await asyncio.get_running_loop().create_server(
-        factory, listen.host, listen.port, backlog=backlog_max
-    )
-    stack.callback(server.close)
-    port: int = server.sockets[0].getsockname()[1]
-    return port

@@ -8,7 +8,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from swarmd import VERSION
 from swarmd.base import logs
@@ -17,7 +17,7 @@ from swarmd.base.entropy import SystemEntropy
 from swarmd.faces.page.access import OriginGuard, Sessions, loopback_names
 from swarmd.faces.page.app import PageApp, PageFacts, body_bytes_max
 from swarmd.faces.page.daemon import Daemon, ShownDaemon
-from swarmd.http.guests import limited
+from swarmd.http.guests import limited, listen_mutual
 from swarmd.http.link import Link
 from swarmd.http.server import RawServer
 from swarmd.http.tls import secured
@@ -65,11 +65,14 @@ async def serving(link: Link, facts: PageFacts, place: PagePlace) -> AsyncIterat
         stack.callback(daemon.close)
         server = RawServer(page.handle, body_bytes_max)
         stack.push_async_callback(server.shut_down)
-        factory = limited(secured(server, place.tls), browsers_max, browsers_max)
-        listener = await asyncio.get_running_loop().create_server(
-            factory, sock=bound, backlog=ACCEPTED_AT_ONCE
-        )
-        stack.callback(listener.close)
+        where: dict[str, Any] = {"sock": bound, "backlog": ACCEPTED_AT_ONCE}
+        if place.tls is None:
+            factory = limited(server, browsers_max, browsers_max)
+            listener = await asyncio.get_running_loop().create_server(factory, **where)
+            stack.callback(listener.close)
+        else:
+            factory = secured(server, place.tls)
+            await listen_mutual(stack, factory, browsers_max, browsers_max, **where)
         bound.listen(WAITING_MAX)
         yield OpenPage(port, lambda: sessions.new_key(clock.monotonic()))
 

@@ -1,4 +1,4 @@
-"""Decides which addresses open too many connections to the manager port.
+"""Decides which addresses open too many connections to a port that asks for certificates.
 
 A TLS handshake costs about a millisecond of processor time before the client has proven anything.
 So each address may open only so many connections. When a node shows its certificate, that
@@ -9,10 +9,9 @@ clients that prove nothing, and honest nodes that share the address of a NAT wit
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 
 from swarmd.base.guard import Guard
-from swarmd.rpc.http2.budget import Budget
 
 # Connections without a certificate that one address (a /64 of IPv6) may open at once; then one more
 # per `CONNECTION_SECONDS`.
@@ -21,9 +20,6 @@ CONNECTION_SECONDS = 1.0
 # Processor time of a failed handshake that counts as one connection. A usual one takes half of it;
 # with chosen certificates it takes four times as much.
 HANDSHAKE_SECONDS = 0.003
-# Frames of one connection without a certificate. A joining node needs fewer. Each time a client
-# exceeds this number, it counts as one more connection.
-connection_work = 60
 # How long an address is delayed after its last connection above the limit.
 DELAY_SECONDS = 60.0
 # Addresses that can be delayed at the same time. At the maximum the oldest is free again.
@@ -72,30 +68,3 @@ class Newcomers:
         """
         self._guard.refund(address, _CONNECTIONS_OF_A_NODE, now)
         return self._delayed.pop(address, None) is not None
-
-
-class StrangerWork(Budget):
-    """Limits the frames of one connection without a certificate.
-
-    Each time it has used up `connection_work` frames, it counts as one more connection of its
-    address. It ends when that address has too many.
-    """
-
-    __slots__ = ("_more",)
-
-    def __init__(self, more: Callable[[], bool]) -> None:
-        """`more` counts one more connection of the address; False if that is one too many."""
-        super().__init__(connection_work, 0.0)
-        self._more = more
-
-    def spend(self, now: float, amount: float = 1) -> bool:
-        """Count `amount` frames.
-
-        Returns False when the connection has to end, because of too many.
-        """
-        self._left -= amount
-        while self._left < 0:
-            if not self._more():
-                return False
-            self._left += self._burst
-        return True
