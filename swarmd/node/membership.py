@@ -337,7 +337,7 @@ class Membership:
             at_home = self._chosen is None
             if raft.leader() is None or (at_home and self._in_session):
                 attempt = 0
-            elif not at_home and self._own_manager() is not None:
+            elif not at_home and not raft.membership.is_removed(raft.id):
                 self._own_reaches_leader = True
                 self._agent.reopen()
                 attempt += 1
