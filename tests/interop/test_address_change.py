@@ -5,7 +5,17 @@ from __future__ import annotations
 import pytest
 
 from tests.harness.engines import Engine, Lan, wait_until
-from tests.harness.quorum import Node, init, join, label, label_of, leader, rest, wait_listed
+from tests.harness.quorum import (
+    Node,
+    change,
+    init,
+    join,
+    label,
+    label_of,
+    leader,
+    rest,
+    wait_listed,
+)
 from tests.harness.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
@@ -160,3 +170,21 @@ def test_a_stock_manager_joins_a_leader_that_has_moved(lan: Lan) -> None:
         join(e1, m1, "manager")
         wait_known([m1, e1])
         writes_go_on([m1, e1], "joined")
+
+
+def test_a_stock_manager_joins_a_leader_that_came_after_a_move(lan: Lan) -> None:
+    """The snapshot of the move lacks the leader, and a long log follows it."""
+    with Swarmd("m1", lan=lan) as m1, Swarmd("m2", lan=lan) as m2, Engine("e1", lan=lan) as e1:
+        init(m1)
+        assert m1.host is not None
+        m1.host.change_ip(lan.spare_ip())
+        m1.ctl("update-address", m1.ip)
+        for name in "abc":
+            rest(m1, "POST", "/configs/create", {"Name": name, "Data": "eHh4" * 20_000})
+        join(m2, m1, "manager")
+        wait_known([m1, m2])
+        change(m2, "demote", "m1")
+        wait_listed(m2, m1="Ready", m2="Ready Leader")
+        m1.kill()
+        join(e1, m2, "manager")
+        writes_go_on([m2, e1], "joined")

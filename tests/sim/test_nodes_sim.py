@@ -15,6 +15,7 @@ from swarmd.cluster.ca.chains import Subject
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.cluster.raft import Role, Timing
 from swarmd.manager.raftnode import MemberChanges, RaftNode
+from swarmd.manager.raftnode.snapshotting import Snapshotter
 from swarmd.node.identity import IdentityClient
 from tests.harness.nodesim.hosts import PROCESS
 from tests.harness.nodesim.story import Story, run_seed
@@ -180,6 +181,43 @@ def test_a_demoted_manager_is_not_down_while_it_waits_for_its_certificate(monkey
 
     monkeypatch.setattr(Story, "demote", demote)
     run_seed(5, ["demote"], managers=managers)
+
+
+@pytest.mark.parametrize("renewed", [True, False])
+def test_a_manager_joins_a_leader_that_is_newer_than_a_snapshot(monkeypatch, renewed):
+    """Manager a moves, which takes a snapshot. Then c and d join, a dies, and e joins.
+
+    Stock leaders take no new snapshot when members change.
+    """
+
+    async def join(story):
+        a, _, c, d, e, _ = story._world.hosts
+        a.addrs.append(story._world.new_addr())
+        await a.process.spawn(a.process.node.move(a.settings()))
+        for host in (c, d):
+            await host.process.spawn(story._operator.join(host, a, "manager"))
+            await asyncio.sleep(3)
+        a.process.kill()
+        await asyncio.sleep(5)
+        e.process.spawn(story._operator.join(e, c, "manager"))
+        await asyncio.sleep(30)
+        assert len(e.manager.members()) == 4 and e.manager.raft.leader() is not None
+
+    def only_for_moves(self, index, *, moved, note=Snapshotter.members_changed):
+        if moved:
+            note(self, index, moved=moved)
+
+    if not renewed:
+        monkeypatch.setattr(Snapshotter, "members_changed", only_for_moves)
+    monkeypatch.setattr(Snapshotter, "due", only_when_asked)
+    monkeypatch.setattr(Story, "join", join)
+    for seed in range(2):
+        run_seed(seed, ["join", "glance"], managers=1)
+
+
+def only_when_asked(self, applied, config, due=Snapshotter.due):
+    """Take no snapshots for the number of entries, which the simulator sets very low."""
+    return due(self, applied, api.RaftConfig())
 
 
 @pytest.mark.parametrize("heartbeat_ticks", [40, 50])

@@ -122,9 +122,13 @@ class Members:
         return "raft: node doesn't exist" if not known else "raft: node already exists"
 
     def restore(self, snapshot: api.ClusterSnapshot) -> None:
-        """Replace the list by that of a snapshot. Removed ids stay removed."""
-        self._removed.update(snapshot.removed)
-        self._members = {}
+        """Take over the members and the removed ids of a snapshot.
+
+        A member that it does not mention is newer, and stays: the leader has named it when this
+        manager joined, and may be that member itself.
+        """
+        for raft_id in snapshot.removed:
+            self.remove(raft_id)
         for member in snapshot.members:
             self.add(member)
 

@@ -116,11 +116,11 @@ class Progress:
         voters = self.voters()
         for group in combinations(voters, majority(len(self._ledger.members))):
             hosts = [voters[raft_id] for raft_id in group]
-            lists = [host.manager.raft.membership for host in hosts if host.manager]
+            members = [host.manager.raft for host in hosts if host.manager]
+            # One that is not in its own list yet starts no election, and must follow any leader.
+            lists = [member.membership for member in members if member.id in member.membership]
             if all(self._network.linked(*pair) for pair in combinations(hosts, 2)) and all(
-                sum(one in known for one in group) >= majority(len(known))
-                for known in lists
-                if known
+                sum(one in known for one in group) >= majority(len(known)) for known in lists
             ):
                 return True
         return False
