@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from swarmd import api
-from swarmd.base.aio import Tasks
+from swarmd.base.aio import Tasks, cancel_and_wait
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Code, InvalidArgument, NotFound, PermissionDenied, SwarmError
@@ -465,4 +465,21 @@ async def test_lines_lose_countless_details_but_not_their_text() -> None:
         await world.publish("a", sent)
         got = (await first).messages
         assert [(one.data, len(one.attrs)) for one in got] == [(b"few", 1), (b"many", 0)]
+        await stream.aclose()
+
+
+@pytest.mark.parametrize(
+    ("count", "task_id"), [(broker.lines_per_message_max + 1, "t1"), (1, "x" * 600)]
+)
+async def test_countless_lines_and_overlong_ids_are_refused(count: int, task_id: str) -> None:
+    world = World()
+    world.put("t1", "a")
+    async with world.leading(), listening(world, "a") as nodes:
+        stream = world.subscribe(service_ids=["s"])
+        first = asyncio.ensure_future(anext(stream))
+        sent = lines((await heard(nodes["a"])).id, "a", *[""] * count)
+        sent.messages[0].context.task_id = task_id
+        with pytest.raises(InvalidArgument):
+            await world.publish("a", sent)
+        await cancel_and_wait(first)
         await stream.aclose()

@@ -38,6 +38,10 @@ outbox_bytes_max = 1 << 20
 subscriptions_waiting_max = 1000
 # Maximum details (attributes) in all lines of one message. The lines after that lose theirs.
 details_per_message_max = 20_000
+# Maximum lines in one message, and bytes of the three ids that say where a line comes from. More is
+# refused. Nodes send each line alone, with some 80 bytes of ids.
+lines_per_message_max = 4096
+context_bytes_max = 512
 
 
 class LogOutbox:
@@ -278,7 +282,7 @@ class LogBroker:
                 subscription = _current(term, subscription, request.subscription_id)
                 if request.close:
                     break
-                _check_sender(request, peer.node_id)
+                _check_lines(request, peer.node_id)
                 _drop_countless_details(request)
                 outbox = term.outboxes.get(subscription.id)
                 if outbox is not None:
@@ -314,9 +318,14 @@ def _current(term: _Term, current: Subscription | None, id: str) -> Subscription
     return found
 
 
-def _check_sender(request: api.PublishLogsMessage, node_id: str) -> None:
+def _check_lines(request: api.PublishLogsMessage, node_id: str) -> None:
+    if len(request.messages) > lines_per_message_max:
+        raise InvalidArgument(f"more than {lines_per_message_max} log lines in one message")
     for message in request.messages:
-        received = message.context.node_id
+        context = message.context
+        if context.ByteSize() > context_bytes_max:
+            raise InvalidArgument(f"the context of a log line is over {context_bytes_max} bytes")
+        received = context.node_id
         if received != node_id:
             raise PermissionDenied(f"invalid NodeID: expected={node_id};received={received}")
 
