@@ -28,6 +28,9 @@ _UPGRADE = re.compile(rb"\r\nupgrade:", re.I)
 _LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]+)", re.I)
 # Maximum seconds that a client may keep sending after the engine has ended its side.
 LINGER_SECONDS = 30.0
+# Clients such as `nc` end their direction right after the request, and then read the answer. That
+# looks like a client that has gone, so the answer gets only so many seconds from the request on.
+HALF_CLOSED_SECONDS = 2.0
 
 
 class Handler(web.RequestHandler):
@@ -38,7 +41,16 @@ class Handler(web.RequestHandler):
     the raw stream, otherwise to the next request.
     """
 
-    __slots__ = ("_body_left", "_held", "_holding_paused", "asked", "busy", "lost_callbacks", "raw")
+    __slots__ = (
+        "_body_left",
+        "_heard_at",
+        "_held",
+        "_holding_paused",
+        "asked",
+        "busy",
+        "lost_callbacks",
+        "raw",
+    )
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -50,6 +62,7 @@ class Handler(web.RequestHandler):
         self.lost_callbacks: list[Callable[[], None]] = []
         self._held: bytes | None = None
         self._body_left = 0
+        self._heard_at = float("-inf")
         self._holding_paused = False
 
     def data_received(self, data: bytes) -> None:
@@ -57,6 +70,7 @@ class Handler(web.RequestHandler):
         if self.raw is not None:
             self.raw.feed_data(data)
             return
+        self._heard_at = self._loop.time()
         if self._held is None:
             end = _upgrade_end(data) if b"pgrade:" in data else None
             if end is None:
@@ -107,11 +121,17 @@ class Handler(web.RequestHandler):
             self.transport.resume_reading()
 
     def eof_received(self) -> Any:
-        """Keep a raw connection open when its client has only finished sending."""
+        """Keep the connection open for a raw stream, or for the answer to a recent request."""
         if self.raw is not None:
             self.raw.feed_eof()
             return True
-        return None
+        left = self._heard_at + HALF_CLOSED_SECONDS - self._loop.time()
+        is_idle = self._waiter is not None and not self._waiter.done()
+        if is_idle or left <= 0 or self.transport is None:
+            return None
+        self.close()  # after the answer
+        self._loop.call_later(left, self.transport.close)
+        return True
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """End the raw stream and run the callbacks of `when_lost` (called by the event loop)."""
