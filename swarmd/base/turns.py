@@ -41,8 +41,7 @@ class ReadingTurns:
         finally:
             self._used += self._monotonic() - self._begun
             if self._used >= TURN_SECONDS:
-                self._over = True
-                asyncio.get_running_loop().call_soon(self._next)
+                self._end()
         return True
 
     def has_time(self) -> bool:
@@ -60,5 +59,14 @@ class ReadingTurns:
     def _next(self) -> None:
         """Begin a new turn with the connections that wait, as long as its time lasts."""
         self._used, self._over = 0.0, False
-        while self._waiting and not self._over:
-            self._waiting.popleft()()
+        try:
+            while self._waiting and not self._over:
+                self._waiting.popleft()()
+        finally:
+            if self._waiting:  # also if one of them has raised an exception
+                self._end()
+
+    def _end(self) -> None:
+        if not self._over:
+            self._over = True
+            asyncio.get_running_loop().call_soon(self._next)
