@@ -23,7 +23,7 @@ certificates_max = 5
 chain_bytes_max = 10 * 1024
 # Maximum records and messages of a client's handshake together. A usual one has about ten.
 parts_max = 64
-# Maximum bytes of a client's first message. A browser's has about 2 KiB, and more with a ticket.
+# Maximum bytes of a client's first message. A browser's has about 2 KiB.
 hello_bytes_max = 6 * 1024
 # So many encrypted bytes pass unread. A client without a certificate sends no more, and no key that
 # takes long to read fits in.

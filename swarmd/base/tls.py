@@ -25,6 +25,10 @@ def new_context(protocol: int, *, any_group: bool = False) -> ssl.SSLContext:
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.set_ecdh_curve(GROUP)
     context.options |= ssl.OP_NO_RENEGOTIATION  # each renegotiation costs as much as a handshake
+    if protocol == ssl.PROTOCOL_TLS_SERVER:
+        # A ticket holds the client's certificate, and may not fit into its next first message.
+        context.options |= ssl.OP_NO_TICKET
+        context.num_tickets = 0
     return context
 
 

@@ -61,8 +61,7 @@ def server_context(
     )
     context = _prepared(new_context(ssl.PROTOCOL_TLS_SERVER, any_group=any_group), complete)
     context.verify_mode = ssl.CERT_OPTIONAL
-    context.options |= ssl.OP_NO_TICKET | ssl.OP_CIPHER_SERVER_PREFERENCE
-    context.num_tickets = 0
+    context.options |= ssl.OP_CIPHER_SERVER_PREFERENCE
     context.load_verify_locations(cadata=trusted(credentials, now).decode("ascii"))
     return context
 

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmd.base import turns
+from swarmd.base import clientchain, turns
 from swarmd.base.clientchain import ChainCheck, certificates_max, parts_max
 from swarmd.base.tls import new_context
 from swarmd.base.tlslink import TlsLink
@@ -43,7 +43,7 @@ class Door(TlsLink):
         self._outcomes = outcomes
 
     def opened(self) -> None:
-        self._outcomes.put_nowait("resumed" if self.tls.session_reused else "open")
+        self._outcomes.put_nowait("open")
         self.finish()
 
     def closed(self, error: Exception | None) -> None:
@@ -75,9 +75,8 @@ async def knock(place: Path, root: Root, way: str, *chains: bytes) -> list[str]:
     async with door(root) as (port, outcomes):
         for chain in chains:
             (place / "chain").write_bytes(chain)
-            again = "-sess_in session" if found == ["open"] and "-sess_out" in way else ""
             line = f"s_client -connect 127.0.0.1:{port} -cert own -cert_chain chain -ign_eof"
-            await asyncio.to_thread(openssl, place, f"{line} {way} {again}")
+            await asyncio.to_thread(openssl, place, f"{line} {way}")
             found.append(await asyncio.wait_for(outcomes.get(), 10))
     return found
 
@@ -107,10 +106,19 @@ async def test_only_short_chains_with_named_curves_reach_openssl(tmp_path: Path,
 
 
 @pytest.mark.parametrize("version", ["-tls1_2", "-tls1_3"])
-async def test_a_session_can_be_resumed(tmp_path: Path, version: str) -> None:
+async def test_a_client_with_a_large_certificate_can_come_again(
+    tmp_path: Path, version: str
+) -> None:
+    """It would send a ticket, if it had one, that holds the certificate."""
     root = Root()
-    found = await knock(tmp_path, root, f"{version} -sess_out session", root.pem, root.pem)
-    assert found == ["open", "resumed"]
+    own = root.issue("w1", names=tuple(f"n{n}.{'x' * 50}" for n in range(130)))
+    (tmp_path / "own").write_bytes(own.key_pem + own.cert_pem)
+    async with door(root) as (port, outcomes):
+        line = f"s_client -connect 127.0.0.1:{port} -cert own -ign_eof {version}"
+        for _ in range(2):
+            way = "in" if (tmp_path / "session").exists() else "out"
+            await asyncio.to_thread(openssl, tmp_path, f"{line} -sess_{way} session")
+            assert await asyncio.wait_for(outcomes.get(), 10) == "open"
 
 
 @pytest.mark.parametrize("listener", ["manager port", "http"])
@@ -185,6 +193,16 @@ def test_what_cannot_be_followed_is_refused(sent: bytes, why: str) -> None:
     with pytest.raises(ssl.SSLError, match=why):
         for byte in sent:
             check.read(bytes([byte]))
+
+
+@pytest.mark.parametrize("encrypted", [True, False])
+def test_no_certificate_passes_in_small_records_or_without_encryption(encrypted: bool) -> None:
+    """Three records are less than the smallest certificate that is slow to read."""
+    check = ChainCheck(asking_context(Root()))
+    check._key = clientchain._RecordKey("AES_128", bytes(32))
+    with pytest.raises(ssl.SSLError, match="cannot be decrypted" if encrypted else "without enc"):
+        for _ in range(3):
+            check.read(record(23 if encrypted else 22, bytes(40)))
 
 
 async def test_no_secret_stays_in_the_key_log() -> None:
