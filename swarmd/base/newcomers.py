@@ -17,9 +17,6 @@ from swarmd.base.guard import Guard
 # per `CONNECTION_SECONDS`.
 connections_burst = 200
 CONNECTION_SECONDS = 1.0
-# Processor time of a failed handshake that counts as one connection. A usual one takes half of it;
-# with chosen certificates it takes four times as much.
-HANDSHAKE_SECONDS = 0.003
 # How long an address is delayed after its last connection above the limit.
 DELAY_SECONDS = 60.0
 # Addresses that can be delayed at the same time. At the maximum the oldest is free again.

@@ -6,12 +6,16 @@ names one connection to drop, from the peer that has the most.
 
 from __future__ import annotations
 
+import asyncio
+import socket
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 from typing import Generic, TypeVar
 
 T = TypeVar("T")
+
+_SO_PEERNAME = 28
 
 
 class Places(Generic[T]):
@@ -85,3 +89,24 @@ def network_of(address: str) -> str:
             return str(parsed.ipv4_mapped)
         return str(int(parsed) >> 64)
     return address
+
+
+def peer_of(transport: asyncio.BaseTransport) -> tuple[str, int] | None:
+    """Return IP address and port of a connection's peer; None for a unix socket.
+
+    The usual call fails once the peer has reset the connection. Its data can still be read, so a
+    client could make us work for it without being counted.
+    """
+    peer = transport.get_extra_info("peername")
+    if isinstance(peer, tuple):
+        return peer[0], peer[1]
+    sock = transport.get_extra_info("socket")
+    if sock is None or sock.family not in (socket.AF_INET, socket.AF_INET6):
+        return None
+    is_ipv4 = sock.family == socket.AF_INET
+    try:
+        raw = sock.getsockopt(socket.SOL_SOCKET, _SO_PEERNAME, 16 if is_ipv4 else 28)
+    except OSError:
+        return None
+    ip = socket.inet_ntop(sock.family, raw[4:8] if is_ipv4 else raw[8:24])
+    return ip, int.from_bytes(raw[2:4])

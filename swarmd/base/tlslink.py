@@ -191,7 +191,7 @@ class TlsLink(TransportLink, abc.ABC):
         "_taken",
         "_timer",
         "_unread",
-        "handshake_seconds",
+        "handshake_cpu_seconds",
         "tls",
     )
 
@@ -200,7 +200,7 @@ class TlsLink(TransportLink, abc.ABC):
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._check: ChainCheck | None = None  # during a handshake that asks for certificates
         self._shaken = False
-        self.handshake_seconds = 0.0
+        self.handshake_cpu_seconds = 0.0
         """The processor time that OpenSSL has needed for the handshake so far."""
         self._taken = 0  # bytes received during the handshake
         self._unread = 0  # bytes that OpenSSL sent by itself since the peer last read everything
@@ -359,7 +359,7 @@ class TlsLink(TransportLink, abc.ABC):
         try:
             self.tls.do_handshake()
         finally:
-            self.handshake_seconds += time.thread_time() - begun
+            self.handshake_cpu_seconds += time.thread_time() - begun
             if check is not None:
                 check.note_step(self.tls)
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 from typing import cast
 
 from swarmd.base.logs import Sparing
-from swarmd.base.places import Places, network_of
+from swarmd.base.places import Places, network_of, peer_of
 from swarmd.gossip import limits
 from swarmd.gossip.errors import BadMessage
 from swarmd.gossip.keys import OVERHEAD, KeyRing
@@ -119,8 +119,7 @@ class Incoming(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the connection; at the limit another is closed (called by the event loop)."""
         self._transport = cast(asyncio.Transport, transport)
-        peer = transport.get_extra_info("peername")
-        self.ip = str(peer[0]) if isinstance(peer, tuple) and peer else ""
+        self.ip, _ = peer_of(transport) or ("", 0)
         dropped = self._streams.places.enter(self, network_of(self.ip))
         if dropped is not None:
             log.warning("%d gossip connections are open: one is closed", len(self._streams.places))

@@ -23,9 +23,7 @@ from msgspec.structs import replace
 from swarmd.base import descriptors, metrics
 from swarmd.base.clock import Clock
 from swarmd.base.descriptors import share
-from swarmd.base.logs import Sparing
-from swarmd.base.newcomers import HANDSHAKE_SECONDS, Newcomers
-from swarmd.base.places import Places, network_of
+from swarmd.base.places import Places, network_of, peer_of
 from swarmd.base.tls import record_size
 from swarmd.base.tlslink import RECORD_BYTES_MAX, HandshakeEnded, TlsLink
 from swarmd.base.turns import ReadingTurns
@@ -52,8 +50,6 @@ from swarmd.rpc.registry import Registry
 from swarmd.rpc.tls import Credentials
 
 log = logging.getLogger(__name__)
-delays = logging.getLogger(f"{__name__}.delays")
-delays.addFilter(Sparing())
 _OPEN = metrics.gauge("rpc_connections", "TLS connections open on the manager port")
 _DELAYED = metrics.gauge(
     "rpc_delayed_addresses", "Addresses whose new connections to the manager port wait"
@@ -156,7 +152,8 @@ class Front:
         """The listening sockets."""
         self.turns = ReadingTurns(clock.monotonic)
         """Limits how long the data of workers and strangers may keep the event loop busy."""
-        self._newcomers = Newcomers()
+        self._delays = self.ports.delays
+        _DELAYED.set_function(partial(len, self._delays.addresses))
         self._links: set[Visitor] = set()
         self._shown_managers: set[Visitor] = set()  # those with a manager's certificate
         # Each connection is counted in one of these groups at a time, in this order.
@@ -232,38 +229,17 @@ class Front:
         """Register a new TCP connection and start its handshake."""
         _OPEN.inc()
         self._links.add(link)
-        self._count(link.host, link.remote_addr)
+        self._delays.count(link.ip)
         # Without a reference to `link`, which would be a cycle.
-        link.work = StrangerWork(partial(self._count, link.host, link.remote_addr))
+        link.work = StrangerWork(partial(self._delays.count, link.ip))
         if self._closed:  # it was accepted just before the port was closed
             link.abort()
-        elif self._place(link, self.silent, link.host):
+        elif self._place(link, self.silent, network_of(link.ip)):
             link.limit_handshake(self._limits.handshake_seconds)
-
-    def _count(self, host: str, remote_addr: str) -> bool:
-        """Count a new connection from `host`, or other work that costs as much.
-
-        Returns False if `host` has done too much of it. `remote_addr` is for the log. `host` is
-        empty for a client that had closed its connection before it was accepted.
-        """
-        if not host:
-            return True
-        if self._newcomers.connected(host, self._clock.monotonic()):
-            self._delay(host, remote_addr)
-        return host not in self._newcomers.delayed
-
-    def _delay(self, host: str, remote_addr: str) -> None:
-        """Delay new connections from `host`, or stop that, depending on how many it has opened."""
-        delayed = self._newcomers.delayed
-        _DELAYED.set(len(delayed))
-        if host in delayed:
-            text = "new connections from the host of %s wait: too many without a certificate"
-            delays.info(text, remote_addr)
-        self.ports.delay(delayed)
 
     def greeted(self, link: Visitor) -> None:
         """Count the connection as a TLS handshake in progress: its client has begun one."""
-        self._place(link, self._shaking, link.host)
+        self._place(link, self._shaking, network_of(link.ip))
 
     def _place(self, link: Visitor, places: Places[CrowdMember], peer: str) -> bool:
         """Count a connection of `peer` in the group `places`. Returns False if it had to be closed.
@@ -301,8 +277,7 @@ class Front:
         crowd, peer = self._crowd_of(link)
         if crowd is not self._strangers:
             link.work = None
-            if self._newcomers.proved(link.host, self._clock.monotonic()):
-                self._delay(link.host, link.remote_addr)
+            self._delays.proved(link.ip)
         link.is_manager = crowd is self._managers
         if not self._place(link, crowd.places, peer):
             return
@@ -331,7 +306,7 @@ class Front:
             if role := self._role_now(subject.node_id, shown):
                 crowd = self._managers if role == names.MANAGER_ROLE else self._workers
                 return crowd, subject.node_id
-        return self._strangers, link.host
+        return self._strangers, network_of(link.ip)
 
     def regroup(self, removed: Collection[str]) -> None:
         """End connections that belong to another group now, so that their clients open new ones.
@@ -358,7 +333,7 @@ class Front:
         _OPEN.dec()
         self.changed()
         if not link.shaken:
-            self._charge(link)
+            self._delays.charge(link.ip, link.handshake_cpu_seconds)
         line = link.line
         if link.dropped:
             self._refusals.note("limit", link.remote_addr, link.dropped)
@@ -373,13 +348,6 @@ class Front:
             log.debug("connection from %s ended: %s", link.remote_addr, error)
         else:
             self._refusals.note("garbage", link.remote_addr, error)
-
-    def _charge(self, link: Visitor) -> None:
-        """Count a failed handshake as further connections, if it has cost as much as they would."""
-        more = int(link.handshake_seconds / HANDSHAKE_SECONDS)
-        for _ in range(more):
-            if not self._count(link.host, link.remote_addr):
-                self.ports.charge(1)
 
     def _refuse(self, link: Visitor, why: str, detail: object) -> None:
         self._refusals.note(why, link.remote_addr, detail)
@@ -428,7 +396,7 @@ class Visitor(TlsLink):
         "_front",
         "contexts",
         "dropped",
-        "host",
+        "ip",
         "is_manager",
         "line",
         "places",
@@ -456,14 +424,14 @@ class Visitor(TlsLink):
         """True once the client has shown a manager's certificate."""
         self.rest = b""
         """Received bytes that wait: for the end of their TLS record, or for their turn."""
-        self.host = ""
+        self.ip = ""
         self.remote_addr = ""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register a new TCP connection, and start its handshake (called by the event loop)."""
         super().connection_made(transport)
-        self.remote_addr = address.of_socket(transport.get_extra_info("peername"))
-        self.host = network_of(self.remote_addr.rpartition(":")[0].strip("[]"))
+        self.remote_addr = address.of_socket(peer_of(transport))
+        self.ip = self.remote_addr.rpartition(":")[0].strip("[]")
         self._front.admit(self)
 
     def data_received(self, data: bytes) -> None:

@@ -16,20 +16,18 @@ import errno
 import logging
 import os
 import socket
-from collections.abc import Callable, Collection, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 from msgspec import Struct
 
-from swarmd.base.slowqueue import SlowQueue
+from swarmd.base.delays import Delays
 from swarmd.base.tlslink import keep_alive
 from swarmd.rpc import address
 
 log = logging.getLogger(__name__)
 
 BACKLOG = 1024
-# Seconds until a queue for delayed connections that could not be opened is tried again.
-RETRY_SECONDS = 4.0
 _WILDCARDS = ("", "0.0.0.0", "::")
 
 
@@ -50,19 +48,6 @@ class _Port(Struct, eq=False):
     text: str
     server: asyncio.Server
     covered: tuple[_Spot, ...] = ()
-    slow: SlowQueue | None = None
-    """The queue for addresses that connect too often. It is opened with the first of them."""
-
-    def close(self) -> None:
-        """Stop listening."""
-        self.end_delays()
-        self.server.close()
-
-    def end_delays(self) -> None:
-        """Close the queue of delayed connections, whose socket would keep the port occupied."""
-        if self.slow is not None:
-            self.slow.close()
-            self.slow = None
 
     @property
     def bound(self) -> str:
@@ -88,10 +73,9 @@ class Ports:
         spawn: Callable[[Coroutine[Any, Any, None], str], object],
     ) -> None:
         self._protocol = protocol
-        self._spawn = spawn
         self._open: list[_Port] = []
-        self._delayed: Collection[str] = ()
-        self._retry: asyncio.TimerHandle | None = None
+        self.delays = Delays(lambda: [one.server.sockets[0] for one in self._open], protocol, spawn)
+        """Must be told of all connections, to delay the addresses that open too many."""
 
     @property
     def addresses(self) -> list[str]:
@@ -116,7 +100,7 @@ class Ports:
                 self._protocol, sock=sock, backlog=BACKLOG
             )
             self._open.append(_Port(text, server))
-            self.delay(self._delayed)
+            self.delays.apply()
 
     def serves(self, text: str) -> bool:
         """True if connections to "ip:port" are accepted already, perhaps by a wildcard."""
@@ -134,8 +118,10 @@ class Ports:
         """
         for port in [one for one in self._open if one.text == text]:
             if not port.covered:
+                self.delays.suspend()
                 self._open.remove(port)
-                port.close()
+                port.server.close()
+                self.delays.apply()
                 continue
             try:
                 await self._replace([port], port.covered)
@@ -144,50 +130,10 @@ class Ports:
 
     def close(self) -> None:
         """Stop listening; connections stay."""
-        if self._retry is not None:
-            self._retry.cancel()
+        self.delays.suspend()
         for port in self._open:
-            port.close()
+            port.server.close()
         self._open.clear()
-
-    def delay(self, networks: Collection[str]) -> None:
-        """Let new connections wait some seconds if they come from `networks` (see `network_of`).
-
-        Connections from all other networks do not wait.
-        """
-        self._delayed = networks
-        if self._retry is not None:
-            self._retry.cancel()
-        failed = False
-        for port in self._open:
-            try:
-                if port.slow is None and networks:
-                    usual = _another(port.server.sockets[0])
-                    port.slow = SlowQueue(usual, self._connect)
-                if port.slow is not None:
-                    port.slow.sort(networks)
-            except OSError as error:
-                log.debug("connections to %s cannot be delayed: %s", port.text, error)
-                failed = True
-        if failed:
-            self._retry = asyncio.get_running_loop().call_later(
-                RETRY_SECONDS, lambda: self.delay(self._delayed)
-            )
-
-    def charge(self, connections: int) -> None:
-        """Serve so many of the connections less that wait because of `delay`."""
-        for port in self._open:
-            if port.slow is not None:
-                port.slow.charge(connections)
-
-    def _connect(self, sock: socket.socket) -> None:
-        """Create the protocol object of a connection that had to wait because of `delay`."""
-
-        async def connect() -> None:
-            with contextlib.suppress(OSError):  # the client has closed it
-                await asyncio.get_running_loop().connect_accepted_socket(self._protocol, sock)
-
-        self._spawn(connect(), "delayed-connection")
 
     def _below(self, text: str) -> list[_Port]:
         """Return the open ports that a wildcard `text` must replace; none for a single address."""
@@ -201,7 +147,7 @@ class Ports:
         try:
             sockets = self._listen_instead(old, [spot.bound for spot in new])
         except OSError:
-            self.delay(self._delayed)
+            self.delays.apply()
             raise
         loop = asyncio.get_running_loop()
         opened = []
@@ -214,7 +160,7 @@ class Ports:
         self._open += opened
         for port in opened:
             await port.server.start_serving()
-        self.delay(self._delayed)
+        self.delays.apply()
 
     def _listen_instead(self, old: list[_Port], new: list[str]) -> list[socket.socket]:
         """Listen on the addresses `new` instead of the ports `old`. Returns the new sockets.
@@ -223,8 +169,7 @@ class Ports:
         """
         opened = []
         with contextlib.ExitStack() as handles, contextlib.ExitStack() as undo:
-            for port in old:
-                port.end_delays()
+            self.delays.suspend()
             for sock in [one for port in old for one in port.server.sockets]:
                 held = handles.enter_context(_another(sock))
                 undo.callback(held.listen, BACKLOG)
@@ -235,7 +180,7 @@ class Ports:
             undo.pop_all()
             for port in old:
                 self._open.remove(port)
-                port.close()
+                port.server.close()
         return opened
 
 

@@ -6,14 +6,16 @@ import asyncio
 import contextlib
 import errno
 import socket
+import struct
 from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
 
-from swarmd.base import newcomers, slowqueue
+from swarmd.base import delays, newcomers, slowqueue
+from swarmd.base.places import network_of
 from swarmd.base.slowqueue import SlowQueue
-from swarmd.rpc import front, ports
+from swarmd.rpc import front
 from swarmd.rpc.server import Server
 from swarmd.rpc.tls import Credentials
 from tests.harness.waiting import eventually
@@ -51,12 +53,12 @@ async def flooded(listen: str, stranger: str) -> AsyncIterator[tuple[Server, Cre
 
 def delayed(server: Server) -> list[str]:
     assert server._front is not None
-    return list(server._front._newcomers.delayed)
+    return list(server._front.ports.delays.addresses)
 
 
 def queues(server: Server) -> list[SlowQueue]:
     assert server._front is not None
-    return [port.slow for port in server._front.ports._open if port.slow is not None]
+    return list(server._front.ports.delays._queues.values())
 
 
 def is_served(server: Server, writer: asyncio.StreamWriter) -> bool:
@@ -116,7 +118,7 @@ async def test_only_the_newest_waiting_connections_of_a_stranger_are_served(
 async def test_an_expensive_handshake_counts_as_several_connections(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(front, "HANDSHAKE_SECONDS", 1e-7)
+    monkeypatch.setattr(delays, "HANDSHAKE_CPU_SECONDS", 1e-7)
     monkeypatch.setattr(slowqueue, "DEBT_MAX", slowqueue.ROUND_MAX)
     async with serving(dummy_services([]), Root().issue("m1", "swarm-manager")) as server:
         first = await connect(server, "127.0.0.9")
@@ -153,13 +155,14 @@ async def test_a_queue_that_could_not_be_opened_is_tried_again(
     """The manager had no file descriptor left when the stranger reached its limit."""
     failures = [OSError(errno.EMFILE, "too many open files")] * 2
 
-    def another(sock: socket.socket, real: Any = ports._another) -> Any:
+    def queue(usual: socket.socket, connect: Any) -> SlowQueue:
         if failures:
+            usual.close()
             raise failures.pop()
-        return real(sock)
+        return SlowQueue(usual, connect)
 
-    monkeypatch.setattr(ports, "_another", another)
-    monkeypatch.setattr(ports, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(delays, "SlowQueue", queue)
+    monkeypatch.setattr(delays, "RETRY_SECONDS", 0.01)
     async with flooded("127.0.0.1:0", "127.0.0.9") as (server, _):
         await eventually(lambda: len(queues(server)) == 1)
         assert not failures
@@ -176,10 +179,26 @@ async def test_the_delay_survives_a_change_of_the_ports() -> None:
             late.close()
 
 
-async def test_clients_that_were_gone_before_they_were_accepted_have_no_address(
+@pytest.mark.parametrize(
+    ("listen", "ip"), [("127.0.0.1:0", "127.0.0.9"), ("0.0.0.0:0", "127.0.0.9"), ("[::1]:0", "::1")]
+)
+def test_a_stranger_who_resets_his_connections_is_counted(listen: str, ip: str) -> None:
+    async def work() -> None:
+        manager = Root().issue(role="swarm-manager")
+        async with serving(dummy_services([]), manager, listen=listen) as server:
+            target = (ip if ":" in ip else "127.0.0.1", server.port)
+            for _ in range(BURST + 1):  # without a pause, so none is accepted before its end
+                with socket.create_connection(target, source_address=(ip, 0)) as sock:
+                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            await eventually(lambda: delayed(server) == [network_of(ip)])
+
+    on_uvloop(work())
+
+
+async def test_clients_without_an_address_are_not_counted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The kernel does not tell it any more. Others can still be delayed afterwards."""
+    """Others can still be delayed afterwards."""
     of_socket = front.address.of_socket
     async with serving(dummy_services([]), Root().issue(role="swarm-manager")) as server:
         monkeypatch.setattr(front.address, "of_socket", lambda _: "")

@@ -46,12 +46,12 @@ async def test_answers_nobody_reads_are_not_kept_without_end(
         client = await asyncio.to_thread(Stubborn, server.port, HELLO, tmp_path / "m2.pem")
         asking = asyncio.ensure_future(asyncio.to_thread(client.ask, stop))
         try:
-            await eventually(lambda: not len(server.registry))
+            await eventually(lambda: "bytes of answers are left unread" in caplog.text)
+            assert not len(server.registry)
         finally:
             stop.set()
             await asking
             client.close()
-    assert "bytes of answers are left unread" in caplog.text
 
 
 @needs_library

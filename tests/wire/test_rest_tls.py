@@ -6,11 +6,11 @@ import asyncio
 import contextlib
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
-from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 from cryptography import x509
@@ -18,15 +18,20 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from swarmd.base import newcomers, slowqueue
+from swarmd.base import delays, newcomers, slowqueue
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
+from swarmd.daemon.page import OwnLink
 from swarmd.faces.engineapi import APIServer, EngineAPI, TcpListen
 from swarmd.faces.engineapi import server as engineapi_server
-from swarmd.http import guests, tls
+from swarmd.faces.page.app import PageFacts
+from swarmd.faces.page.server import PagePlace, serving
+from swarmd.http import tls
 from tests.harness.tlsfiles import trusting
 from tests.harness.waiting import eventually
 from tests.wire.rest_kit import HOST, FakeBackend
+
+STRANGER = ("127.0.0.9", 0)
 
 
 def self_signed(folder: Path, name: str) -> tuple[str, str]:
@@ -124,38 +129,71 @@ async def test_silent_connections_do_not_keep_clients_out(
             writer.close()
 
 
-async def test_only_an_address_that_shows_no_certificate_has_to_wait(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@asynccontextmanager
+async def page(folder: Path) -> AsyncIterator[tuple[int, Callable[..., ssl.SSLContext]]]:
+    """Do the same as `listening` for the page."""
+    async with listening(folder) as (_, client):
+        files = (str(folder / name) for name in ("client.pem", "server.pem", "server.key"))
+        place = PagePlace("127.0.0.1", 0, engineapi_server.tls_context(TcpListen("", 0, *files)))
+        link = OwnLink(EngineAPI(FakeBackend(), HOST, ManualClock()))
+        async with serving(link, PageFacts("d", "1"), place) as shown:
+            yield shown.port, client
+
+
+@pytest.fixture
+def queues(monkeypatch: pytest.MonkeyPatch) -> list[slowqueue.SlowQueue]:
+    """Let five handshakes of an address fail. Returns the queues in which connections wait."""
+    opened: list[slowqueue.SlowQueue] = []
+
+    def queue(*arguments: Any) -> slowqueue.SlowQueue:
+        opened.append(slowqueue.SlowQueue(*arguments))
+        return opened[-1]
+
+    monkeypatch.setattr(delays, "SlowQueue", queue)
     monkeypatch.setattr(newcomers, "connections_burst", 5)
     monkeypatch.setattr(newcomers, "CONNECTION_SECONDS", 3600.0)
     monkeypatch.setattr(slowqueue, "WAIT_SECONDS", 3600.0)
-    served, queues = list[str](), list[slowqueue.SlowQueue]()
-    note, sort = guests._Delays.note, slowqueue.SlowQueue.sort
+    return opened
 
-    def noting(self: guests._Delays, layer: tls.TLSLayer, ip: str) -> None:
-        served.append(ip)
-        note(self, layer, ip)
 
-    def sorting(self: slowqueue.SlowQueue, networks: Collection[str]) -> None:
-        queues.append(self)
-        sort(self, networks)
+@pytest.mark.parametrize("server", [listening, page])
+@pytest.mark.parametrize(("failures", "cpu_seconds"), [(5, 3600.0), (1, 1e-7)])
+async def test_only_an_address_whose_handshakes_fail_has_to_wait(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    queues: list[slowqueue.SlowQueue],
+    server: Any,
+    failures: int,
+    cpu_seconds: float,
+) -> None:
+    monkeypatch.setattr(delays, "HANDSHAKE_CPU_SECONDS", cpu_seconds)
+    monkeypatch.setattr(slowqueue, "DEBT_MAX", 0)
 
-    monkeypatch.setattr(guests._Delays, "note", noting)
-    monkeypatch.setattr(slowqueue.SlowQueue, "sort", sorting)
-    async with listening(tmp_path) as (port, client):
-        connect = partial(asyncio.open_connection, "127.0.0.1", port, local_addr=("127.0.0.9", 0))
-        early = [await connect() for _ in range(5)]
+    async def fail() -> None:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=STRANGER)
+        writer.write(b"GET / HTTP/1.1\r\n\r\n")
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            await reader.read()
+
+    async with server(tmp_path) as (port, client), asyncio.timeout(30):
+        for _ in range(failures):
+            await fail()
         await eventually(lambda: queues)
-        late = await connect()
-        for _ in range(20):
-            assert await ping(port, client("client")) == b"HTTP/1.1 200 OK\r\n"
-        assert served.count("127.0.0.9") == 5
+        late = asyncio.create_task(fail())
+        for _ in range(10):
+            assert (await ping(port, client("client"))).startswith(b"HTTP/1.1")
+        assert not late.done()
         queues[0]._empty()
-        await eventually(lambda: served.count("127.0.0.9") == 6)
-        for _, writer in (*early, late):
-            writer.close()
+        await late
     socket.create_server(("127.0.0.1", port)).close()  # the queue has ended with the listener
+
+
+async def test_many_honest_clients_at_once_do_not_wait(
+    tmp_path: Path, queues: list[slowqueue.SlowQueue]
+) -> None:
+    async with listening(tmp_path) as (port, client):
+        answers = await asyncio.gather(*(ping(port, client("client")) for _ in range(30)))
+    assert set(answers) == {b"HTTP/1.1 200 OK\r\n"} and not queues
 
 
 async def test_a_handshake_that_comes_byte_by_byte_is_ended(tmp_path: Path) -> None:
@@ -171,3 +209,24 @@ async def test_a_handshake_that_comes_byte_by_byte_is_ended(tmp_path: Path) -> N
                 sent += 1
         writer.close()
     assert tls.handshake_reads_max - 1 <= sent < 5000
+
+
+@pytest.mark.parametrize(
+    ("request_text", "answer"),
+    [
+        (b"GET /_ping HTTP/1.1\r\nHost: x\r\n\r\n", b"OK"),
+        (b"GET /_ping HTTP/1.0\r\n\r\n", b"OK"),
+        (b"GET /events HTTP/1.1\r\nHost: x\r\n\r\n", b"\r\n\r\n"),
+        (b"GET /_ping HTT", b""),
+    ],
+)
+async def test_a_client_may_end_its_direction_after_the_request(
+    tmp_path: Path, request_text: bytes, answer: bytes
+) -> None:
+    """It gets the answer, and then the connection ends, even that of a stream."""
+    async with listening(tmp_path) as (port, client), asyncio.timeout(20):
+        reader, writer = await tls.open_secured("localhost", port, client("client"), 1 << 16)
+        writer.write(request_text)
+        writer.write_eof()
+        assert (await reader.read()).endswith(answer)
+        writer.close()

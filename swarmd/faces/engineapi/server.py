@@ -20,7 +20,6 @@ from swarmd.faces.engineapi.app import EngineAPI
 from swarmd.faces.engineapi.call import body_bytes_max
 from swarmd.http.guests import limited, listen_mutual
 from swarmd.http.server import RawServer
-from swarmd.http.tls import secured
 from swarmd.http.unixsocket import listen_unix
 
 logger = logging.getLogger("engineapi")
@@ -82,9 +81,9 @@ class APIServer:
                 await listen_unix(stack, limited(web_server, most, most), path, backlog_max)
                 _give_to_group(path, self._group)
             for listen in self._tcp:
-                factory = secured(web_server, tls_context(listen))
+                context, each = tls_context(listen), max(1, most // 2)
                 where = {"host": listen.host, "port": listen.port, "backlog": backlog_max}
-                server = await listen_mutual(stack, factory, most, max(1, most // 2), **where)
+                server = await listen_mutual(stack, web_server, context, most, each, **where)
                 self.ports.append(server.sockets[0].getsockname()[1])
             ready.set()
             await self.api.broken

@@ -20,7 +20,6 @@ from swarmd.faces.page.daemon import Daemon, ShownDaemon
 from swarmd.http.guests import limited, listen_mutual
 from swarmd.http.link import Link
 from swarmd.http.server import RawServer
-from swarmd.http.tls import secured
 
 # Maximum connections of browsers, each of which opens up to six. At the limit, the oldest one
 # without a request is closed.
@@ -71,8 +70,7 @@ async def serving(link: Link, facts: PageFacts, place: PagePlace) -> AsyncIterat
             listener = await asyncio.get_running_loop().create_server(factory, **where)
             stack.callback(listener.close)
         else:
-            factory = secured(server, place.tls)
-            await listen_mutual(stack, factory, browsers_max, browsers_max, **where)
+            await listen_mutual(stack, server, place.tls, browsers_max, browsers_max, **where)
         bound.listen(WAITING_MAX)
         yield OpenPage(port, lambda: sessions.new_key(clock.monotonic()))
 
