@@ -245,7 +245,7 @@ class SwarmNode:
     async def go_on_alone(self, settings: NodeSettings) -> str:
         """Make this manager the only one of its cluster; return the node's id.
 
-        The others are removed for good; nodes, certificates and all other objects stay. If this
+        The others leave the quorum; nodes, certificates and all other objects stay. If this
         fails, the node continues as before.
         """
         async with self._command:

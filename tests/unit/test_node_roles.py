@@ -259,5 +259,9 @@ def test_a_session_comes_back_to_the_own_manager_with_its_leader(tmp_path: Path)
                 node.on_session(Unavailable("the own manager does not reach its leader"))
                 await asyncio.sleep(1)
             assert 10 < len(moves) < 60, "tried on, more and more rarely"
+            raft.removed = True
+            moves.clear()
+            await asyncio.sleep(3600)
+            assert not moves, "a removed manager is no home"
 
     run_virtual(main())

@@ -33,7 +33,7 @@ QUICK_LEADER = Timing(STOCK_ELECTION, FAST_HEARTBEAT)
 # again after 0.3 to 0.6 s.
 FAST_FOLLOWER = Timing(FAST_ELECTION, FAST_HEARTBEAT, (PARTS + 1, PARTS + 4), (3, 6))
 # How long a leader sends fast heartbeats in a group that is not fast, in core ticks (3 s): after it
-# was fast, until all followers know, and after a member came, which catches up sooner then.
+# was fast, until all followers know; after its election or a join, so that members catch up sooner.
 EAGER_TICKS = 3 * PARTS
 # Maximum time without any leader, in core ticks (60 s). After that a member returns to stock
 # timing, because the group may have changed.
