@@ -183,12 +183,8 @@ def test_a_demoted_manager_is_not_down_while_it_waits_for_its_certificate(monkey
     run_seed(5, ["demote"], managers=managers)
 
 
-@pytest.mark.parametrize("renewed", [True, False])
-def test_a_manager_joins_a_leader_that_is_newer_than_a_snapshot(monkeypatch, renewed):
-    """Manager a moves, which takes a snapshot. Then c and d join, a dies, and e joins.
-
-    Stock leaders take no new snapshot when members change.
-    """
+def test_a_manager_joins_a_leader_that_is_newer_than_a_snapshot(monkeypatch):
+    """Manager a moves, which takes a snapshot. Then c and d join, a dies, and e joins."""
 
     async def join(story):
         a, _, c, d, e, _ = story._world.hosts
@@ -203,12 +199,6 @@ def test_a_manager_joins_a_leader_that_is_newer_than_a_snapshot(monkeypatch, ren
         await asyncio.sleep(30)
         assert len(e.manager.members()) == 4 and e.manager.raft.leader() is not None
 
-    def only_for_moves(self, index, *, moved, note=Snapshotter.members_changed):
-        if moved:
-            note(self, index, moved=moved)
-
-    if not renewed:
-        monkeypatch.setattr(Snapshotter, "members_changed", only_for_moves)
     monkeypatch.setattr(Snapshotter, "due", only_when_asked)
     monkeypatch.setattr(Story, "join", join)
     for seed in range(2):

@@ -528,7 +528,8 @@ class RaftNode:
 
     def _apply_change(self, raw: RawNode, entry: raftpb.Entry) -> None:
         change = raftpb.ConfChange.FromString(entry.Data)
-        self._snapshotter.members_changed(entry.Index, moved=self._members.is_move(change))
+        if self._members.is_move(change):
+            self._snapshotter.member_moved(entry.Index)
         trouble = self._members.apply(change)
         raw.apply_conf_change(change)
         gone = change.node_id if change.type == raftpb.ConfChangeRemoveNode else NONE

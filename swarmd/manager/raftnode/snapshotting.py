@@ -66,7 +66,6 @@ class Snapshotter:
         self._files_lane = Lane("raft-snapshot")
         self._rotation_index: int | None = None
         self._move_index = 0  # of the last entry that changed a member's address
-        self._members_index = 0  # of the last change of members that a snapshot must hold
         self.busy = asyncio.Lock()  # held while a snapshot is being taken
         self._asked = False  # one is being taken or about to be
         self._not_before = 0  # after a failure: index from which to try again
@@ -95,7 +94,7 @@ class Snapshotter:
             return False
         if self._rotation_index is not None and applied >= self._rotation_index:
             return True
-        if newest < self._members_index:
+        if newest < self._move_index:
             return True
         if config.snapshot_interval == 0:
             return False
@@ -163,16 +162,13 @@ class Snapshotter:
         self.log_bytes = 0
         self._snapshot_bytes = len(snapshot.data)
 
-    def members_changed(self, index: int, *, moved: bool) -> None:
-        """Plan a snapshot if a new stock manager could not answer the leader after entry `index`.
+    def member_moved(self, index: int) -> None:
+        """Plan a snapshot that replaces the log up to entry `index`, which changes an address.
 
-        It forgets the members that its snapshot lacks, so an older snapshot is replaced. And from
-        the log it would take a member's old address, so entries up to one that `moved` it go.
+        A new stock manager that is sent the earlier entries applies the leader's old address, and
+        sends its answers there. So it would never get the entry with the new one.
         """
-        if moved:
-            self._move_index = index
-        if self._move_index or self._asked or self._storage.snapshot().metadata.index:
-            self._members_index = index
+        self._move_index = index
 
     def rotation_begun(self, index: int) -> None:
         """Plan a snapshot for when entry `index` is applied.
