@@ -43,6 +43,7 @@ class Handler(web.RequestHandler):
 
     __slots__ = (
         "_body_left",
+        "_half_closed",
         "_heard_at",
         "_held",
         "_holding_paused",
@@ -63,6 +64,7 @@ class Handler(web.RequestHandler):
         self._held: bytes | None = None
         self._body_left = 0
         self._heard_at = float("-inf")
+        self._half_closed: asyncio.TimerHandle | None = None  # ends the connection
         self._holding_paused = False
 
     def data_received(self, data: bytes) -> None:
@@ -98,16 +100,23 @@ class Handler(web.RequestHandler):
         self._resume()
         if held:
             source.feed_data(held)
+        if self._half_closed is not None:
+            self._half_closed.cancel()
+            source.feed_eof()
 
     def release(self) -> None:
-        """Let aiohttp process what came after an upgrade request, if the engine refused it."""
-        if self._held is None:
-            return
+        """Go on after a request was handled.
+
+        aiohttp gets what came after an upgrade request, if the engine refused it. If the client
+        has sent its last request, the connection ends with the answer.
+        """
         held, self._held = self._held, None
-        if self.raw is None and self.transport is not None:
+        if held is not None and self.raw is None and self.transport is not None:
             self._resume()
             if held:
                 super().data_received(held)
+        if self._half_closed is not None and not self._messages:
+            self.close()
 
     def _pause(self) -> None:
         if self.transport is not None and not self.transport.is_closing():
@@ -129,8 +138,7 @@ class Handler(web.RequestHandler):
         is_idle = self._waiter is not None and not self._waiter.done()
         if is_idle or left <= 0 or self.transport is None:
             return None
-        self.close()  # after the answer
-        self._loop.call_later(left, self.transport.close)
+        self._half_closed = self._loop.call_later(left, self.transport.close)
         return True
 
     def connection_lost(self, exc: BaseException | None) -> None:

@@ -296,6 +296,14 @@ async def test_exec_sends_its_body_and_may_talk_early(tmp_path: Path) -> None:
         assert await read_all(reader) == b"EARLY BIRD<end of input>"
 
 
+async def test_the_input_of_a_raw_stream_may_end_before_the_upgrade(tmp_path: Path) -> None:
+    async with beside(tmp_path, echo_upper) as rest, client(rest) as (reader, writer):
+        writer.write(b"POST /containers/x/attach HTTP/1.1\r\nHost: d\r\n" + UPGRADE + b"\r\nall")
+        writer.write_eof()
+        await read_head(reader)
+        assert await read_all(reader) == b"ALL<end of input>"
+
+
 async def test_much_data_crosses_in_both_directions_at_once(tmp_path: Path) -> None:
     data = b"abcdefgh" * 500_000
     async with beside(tmp_path, echo_upper) as rest, client(rest) as (reader, writer):

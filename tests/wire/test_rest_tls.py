@@ -218,7 +218,10 @@ async def test_a_handshake_that_comes_byte_by_byte_is_ended(tmp_path: Path) -> N
         (b"GET /_ping HTTP/1.0\r\n\r\n", b"OK"),
         (b"GET /events HTTP/1.1\r\nHost: x\r\n\r\n", b"\r\n\r\n"),
         (b"GET /_ping HTT", b""),
+        (b"GET /nodes HTTP/1.1\r\nHost: x\r\n\r\nGET /_ping HTTP/1.0\r\n\r\n", b"OK"),
+        (b"POST /swarm/unlock HTTP/1.0\r\nContent-Length: 700000\r\n\r\n" + b"x" * 700_000, b"}\n"),
     ],
+    ids=["1.1", "1.0", "stream", "incomplete", "pipelined", "large"],
 )
 async def test_a_client_may_end_its_direction_after_the_request(
     tmp_path: Path, request_text: bytes, answer: bytes

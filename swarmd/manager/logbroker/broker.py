@@ -39,7 +39,7 @@ subscriptions_waiting_max = 1000
 # Maximum details (attributes) in all lines of one message. The lines after that lose theirs.
 details_per_message_max = 20_000
 # Maximum lines in one message, and bytes of the three ids that say where a line comes from. More is
-# refused. Nodes send each line alone, with some 80 bytes of ids.
+# refused. Nodes send few lines together, each with some 80 bytes of ids.
 lines_per_message_max = 4096
 context_bytes_max = 512
 
