@@ -92,7 +92,7 @@ class Guest(asyncio.Protocol):
     @property
     def is_idle(self) -> bool:
         """True while no request is being answered."""
-        return not self._handler.busy
+        return self._handler.request is None
 
     @property
     def has_asked(self) -> bool:

@@ -48,9 +48,9 @@ class Handler(web.RequestHandler):
         "_held",
         "_holding_paused",
         "asked",
-        "busy",
         "lost_callbacks",
         "raw",
+        "request",
     )
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -58,8 +58,8 @@ class Handler(web.RequestHandler):
         self.raw: RawInput | None = None
         self.asked = False
         """True once a request has arrived."""
-        self.busy = False
-        """True while a request is being answered."""
+        self.request: web.BaseRequest | None = None
+        """The request that is being answered."""
         self.lost_callbacks: list[Callable[[], None]] = []
         self._held: bytes | None = None
         self._body_left = 0
@@ -130,13 +130,14 @@ class Handler(web.RequestHandler):
             self.transport.resume_reading()
 
     def eof_received(self) -> Any:
-        """Keep the connection open for a raw stream, or for the answer to a recent request."""
+        """Keep the connection open for a raw stream, or for an answer that is about to begin."""
         if self.raw is not None:
             self.raw.feed_eof()
             return True
         left = self._heard_at + HALF_CLOSED_SECONDS - self._loop.time()
         is_idle = self._waiter is not None and not self._waiter.done()
-        if is_idle or left <= 0 or self.transport is None:
+        is_streaming = self.request is not None and self.request.writer.output_size > 0
+        if is_idle or is_streaming or left <= 0 or self.transport is None:
             return None
         self._half_closed = self._loop.call_later(left, self.transport.close)
         return True

@@ -63,11 +63,11 @@ async def _answer(
     connection = request.protocol
     if not isinstance(connection, Handler):
         return await handle(request)
-    connection.asked = connection.busy = True
+    connection.asked, connection.request = True, request
     try:
         return await handle(request)
     finally:
-        connection.busy = False
+        connection.request = None
         connection.release()
 
 
