@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from swarmd import api
-from swarmd.cluster.allocator import desk
+from swarmd.cluster.allocator import desk, ledger
 from swarmd.cluster.orchestrator import changes, planner, replicated, restart
 from swarmd.cluster.scheduler import Scheduler, filters, nodes
 from swarmd.cluster.store import Batch, Transaction, edit
@@ -54,7 +54,7 @@ PLANTED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
         "_still_stopping",
         lambda task, view: False,
     ),
-    "an address is given twice": (desk.Desk, "_is_taken", lambda self, network, address: False),
+    "an address is given twice": (ledger.Ledger, "holders", lambda self, network_id: {}),
     "a port is given twice": (desk.Desk, "_is_port_taken", lambda self, protocol, number: False),
     "resources of ended tasks stay taken": (nodes.Free, "give_back", lambda self, task: None),
     "the limit of replicas per node is ignored": (filters, "_replicas", lambda task: None),
