@@ -26,9 +26,10 @@ LEAVE_SECONDS = 25.0  # for the leader's answer, as for a join
 class OwnRemoval:
     """Decides whether to believe other members which say that this manager was removed.
 
-    If its own log says so, too, it believes them. Otherwise it believes the last leader, or so many
-    members that the others cannot elect a leader with it. If there has been no leader for long, it
-    believes any member.
+    It believes the last leader, and anybody once it knows of its removal. The member then still
+    votes for a while, because the others may not know yet. Without a leader it also believes so
+    many members that the others cannot elect one with it, and after a long time any member. Then
+    its vote helps nobody, and it stops at once.
     """
 
     def __init__(self, raft: RaftNode) -> None:
@@ -51,8 +52,9 @@ class OwnRemoval:
         """
         is_new, raft = raft_id not in self._told, self._raft
         self._told.add(raft_id)
-        own_log_agrees = raft.membership.is_removed(raft.id)
-        if raft_id == self._leader or own_log_agrees or self._gets_no_leader():
+        if not raft.leaving and self._gets_no_leader():
+            raft.report_removed(raft_id, at_once=True)
+        elif raft.leaving or raft_id == self._leader:
             raft.report_removed(raft_id)
         elif is_new:
             log.warning(

@@ -337,7 +337,7 @@ class Membership:
             at_home = self._chosen is None
             if raft.leader() is None or (at_home and self._in_session):
                 attempt = 0
-            elif not at_home and not raft.membership.is_removed(raft.id):
+            elif not at_home and not raft.leaving:
                 self._own_reaches_leader = True
                 self._agent.reopen()
                 attempt += 1
@@ -348,7 +348,7 @@ class Membership:
         This stops the removed member, so that the node can join as a new one. Meanwhile the agent
         uses another manager.
         """
-        await until_true(lambda: raft.membership.is_removed(raft.id), raft.subscribe)
+        await until_true(lambda: raft.leaving, raft.subscribe)
         if self._chosen is None:
             self._agent.reopen()
         if self._demoted_early:
@@ -421,7 +421,7 @@ class Membership:
     def _own_manager(self) -> Caller | None:
         """Return the way to this node's manager, if it serves. A removed one finds no leader."""
         manager = self.manager
-        if manager is None or manager.raft.membership.is_removed(manager.raft.id):
+        if manager is None or manager.raft.leaving:
             return None
         return manager.caller if manager.ready.is_set() else None
 
@@ -548,7 +548,8 @@ class Membership:
 
     def _is_member(self) -> bool:
         """True while a Raft member runs on this node that was not removed, as far as it knows."""
-        return self.manager is not None and self.manager.raft.id in self.manager.raft.membership
+        raft = self.manager.raft if self.manager is not None else None
+        return raft is not None and raft.id in raft.membership and not raft.leaving
 
     def _write(self, granted: Granted) -> None:
         # Write the root first. A newer root was accepted because it verifies the current

@@ -220,19 +220,21 @@ class Live:
         """Return a quorum of the newest configuration in which all reach each other, or [].
 
         Not all of them need to know that configuration. It is enough that one of them does, or that
-        a member applied it and then left normally: that member had told most of the others.
+        the member that it removes left normally: that member must wait until most of them know.
         """
         members = self.world.members.values()
         up = [member for member in members if member.node is not None and not member.leaving.begun]
         left = [member for member in members if member.node is None and member.leaving.over]
         if not up:
             return []
-        newest = max(up + left, key=lambda member: member.applied)
-        voters = newest.voters or self._core(newest.id).membership.voters
+        known_to = [(m.applied, self._core(m.id).membership.voters) for m in up]
+        removals = [member.removal for member in left]
+        newest = max(known_to + removals)
+        voters = newest[1]
         live = [member.id for member in up if member.id in voters]
         for count in range(len(live), quorum.majority(len(voters)) - 1, -1):
             for found in combinations(live, count):
-                known = newest.node is None or any(
+                known = newest in removals or any(
                     set(self._core(id).membership.voters) == set(voters) for id in found
                 )
                 if known and all(self._reach(*two) for two in combinations(found, 2)):
@@ -402,11 +404,16 @@ class Live:
             self.world.tally["removed member became leader"] += 1
 
     def _half_known(self) -> None:
-        """Crash the leader and a member it removed, as soon as a third one knows of the removal."""
+        """Crash the leader and a member it removed, as soon as a third one knows of the removal.
+
+        More entries follow the removal, so that the member that does not know may have more.
+        """
         world = self.world
         leader = world.leaders()[-1]
         gone, *rest = self.chance.sample([id for id in world.members if id != leader.id], 3)
         if world.change(raftpb.ConfChangeRemoveNode, gone):
+            for _ in range(self.chance.randint(0, 3)):
+                world.after(self.chance.uniform(0, 3 * world.weather.delay), world.propose)
             self._until(1.0, lambda: any(gone in world.members[id].removed for id in rest))
             for id in (leader.id, gone):
                 if world.members[id].node is not None:

@@ -109,7 +109,8 @@ class Member:
         # Members without pre-vote behave like stock managers.
         self._bare_pre_vote = chance.random() < 0.6
         self.leaving = Leaving()  # as in the driver
-        self.voters: tuple[int, ...] = ()  # the voters it knew when it stopped normally
+        self.removal: tuple[int, tuple[int, ...]] = (0, ())
+        """The index of the entry that removed it, and the voters after it, known to it or not."""
         self.pending: Ready | None = None
         self.applied = 0
         self.digest = 0

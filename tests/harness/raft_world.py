@@ -175,7 +175,6 @@ class World:
         )
         member.node = RawNode(config, storage, self._trace)
         member.leaving = Leaving()
-        member.voters = ()
         member.timers = RaftTimers(True) if member.kind is Kind.SWARMD else None
         member.pending = None
         member.stuck_ticks = 0
@@ -201,7 +200,6 @@ class World:
     def stop(self, member: Member) -> None:
         """Stop a removed member in an orderly way: unlike in a crash, its disk loses no writes."""
         self.note("stop", member.id)
-        member.voters = core_of(member.node).membership.voters if member.node is not None else ()
         member.node = None
         member.pending = None
         member.disk.sync()
@@ -376,6 +374,9 @@ class World:
         if change.type != raftpb.ConfChangeRemoveNode:
             return
         member.removed.append(change.node_id)
+        gone = self.members[change.node_id]
+        if not gone.removal[0]:
+            gone.removal = entry.Index, core_of(node).membership.voters
         if change.node_id == member.id:
             member.leaving.removed()
             member.leaving.over |= member.kind is Kind.STOCK  # stock members stop immediately
@@ -483,9 +484,11 @@ class World:
             wait = target.frozen_until - self.now
             self.after(wait, partial(self._deliver, origin, message, number))
         elif origin.id in target.removed:
-            # Stock managers answer that the sender was removed, and the sender then stops.
+            # The target answers that the sender was removed. A stock sender stops immediately.
             if (target.id, origin.id) not in self.cut and origin.node is not None:
-                origin.leaving.hear(target.id, core_of(origin.node).membership.voters)
+                others = set(core_of(origin.node).membership.voters) - {origin.id}
+                origin.leaving.hear(target.id, others)
+                origin.leaving.over |= origin.kind is Kind.STOCK
                 self.touched(origin)
         elif message.type in ASKS_VOTE and (target.id, origin.id) in self.cut:
             self.note("cannot be reached and asks for a vote", line(message))

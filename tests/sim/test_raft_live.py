@@ -94,7 +94,13 @@ def stop_at_once(self):
     self.over = True
 
 
-vote, load = step._on_vote_request, core.Raft._load
+def stop_when_told(self, peer, others):
+    """Stop on another member's word, unless the own log has told of the removal before."""
+    self.over |= not self.begun
+    hear(self, peer, others)
+
+
+vote, load, hear = step._on_vote_request, core.Raft._load, answers.Leaving.hear
 
 
 @dataclass(frozen=True)
@@ -123,6 +129,7 @@ FAULTS = (
     Fault("forgets the vote", core.Raft, "_load", load_without_vote, "twice|two leaders", 1),
     Fault("removal unchecked", rule, "can_remove", lambda members, node_id: True, "no leader"),
     Fault("removed member stops", answers.Leaving, "removed", stop_at_once, "no leader", 2),
+    Fault("told member stops", answers.Leaving, "hear", stop_when_told, "no leader", 3),
     Fault("votes tell no commits", commits, "learn", lambda raft, message: None, "no leader", 3),
     Fault("half is a quorum", quorum, "majority", lambda count: max(1, count // 2), ""),
     Fault("old logs win", log.RaftLog, "is_up_to_date", lambda self, index, term: True, "lacks"),
@@ -137,3 +144,5 @@ def test_planted_faults_are_found(monkeypatch, planted):
     report = first_failure(raft_live.run_seed, planted.seeds)
     assert report.startswith("seed ")
     assert re.search(planted.symptom, report.splitlines()[0])
+    monkeypatch.undo()
+    assert raft_live.run_seed(int(report.split()[1])), "the seed fails only because of the fault"

@@ -49,6 +49,10 @@ class Raft:
     def leader(self) -> object | None:
         return self.lead
 
+    @property
+    def leaving(self) -> bool:
+        return self.removed
+
     def is_removed(self, raft_id: int) -> bool:
         return raft_id == self.id and self.removed
 

@@ -34,7 +34,9 @@ class FakeRaft:
             self.membership.add(raft_member(raft_id, f"node{raft_id}", f"10.0.0.{raft_id}:2377"))
         self.lead = 0
         self.ticks = 0
+        self.leaving = False
         self.stopped = False
+        self.reported: list[int] = []
         self.callbacks: list[Callable[[], None]] = []
         self.store = Store()
 
@@ -58,24 +60,26 @@ class FakeRaft:
         for callback in self.callbacks:
             callback()
 
-    def report_removed(self, peer: int) -> None:
-        self.stopped = True
+    def report_removed(self, peer: int, *, at_once: bool = False) -> None:
+        self.reported.append(peer)
+        self.leaving = True
+        self.stopped |= at_once
 
 
 @pytest.mark.parametrize(
-    ("leaders", "ticks", "says", "believed"),
+    ("leaders", "ticks", "says", "believed", "stopped"),
     [
-        ([LEADER], 0, LEADER, True),
-        ([LEADER, 0], 1, LEADER, True),
-        ([LEADER], 0, OTHER, False),
-        ([OWN], 0, OTHER, False),
-        ([LEADER, 0], 1, OTHER, False),  # the next leader is being elected
-        ([LEADER, 0], leaderless_ticks_max, OTHER, True),
-        ([0], leaderless_ticks_max, OTHER, True),
+        ([LEADER], 0, LEADER, True, False),
+        ([LEADER, 0], 1, LEADER, True, False),
+        ([LEADER], 0, OTHER, False, False),
+        ([OWN], 0, OTHER, False, False),
+        ([LEADER, 0], 1, OTHER, False, False),  # the next leader is being elected
+        ([LEADER, 0], leaderless_ticks_max, OTHER, True, True),
+        ([0], leaderless_ticks_max, OTHER, True, True),
     ],
 )
 def test_a_manager_with_a_leader_believes_the_leader_alone(
-    leaders: list[int], ticks: int, says: int, believed: bool
+    leaders: list[int], ticks: int, says: int, believed: bool, stopped: bool
 ) -> None:
     raft = FakeRaft()
     removal = OwnRemoval(raft)
@@ -83,17 +87,17 @@ def test_a_manager_with_a_leader_believes_the_leader_alone(
     for leader in leaders:
         raft.led_by(leader, ticks)
     removal.hear(says)
-    assert raft.stopped == believed
+    assert (raft.leaving, raft.stopped) == (believed, stopped)
     stop()
     assert not raft.callbacks
 
 
-def test_a_manager_whose_log_removes_it_believes_anybody() -> None:
+def test_a_manager_that_knows_of_its_removal_believes_anybody() -> None:
     raft = FakeRaft()
     raft.led_by(OWN)
-    raft.membership.remove(OWN)
+    raft.leaving = True
     OwnRemoval(raft).hear(OTHER)
-    assert raft.stopped
+    assert raft.reported == [OTHER] and not raft.stopped
 
 
 def test_a_manager_without_a_leader_believes_those_that_it_would_need_for_one() -> None:
@@ -102,7 +106,7 @@ def test_a_manager_without_a_leader_believes_those_that_it_would_need_for_one() 
     removal = OwnRemoval(raft)
     for _ in range(2):  # this could be the manager of a forced cluster, which repeats itself
         removal.hear(LEADER)
-        assert not raft.stopped, "with the third member this one has a quorum"
+        assert not raft.leaving, "with the third member this one has a quorum"
     removal.hear(OTHER)
     assert raft.stopped
 
@@ -120,7 +124,7 @@ def test_members_that_only_the_end_of_the_log_adds_count_for_the_quorum() -> Non
     entry = raftpb.Entry(Type=raftpb.EntryConfChange, Data=change.SerializeToString())
     raft.membership.expect([entry])
     OwnRemoval(raft).hear(LEADER)
-    assert not raft.stopped, "the third may be alive"
+    assert not raft.leaving, "the third may be alive"
 
 
 class StockLeader:

@@ -492,6 +492,29 @@ async def test_a_removed_member_stops_and_cannot_come_back(group: Group) -> None
     assert back != gone
 
 
+async def test_a_member_that_only_its_leader_told_of_its_removal_still_votes(group: Group) -> None:
+    """The leader dies before anybody else knows that the removal is committed."""
+    one, two, three_ = await three(group)
+    four = await group.join(one, "d")
+    await eventually(lambda: all(len(m.node.members()) == 4 for m in (two, three_, four)))
+    removal = one.node.log_end() + 1
+    group.network.dropped = lambda message: (
+        getattr(message, "from") == one.node.id and message.commit >= removal
+    )
+    change = raftpb.ConfChange(type=raftpb.ConfChangeRemoveNode, node_id=four.node.id)
+    done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    one.node.submit_change(change, Proposal.awaited(lambda index: None, done))
+    await done
+    four.node.report_removed(one.node.id)
+    group.network.cut.add(one.node.id)
+    assert four.node.leaving and four.node.id in two.node.membership
+    await eventually(lambda: two.node.is_leader() or three_.node.is_leader())
+    assert four.task is not None
+    with pytest.raises(NotMember):
+        async with asyncio.timeout(10):
+            await four.task
+
+
 async def test_a_removal_that_could_cost_the_quorum_is_refused(group: Group) -> None:
     one, two, three_ = await three(group)
     group.network.cut.add(three_.node.id)

@@ -71,18 +71,19 @@ class Leaving:
 
     @property
     def begun(self) -> bool:
-        """True once this member has applied its own removal."""
+        """True once this member knows of its removal, from its log or from another member."""
         return self._ticks is not None or self.over
 
     def removed(self) -> None:
-        """Note that this member applied its own removal."""
+        """Note that this member was removed."""
         if self._ticks is None:
             self._ticks = LEAVING_TICKS_MAX
 
     def hear(self, peer: int, others: Collection[int]) -> None:
-        """Note that `peer` knows of this member's removal. `others`: all remaining members."""
+        """Note that `peer` knows of this member's removal. `others`: all other members."""
+        self.removed()
         self._told.add(peer)
-        self.over |= self._ticks is None or len(self._told & set(others)) >= majority(len(others))
+        self.over |= len(self._told & set(others)) >= majority(len(others))
 
     def tick(self) -> None:
         """Count one tick of the Raft core's clock."""

@@ -135,6 +135,11 @@ class RaftNode:
         return self._signalled and len(self._members) == 1
 
     @property
+    def leaving(self) -> bool:
+        """True once this member knows that it was removed. It still votes for a while."""
+        return self._leaving.begun
+
+    @property
     def term(self) -> int:
         """The current Raft term of this member."""
         return self._term
@@ -291,12 +296,14 @@ class RaftNode:
         self._core().report_snapshot(raft_id, ok)
         self._wake.set()
 
-    def report_removed(self, peer: int) -> None:
-        """Note that `peer` answered that this member was removed. `run` then ends with `NotMember`.
+    def report_removed(self, peer: int, *, at_once: bool = False) -> None:
+        """Note that `peer` answered that this member was removed; it may never see that entry.
 
-        This member may never see the entry that removed it, because the leader stops sending to it.
+        `run` ends with `NotMember` when `Leaving` allows it, or `at_once`.
         """
-        self._leaving.hear(peer, [member.raft_id for member in self._members.all()])
+        self._leaving.hear(peer, [m.raft_id for m in self._members.all() if m.raft_id != self.id])
+        self._leaving.over |= at_once
+        self._listeners.call()
         self._wake.set()
 
     def transfer_leadership(self, raft_id: int) -> None:

@@ -114,7 +114,8 @@ class RaftTimers:
         """As leader, decide whether enough voters support shorter timeouts.
 
         One that has not answered yet counts as if it did. Otherwise the group would be slow in the
-        first moments of every leader. If the guess is wrong, it only costs some heartbeats.
+        first moments of every leader. If it is a stock member that is cut off, the guess is wrong,
+        and a pause of 2 s can depose the leader (decision 0007).
         """
         others = sum(id != self._leader and id not in self._stock for id in voters)
         self._enough = self._allowed and others >= majority(len(voters))

@@ -117,7 +117,8 @@ class Progress:
         for group in combinations(voters, majority(len(self._ledger.members))):
             hosts = [voters[raft_id] for raft_id in group]
             members = [host.manager.raft for host in hosts if host.manager]
-            # One that is not in its own list yet starts no election, and must follow any leader.
+            # A member that is not yet in its own member list starts no election, and must follow
+            # any leader.
             lists = [member.membership for member in members if member.id in member.membership]
             if all(self._network.linked(*pair) for pair in combinations(hosts, 2)) and all(
                 sum(one in known for one in group) >= majority(len(known)) for known in lists
