@@ -325,8 +325,9 @@ class Swarm:
         for name in sorted(stock - self._away):
             node, row = self.nodes[name], self._rows.get(name, {})
             with suppress(*TROUBLE):
-                state = ask(node, "GET", "/info")["Swarm"]["LocalNodeState"]
-                if state not in ("active", "inactive") or _knows_no_member(node):
+                state = ask(node, "GET", "/info")["Swarm"]
+                alone = _knows_no_cluster(state) and _had_no_entries(node)
+                if alone or state["LocalNodeState"] not in ("active", "inactive"):
                     ask(node, "POST", "/swarm/leave?force=true")
                 elif row and row["Status"]["State"] == "down" and self._leader() in stock:
                     node.restart()
@@ -384,6 +385,8 @@ class Swarm:
         is_manager = (status.get("Reachability"), status.get("Addr")) == ("reachable", address)
         if wanted != is_manager or wanted != state["ControlAvailable"] or (status and not wanted):
             return f"{name} is to be a {row['Spec']['Role']} at {address}: {status}, {state}"
+        if _knows_no_cluster(state):
+            return f"{name} cannot read the swarm: {state.get('Error')}"
         return "" if row["Status"]["State"] == "ready" else f"{name} is {row['Status']}"
 
     def _remove(self, id: str, row: dict[str, Any]) -> None:
@@ -404,13 +407,18 @@ class Swarm:
             self.settle()
 
 
-def _knows_no_member(node: Manager) -> bool:
-    """Whether a stock manager was started again with an empty log, and so can answer nobody."""
-    started = node.log.rpartition("Starting up")[2]
-    return (
-        "[peers: [], term: 1, commit: 0," in started
-        and "failed to find longest active peer" in started[-4096:]
-    )
+def _knows_no_cluster(state: dict[str, Any]) -> bool:
+    """Whether a host says that it is a manager, but cannot read the swarm.
+
+    A stock manager that died before its first entries stays like that. It gives no vote either,
+    although a stock leader lists it as reachable.
+    """
+    return bool(state["ControlAvailable"]) and not state.get("Cluster", {}).get("ID")
+
+
+def _had_no_entries(node: Manager) -> bool:
+    """Whether the Raft log of a stock manager was empty at its last start."""
+    return "lastindex: 0," in node.log.rpartition("newRaft")[2].partition("\n")[0]
 
 
 def set_role(via: Manager, id: str, role: str) -> None:
