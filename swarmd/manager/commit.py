@@ -27,14 +27,12 @@ from swarmd.base.clock import Clock
 from swarmd.base.errors import Conflict, NotLeader, SwarmError, invariant
 from swarmd.base.limits import batch_bytes_max, changes_per_entry_max, entry_bytes_max
 from swarmd.cluster.store import Store, Transaction
-from swarmd.manager.raftnode import Confirmation, Proposal, RaftNode, RequestTooLarge
+from swarmd.manager.raftnode import Confirmation, Proposal, RaftNode, RequestTooLarge, encode_action
 
 T = TypeVar("T")
 
-# Size in bytes of what surrounds the actions of an entry: the request's number, and the tag and
-# length of each action.
+# Maximum size in bytes of what precedes the actions of an entry: the request's number.
 _ENTRY_FRAME_BYTES = 16
-_ACTION_FRAME_BYTES = 8
 
 # Maximum seconds to wait for more callers before an entry is begun. Normally an entry's own
 # duration decides; this is the limit on slow disks.
@@ -88,6 +86,7 @@ class _Batch(Struct):
 
     tx: Transaction
     calls: list[_Call] = field(default_factory=list)
+    encoded: list[bytes] = field(default_factory=list)  # the actions of `tx`
     size: int = _ENTRY_FRAME_BYTES
     split: int | None = None
 
@@ -222,7 +221,7 @@ class Committer:
                     _run(batch, call)
         self._batch, self._begun = batch, self._clock.monotonic()
         if batch.tx.actions:
-            self._propose(batch, batch.tx.actions[: batch.split], self._committed)
+            self._propose(batch.encoded[: batch.split], self._committed)
         else:
             self._batch = None
             self._answer_unwritten(batch.calls)
@@ -248,9 +247,7 @@ class Committer:
         except SwarmError as error:
             failed(error)
 
-    def _propose(
-        self, batch: _Batch, actions: Sequence[api.StoreAction], then: Callable[[int], None]
-    ) -> None:
+    def _propose(self, actions: Sequence[bytes], then: Callable[[int], None]) -> None:
         _entries.inc()
         self._proposed = self._clock.monotonic()
         try:
@@ -275,13 +272,12 @@ class Committer:
             return
         # The batch needs a second entry. Drop the transaction, and apply both entries in the way a
         # follower does. That creates the same objects with the same version stamps.
-        rest = batch.tx.actions[batch.split :]
         self._store.apply(batch.tx.actions[: batch.split], index)
         *first, last = batch.calls
         batch.calls = [last]
         for call in first:
             call.settle()
-        self._propose(batch, rest, self._committed_rest)
+        self._propose(batch.encoded[batch.split :], self._committed_rest)
 
     def _committed_rest(self, index: int) -> None:
         batch = self._batch
@@ -330,12 +326,14 @@ def _run(batch: _Batch, call: _Call) -> None:
     batch.calls.append(call)
     try:
         call.result = call.change(tx)
-        size = sum(action.ByteSize() + _ACTION_FRAME_BYTES for action in tx.actions[begun:])
+        encoded = list(map(encode_action, tx.actions[begun:]))
+        size = sum(map(len, encoded))
         _make_room(batch, begun, size)
     except Exception as error:
         tx.rollback(before)
         call.result, call.error = None, error
     else:
+        batch.encoded += encoded
         batch.size += size
 
 

@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Sequence
 from contextlib import aclosing
 from typing import Any
 
 from google.protobuf.message import Message
+from msgspec import Struct
 
 from swarmd.base.errors import (
     Code,
@@ -57,6 +59,7 @@ class InProcess:
         }
         self._peer = peer
         self._proxy = LeaderProxy(leadership)
+        self._deadlines = _Deadlines()
 
     async def unary(
         self,
@@ -70,14 +73,14 @@ class InProcess:
         bound = self._find(method)
         local = bound.handler
         if not bound.method.proxied_in_process or self._proxy.answers_at_once(bound.method):
-            return await _limited(method, local(request, self._peer), timeout)
+            return await self._limited(method, local(request, self._peer), timeout)
         work = self._proxy.unary(
             bound.method,
             request,
             _origin(timeout, metadata),
             lambda: local(request, self._peer),
         )
-        return await _limited(method, work, timeout)
+        return await self._limited(method, work, timeout)
 
     async def server_stream(
         self,
@@ -100,7 +103,7 @@ class InProcess:
         async with aclosing(as_generator(stream)) as answers:
             while True:
                 try:
-                    answer = await _limited(method, anext(answers), remaining())
+                    answer = await self._limited(method, anext(answers), remaining())
                 except StopAsyncIteration:
                     return
                 yield answer
@@ -123,13 +126,37 @@ class InProcess:
                 )
             else:
                 work = local(sent, self._peer)
-            return await _limited(method, work, timeout)
+            return await self._limited(method, work, timeout)
 
     async def close(self) -> None:
         """Do nothing: there is no connection."""
 
     async def retire(self) -> None:
         """Do nothing: there is no connection."""
+
+    async def _limited(self, method: str, work: Awaitable[Any], timeout: float | None) -> Any:
+        """Wait for `work`, at most `timeout` seconds, and return its result.
+
+        An unexpected error is logged once and raised as `Internal`.
+        """
+        deadline = None if timeout is None else self._deadlines.begin(timeout)
+        expired = False
+        try:
+            try:
+                return await work
+            finally:
+                expired = deadline is not None and self._deadlines.end(deadline)
+        except (SwarmError, InvariantViolation, StopAsyncIteration):
+            raise
+        except asyncio.CancelledError as error:
+            if expired:
+                raise DeadlineExceeded("context deadline exceeded") from error
+            if being_cancelled():
+                raise
+            raise error_for(Code.CANCELLED, "context canceled") from error
+        except Exception as error:
+            log.error("%s failed", method, exc_info=error)
+            raise Internal(f"internal error in {method}") from error
 
     def _find(self, method: str) -> Bound:
         """Return the method called `method`.
@@ -177,63 +204,55 @@ class _Trusting:
         return None
 
 
-async def _limited(method: str, work: Awaitable[Any], timeout: float | None) -> Any:
-    """Wait for `work`, at most `timeout` seconds, and return its result.
+class _Deadlines:
+    """Cancels tasks whose time is over.
 
-    An unexpected error is logged once and raised as `Internal`.
-    """
-    deadline = None if timeout is None else _Deadline(timeout)
-    try:
-        return await work
-    except (SwarmError, InvariantViolation, StopAsyncIteration):
-        raise
-    except asyncio.CancelledError as error:
-        if deadline is not None and deadline.struck():
-            raise DeadlineExceeded("context deadline exceeded") from error
-        if being_cancelled():
-            raise
-        raise error_for(Code.CANCELLED, "context canceled") from error
-    except Exception as error:
-        log.error("%s failed", method, exc_info=error)
-        raise Internal(f"internal error in {method}") from error
-    finally:
-        if deadline is not None:
-            deadline.end()
-
-
-class _Deadline:
-    """Cancels the task that created it after `seconds`.
-
-    `asyncio.timeout` does the same at twice the cost, which every request would pay.
+    Nearly all calls end in time, so they share one timer. One timer for each call, as in
+    `asyncio.timeout`, would cost a thirtieth of a write.
     """
 
-    __slots__ = ("_cancels", "_expired", "_handle", "_task")
+    def __init__(self) -> None:
+        self._waiting: dict[_Deadline, None] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._next = math.inf  # when the timer fires, in loop seconds
 
-    def __init__(self, seconds: float) -> None:
+    def begin(self, seconds: float) -> _Deadline:
+        """Cancel the current task after `seconds`, unless `end` is called before."""
         task = asyncio.current_task()
         if task is None:
             raise InvariantViolation("a deadline outside any task")
-        self._task = task
-        self._cancels = task.cancelling()
-        self._expired = False
-        self._handle = asyncio.get_running_loop().call_later(max(seconds, 0.0), self._expire)
+        loop = task.get_loop()
+        deadline = _Deadline(task, task.cancelling(), loop.time() + seconds)
+        self._waiting[deadline] = None
+        if deadline.at < self._next:
+            self._arm(loop, deadline.at)
+        return deadline
 
-    def _expire(self) -> None:
-        self._expired = True
-        self._task.cancel()
-
-    def struck(self) -> bool:
-        """Return True if this deadline cancelled the task, and nothing else did.
-
-        Call it while handling the cancellation.
-        """
-        if not self._expired:
+    def end(self, deadline: _Deadline) -> bool:
+        """Forget `deadline`. Returns True if it has cancelled its task, and nothing else has."""
+        if deadline in self._waiting:
+            del self._waiting[deadline]
             return False
-        self._expired = False
-        return self._task.uncancel() <= self._cancels
+        return deadline.task.uncancel() <= deadline.cancels
 
-    def end(self) -> None:
-        """Cancel the timer."""
-        self._handle.cancel()
-        if self._expired:
-            self._task.uncancel()
+    def _arm(self, loop: asyncio.AbstractEventLoop, at: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._next, self._timer = at, loop.call_at(at, self._expire, loop)
+
+    def _expire(self, loop: asyncio.AbstractEventLoop) -> None:
+        now = max(self._next, loop.time())  # a timer may fire a little early
+        self._next, self._timer = math.inf, None
+        for deadline in [one for one in self._waiting if one.at <= now]:
+            del self._waiting[deadline]
+            deadline.task.cancel()
+        if self._waiting:
+            self._arm(loop, min(one.at for one in self._waiting))
+
+
+class _Deadline(Struct, eq=False):
+    """A task, how often it had been cancelled before, and when its time ends, in loop seconds."""
+
+    task: asyncio.Task[Any]
+    cancels: int
+    at: float

@@ -14,7 +14,7 @@ from swarmd.base import parsing
 from swarmd.base.aio import Tasks
 from swarmd.base.parsing import parse
 from swarmd.manager.raftnode.opening import decode_snapshot
-from swarmd.manager.raftnode.proposals import encode_request
+from swarmd.manager.raftnode.proposals import encode_action, encode_request
 from swarmd.rpc import methods
 from tests.harness.raftnodes import Group, One
 from tests.harness.waiting import eventually
@@ -99,7 +99,7 @@ async def test_an_entry_of_a_stock_leader_is_applied_now_and_after_a_restart(
 ) -> None:
     one = await group.found("a")
     action = api.StoreAction(action=api.StoreActionKind.STORE_ACTION_CREATE, node=a_node())
-    data = encode_request(1, [action]).replace(MARK.encode(), LATIN1)
+    data = encode_request(1, [encode_action(action)]).replace(MARK.encode(), LATIN1)
     raw = one.node._core()
     one.node._append(partial(raw.propose, data))
     await eventually(lambda: hostname(one) == f"h{SHOWN}")

@@ -41,7 +41,7 @@ class FakeLog:
             raise NotLeader
         self.doubts.append(who)
 
-    def submit(self, actions: Sequence[api.StoreAction], proposal: Proposal) -> None:
+    def submit(self, actions: Sequence[bytes], proposal: Proposal) -> None:
         if not self.leader:
             raise NotLeader
         assert self.done == len(self.entries), "one entry at a time"

@@ -33,6 +33,7 @@ from swarmd.manager.raftnode import (
 from swarmd.manager.raftnode.proposals import (
     Proposal,
     RequestIds,
+    encode_action,
     encode_request,
     request_number,
 )
@@ -138,14 +139,14 @@ async def test_nothing_can_be_asked_before_and_after(group: Group) -> None:
     with pytest.raises(NotLeader):
         await write(one, "x")
     with pytest.raises(NodeStopped):
-        await one.node.propose([], lambda index: None)
+        one.node.submit([], Proposal(print, print))
     with pytest.raises(NodeStopped):
         one.node.step(raftpb.Message(type=raftpb.MsgApp, term=1))
     await group.start(one)
     await group.stop(one)
     assert not one.node.is_leader()
     with pytest.raises(NodeStopped, match="raft: failed to process the request: node is stopped"):
-        await one.node.propose([], lambda index: None)
+        one.node.submit([], Proposal(print, print))
 
 
 async def test_an_entry_over_the_limit_is_refused_with_the_stock_text(group: Group) -> None:
@@ -163,11 +164,9 @@ async def test_a_cancelled_proposer_changes_nothing_about_its_entry(group: Group
     seen: list[int] = []
     action = api.StoreAction(action=api.StoreActionKind.STORE_ACTION_CREATE)
     action.config.id = "x"
-    waiting = asyncio.ensure_future(one.node.propose([action], seen.append))
-    await asyncio.sleep(0)
+    waiting: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    one.node.submit([encode_action(action)], Proposal.awaited(seen.append, waiting))
     waiting.cancel()
-    await asyncio.wait({waiting})
-    assert waiting.cancelled()
     await eventually(lambda: seen == [3])
 
 
@@ -634,7 +633,7 @@ def test_requests_are_marshalled_like_messages() -> None:
         action.config.id = f"c{number}"
         action.config.spec.data = b"x" * 300
         actions.append(action)
-    data = encode_request(123456789, actions)
+    data = encode_request(123456789, [encode_action(action) for action in actions])
     assert data == api.InternalRaftRequest(id=123456789, action=actions).SerializeToString()
     assert request_number(data) == 123456789
     assert request_number(b"\x12\x00") == 0

@@ -308,7 +308,9 @@ def _matters(event: Event) -> bool:
         return False
     if event.action is Action.UPDATE:
         if isinstance(new, api.Node) and isinstance(old, api.Node):
-            return old.attachments != new.attachments or old.status.addr != new.status.addr
+            return not event.only_spec and (
+                old.status.addr != new.status.addr or old.attachments != new.attachments
+            )
         if isinstance(new, api.Task) and isinstance(old, api.Task):
             if new.status.state == api.TaskState.NEW:
                 return False  # only the reason for waiting was written

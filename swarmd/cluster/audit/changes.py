@@ -54,13 +54,12 @@ def _node(new: api.Node, old: api.Node | None, action: Action) -> Iterator[Entry
         yield Entry(seconds(new.meta.created_at), "node-join", new.id, _admitted_by(new))
     if action is not Action.UPDATE or old is None:
         return  # removals are recorded from the list of removed nodes
-    time = seconds(new.meta.updated_at)
-    if new.HasField("description") and not old.HasField("description"):
-        detail = f"host {new.description.hostname}"
+    if not old.HasField("description") and new.HasField("description"):
+        time, detail = seconds(new.meta.updated_at), f"host {new.description.hostname}"
         yield Entry(time, "node-register", new.id, detail, address=new.status.addr)
     if new.spec.desired_role != old.spec.desired_role:
         detail = f"{_role(old.spec.desired_role)} to {_role(new.spec.desired_role)}"
-        yield Entry(time, "node-role", new.id, detail)
+        yield Entry(seconds(new.meta.updated_at), "node-role", new.id, detail)
 
 
 def _role(role: api.NodeRole) -> str:

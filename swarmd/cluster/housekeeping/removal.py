@@ -87,9 +87,10 @@ class AbsentNodes(Planner):
         """
         if isinstance(event.object, api.Cluster):
             return [_KEY] if affects_removed_nodes(event) else []
-        states = (event.object, event.old)
-        nodes = [node for node in states if isinstance(node, api.Node)]
-        return [_KEY] if any(absence_allowed(node) is not None for node in nodes) else []
+        for node in (event.object, event.old):
+            if isinstance(node, api.Node) and absence_allowed(node) is not None:
+                return [_KEY]
+        return []
 
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Remove the nodes that were away for longer than their join tokens allow."""

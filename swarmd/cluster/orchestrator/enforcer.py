@@ -39,9 +39,9 @@ class ConstraintEnforcer(Planner):
         node, old = event.object, event.old
         if not isinstance(node, api.Node) or event.action is not Action.UPDATE:
             return []
-        if isinstance(old, api.Node) and fits_same_tasks(old, node):
+        if not view.has(api.Task, "node", node.id):
             return []
-        return [node.id] if view.by(api.Task, "node", node.id) else []
+        return [] if isinstance(old, api.Node) and fits_same_tasks(old, node) else [node.id]
 
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Set tasks that no longer fit the node `key` to REJECTED.

@@ -62,7 +62,7 @@ class Orchestrator(Planner):
             return [obj.id]
         if isinstance(obj, api.Task):
             return [obj.service_id] if obj.service_id and _matters(event, obj, view) else []
-        if isinstance(obj, api.Node):
+        if isinstance(obj, api.Node) and view.count(api.Service):
             return _concerned_by_node(event, obj, view)
         return []
 

@@ -52,12 +52,14 @@ class Event(Struct, frozen=True):
     """One change of one object.
 
     `object` is the new state, for DELETE the last one; `old` is the state before, for
-    UPDATE and DELETE.
+    UPDATE and DELETE. `only_spec`: the rest is known to be unchanged, except the metadata. Readers
+    may use that to save comparisons; False tells nothing.
     """
 
     action: Action
     object: Object
     old: Object | None = None
+    only_spec: bool = False
 
 
 class Savepoint(NamedTuple):
@@ -178,6 +180,23 @@ class Transaction(View):
         self.events.append(Event(Action.UPDATE, copy, old))
         return copy
 
+    def update_spec(self, node_id: str, version: int, spec: api.NodeSpec) -> api.Node:
+        """Replace the spec of a node, and return the new object. Faster than `edit` and `update`.
+
+        Raises ObjectMissing, and Conflict if `version` is not the node's.
+        """
+        kind, old = kind_of(api.Node), self.get(api.Node, node_id)
+        if old is None:
+            raise ObjectMissing
+        if old.meta.version.index != version:
+            raise Conflict
+        copy = self._entered(kind, Action.UPDATE, old)
+        copy.spec.CopyFrom(spec)
+        self._set_meta(copy, None)
+        self._put(kind, copy)
+        self.events.append(Event(Action.UPDATE, copy, old, only_spec=True))
+        return copy
+
     def delete(self, kind: type[ObjectT], id: str) -> None:
         """Remove an object. Raises ObjectMissing, ExtensionInUse."""
         old = self.get(kind, id)
@@ -275,7 +294,8 @@ class Transaction(View):
         """
         if self.version is None:
             return edit(obj)
-        entered = api.StoreAction(action=_WIRE[action])
+        entered = api.StoreAction()
+        entered.action = _WIRE[action]  # faster than an argument of the constructor
         copy: Any = getattr(entered, kind.target)
         copy.CopyFrom(obj)
         self.actions.append(entered)
@@ -285,7 +305,7 @@ class Transaction(View):
     def _set_meta(self, obj: Any, old: Any | None) -> None:
         """Write version and times into the metadata of `obj`, in a leader's transaction.
 
-        `old` is the object that it replaces, None if it is new.
+        `old` is the object that it replaces. If it is None, `obj` keeps its time of creation.
         """
         if self.version is None:
             return

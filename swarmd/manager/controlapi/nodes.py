@@ -9,7 +9,7 @@ from swarmd.cluster.model.quorum import can_remove, is_needed
 from swarmd.cluster.store import Transaction, number
 from swarmd.manager.controlapi.filters import matches_node
 from swarmd.manager.controlapi.members import manager_status, member_of
-from swarmd.manager.controlapi.objects import ObjectCalls, demand
+from swarmd.manager.controlapi.objects import ObjectCalls, demand, find
 
 _MANAGER, _WORKER = api.NodeRole.MANAGER, api.NodeRole.WORKER
 
@@ -47,14 +47,16 @@ class NodeCalls(ObjectCalls):
     ) -> api.UpdateNodeResponse:
         """Replace a node's spec. A demotion is refused if the managers would lose their quorum."""
         demand(request, "node_id", "node_version", "spec")
+        id, spec = request.node_id, request.spec
 
-        def revise(tx: Transaction, node: api.Node) -> None:
-            if (node.spec.desired_role, request.spec.desired_role) == (_MANAGER, _WORKER):
-                self._check_demotion(tx, node)
-            node.spec.CopyFrom(request.spec)
+        def change(tx: Transaction) -> api.Node:
+            stored = find(tx, api.Node, id)
+            if spec.desired_role == _WORKER and stored.spec.desired_role == _MANAGER:
+                self._check_demotion(tx, stored)
+            return tx.update_spec(id, request.node_version.index, spec)
 
-        with self.needs.asking(request.node_id, peer):
-            node = await self._update(api.Node, request.node_id, request.node_version, revise)
+        with self.needs.asking(id, peer):
+            node = await self.needs.committer.update(change)
         response = api.UpdateNodeResponse()
         response.node.CopyFrom(node)  # takes half the time of the constructor
         return response

@@ -20,9 +20,10 @@ COULD_NOT_FIND = "could not find {} {}"
 
 def demand(request: Message, *fields: str, otherwise: str = "invalid argument") -> None:
     """Raise `InvalidArgument(otherwise)` if one of `fields` is missing or empty in the request."""
-    given = {field.name for field, _ in request.ListFields()}
-    if not given.issuperset(fields):
-        raise InvalidArgument(otherwise)
+    known = request.DESCRIPTOR.fields_by_name
+    for name in fields:
+        if not (request.HasField(name) if known[name].has_presence else getattr(request, name)):
+            raise InvalidArgument(otherwise)
 
 
 def find(view: View, kind: type[ObjectT], id: str, missing: str = NOT_FOUND) -> ObjectT:

@@ -196,7 +196,7 @@ class Hub:
         listeners = self.sessions.of(node.id)
         if not listeners:
             return
-        idle = isinstance(event.old, api.Node) and _only_named_anew(event.old, node)
+        idle = _only_named_anew(event, node)
         for listener in listeners:
             if idle:
                 listener.wake_in_time()
@@ -213,29 +213,32 @@ class Hub:
                 listener.wake()
 
 
-def _only_named_anew(old: api.Node, new: api.Node) -> bool:
+def _only_named_anew(event: Event, new: api.Node) -> bool:
     """Whether only labels or the name of a node have changed, which the node itself ignores."""
+    old = event.old
+    if not isinstance(old, api.Node):
+        return False
+    before, after = old.spec, new.spec
     return (
-        old.spec.annotations != new.spec.annotations
-        and _acted_upon(old) == _acted_upon(new)
-        and old.certificate == new.certificate
-        and old.status == new.status
+        before.annotations != after.annotations
+        and before.desired_role == after.desired_role
+        and before.membership == after.membership
+        and before.availability == after.availability
+        and (event.only_spec or _acted_upon(old) == _acted_upon(new))
     )
 
 
 def _acted_upon(node: api.Node) -> tuple[object, ...]:
-    """Return the parts of a node object that the node acts upon, except certificate and status.
+    """Return the parts of a node object that the node acts upon, except its spec.
 
     Whenever a stock node gets its object, it sets up the networks of `attachments` (or of the older
     `attachment`, if ingress is not among those) and the VXLAN port (swarmkit `node.run`, moby
     `executor.Configure`). The description is left out, because the node itself has sent it and only
-    checks whether it is still the same. Name and labels are left out, too.
+    checks whether it is still the same.
     """
-    spec = node.spec
     return (
-        spec.desired_role,
-        spec.membership,
-        spec.availability,
+        node.certificate,
+        node.status,
         node.role,
         list(node.attachments),
         node.attachment,

@@ -16,7 +16,7 @@ from swarmd.manager.raftnode.errors import (
 from swarmd.manager.raftnode.members import Members
 from swarmd.manager.raftnode.membership import MemberChanges
 from swarmd.manager.raftnode.opening import MemberFiles
-from swarmd.manager.raftnode.proposals import Proposal
+from swarmd.manager.raftnode.proposals import Proposal, encode_action
 from swarmd.manager.raftnode.transport import Alone, Transport
 
 __all__ = [
@@ -34,4 +34,5 @@ __all__ = [
     "RequestTooLarge",
     "TICK_SECONDS",
     "Transport",
+    "encode_action",
 ]

@@ -210,22 +210,12 @@ class RaftNode:
 
     # Proposals
 
-    async def propose(
-        self, actions: Sequence[api.StoreAction], on_commit: Callable[[int], None]
-    ) -> None:
-        """Replicate `actions`; return once they are committed and `on_commit` has run.
+    def submit(self, actions: Sequence[bytes], proposal: Proposal) -> None:
+        """Propose actions from `encode_action` and return immediately. `proposal` gets the result.
 
-        `on_commit` gets the entry's index and must make the change in the store. It runs when the
-        entry's turn in the log has come, even if the caller was cancelled. Raises `NotLeader` (also
-        when leadership is lost before the commit: the entry may still be committed, and is then
-        applied as on any follower), `RequestTooLarge`, `NodeStopped`.
+        Its `on_commit` must make the change in the store. After `NotLeader` the entry may still be
+        committed, and is then applied as on any follower. Raises `RequestTooLarge`, `NodeStopped`.
         """
-        done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.submit(actions, Proposal.awaited(on_commit, done))
-        await done
-
-    def submit(self, actions: Sequence[api.StoreAction], proposal: Proposal) -> None:
-        """Propose `actions` and return immediately. Later, `proposal` is told the result."""
         raw = self._leading()
         number = self._ids.next()
         data = encode_request(number, actions)

@@ -82,16 +82,18 @@ class Waiting:
             proposal.on_fail(error())
 
 
-def encode_request(number: int, actions: Sequence[api.StoreAction]) -> bytes:
-    """Marshal an `InternalRaftRequest`, copying the actions only once.
+def encode_action(action: api.StoreAction) -> bytes:
+    """Marshal an action as a field of an `InternalRaftRequest`."""
+    body = action.SerializeToString()
+    return _ACTION_TAG + varint.encode(len(body)) + body
+
+
+def encode_request(number: int, actions: Sequence[bytes]) -> bytes:
+    """Marshal an `InternalRaftRequest`. `actions` come from `encode_action`.
 
     Raises `RequestTooLarge` over 1.5 MiB.
     """
-    parts = [bytes((_ID_TAG,)), varint.encode(number)]
-    for action in actions:
-        body = action.SerializeToString()
-        parts += (_ACTION_TAG, varint.encode(len(body)), body)
-    data = b"".join(parts)
+    data = b"".join((bytes((_ID_TAG,)), varint.encode(number), *actions))
     if len(data) > entry_bytes_max:
         raise RequestTooLarge
     return data

@@ -152,7 +152,6 @@ def node_spec(fields: Fields) -> api.NodeSpec:
     name = fields.text("Name")
     if name:
         spec.annotations.name = name
-    labels = fields.mapping("Labels")
-    if labels:
-        spec.annotations.labels.update(labels)
+    for key, value in fields.mapping("Labels").items():
+        spec.annotations.labels[key] = value
     return spec
