@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from aiohttp import web
-
+from swarmd.http import web
 from swarmd.http.guests import limited
 from swarmd.http.pages import PageGuard, is_loopback
 from swarmd.http.refusal import Refusal

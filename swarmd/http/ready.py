@@ -7,8 +7,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from email.utils import formatdate
 from http import HTTPStatus
 
-from aiohttp import HttpVersion11, web
+from aiohttp import HttpVersion11
 from aiohttp.abc import AbstractStreamWriter
+
+from swarmd.http import web
 
 # Bytes of a body that are sent at a time. Then the answer waits for a slow client.
 _PORTION_BYTES = 1 << 16

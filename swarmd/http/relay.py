@@ -9,11 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from aiohttp import web
 from multidict import CIMultiDict
 
 from swarmd.base.aio import Tasks
-from swarmd.http import hijack
+from swarmd.http import hijack, web
 from swarmd.http.link import Connection, Head, Link
 from swarmd.http.refusal import Refusal
 

@@ -10,8 +10,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
-from aiohttp import web
-
+from swarmd.http import web
 from swarmd.http.hijack import Handler
 
 # Maximum seconds for requests in progress when the server stops. Endless streams are cut off then.

@@ -201,5 +201,5 @@ def test_the_daemon_answers_before_the_code_of_members_is_loaded() -> None:
     ran = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     heavy = {"swarmd.manager", "swarmd.gossip", "swarmd.worker"}
     heavy |= {"swarmd.cluster.raft", "swarmd.cluster.scheduler", "swarmd.cluster.store"}
-    heavy |= {"cryptography", "grpc", "nacl", "prometheus_client"}
+    heavy |= {"cryptography", "grpc", "nacl", "prometheus_client", "aiohttp.web"}
     assert heavy.isdisjoint(ran.stdout.split())

@@ -8,8 +8,6 @@ from __future__ import annotations
 import asyncio
 import logging
 
-from aiohttp import web
-
 from swarmd.base.errors import (
     AlreadyExists,
     InvalidArgument,
@@ -25,6 +23,7 @@ from swarmd.classic.api.routing import Route
 from swarmd.classic.api.system import System
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.creation import ContainerCreator
+from swarmd.http import web
 from swarmd.http.pages import PageGuard
 from swarmd.http.refusal import Refusal
 

@@ -9,13 +9,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 from urllib.parse import parse_qsl, quote, urlencode
 
-from aiohttp import web
-
 from swarmd.base.errors import SwarmError
 from swarmd.classic.api.information import API_VERSION
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.node import EngineContainer
+from swarmd.http import web
 from swarmd.http.filters import Filters
 from swarmd.http.link import Head
 from swarmd.http.pages import PageGuard

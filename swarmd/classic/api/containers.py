@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 from collections import OrderedDict
 
-from aiohttp import web
-
 from swarmd.base.errors import AlreadyExists
 from swarmd.classic.api.call import ClassicCall, Refresh, as_json
 from swarmd.classic.api.listing import container_line, is_shown, newest_first, place_ports
@@ -14,6 +12,7 @@ from swarmd.classic.api.routing import Answer, Route, route
 from swarmd.classic.engines.creation import ContainerCreator, name_conflict
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.wish import ContainerConfig
+from swarmd.http import web
 from swarmd.http.refusal import bad_request, not_found
 
 execs_max = 10_000

@@ -11,11 +11,10 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from typing import Any
 
-from aiohttp import web
-
 from swarmd.base.aio import Channel, Tasks
 from swarmd.classic.api.call import ClassicCall, quietly, streaming
 from swarmd.classic.engines.engine import Engine
+from swarmd.http import web
 from swarmd.http.link import Connection
 from swarmd.http.refusal import Refusal
 from swarmd.http.relay import say_continue

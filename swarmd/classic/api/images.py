@@ -6,8 +6,6 @@ import json
 from typing import Any
 from urllib.parse import urlencode
 
-from aiohttp import web
-
 from swarmd.base.errors import NotFound
 from swarmd.classic.api.call import ClassicCall, as_json, empty
 from swarmd.classic.api.fanout import everywhere, feed_everywhere
@@ -17,6 +15,7 @@ from swarmd.classic.engines.creation import pull_lines
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.names import image_matches
 from swarmd.classic.scheduler.wish import ContainerConfig
+from swarmd.http import web
 from swarmd.http.filters import Filters
 from swarmd.http.refusal import Refusal, not_found
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from aiohttp import web
-
 from swarmd.classic.api.call import ClassicCall, as_json, empty, quietly
 from swarmd.classic.api.listing import network_lines, volume_lines
 from swarmd.classic.api.routing import Answer, Route, route
@@ -19,6 +17,7 @@ from swarmd.classic.engines.finding import (
     volumes,
 )
 from swarmd.classic.scheduler.wish import ContainerConfig
+from swarmd.http import web
 from swarmd.http.calls import segment
 from swarmd.http.refusal import Refusal, not_found
 

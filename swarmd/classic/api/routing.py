@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Awaitable, Callable
 
-from aiohttp import web
 from msgspec import Struct
 
 from swarmd.classic.api.call import ClassicCall
+from swarmd.http import web
 
 Answer = Callable[[ClassicCall], Awaitable[web.StreamResponse]]
 _HOLE = re.compile(r"\{([a-z]+)\}")

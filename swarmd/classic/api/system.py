@@ -6,13 +6,12 @@ import asyncio
 import contextlib
 import json
 
-from aiohttp import web
-
 from swarmd.base.aio import ChannelClosed
 from swarmd.classic.api import information
 from swarmd.classic.api.call import ClassicCall, as_json, streaming
 from swarmd.classic.api.routing import Route, route
 from swarmd.classic.engines.cluster import ClusterEvent
+from swarmd.http import web
 from swarmd.http.hijack import when_lost
 from swarmd.http.refusal import Refusal, bad_request
 

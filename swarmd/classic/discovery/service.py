@@ -11,14 +11,13 @@ import json
 import logging
 from urllib.parse import parse_qsl
 
-from aiohttp import web
-
 from swarmd.base.aio import Lane
 from swarmd.base.clock import Clock
 from swarmd.base.errors import InvalidArgument, NotFound, ResourceExhausted, SwarmError
 from swarmd.base.guard import Guard
 from swarmd.base.logs import Sparing
 from swarmd.classic.discovery.registry import DEFAULT_TTL_SECONDS, TokenRegistry, is_token
+from swarmd.http import web
 
 # Clients can cause one of these lines per request, so most are left out.
 log = logging.getLogger("discovery.requests")

@@ -11,8 +11,6 @@ import logging
 from collections.abc import Callable
 from urllib.parse import unquote
 
-from aiohttp import web
-
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import InvariantViolation, SwarmError
@@ -43,6 +41,7 @@ from swarmd.faces.engineapi.routes import (
     tokens,
 )
 from swarmd.faces.engineapi.routes.engine import is_engine_path, missing_text
+from swarmd.http import web
 from swarmd.http.relay import relay
 
 logger = logging.getLogger("engineapi")

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from typing import Any
 from urllib.parse import unquote_plus
 
-from aiohttp import web
 from multidict import CIMultiDict
 
 from swarmd.base.go.jsontext import encode
@@ -16,6 +15,7 @@ from swarmd.faces.engineapi.convert.fields import Fields, fields_of
 from swarmd.faces.engineapi.errors import Refusal, bad_request
 from swarmd.faces.engineapi.filters import parse_filters
 from swarmd.faces.engineapi.jsonbody import decode_json, media_type
+from swarmd.http import web
 from swarmd.http.filters import Filters
 from swarmd.http.ready import Heads, Ready
 from swarmd.http.relay import say_continue

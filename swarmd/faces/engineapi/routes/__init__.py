@@ -7,10 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from aiohttp import web
-
 from swarmd.faces.engineapi.call import RestCall
 from swarmd.faces.engineapi.context import Context
+from swarmd.http import web
 
 Route = Callable[[Context, RestCall], Awaitable[web.StreamResponse]]
 Table = dict[tuple[str, str], Route]

@@ -10,13 +10,12 @@ import re
 from typing import Any
 from urllib.parse import quote, unquote
 
-from aiohttp import web
-
 from swarmd.base import images
 from swarmd.faces.engineapi import registry
 from swarmd.faces.engineapi.call import RestCall
 from swarmd.faces.engineapi.context import Context
 from swarmd.faces.engineapi.errors import bad_request, unavailable
+from swarmd.http import web
 from swarmd.http.refusal import Unreachable
 
 AUTH_HEADER = "X-Registry-Auth"

@@ -9,7 +9,6 @@ from contextlib import aclosing
 from typing import Any
 from urllib.parse import quote_plus
 
-from aiohttp import web
 from multidict import CIMultiDict
 
 from swarmd import api
@@ -24,6 +23,7 @@ from swarmd.faces.engineapi.errors import Refusal
 from swarmd.faces.engineapi.lookups import SERVICE, TASK, find
 from swarmd.faces.engineapi.routes import Table
 from swarmd.faces.engineapi.timestamps import go_unix_nanos
+from swarmd.http import web
 from swarmd.http.hijack import when_lost
 
 _CONTENT_TYPE_SINCE = (1, 42)
