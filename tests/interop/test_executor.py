@@ -152,9 +152,11 @@ def test_a_client_follows_the_log_of_tasks_that_come_and_go(boss: Node, engine: 
     assert boss.host is not None
     follow = ("docker", "-H", f"unix://{boss.socket}", "service", "logs", "--raw", "-f", "talks")
     reader = boss.host.popen(follow, stdout=subprocess.PIPE, text=True)
-    wait_until("it talks", lambda: reader.stdout.readline() == "here h1\n", 60)
+    output = reader.stdout
+    assert output is not None
+    wait_until("it talks", lambda: output.readline() == "here h1\n", 60)
     boss.docker("service", "scale", "--detach", "talks=2")
-    wait_until("both talk", lambda: reader.stdout.readline() == "here h2\n", 60)
+    wait_until("both talk", lambda: output.readline() == "here h2\n", 60)
     assert reader.poll() is None
     reader.kill()
 

@@ -28,6 +28,7 @@ from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Caller, Peer
 from swarmd.rpc.refusals import Refusals
 from swarmd.rpc.streams import ActiveCalls, as_generator
+from tests.harness.virtual import run_virtual
 from tests.wire.rpc_kit import Seen, call, dummy_services
 
 LOCAL = Peer("m1", "c", ("swarm-manager",), "192.0.2.1:2377", local=True)
@@ -88,6 +89,31 @@ async def test_deadline(short: str) -> None:
     with pytest.raises(DeadlineExceeded, match=r"^context deadline exceeded$"):
         await call(local({short: handler}), short, timeout=0.05)
     assert left.is_set()
+
+
+def test_each_of_several_calls_ends_at_its_own_deadline() -> None:
+    async def slow(request: Any, peer: Peer) -> Any:
+        await asyncio.sleep(7)
+        return api.HealthCheckResponse()
+
+    async def ends(begin: float, timeout: float) -> tuple[float, bool]:
+        await asyncio.sleep(begin)
+        now = asyncio.get_running_loop().time
+        begun = now()
+        try:
+            await call(caller, "Health/Check", timeout=timeout)
+        except DeadlineExceeded:
+            return round(now() - begun, 3), False
+        await asyncio.sleep(100)  # a call that has ended in time is never cancelled
+        return round(now() - begun - 100, 3), True
+
+    async def test() -> None:
+        plans = [(0, 20), (1, 5), (2, 1), (2, 1), (3, 0), (15, 6), (40, 2)]
+        found = await asyncio.gather(*(ends(*plan) for plan in plans))
+        assert found == [(min(limit, 7), limit > 7) for _, limit in plans]
+
+    caller = local({"Health/Check": slow})
+    run_virtual(test())
 
 
 async def test_a_cancelled_caller_ends_cancelled_whatever_its_deadline() -> None:
