@@ -64,6 +64,9 @@ class ChainCheck:
 
         The connections of a context share its log, so each must find only its own secrets there.
         """
+        if self._key is not None:  # later secrets are not needed
+            os.ftruncate(self._log, 0)
+            return
         size = os.lseek(self._log, 0, os.SEEK_END)
         if not size:
             return

@@ -32,9 +32,9 @@ def new_context(protocol: int, *, any_group: bool = False) -> ssl.SSLContext:
     return context
 
 
-def record_size(data: bytes | memoryview) -> int:
-    """Return the size, with its head, that the TLS record at the beginning of `data` claims.
+def record_size(data: bytes, at: int = 0) -> int:
+    """Return the size, with its head, that the TLS record at the offset `at` of `data` claims.
 
-    If the head is incomplete, the result is larger than `data`.
+    If the head is incomplete, the result is larger than the rest of `data`.
     """
-    return RECORD_HEAD_BYTES + int.from_bytes(data[3:RECORD_HEAD_BYTES])
+    return RECORD_HEAD_BYTES + int.from_bytes(data[at + 3 : at + RECORD_HEAD_BYTES])

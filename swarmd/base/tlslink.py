@@ -192,6 +192,7 @@ class TlsLink(TransportLink, abc.ABC):
         "_timer",
         "_unread",
         "handshake_cpu_seconds",
+        "records",
         "tls",
     )
 
@@ -202,6 +203,8 @@ class TlsLink(TransportLink, abc.ABC):
         self._shaken = False
         self.handshake_cpu_seconds = 0.0
         """The processor time that OpenSSL has needed for the handshake so far."""
+        self.records = 1
+        """How many TLS records the next received bytes hold, if a subclass counts them."""
         self._taken = 0  # bytes received during the handshake
         self._unread = 0  # bytes that OpenSSL sent by itself since the peer last read everything
         self._error: Exception | None = None
@@ -223,9 +226,9 @@ class TlsLink(TransportLink, abc.ABC):
         """Called when the peer's first TLS message was answered; the handshake continues."""
 
     def wordless(self) -> None:
-        """Called when received bytes held nothing for the partner.
+        """Called when one of the received `records` held nothing for the partner.
 
-        They were a part of a TLS record, or a message of TLS itself, such as a key update.
+        It was incomplete, or a message of TLS itself, such as a key update.
         """
 
     @property
@@ -346,8 +349,9 @@ class TlsLink(TransportLink, abc.ABC):
         self._stop_timer()
         self._shaken, self._check = True, None
         self._flush()
-        self.hold()
         self.opened()
+        if self.partner is None:
+            self.hold()
 
     def _step(self, received: bytes) -> None:
         """Let OpenSSL continue the handshake. Raises what `do_handshake` raises."""
@@ -387,7 +391,7 @@ class TlsLink(TransportLink, abc.ABC):
             return
         if pieces:
             self.partner.send(pieces[0] if len(pieces) == 1 else b"".join(pieces))
-        elif not ended:
+        if len(pieces) < self.records and not ended:
             self.wordless()
         if self._out.pending:
             self._answer()

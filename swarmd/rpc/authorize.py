@@ -37,6 +37,8 @@ def authorize(
     everybody never refuse: a caller that proves nothing becomes a `Peer` without id and roles. So a
     removed node can come back with a token, as with stock managers.
     """
+    if method.insecure and subject is None:
+        return Peer(remote_addr=remote_addr)
     gate = _Gate(method, authorizer, now)
     if not method.insecure:
         return gate.admit(subject, claims, remote_addr, method.roles)

@@ -111,7 +111,7 @@ class StrangerWork(Budget):
         self._more = more
 
     def spend(self, now: float, amount: float = 1) -> bool:
-        """Count `amount` frames.
+        """Count `amount` frames or TLS records. Time gives nothing back, so `now` is not used.
 
         Returns False when the connection has to end, because of too many.
         """

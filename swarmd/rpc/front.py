@@ -56,6 +56,8 @@ _DELAYED = metrics.gauge(
 )
 # The first byte of a TLS record: change of cipher, alert, handshake or data.
 _RECORD_KINDS = range(20, 24)
+# So many TLS records that have arrived together are read in one step, and answered in one write.
+RECORDS_AT_ONCE = 8
 
 
 class Limits(Struct, frozen=True):
@@ -444,40 +446,41 @@ class Visitor(TlsLink):
 
     def _read(self, received: bytes) -> None:
         """Process the frames that had to wait, then `received`, as far as the turn lasts."""
-        turns, data = self._front.turns, memoryview(received)
+        turns, at, end = self._front.turns, 0, len(received)
         while not self.closing:
             line = self.line
             calls = 0 if line is None else len(line.calls)
             if line is not None and line.behind:
                 line.send(b"")
-            elif data:
-                data = data[self._read_record(data) :]
+            elif at < end:
+                at = self._read_records(received, at)
             if (line := self.line) is not None and len(line.calls) != calls:
                 turns.count_calls(len(line.calls) - calls)
-            if not data and (line is None or not line.behind):
+            if at == end and (line is None or not line.behind):
                 return
             if not turns.has_time():
-                self._wait(bytes(data))
+                self._wait(received[at:])
                 return
 
-    def _read_record(self, data: memoryview) -> int:
-        """Process the first TLS record of `data`, or keep it until it is whole. Returns its size.
+    def _read_records(self, data: bytes, begin: int) -> int:
+        """Process a few whole TLS records of `data` from `begin` on. Returns where they end.
 
-        One at a time, so that `wordless` hears of each message of TLS itself.
+        A record that is not whole yet is kept. Records are counted, so that `wordless` hears of
+        each message of TLS itself.
         """
-        # Bytes that are no record go to TLS as they are, which refuses them.
-        size = min(record_size(data), RECORD_BYTES_MAX) if data[0] in _RECORD_KINDS else len(data)
-        record = bytes(data[:size])
-        if self.work is not None and not self.work.spend(asyncio.get_running_loop().time()):
+        end, count = _whole_records(data, begin, 1 if self.contexts is None else RECORDS_AT_ONCE)
+        if self.work is not None and not self.work.spend(0.0, count or 1):
             self.drop("too many TLS records without a certificate")
-        elif len(record) < size:
-            self.rest = record
+        elif not count:
+            self.rest = data[begin:]
+            return len(data)
         else:
+            records, self.records = data[begin:end], count if self.shaken else 1
             if self.contexts is None:
                 self.contexts = self._front.contexts()
-                self.use(self.contexts.for_hello(record), server_side=True)
-            super().data_received(record)
-        return size
+                self.use(self.contexts.for_hello(records), server_side=True)
+            super().data_received(records)
+        return end
 
     def _wait(self, data: bytes) -> None:
         """Read nothing more until the next turn, which goes on with `data`."""
@@ -526,6 +529,23 @@ class Visitor(TlsLink):
         `error` is the reason, if there was an error.
         """
         self._front.gone(self, error)
+
+
+def _whole_records(data: bytes, begin: int, count_max: int) -> tuple[int, int]:
+    """Return the end and the number of the first whole TLS records in `data` from `begin` on.
+
+    Together they are no larger than the largest record. Bytes that are no record, or claim to be a
+    larger one, count as one: TLS refuses them.
+    """
+    end, count = begin, 0
+    while count < count_max and end < len(data):
+        size = len(data) - end
+        if data[end] in _RECORD_KINDS:
+            size = min(record_size(data, end), RECORD_BYTES_MAX)
+        if end + size > len(data) or (count and end + size - begin > RECORD_BYTES_MAX):
+            break
+        end, count = end + size, count + 1
+    return end, count
 
 
 def _why(error: Exception) -> str:

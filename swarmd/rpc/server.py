@@ -293,7 +293,7 @@ class _Handlers:
 
     def _unary(self, bound: Bound) -> Answer:
         method, handler, proxy = bound.method, bound.handler, self._proxy
-        seconds = _SECONDS.labels(method.short)
+        seconds, monotonic = _SECONDS.labels(method.short), self._server.clock.monotonic
 
         async def answer(call: ServerCall, peer: Peer) -> None:
             request = await self._request(method, call)
@@ -306,8 +306,11 @@ class _Handlers:
             call.answer(response.SerializeToString())
 
         async def serve(call: ServerCall) -> None:
-            with seconds.time():
+            begun = monotonic()
+            try:
                 await self._pass(method, call, answer)
+            finally:
+                seconds.observe(monotonic() - begun)
 
         return serve
 

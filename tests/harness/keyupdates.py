@@ -31,6 +31,7 @@ class Stubborn:
             getattr(lib, name).restype = ctypes.c_void_p
         self._socket = socket.socket()
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket.settimeout(5)
         self._socket.connect(("127.0.0.1", port))
         self._socket.setblocking(True)
@@ -50,6 +51,12 @@ class Stubborn:
             self._lib.SSL_key_update(self._ssl, 1)
             if self._lib.SSL_do_handshake(self._ssl) != 1:
                 return
+
+    def ask_between(self, data: bytes) -> None:
+        """Send `data` twice, with one request for new keys between."""
+        assert self._lib.SSL_write(self._ssl, data, len(data)) == len(data)
+        assert self._lib.SSL_key_update(self._ssl, 1) == 1
+        assert self._lib.SSL_write(self._ssl, data, len(data)) == len(data)
 
     def close(self) -> None:
         """Close the connection."""

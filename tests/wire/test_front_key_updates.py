@@ -13,7 +13,7 @@ import pytest
 
 from swarmd.base import tlslink as link
 from swarmd.rpc.crowd import StrangerWork, connection_work
-from swarmd.rpc.front import Visitor
+from swarmd.rpc.front import RECORDS_AT_ONCE, Visitor, _whole_records
 from swarmd.rpc.http2 import wire
 from tests.harness.keyupdates import Stubborn, needs_library
 from tests.harness.waiting import eventually
@@ -75,7 +75,41 @@ async def test_the_first_key_update_of_a_worker_or_stranger_ends_the_connection(
         client.close()
         await eventually(lambda: not len(server.registry))
     assert "a TLS message without data" in caplog.text
-    assert len(wordless) == 1, "those that came with it are not even decrypted"
+    assert len(wordless) == 1, "no more records are read after those that held it"
+
+
+@needs_library
+async def test_a_key_update_between_data_is_noticed(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO)
+    async with serving(dummy_services([]), Root().issue(role="swarm-manager")) as server:
+        client = await asyncio.to_thread(Stubborn, server.port, HELLO)
+        await eventually(lambda: len(server.registry) == 1)
+        # The server's loop stands still meanwhile, so it gets the three records together.
+        client.ask_between(wire.frame(wire.PING, 0, 0, bytes(8)))
+        await eventually(lambda: not len(server.registry))
+        client.close()
+    assert "a TLS message without data" in caplog.text
+
+
+def record(size: int) -> bytes:
+    return b"\x17\x03\x03" + size.to_bytes(2) + bytes(size)
+
+
+@pytest.mark.parametrize(
+    ("data", "end", "count"),
+    [
+        (record(5) * 2, 20, 2),
+        (record(5) * (RECORDS_AT_ONCE + 1), 10 * RECORDS_AT_ONCE, RECORDS_AT_ONCE),
+        (record(5) + record(5)[:3], 10, 1),
+        (record(5)[:-1], 0, 0),
+        (record(9995) * 2, 10_000, 1),
+        (record(5) + b"GET /", 15, 2),
+        (record(0xFFFF), link.RECORD_BYTES_MAX, 1),
+    ],
+    ids=["two", "many", "half a head", "not whole", "large", "no record", "too large"],
+)
+def test_a_few_whole_records_are_read_at_once(data: bytes, end: int, count: int) -> None:
+    assert _whole_records(b"xx" + data, 2, RECORDS_AT_ONCE) == (2 + end, count)
 
 
 async def test_records_that_come_with_the_end_of_the_handshake_are_counted(
@@ -101,7 +135,7 @@ async def test_records_that_come_with_the_end_of_the_handshake_are_counted(
         for byte in wire.PREFACE:
             tls.write(bytes([byte]))
         writer.write(sent.read())
-        await eventually(lambda: len(counted) > before + len(wire.PREFACE))
+        await eventually(lambda: sum(counted[before:]) > len(wire.PREFACE))
         writer.close()
 
 

@@ -86,7 +86,7 @@ class Verified(Struct, frozen=True):
 
 def to_pem(certificate: x509.Certificate) -> bytes:
     """One certificate as PEM."""
-    return pem.encode(pem.PemBlock(pem.CERTIFICATE, certificate.public_bytes(Encoding.DER)))
+    return certificate.public_bytes(Encoding.PEM)
 
 
 def parse(text: bytes) -> list[x509.Certificate]:

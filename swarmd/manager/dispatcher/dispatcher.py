@@ -286,11 +286,12 @@ class Dispatcher:
     def _message(self, node_id: str, session_id: str) -> api.SessionMessage:
         view = self._store.view()
         cluster = view.cluster()
-        message = api.SessionMessage(session_id=session_id, node=view.get(api.Node, node_id))
+        message = api.SessionMessage(session_id=session_id)
+        if (node := view.get(api.Node, node_id)) is not None:
+            message.node.CopyFrom(node)  # takes half the time of the constructor
         for manager_id, addr in self._managers:
-            message.managers.add(
-                peer=api.Peer(node_id=manager_id, addr=addr), weight=manager_weight
-            )
+            peer = message.managers.add(weight=manager_weight).peer
+            peer.node_id, peer.addr = manager_id, addr
         if cluster is not None:
             message.network_bootstrap_keys.extend(cluster.network_bootstrap_keys)
             message.RootCA = cluster.root_ca.ca_cert
