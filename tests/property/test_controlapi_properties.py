@@ -42,7 +42,8 @@ def test_redaction_never_leaks_a_key(salt: bytes, rotating: bool, keys: int) -> 
         cluster.root_ca.root_rotation.ca_key = secret
         cluster.root_ca.root_rotation.cross_signed_ca_cert = b"crossed"
     before = cluster.SerializeToString(deterministic=True)
-    shown = redact.cluster(cluster)
+    shown = api.Cluster()
+    redact.copy_cluster(cluster, shown)
     assert KEY_MARK not in shown.SerializeToString()
     assert shown.root_ca.ca_cert == b"cert"
     assert shown.root_ca.HasField("root_rotation") == rotating

@@ -78,16 +78,17 @@ def _admitted_by(node: api.Node) -> str:
 
 def _cluster(new: api.Cluster, old: api.Cluster) -> Iterator[Entry]:
     time = seconds(new.meta.updated_at)
-    removed = set(new.blacklisted_certificates).difference(old.blacklisted_certificates)
-    for node_id in sorted(removed):
-        yield Entry(time, "node-remove", node_id)
-    tokens, before = new.root_ca.join_tokens, old.root_ca.join_tokens
+    if removed := new.blacklisted_certificates:
+        for node_id in sorted(set(removed).difference(old.blacklisted_certificates)):
+            yield Entry(time, "node-remove", node_id)
+    ca, old_ca = new.root_ca, old.root_ca
+    tokens, before = ca.join_tokens, old_ca.join_tokens
     for role in ("worker", "manager"):
         if getattr(tokens, role) != getattr(before, role):
             yield Entry(time, TOKEN_ROTATION, detail=role)
-    if new.root_ca.HasField("root_rotation") and not old.root_ca.HasField("root_rotation"):
+    if ca.HasField("root_rotation") and not old_ca.HasField("root_rotation"):
         yield Entry(time, "ca-rotate", detail="begun")
-    if new.root_ca.ca_cert != old.root_ca.ca_cert:
+    if ca.ca_cert != old_ca.ca_cert:
         yield Entry(time, "ca-rotate", detail="ended")
     key, key_before = _unlock_key(new), _unlock_key(old)
     if key and key_before and key != key_before:

@@ -37,15 +37,18 @@ class ClusterCalls(ObjectCalls):
     ) -> api.GetClusterResponse:
         """Return one cluster without its keys."""
         demand(request, "cluster_id")
-        cluster = self.find(api.Cluster, request.cluster_id)
-        return api.GetClusterResponse(cluster=redact.cluster(cluster))
+        response = api.GetClusterResponse()
+        redact.copy_cluster(self.find(api.Cluster, request.cluster_id), response.cluster)
+        return response
 
     async def list_clusters(
         self, request: api.ListClustersRequest, peer: object
     ) -> api.ListClustersResponse:
         """Return all clusters that match, without their keys. There is only one, named default."""
-        found = self.matching(api.Cluster, request.filters)
-        return api.ListClustersResponse(clusters=map(redact.cluster, found))
+        response = api.ListClustersResponse()
+        for cluster in self.matching(api.Cluster, request.filters):
+            redact.copy_cluster(cluster, response.clusters.add())
+        return response
 
     async def update_cluster(
         self, request: api.UpdateClusterRequest, peer: object
@@ -72,7 +75,9 @@ class ClusterCalls(ObjectCalls):
                     updated = await self.needs.committer.update(change)
             except _Moved:
                 continue
-            return api.UpdateClusterResponse(cluster=redact.cluster(updated))
+            response = api.UpdateClusterResponse()
+            redact.copy_cluster(updated, response.cluster)
+            return response
         raise Conflict
 
     async def _root_ca(self, cluster: api.Cluster, spec: api.ClusterSpec) -> api.RootCA:

@@ -265,9 +265,9 @@ async def update(context: Context, call: RestCall) -> web.StreamResponse:
     cluster_id = await context.cluster_id()
     if fields.text("Name") not in ("", "default"):
         raise bad_request(texts.SPEC_NAME)
-    spec = cluster_spec(fields)
-    spec.annotations.name = "default"
-    request = api.UpdateClusterRequest(cluster_id=cluster_id, spec=spec, rotation=rotation)
+    request = api.UpdateClusterRequest(cluster_id=cluster_id, rotation=rotation)
+    request.spec.CopyFrom(cluster_spec(fields))
+    request.spec.annotations.name = "default"
     request.cluster_version.index = version
     await context.ask("Control/UpdateCluster", request)
     return call.replies.empty()
