@@ -105,6 +105,8 @@ class Allocator(Planner):
             freed = self._ledger.strike(obj)
         else:
             freed = self._ledger.enter(obj)
+        if not (freed or self._waiting) and _keeps_attachments(event):
+            return []  # as when a node registers; its own address only matters to new networks
         if freed or isinstance(obj, api.Network):
             self._suspects.update(dict.fromkeys(self._starved))
         if isinstance(obj, api.Network):
@@ -270,6 +272,14 @@ class Allocator(Planner):
         for network in view.all(api.Network):
             self._note_network(network, there=True)
         self._stamp = view.stamp
+
+
+def _keeps_attachments(event: Event) -> bool:
+    """True for an update of a node that has the same addresses in networks as before."""
+    new, old = event.object, event.old
+    if event.action is not Action.UPDATE or not isinstance(new, api.Node):
+        return False
+    return isinstance(old, api.Node) and old.attachments == new.attachments
 
 
 def _reason(error: CannotAllocate, failures: Mapping[str, str]) -> str:
