@@ -33,6 +33,9 @@ T = TypeVar("T")
 # Seconds after a write in which entries about joining nodes are only collected. A write takes two
 # flushes, and many nodes may join at once. Any other entry ends the pause.
 PAUSE_SECONDS = 0.25
+# Minimum seconds between two writes. Their flushes slow down those of the Raft log, and a script
+# may make hundreds of changes a second.
+GAP_SECONDS = 0.05
 _OF_JOINS = ("node-join", "node-register")
 # Seconds until entries that could not be written are tried again.
 RETRY_SECONDS = 10.0
@@ -141,7 +144,8 @@ class AuditLog:
                 self._more.clear()
                 self._urgent.clear()
                 if await self._write(lane, files):
-                    await until(self._urgent, PAUSE_SECONDS)
+                    await asyncio.sleep(GAP_SECONDS)
+                    await until(self._urgent, PAUSE_SECONDS - GAP_SECONDS)
                 else:
                     await asyncio.sleep(RETRY_SECONDS)
                     self._more.set()
