@@ -111,6 +111,6 @@ def test_a_slow_client_holds_up_the_reading() -> None:
         await asyncio.sleep(1)
         assert not full.done()
         sizes = [len(message.messages) async for message in outlet.messages()]
-        assert sizes == [logs.lines_per_message_max] * 4 + [0]
+        assert sizes == [logs.lines_gathered_max] * 4 + [0]
 
     run_virtual(work())

@@ -18,7 +18,7 @@ log = logging.getLogger(__name__)
 lines_waiting_max = 256
 # Maximum lines in one message to the broker; further lines go into the next one. A line has at most
 # 16 KiB.
-lines_per_message_max = 64
+lines_gathered_max = 64
 look_seconds = 1.0
 
 
@@ -41,7 +41,7 @@ class Outlet:
         line: api.LogMessage | None
         while (line := await self._lines.get()) is not None:
             message = api.PublishLogsMessage(subscription_id=self._id, messages=[line])
-            while len(message.messages) < lines_per_message_max and not self._lines.empty():
+            while len(message.messages) < lines_gathered_max and not self._lines.empty():
                 line = self._lines.get_nowait()
                 if line is None:
                     break
