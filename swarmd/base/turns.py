@@ -48,9 +48,9 @@ class ReadingTurns:
         """Return whether the read in progress may go on in this turn."""
         return self._used + (self._monotonic() - self._begun) < TURN_SECONDS
 
-    def count_calls(self, number: int) -> None:
-        """Shorten this turn by the time that new calls of the read in progress will take."""
-        self._used += number * CALL_SECONDS
+    def count_call(self) -> None:
+        """Shorten this turn by the time that a new call will take."""
+        self._used += CALL_SECONDS
 
     def wait(self, read: Callable[[], None]) -> None:
         """Call `read` in one of the next turns. Call this when there was no time for it."""

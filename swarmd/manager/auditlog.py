@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 # Seconds after a write in which entries about joining nodes are only collected. A write takes two
-# flushes, and many nodes may join at once. Any other entry ends the pause.
+# flushes, and many nodes may join at once. Any other entry cuts the pause to `GAP_SECONDS`.
 PAUSE_SECONDS = 0.25
 # Minimum seconds between two writes. Their flushes slow down those of the Raft log, and a script
 # may make hundreds of changes a second.

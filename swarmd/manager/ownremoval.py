@@ -48,7 +48,7 @@ class OwnRemoval:
     def hear(self, raft_id: int) -> None:
         """Handle the news from the member `raft_id` that this manager was removed from the group.
 
-        Stops this manager if the news can be believed.
+        If the news can be believed, the member leaves; see docs/decisions/0036-after-a-removal.md.
         """
         is_new, raft = raft_id not in self._told, self._raft
         self._told.add(raft_id)

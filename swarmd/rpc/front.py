@@ -56,6 +56,7 @@ _DELAYED = metrics.gauge(
 )
 # The first byte of a TLS record: change of cipher, alert, handshake or data.
 _RECORD_KINDS = range(20, 24)
+_CHANGE_OF_CIPHER = 20
 # So many TLS records that have arrived together are read in one step, and answered in one write.
 RECORDS_AT_ONCE = 8
 
@@ -163,13 +164,14 @@ class Front:
         self._shaking = Places[CrowdMember](
             limits.handshakes_max, limits.handshakes_per_address_max
         )
+        in_turns = partial(replace, has_time=self.turns.has_time, count_call=self.turns.count_call)
         self._strangers = Crowd(
-            replace(STRANGER_ALLOWANCE, has_time=self.turns.has_time),
+            in_turns(STRANGER_ALLOWANCE),
             Places(limits.strangers_max, limits.strangers_per_address_max, is_idle),
             limits.strangers_bytes_max,
         )
         self._workers = Crowd(
-            replace(WORKER_ALLOWANCE, has_time=self.turns.has_time),
+            in_turns(WORKER_ALLOWANCE),
             Places(limits.workers_max, limits.per_node_max, is_idle),
             limits.workers_bytes_max,
         )
@@ -446,19 +448,15 @@ class Visitor(TlsLink):
 
     def _read(self, received: bytes) -> None:
         """Process the frames that had to wait, then `received`, as far as the turn lasts."""
-        turns, at, end = self._front.turns, 0, len(received)
+        at, end = 0, len(received)
         while not self.closing:
-            line = self.line
-            calls = 0 if line is None else len(line.calls)
-            if line is not None and line.behind:
-                line.send(b"")
+            if self.line is not None and self.line.behind:
+                self.line.send(b"")
             elif at < end:
                 at = self._read_records(received, at)
-            if (line := self.line) is not None and len(line.calls) != calls:
-                turns.count_calls(len(line.calls) - calls)
-            if at == end and (line is None or not line.behind):
+            if at == end and (self.line is None or not self.line.behind):
                 return
-            if not turns.has_time():
+            if not self._front.turns.has_time():
                 self._wait(received[at:])
                 return
 
@@ -468,7 +466,9 @@ class Visitor(TlsLink):
         A record that is not whole yet is kept. Records are counted, so that `wordless` hears of
         each message of TLS itself.
         """
-        end, count = _whole_records(data, begin, 1 if self.contexts is None else RECORDS_AT_ONCE)
+        # Nothing may come with the end of the handshake, where it would not be counted.
+        shaking_max = 2 if data[begin] == _CHANGE_OF_CIPHER else 1
+        end, count = _whole_records(data, begin, RECORDS_AT_ONCE if self.shaken else shaking_max)
         if self.work is not None and not self.work.spend(0.0, count or 1):
             self.drop("too many TLS records without a certificate")
         elif not count:

@@ -24,14 +24,19 @@ class Stubborn:
     It calls OpenSSL directly, because Python's `ssl` has no function for this.
     """
 
-    def __init__(self, port: int, greeting: bytes, certificate: Path | None = None) -> None:
-        """`certificate`: a PEM file with the client's certificate and key."""
+    def __init__(
+        self, port: int, greeting: bytes, certificate: Path | None = None, *, corked: bool = False
+    ) -> None:
+        """`certificate`: a PEM file with the client's certificate and key.
+
+        `corked`: the kernel holds back what is sent for up to 0.2 s, or until `ask_between`.
+        """
         lib = self._lib = ctypes.CDLL(LIBRARY)
         for name in ("SSL_CTX_new", "TLS_client_method", "SSL_new"):
             getattr(lib, name).restype = ctypes.c_void_p
         self._socket = socket.socket()
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, corked)
         self._socket.settimeout(5)
         self._socket.connect(("127.0.0.1", port))
         self._socket.setblocking(True)
@@ -53,10 +58,12 @@ class Stubborn:
                 return
 
     def ask_between(self, data: bytes) -> None:
-        """Send `data` twice, with one request for new keys between."""
+        """Send `data` twice, with one request for new keys between, all in one packet."""
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, True)
         assert self._lib.SSL_write(self._ssl, data, len(data)) == len(data)
         assert self._lib.SSL_key_update(self._ssl, 1) == 1
         assert self._lib.SSL_write(self._ssl, data, len(data)) == len(data)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, False)
 
     def close(self) -> None:
         """Close the connection."""

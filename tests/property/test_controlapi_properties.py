@@ -38,6 +38,7 @@ def test_redaction_never_leaks_a_key(salt: bytes, rotating: bool, keys: int) -> 
         network_bootstrap_keys=[key] * keys,
     )
     cluster.spec.ca_config.signing_ca_key = secret
+    cluster.blacklisted_certificates["gone"].expiry.seconds = 5
     if rotating:
         cluster.root_ca.root_rotation.ca_key = secret
         cluster.root_ca.root_rotation.cross_signed_ca_cert = b"crossed"
@@ -46,6 +47,7 @@ def test_redaction_never_leaks_a_key(salt: bytes, rotating: bool, keys: int) -> 
     redact.copy_cluster(cluster, shown)
     assert KEY_MARK not in shown.SerializeToString()
     assert shown.root_ca.ca_cert == b"cert"
+    assert shown.blacklisted_certificates == cluster.blacklisted_certificates
     assert shown.root_ca.HasField("root_rotation") == rotating
     assert cluster.SerializeToString(deterministic=True) == before
 

@@ -580,6 +580,21 @@ class TestNodes:
         lab.settle()
         assert lab.addresses("n2") == {"ingress": ["10.0.0.3/24"]}
 
+    @pytest.mark.parametrize("why", ["", "a network waits", "attachments changed"])
+    def test_a_new_address_of_a_node_alone_needs_no_plan(self, lab: Lab, why: str) -> None:
+        lab.settle()
+        if why == "a network waits":
+            lab.network("new")
+        node = lab.store.view().get(api.Node, "n1")
+        assert node is not None
+        draft = edit(node)
+        draft.status.addr = "192.0.2.7"
+        if why == "attachments changed":
+            draft.attachments.add()
+        lab.woken = False
+        lab.change(lambda tx: tx.update(draft))
+        assert lab.woken == bool(why)
+
     def test_status_updates_of_nodes_are_not_looked_at(self, lab: Lab) -> None:
         keys: list[object] = []
         view = lab.store.view

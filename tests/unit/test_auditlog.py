@@ -125,6 +125,21 @@ async def test_joins_after_a_write_wait_for_a_reader_or_another_entry(
     assert actions == ["first", "node-join", "node-register", "token-rotate"]
 
 
+async def test_entries_right_after_a_write_wait_for_the_next_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(auditlog, "GAP_SECONDS", 3600.0)
+    async with following(tmp_path / "audit", World()) as audit:
+        audit.note("first", "")
+        await eventually(lambda: not audit._pending)
+        audit.note("token-rotate", "")
+        for _ in range(20):
+            assert audit._lane is not None
+            await audit._lane.run(lambda: None)  # a write that has begun is over after this
+        assert len(audit._pending) == 1
+    assert len(shown(tmp_path / "audit")) == 2
+
+
 async def test_the_first_manager_needed_no_token(tmp_path: Path) -> None:
     world = World()
     first = first_node("m1", api.NodeSpec.Availability.ACTIVE, 4789)

@@ -40,6 +40,7 @@ class Raft:
     def __init__(self) -> None:
         self.membership = self
         self.removed = False
+        self.told = False  # of its removal, by its leader
         self.lead: object | None = None
         self._listeners: list[Callable[[], None]] = []
 
@@ -51,7 +52,7 @@ class Raft:
 
     @property
     def leaving(self) -> bool:
-        return self.removed
+        return self.removed or self.told
 
     def is_removed(self, raft_id: int) -> bool:
         return raft_id == self.id and self.removed
@@ -126,7 +127,10 @@ def told(role: api.NodeRole, desired: api.NodeRole) -> api.Node:
     return api.Node(id="n1", role=role, spec=api.NodeSpec(desired_role=desired))
 
 
-def test_a_removed_member_that_goes_on_ends_when_its_node_is_promoted_again(tmp_path: Path) -> None:
+@pytest.mark.parametrize("how", ["removed", "told"])
+def test_a_removed_member_that_goes_on_ends_when_its_node_is_promoted_again(
+    tmp_path: Path, how: str
+) -> None:
     async def main() -> None:
         raft: Any = Raft()
         node = Kit(tmp_path, MANAGER_ROLE).node
@@ -134,7 +138,7 @@ def test_a_removed_member_that_goes_on_ends_when_its_node_is_promoted_again(tmp_
         node.on_node(told(MANAGER, MANAGER))
         await asyncio.sleep(100)
         node.on_node(told(MANAGER, WORKER))
-        raft.removed = True
+        setattr(raft, how, True)
         raft.change()
         await asyncio.sleep(100)
         assert not ending.done()
@@ -148,7 +152,10 @@ def test_a_removed_member_that_goes_on_ends_when_its_node_is_promoted_again(tmp_
     run_virtual(main())
 
 
-def test_a_member_takes_a_workers_certificate_only_after_its_removal(tmp_path: Path) -> None:
+@pytest.mark.parametrize("how", ["removed", "told"])
+def test_a_member_takes_a_workers_certificate_only_after_its_removal(
+    tmp_path: Path, how: str
+) -> None:
     """The manager of a forced cluster issues such certificates to members of a healthy majority."""
     kit, raft = Kit(tmp_path, MANAGER_ROLE), Raft()
     manager: Any = SimpleNamespace(raft=raft, note_renewal=lambda: None)
@@ -162,7 +169,7 @@ def test_a_member_takes_a_workers_certificate_only_after_its_removal(tmp_path: P
             await kit.renewing(lambda: kit.node.on_node(told(WORKER, WORKER)))
             assert kit.role == kit.keys.identity().role == MANAGER_ROLE
             assert 1 < kit.asked < 20, "asked again, with pauses"
-            raft.removed = True
+            setattr(raft, how, True)
             await kit.renewing(raft.change)
             assert kit.role == kit.keys.identity().role == WORKER_ROLE
 

@@ -514,6 +514,24 @@ async def test_a_member_that_only_its_leader_told_of_its_removal_still_votes(gro
             await four.task
 
 
+@pytest.mark.parametrize("at_once", [False, True])
+async def test_a_told_member_stops_when_most_others_know_or_at_once(
+    group: Group, at_once: bool
+) -> None:
+    """Of two members the other one is all the others. Of three it is not."""
+    one = await group.found("a")
+    await eventually(one.node.is_leader)
+    others = [await group.join(one, name) for name in ("bc" if at_once else "b")]
+    told, seen = others[0], list[bool]()
+    await eventually(lambda: len(told.node.members()) == 1 + len(others))
+    told.node.subscribe(lambda: seen.append(told.node.leaving))
+    told.node.report_removed(one.node.id, at_once=at_once)
+    assert seen == [True] and told.task is not None
+    assert told.node._leaving.over
+    with pytest.raises(NotMember):
+        await told.task
+
+
 async def test_a_removal_that_could_cost_the_quorum_is_refused(group: Group) -> None:
     one, two, three_ = await three(group)
     group.network.cut.add(three_.node.id)

@@ -590,13 +590,13 @@ def test_a_new_spec_makes_the_same_entry_as_an_update_and_says_that_only_it_chan
     draft = edit(stored)
     draft.spec.annotations.labels["rack"] = "1"
     usual, short = store.begin(6, 200.0), store.begin(6, 200.0)
-    assert short.update_spec("n", 5, draft.spec) == usual.update(draft)
+    assert short.update_node_spec("n", 5, draft.spec) == usual.update(draft)
     assert short.actions == usual.actions
     assert not usual.events[0].only_spec
     assert short.events == [replace(usual.events[0], only_spec=True)]
     with pytest.raises(Conflict):
-        short.update_spec("n", 5, draft.spec)
+        short.update_node_spec("n", 5, draft.spec)
     with pytest.raises(ObjectMissing):
-        short.update_spec("other", 5, draft.spec)
+        short.update_node_spec("other", 5, draft.spec)
     assert len(short.actions) == 1
     store.verify()

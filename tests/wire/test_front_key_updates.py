@@ -12,7 +12,9 @@ from pathlib import Path
 import pytest
 
 from swarmd.base import tlslink as link
+from swarmd.base.clock import SystemClock
 from swarmd.rpc.crowd import StrangerWork, connection_work
+from swarmd.rpc.dialled import open_link
 from swarmd.rpc.front import RECORDS_AT_ONCE, Visitor, _whole_records
 from swarmd.rpc.http2 import wire
 from tests.harness.keyupdates import Stubborn, needs_library
@@ -79,16 +81,19 @@ async def test_the_first_key_update_of_a_worker_or_stranger_ends_the_connection(
 
 
 @needs_library
-async def test_a_key_update_between_data_is_noticed(caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize("with_handshake", [False, True])
+async def test_a_key_update_between_data_is_noticed(
+    with_handshake: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    """All records arrive together, alone or with the end of the handshake."""
     caplog.set_level(logging.INFO)
     async with serving(dummy_services([]), Root().issue(role="swarm-manager")) as server:
-        client = await asyncio.to_thread(Stubborn, server.port, HELLO)
-        await eventually(lambda: len(server.registry) == 1)
-        # The server's loop stands still meanwhile, so it gets the three records together.
+        client = await asyncio.to_thread(Stubborn, server.port, HELLO, corked=with_handshake)
+        await eventually(lambda: with_handshake or len(server.registry) == 1)
         client.ask_between(wire.frame(wire.PING, 0, 0, bytes(8)))
-        await eventually(lambda: not len(server.registry))
+        await eventually(lambda: "a TLS message without data" in caplog.text)
+        assert not len(server.registry)
         client.close()
-    assert "a TLS message without data" in caplog.text
 
 
 def record(size: int) -> bytes:
@@ -153,3 +158,12 @@ async def test_a_handshake_in_tiny_pieces_is_counted() -> None:
         link.data_received(b"\x16")
         assert link.dropped == "too many TLS records without a certificate"
         writer.close()
+
+
+async def test_a_connection_reads_nothing_before_it_has_a_partner() -> None:
+    root = Root()
+    async with serving(dummy_services([]), root.issue(role="swarm-manager")) as server:
+        addr = f"127.0.0.1:{server.port}"
+        opened = await open_link(addr, root.issue("w1"), "swarm-manager", SystemClock())
+        assert opened._transport is not None and not opened._transport.is_reading()
+        opened.abort()

@@ -134,8 +134,9 @@ async def test_other_work_goes_on_between_the_frames_of_one_record(
     assert max(Counter(number for number, _ in read_in).values()) <= 2
 
 
+@pytest.mark.parametrize("one_record", [False, True])
 async def test_calls_that_arrive_together_begin_in_several_iterations(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, one_record: bool
 ) -> None:
     monkeypatch.setattr(turns, "TURN_SECONDS", 60.0)
     monkeypatch.setattr(turns, "CALL_SECONDS", 6.0)  # ten calls each time
@@ -155,7 +156,7 @@ async def test_calls_that_arrive_together_begin_in_several_iterations(
     ]
     services = dummy_services([], {"Dispatcher/Assignments": note})
     async with serving(services, root.issue(role="swarm-manager")) as server:
-        pieces = [HELLO, *calls]
+        pieces = [HELLO, b"".join(calls)] if one_record else [HELLO, *calls]
         writer, data = await connect(server.port, root.issue("w1"), tmp_path / "w1", pieces)
         writer.write(data)
         await eventually(lambda: len(begun) == len(calls))

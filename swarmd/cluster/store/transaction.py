@@ -180,7 +180,7 @@ class Transaction(View):
         self.events.append(Event(Action.UPDATE, copy, old))
         return copy
 
-    def update_spec(self, node_id: str, version: int, spec: api.NodeSpec) -> api.Node:
+    def update_node_spec(self, node_id: str, version: int, spec: api.NodeSpec) -> api.Node:
         """Replace the spec of a node, and return the new object. Faster than `edit` and `update`.
 
         Raises ObjectMissing, and Conflict if `version` is not the node's.
@@ -305,7 +305,7 @@ class Transaction(View):
     def _set_meta(self, obj: Any, old: Any | None) -> None:
         """Write version and times into the metadata of `obj`, in a leader's transaction.
 
-        `old` is the object that it replaces. If it is None, `obj` keeps its time of creation.
+        The time of creation is that of `old`, which `obj` replaces, or else its own, or now.
         """
         if self.version is None:
             return

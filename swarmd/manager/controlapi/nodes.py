@@ -53,7 +53,7 @@ class NodeCalls(ObjectCalls):
             stored = find(tx, api.Node, id)
             if spec.desired_role == _WORKER and stored.spec.desired_role == _MANAGER:
                 self._check_demotion(tx, stored)
-            return tx.update_spec(id, request.node_version.index, spec)
+            return tx.update_node_spec(id, request.node_version.index, spec)
 
         with self.needs.asking(id, peer):
             node = await self.needs.committer.update(change)

@@ -50,6 +50,8 @@ class Allowance(Struct, frozen=True):
     """
     has_time: Callable[[], bool] | None = None
     """Returns whether the next frame may be read now. If not, it waits (`Endpoint.behind`)."""
+    count_call: Callable[[], None] | None = None
+    """Called when a call begins a task, whose time `has_time` cannot see yet."""
     untaken_bytes_max: int = UNTAKEN_BYTES_MAX
     """Maximum bytes of answers that wait for a client which does not read.
 

@@ -197,6 +197,8 @@ class ServerConnection(PlainEnd[ServerEndpoint]):
         answer = self._handlers.find(request.path)
         call = ServerCall(request, stream, self._connection, self, self._loop)
         self.calls.add(call)
+        if self.allowance.count_call is not None:
+            self.allowance.count_call()
         call.task = self._handlers.spawn(answer(call), "rpc-call")
         call.task.add_done_callback(lambda _: self._done(call))
         return call
