@@ -34,13 +34,18 @@ def parse(kind: type[M], raw: bytes, fields_max: int | None = None) -> M:
     """
     try:
         return kind.FromString(raw)
-    except DecodeError:
-        try:
-            mended = _Mender(fields_max).message(kind.DESCRIPTOR, raw, 0)
-        except ValueError:  # broken in another way, or more fields than allowed
-            mended = None
-        if mended is None or mended == raw:
-            raise
+    except DecodeError as error:
+        return parse_mended(kind, raw, fields_max, error)
+
+
+def parse_mended(kind: type[M], raw: bytes, fields_max: int | None, error: DecodeError) -> M:
+    """The second half of `parse`, after `kind.FromString` has raised `error`."""
+    try:
+        mended = _Mender(fields_max).message(kind.DESCRIPTOR, raw, 0)
+    except ValueError:  # broken in another way, or more fields than allowed
+        raise error from None
+    if mended == raw:
+        raise error
     return kind.FromString(mended)
 
 

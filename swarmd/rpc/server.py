@@ -45,7 +45,7 @@ _CALLS = metrics.counter("rpc_calls", "Calls answered on the manager port", "met
 _SECONDS = metrics.histogram("rpc_unary_seconds", "Time to answer one unary call", "method")
 _BYE = "transport is closing"
 # Only one message larger than this is read in each iteration of the event loop. Reading the largest
-# of a worker takes some 5 ms, and it may finish hundreds of them at the same time. The same holds
+# of a worker takes up to 30 ms, and it may finish hundreds of them at the same time. The same holds
 # for messages with invalid UTF-8.
 LARGE_BYTES = 16 << 10
 # Messages of one stream that are read in one iteration of the event loop. Thousands of small ones
@@ -410,14 +410,22 @@ class _Handlers:
 
         Invalid UTF-8 is replaced only for callers with a certificate; others are refused.
         """
-        if len(raw) <= LARGE_BYTES:
+        if len(raw) > LARGE_BYTES:
+            await self._turn()
+        try:
+            return method.request.FromString(raw)
+        except DecodeError as error:
+            await self._turn()
+            fields_max = parsing.FIELDS_MAX if call.connection.subject is not None else 0
             try:
-                return method.request.FromString(raw)
-            except DecodeError:
-                pass
+                return parsing.parse_mended(method.request, raw, fields_max, error)
+            except DecodeError as final:
+                raise _unreadable(final) from final
+
+    async def _turn(self) -> None:
+        """Wait for an iteration of the event loop in which no other slow message is decoded."""
         async with self._large:
             await asyncio.sleep(0)
-        return _parse(method, raw, mend=call.connection.subject is not None)
 
     async def _pass(
         self,
@@ -498,12 +506,16 @@ def _origin(call: ServerCall) -> Origin:
     )
 
 
-def _parse(method: Method, raw: bytes, *, mend: bool = True) -> Any:
+def _parse(method: Method, raw: bytes) -> Any:
     try:
-        return parsing.parse(method.request, raw, parsing.FIELDS_MAX if mend else 0)
+        return parsing.parse(method.request, raw, parsing.FIELDS_MAX)
     except DecodeError as error:
-        # The code and the start of the text are those of grpc-go.
-        raise Internal(f"grpc: error unmarshalling request: {error}") from error
+        raise _unreadable(error) from error
+
+
+def _unreadable(error: DecodeError) -> Internal:
+    # The code and the start of the text are those of grpc-go.
+    return Internal(f"grpc: error unmarshalling request: {error}")
 
 
 def _unknown(path: str, served: frozenset[str]) -> str:

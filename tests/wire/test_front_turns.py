@@ -7,11 +7,15 @@ import ssl
 from collections import Counter
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
+from google.protobuf.message import DecodeError
 
 from swarmd import api
-from swarmd.base import turns
+from swarmd.base import parsing, turns
+from swarmd.base.errors import Internal
 from swarmd.rpc import server as server_module
 from swarmd.rpc.http2 import wire
 from swarmd.rpc.http2.connection import ServerEndpoint
@@ -195,6 +199,26 @@ async def test_large_or_invalid_messages_that_arrive_together_are_read_one_by_on
         await eventually(lambda: len(read_in) == len(calls))
         writer.close()
     assert len(set(read_in)) == len(calls)
+
+
+async def test_a_large_message_is_not_decoded_and_mended_in_one_iteration(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    rounds, steps = Rounds(), list[int]()
+
+    def fails(*_: object) -> None:
+        steps.append(rounds.number)
+        raise DecodeError
+
+    monkeypatch.setattr(parsing, "parse_mended", fails)
+    method: Any = SimpleNamespace(request=SimpleNamespace(FromString=fails))
+    call: Any = SimpleNamespace(connection=SimpleNamespace(subject=None))
+    async with serving(dummy_services([]), Root().issue(role="swarm-manager")) as server:
+        with pytest.raises(Internal, match="error unmarshalling request"):
+            await server._handlers._parse_in_turn(
+                method, call, bytes(server_module.LARGE_BYTES + 1)
+            )
+    assert len(set(steps)) == len(steps) == 2
 
 
 @pytest.mark.parametrize(("certified", "wanted"), [(True, ["\ufffd"]), (False, [])])
