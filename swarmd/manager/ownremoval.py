@@ -26,10 +26,9 @@ LEAVE_SECONDS = 25.0  # for the leader's answer, as for a join
 class OwnRemoval:
     """Decides whether to believe other members which say that this manager was removed.
 
-    It believes the last leader, and anybody once it knows of its removal. The member then still
-    votes for a while, because the others may not know yet. Without a leader it also believes so
-    many members that the others cannot elect one with it, and after a long time any member. Then
-    its vote helps nobody, and it stops at once.
+    It believes the last leader. Without a leader it also believes so many members that the others
+    cannot elect one with it, and after a long time any member. Once it knows of its removal, it
+    believes anybody.
     """
 
     def __init__(self, raft: RaftNode) -> None:
@@ -52,10 +51,9 @@ class OwnRemoval:
         """
         is_new, raft = raft_id not in self._told, self._raft
         self._told.add(raft_id)
-        if not raft.leaving and self._gets_no_leader():
-            raft.report_removed(raft_id, at_once=True)
-        elif raft.leaving or raft_id == self._leader:
-            raft.report_removed(raft_id)
+        if raft.leaving or raft_id == self._leader or self._gets_no_leader():
+            for one in sorted(self._told):
+                raft.report_removed(one)
         elif is_new:
             log.warning(
                 "raft member %x says that this manager was removed; its leader %x did not say so",

@@ -16,6 +16,7 @@ from swarmd.base.errors import PermissionDenied
 from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.cluster.store import Batch, Event, Store, number
 from swarmd.manager.caserver.authorizer import BETWEEN_MEMBERS
+from swarmd.rpc.authorize import REMOVED
 from swarmd.rpc.methods import Method
 from swarmd.rpc.peer import Peer
 from swarmd.rpc.server import Server
@@ -52,7 +53,7 @@ class Removals:
             self._server.check_roots()
             before, self._removed = self._removed, self._listed()
             for node_id in sorted(self._removed - before):
-                self._end(node_id, "was removed from swarm", lambda method: True)
+                self._end(node_id, REMOVED, lambda method: True)
             self._server.regroup(self._removed - before)
         if batch.restored or (api.Node in batch.kinds and any(map(_changes_role, batch.events))):
             before, self._managers = self._managers, self._stored_managers()

@@ -36,6 +36,7 @@ from swarmd.node.remotes import OBSERVATION, NoRemotes, Remotes
 from swarmd.node.renewer import Renewed, Renewer
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.rpc.address import split
+from swarmd.rpc.authorize import REMOVED
 from swarmd.rpc.peer import Caller
 from swarmd.rpc.tls import Credentials
 from swarmd.worker.agent import Agent
@@ -86,6 +87,7 @@ class Membership:
         self._own_reaches_leader = True
         self._role_changed = asyncio.Event()
         self._promoted = asyncio.Event()  # set while the cluster wants a manager here
+        self._moved_on = asyncio.Event()  # a session told that the node was promoted or removed
         self._demoted_early = False  # a worker's certificate came before the removal
         self._remotes_changed = asyncio.Event()
         self._node: api.Node | None = None
@@ -311,7 +313,7 @@ class Membership:
                 following = follow_address(manager, self._agent.reopen, self._keep_settings)
                 tasks.spawn(following, "manager-address")
                 tasks.spawn(self._come_home(manager.raft), "agent-home")
-                tasks.spawn(self._until_promoted_again(manager.raft), "manager-promoted-again")
+                tasks.spawn(self._until_moved_on(manager.raft), "manager-removed")
                 ready.set()
                 await asyncio.Event().wait()
         except* NotMember:
@@ -342,19 +344,22 @@ class Membership:
                 self._agent.reopen()
                 attempt += 1
 
-    async def _until_promoted_again(self, raft: RaftNode) -> None:
-        """Wait until this member was removed and its node promoted again; then raise `NotMember`.
+    async def _until_moved_on(self, raft: RaftNode) -> None:
+        """Wait until this member was removed, and then its node was promoted again or removed.
 
-        This stops the removed member, so that the node can join as a new one. Meanwhile the agent
-        uses another manager.
+        Raises `NotMember`, which stops the member: the others have a leader, so they need no vote
+        of it. Meanwhile the agent uses another manager. Only what a new session tells counts,
+        because the last one may have missed the demotion.
         """
-        await until_true(lambda: raft.leaving, raft.subscribe)
-        if self._chosen is None:
+        while True:
+            await until_true(lambda: raft.leaving, raft.subscribe)
+            self._moved_on.clear()
             self._agent.reopen()
-        if self._demoted_early:
-            self._renewer.renew_now()
-        await self._promoted.wait()
-        raise NotMember
+            if self._demoted_early:
+                self._renewer.renew_now()
+            await self._moved_on.wait()
+            if raft.leaving:  # otherwise it was told wrongly
+                raise NotMember
 
     async def _leave_log(self, raft: RaftNode) -> None:
         """Delete the Raft log if it contains this member's removal: a quorum has decided that.
@@ -463,6 +468,7 @@ class Membership:
         before, self._node = self._node, node
         if node.role == node.spec.desired_role == api.NodeRole.MANAGER:
             self._promoted.set()
+            self._moved_on.set()
         else:
             self._promoted.clear()
         wanted = MANAGER_ROLE if node.spec.desired_role == api.NodeRole.MANAGER else WORKER_ROLE
@@ -511,6 +517,8 @@ class Membership:
             self.remotes.observe_if_known(self._chosen, weight)
 
     def _note_refusal(self, error: SwarmError) -> None:
+        if isinstance(error, PermissionDenied) and REMOVED in error.message:
+            self._moved_on.set()
         # A certificate that is not valid now is refused, too, but that may change by itself.
         lasts = not (self.registered.is_set() or self.early or self.expired)
         if isinstance(error, PermissionDenied) and lasts and not self._identity.is_manager:

@@ -20,6 +20,8 @@ from swarmd.rpc.methods import Method
 from swarmd.rpc.peer import Authorizer, Peer
 
 _DENIED = "Permission denied: "
+REMOVED = "was removed from swarm"
+"""In the refusal of a removed node, also by stock managers."""
 
 
 def authorize(
@@ -132,7 +134,7 @@ class _Gate:
                 f"{_DENIED}remote certificate not part of OUs: {_go_list(roles)}"
             )
         if self._authorizer.is_blacklisted(subject.node_id):
-            raise PermissionDenied(f"{_DENIED}node {subject.node_id} was removed from swarm")
+            raise PermissionDenied(f"{_DENIED}node {subject.node_id} {REMOVED}")
         organization = self._authorizer.organization
         if not subject.organization or subject.organization != organization:
             raise PermissionDenied(
@@ -145,7 +147,7 @@ class _Gate:
         """Refuse a node that was removed or demoted since its certificate was issued."""
         role = self._authorizer.role_of(node_id, self._method)
         if role == "":
-            raise PermissionDenied(f"{_DENIED}node {node_id} was removed from swarm")
+            raise PermissionDenied(f"{_DENIED}node {node_id} {REMOVED}")
         if role is not None and role not in roles:
             raise PermissionDenied(f"{_DENIED}node {node_id} is not a manager any more")
 

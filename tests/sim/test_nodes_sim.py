@@ -20,6 +20,7 @@ from swarmd.node.identity import IdentityClient
 from tests.harness.nodesim.hosts import PROCESS
 from tests.harness.nodesim.story import Story, run_seed
 from tests.harness.raft_checks import first_failure
+from tests.harness.waiting import eventually
 
 SEEDS = 15
 PLANTED_SEEDS_MAX = 100
@@ -83,6 +84,44 @@ def test_a_joining_manager_finds_the_only_other_one_after_its_move(monkeypatch, 
     monkeypatch.setattr(MemberChanges, "add", add_and_die)
     monkeypatch.setattr(Story, "join", join)
     assert run_seed(0, ["join", "glance"], managers=1).tally["M2"]
+
+
+@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("missed", ["nothing", "its demotion", "its leader for 25 s"])
+def test_a_removed_member_votes_when_the_leader_dies_before_the_others_know(
+    monkeypatch, missed, seed
+):
+    """Of four managers, d is demoted. The leader loses b and c when it applies the removal."""
+    apply = RaftNode._apply_change
+    waited = []
+
+    async def demote(story):
+        network, a = story._network, story._progress.leader()
+        b, c, d = (host for host in story._world.hosts if host.manager and host is not a)
+        gone = d.manager.raft
+
+        def apply_alone(raft, *arguments):
+            apply(raft, *arguments)
+            if PROCESS.get().host is a and raft.membership.is_removed(gone.id):
+                network.cut = {(a, b), (b, a), (a, c), (c, a)}
+
+        monkeypatch.setattr(RaftNode, "_apply_change", apply_alone)
+        if missed == "its demotion":
+            network.losing.add("Dispatcher/Session")
+        elif missed != "nothing":
+            network.cut |= {(a, d), (d, a)}
+            await asyncio.sleep(25)
+        a.process.spawn(
+            story._operator.set_role(d.membership.identity.node_id, api.NodeRole.WORKER)
+        )
+        await eventually(lambda: gone.leaving)
+        a.process.kill()
+        await eventually(lambda: b.manager.raft.is_leader() or c.manager.raft.is_leader())
+        waited.append(True)
+
+    monkeypatch.setattr(Story, "demote", demote, raising=False)
+    run_seed(seed, ["glance", "demote"], managers=4)
+    assert waited
 
 
 @pytest.mark.parametrize("restart", [False, True])

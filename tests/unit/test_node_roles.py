@@ -134,7 +134,7 @@ def test_a_removed_member_that_goes_on_ends_when_its_node_is_promoted_again(
     async def main() -> None:
         raft: Any = Raft()
         node = Kit(tmp_path, MANAGER_ROLE).node
-        ending = asyncio.ensure_future(node._until_promoted_again(raft))
+        ending = asyncio.ensure_future(node._until_moved_on(raft))
         node.on_node(told(MANAGER, MANAGER))
         await asyncio.sleep(100)
         node.on_node(told(MANAGER, WORKER))
@@ -152,6 +152,28 @@ def test_a_removed_member_that_goes_on_ends_when_its_node_is_promoted_again(
     run_virtual(main())
 
 
+def test_a_removed_member_that_missed_its_demotion_goes_on_until_its_node_is_removed(
+    tmp_path: Path,
+) -> None:
+    async def main() -> None:
+        raft: Any = Raft()
+        node = Kit(tmp_path, MANAGER_ROLE).node
+        ending = asyncio.ensure_future(node._until_moved_on(raft))
+        node.on_node(told(MANAGER, MANAGER))
+        await asyncio.sleep(1)
+        raft.removed = True
+        raft.change()
+        await asyncio.sleep(1)
+        node._note_refusal(PermissionDenied("no verified chains for remote certificate"))
+        await asyncio.sleep(100)
+        assert not ending.done()
+        node._note_refusal(PermissionDenied("Permission denied: node n1 was removed from swarm"))
+        with pytest.raises(NotMember):
+            await asyncio.wait_for(ending, 1)
+
+    run_virtual(main())
+
+
 @pytest.mark.parametrize("how", ["removed", "told"])
 def test_a_member_takes_a_workers_certificate_only_after_its_removal(
     tmp_path: Path, how: str
@@ -164,7 +186,7 @@ def test_a_member_takes_a_workers_certificate_only_after_its_removal(
 
     async def main() -> None:
         async with Tasks() as tasks:
-            watch: Any = kit.node._until_promoted_again
+            watch: Any = kit.node._until_moved_on
             tasks.spawn(watch(raft), "removal")
             await kit.renewing(lambda: kit.node.on_node(told(WORKER, WORKER)))
             assert kit.role == kit.keys.identity().role == MANAGER_ROLE

@@ -35,8 +35,7 @@ class FakeRaft:
         self.lead = 0
         self.ticks = 0
         self.leaving = False
-        self.stopped = False
-        self.reported: list[int] = []
+        self.reported: set[int] = set()
         self.callbacks: list[Callable[[], None]] = []
         self.store = Store()
 
@@ -60,26 +59,25 @@ class FakeRaft:
         for callback in self.callbacks:
             callback()
 
-    def report_removed(self, peer: int, *, at_once: bool = False) -> None:
-        self.reported.append(peer)
+    def report_removed(self, peer: int) -> None:
         self.leaving = True
-        self.stopped |= at_once
+        self.reported.add(peer)
 
 
 @pytest.mark.parametrize(
-    ("leaders", "ticks", "says", "believed", "stopped"),
+    ("leaders", "ticks", "says", "believed"),
     [
-        ([LEADER], 0, LEADER, True, False),
-        ([LEADER, 0], 1, LEADER, True, False),
-        ([LEADER], 0, OTHER, False, False),
-        ([OWN], 0, OTHER, False, False),
-        ([LEADER, 0], 1, OTHER, False, False),  # the next leader is being elected
-        ([LEADER, 0], leaderless_ticks_max, OTHER, True, True),
-        ([0], leaderless_ticks_max, OTHER, True, True),
+        ([LEADER], 0, LEADER, True),
+        ([LEADER, 0], 1, LEADER, True),
+        ([LEADER], 0, OTHER, False),
+        ([OWN], 0, OTHER, False),
+        ([LEADER, 0], 1, OTHER, False),  # the next leader is being elected
+        ([LEADER, 0], leaderless_ticks_max, OTHER, True),
+        ([0], leaderless_ticks_max, OTHER, True),
     ],
 )
 def test_a_manager_with_a_leader_believes_the_leader_alone(
-    leaders: list[int], ticks: int, says: int, believed: bool, stopped: bool
+    leaders: list[int], ticks: int, says: int, believed: bool
 ) -> None:
     raft = FakeRaft()
     removal = OwnRemoval(raft)
@@ -87,7 +85,7 @@ def test_a_manager_with_a_leader_believes_the_leader_alone(
     for leader in leaders:
         raft.led_by(leader, ticks)
     removal.hear(says)
-    assert (raft.leaving, raft.stopped) == (believed, stopped)
+    assert raft.leaving == believed
     stop()
     assert not raft.callbacks
 
@@ -97,7 +95,7 @@ def test_a_manager_that_knows_of_its_removal_believes_anybody() -> None:
     raft.led_by(OWN)
     raft.leaving = True
     OwnRemoval(raft).hear(OTHER)
-    assert raft.reported == [OTHER] and not raft.stopped
+    assert raft.reported == {OTHER}
 
 
 def test_a_manager_without_a_leader_believes_those_that_it_would_need_for_one() -> None:
@@ -108,7 +106,7 @@ def test_a_manager_without_a_leader_believes_those_that_it_would_need_for_one() 
         removal.hear(LEADER)
         assert not raft.leaving, "with the third member this one has a quorum"
     removal.hear(OTHER)
-    assert raft.stopped
+    assert raft.reported == {LEADER, OTHER}
 
 
 def test_members_that_only_the_end_of_the_log_adds_count_for_the_quorum() -> None:

@@ -514,22 +514,31 @@ async def test_a_member_that_only_its_leader_told_of_its_removal_still_votes(gro
             await four.task
 
 
-@pytest.mark.parametrize("at_once", [False, True])
-async def test_a_told_member_stops_when_most_others_know_or_at_once(
-    group: Group, at_once: bool
-) -> None:
-    """Of two members the other one is all the others. Of three it is not."""
+async def test_a_told_member_stops_when_most_of_the_others_know(group: Group) -> None:
+    """Of two members, the other one is most of the others."""
     one = await group.found("a")
     await eventually(one.node.is_leader)
-    others = [await group.join(one, name) for name in ("bc" if at_once else "b")]
-    told, seen = others[0], list[bool]()
-    await eventually(lambda: len(told.node.members()) == 1 + len(others))
-    told.node.subscribe(lambda: seen.append(told.node.leaving))
-    told.node.report_removed(one.node.id, at_once=at_once)
-    assert seen == [True] and told.task is not None
-    assert told.node._leaving.over
+    two, seen = await group.join(one, "b"), list[bool]()
+    await eventually(lambda: len(two.node.members()) == 2)
+    two.node.subscribe(lambda: seen.append(two.node.leaving))
+    two.node.report_removed(one.node.id)
+    assert seen == [True] and two.task is not None
     with pytest.raises(NotMember):
-        await told.task
+        async with asyncio.timeout(10):
+            assert two.node._leaving.over
+            await two.task
+
+
+async def test_a_member_that_was_told_wrongly_stays_under_the_next_leader(group: Group) -> None:
+    one, two, three_ = await three(group)
+    await write(one, "before")
+    await eventually(lambda: all(member.config("before") for member in (two, three_)))
+    group.network.cut.add(one.node.id)
+    for member in (two, three_):
+        member.node.report_removed(one.node.id)
+        assert member.node.leaving
+    await eventually(lambda: two.node.is_leader() or three_.node.is_leader())
+    await eventually(lambda: not (two.node.leaving or three_.node.leaving))
 
 
 async def test_a_removal_that_could_cost_the_quorum_is_refused(group: Group) -> None:

@@ -60,7 +60,7 @@ class Leaving:
 
     Until most of the others know of its removal they may need its vote, and it may be the only
     member that knows. A removed leader keeps leading and tells them. A removed follower answers
-    requests for votes; it is stopped earlier when its node becomes a worker, or a manager again.
+    requests for votes; it is stopped earlier when its node gets a role or is removed.
     """
 
     def __init__(self) -> None:

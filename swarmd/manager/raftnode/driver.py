@@ -96,7 +96,7 @@ class RaftNode:
         self._raw: RawNode | None = None
         self._term = 0
         self._commit = 0
-        self._applied = 0
+        self._applied = self._applied_term = 0
         self._lead = NONE
         self._role = Role.FOLLOWER
         self._signalled = False
@@ -286,13 +286,12 @@ class RaftNode:
         self._core().report_snapshot(raft_id, ok)
         self._wake.set()
 
-    def report_removed(self, peer: int, *, at_once: bool = False) -> None:
+    def report_removed(self, peer: int) -> None:
         """Note that `peer` answered that this member was removed; it may never see that entry.
 
-        `run` ends with `NotMember` when `Leaving` allows it, or `at_once`.
+        `run` ends with `NotMember` when `Leaving` allows it.
         """
-        self._leaving.hear(peer, [m.raft_id for m in self._members.all() if m.raft_id != self.id])
-        self._leaving.over |= at_once
+        self._leaving.hear(peer, self._members.known_ids() - {self.id})
         self._listeners.call()
         self._wake.set()
 
@@ -504,6 +503,9 @@ class RaftNode:
         elif entry.Type == raftpb.EntryNormal and entry.Data:
             self._apply_request(entry)
         self._applied = entry.Index
+        is_first, self._applied_term = entry.Term > self._applied_term, entry.Term
+        if self._leaving.begun and is_first and not self._members.is_removed(self.id):
+            self._leaving = Leaving()  # the group goes on with this member: it was told wrongly
         leads = self._role is Role.LEADER and not self._leaving.begun
         if leads and not self._signalled and entry.Term == self._term:
             log.info("raft: %x leads at term %d", self.id, self._term)
