@@ -84,6 +84,7 @@ class Membership:
         self._newest, self._former = keys.identity(), Former(state)
         self._chosen: Remote | None = None
         self._in_session = False
+        self._dialled_leaving = False  # the session was begun after this member knew of its removal
         self._own_reaches_leader = True
         self._role_changed = asyncio.Event()
         self._promoted = asyncio.Event()  # set while the cluster wants a manager here
@@ -261,7 +262,9 @@ class Membership:
         promoted again, and joins as a new member: immediately if a manager says so, otherwise after
         the time that stock nodes wait.
         """
-        self._promoted.clear()
+        if not self._moved_on.is_set():  # otherwise a new session has just told the role
+            self._promoted.clear()
+        self._moved_on.clear()
         if self._demoted_early:
             self._renewer.renew_now()
         async with Tasks() as tasks:
@@ -433,6 +436,7 @@ class Membership:
     # Used by the agent
 
     async def _connect(self) -> Caller:
+        self._dialled_leaving = self.manager is not None and self.manager.raft.leaving
         own, mine = self._own_manager(), (self._identity.node_id,)
         others = [remote for remote in self.remotes.all() if remote.node_id not in mine]
         if own is not None and (self._own_reaches_leader or not others):
@@ -468,7 +472,8 @@ class Membership:
         before, self._node = self._node, node
         if node.role == node.spec.desired_role == api.NodeRole.MANAGER:
             self._promoted.set()
-            self._moved_on.set()
+            if self._dialled_leaving:
+                self._moved_on.set()
         else:
             self._promoted.clear()
         wanted = MANAGER_ROLE if node.spec.desired_role == api.NodeRole.MANAGER else WORKER_ROLE

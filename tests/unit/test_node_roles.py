@@ -25,6 +25,7 @@ from swarmd.node.identity import Granted
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
 from swarmd.node.outfit import Outfit
+from swarmd.node.remotes import NoRemotes
 from swarmd.node.statedir import NodeSettings, StateDir
 from tests.harness.ca_kit import NOW, World
 from tests.harness.virtual import LoopClock, run_virtual
@@ -133,7 +134,8 @@ def test_a_removed_member_that_goes_on_ends_when_its_node_is_promoted_again(
 ) -> None:
     async def main() -> None:
         raft: Any = Raft()
-        node = Kit(tmp_path, MANAGER_ROLE).node
+        node: Any = Kit(tmp_path, MANAGER_ROLE).node
+        node.manager = SimpleNamespace(raft=raft, note_renewal=lambda: None)
         ending = asyncio.ensure_future(node._until_moved_on(raft))
         node.on_node(told(MANAGER, MANAGER))
         await asyncio.sleep(100)
@@ -142,12 +144,18 @@ def test_a_removed_member_that_goes_on_ends_when_its_node_is_promoted_again(
         raft.change()
         await asyncio.sleep(100)
         assert not ending.done()
+        node.on_node(told(MANAGER, MANAGER))
+        await asyncio.sleep(100)
+        assert not ending.done(), "a late message of a session from before the removal"
+        with pytest.raises(NoRemotes):
+            await node._connect()
         node.on_node(told(WORKER, MANAGER))
         await asyncio.sleep(100)
         assert not ending.done(), "managers would not take it in yet"
         node.on_node(told(MANAGER, MANAGER))
         with pytest.raises(NotMember):
             await ending
+        await asyncio.wait_for(node._after_removal(), 1)
 
     run_virtual(main())
 
