@@ -43,7 +43,7 @@ def _ask(call: Call, after: int) -> dict[str, Any]:
 def _verify(call: Call, found: dict[str, Any]) -> None:
     """Print that the audit log is complete and unchanged, or raise CliError with its problems.
 
-    Also prints the last entry's hash, which covers the whole log.
+    Also prints the last entry's hash, which covers the whole log, and warns of gaps.
     """
     if found["Problems"]:
         raise CliError("The audit log was changed:\n" + "\n".join(found["Problems"]))
@@ -53,6 +53,13 @@ def _verify(call: Call, found: dict[str, Any]) -> None:
         return
     call.say(f"{len(entries)} entries since {entries[0]['Time']}, none changed or missing.")
     call.say(f"Entry {entries[-1]['Number']} has the hash {entries[-1]['Hash']}")
+    call.out.flush()
+    for entry in entries:
+        if entry["Action"] == "log-gap":
+            call.warn(
+                f"WARNING: this manager may have missed changes before {entry['Time']} "
+                f"(entry {entry['Number']}): ask another manager for them"
+            )
 
 
 def _warn(call: Call, problems: list[str]) -> None:

@@ -19,7 +19,7 @@ from swarmd import api
 from swarmd.base.aio import Lane, until
 from swarmd.base.clock import Clock, SystemClock
 from swarmd.base.errors import Unavailable
-from swarmd.cluster.audit import OK, Entry, Kept
+from swarmd.cluster.audit import GAP, OK, Entry, Kept
 from swarmd.cluster.audit.changes import entries_of
 from swarmd.cluster.store import Action, Batch, Event, Store
 from swarmd.manager.auditfiles import AuditFiles
@@ -29,6 +29,7 @@ from swarmd.rpc.peer import Peer
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
+_Callers = dict[str, tuple[Peer, ...]]  # by the id of the object that they change
 
 # Seconds after a write in which entries about joining nodes are only collected. A write takes two
 # flushes, and many nodes may join at once. Any other entry cuts the pause to `GAP_SECONDS`.
@@ -52,18 +53,28 @@ class _Asking(Struct):
     A generator would be shorter, but costs every change of a node several times as much.
     """
 
-    callers: dict[str, list[Peer]]
+    callers: _Callers
     object_id: str
     peer: Peer
 
     def __enter__(self) -> None:
-        self.callers.setdefault(self.object_id, []).append(self.peer)
+        self.callers[self.object_id] = (*self.callers.get(self.object_id, ()), self.peer)
 
     def __exit__(self, *raised: object) -> None:
-        listed = self.callers[self.object_id]
-        listed.remove(self.peer)
-        if not listed:
-            del self.callers[self.object_id]
+        listed = self.callers.pop(self.object_id)
+        if len(listed) > 1:
+            at = listed.index(self.peer)
+            self.callers[self.object_id] = listed[:at] + listed[at + 1 :]
+
+
+class _Heard(Struct):
+    """A change of the store, and what was known when it was made."""
+
+    batch: Batch
+    index: int  # of its Raft entry
+    time: float
+    callers: _Callers
+    started: bool
 
 
 class AuditLog:
@@ -75,29 +86,34 @@ class AuditLog:
         store: Store,
         applied: Callable[[], int] = lambda: 0,
         clock: Clock | None = None,
+        started: Callable[[], bool] = lambda: True,
     ) -> None:
         """`directory`: where the log is; None for no log.
 
         `applied` returns the index of the last Raft entry that was applied to the store; while an
-        entry is being applied, the index of the entry before it.
+        entry is being applied, the index of the entry before it. `started` returns False while the
+        member loads its own snapshot.
         """
         self._files = AuditFiles(directory) if directory is not None else None
         self._store = store
         self._applied = applied
+        self._started = started
         self._clock = clock or SystemClock()
         self._lane: Lane | None = None  # while the log is open
         self._followed = 0  # index of the last Raft entry that caused entries here
+        self._heard: list[_Heard] = []  # changes whose entries are not made yet
         self._pending: list[Entry] = []
         self._written = 0  # number of the last line that is not pending any more
         self._more = asyncio.Event()
         self._urgent = asyncio.Event()
-        self._asking: dict[str, list[Peer]] = {}
+        self._asking: _Callers = {}
         self._joins = EntryRate(joins_burst, JOIN_SECONDS)
 
     def note(
         self, action: str, detail: str, *, node: str = "", address: str = "", result: str = OK
     ) -> None:
         """Add an entry for an event that changes nothing in the store, such as a refused join."""
+        self._make_entries()
         now = self._clock.now()
         self._add(Entry(now, action, node, detail, address=address, result=result))
 
@@ -151,6 +167,7 @@ class AuditLog:
                     self._more.set()
         finally:
             unsubscribe()
+            self._make_entries()
             self._lane = None
             lane.close()  # a write that has begun is finished, another one is dropped
             self._forget_written(files)
@@ -173,19 +190,36 @@ class AuditLog:
         self._written = files.last.number
 
     def _hear(self, batch: Batch) -> None:
-        if batch.restored and any(map(_is_first_state, batch.events)):
-            if self._is_new():
-                # This manager joined, or was upgraded: earlier changes are not known here.
-                self.note("log-begin", "the swarm existed before")
-            return
-        index = self._applied() + 1
-        if index <= self._followed and not batch.restored:
-            return  # the Raft log is replayed after a restart: this entry was seen before
-        now = self._clock.now()
-        for event in batch.events:
-            for entry in entries_of(event, now):
-                self._followed = max(self._followed, index)
-                entry = self._with_caller(entry, entry.node or event.object.id)
+        """Keep a change for `_make_entries`, so that its callers get their answers first."""
+        if not self._heard:
+            asyncio.get_running_loop().call_soon(self._make_entries)
+        index, now = self._applied() + 1, self._clock.now()
+        self._heard.append(_Heard(batch, index, now, self._asking.copy(), self._started()))
+
+    def _make_entries(self) -> None:
+        heard, self._heard = self._heard, []
+        for one in heard:
+            if one.batch.restored:
+                self._add_snapshot(one)
+            elif one.index > self._followed:  # otherwise the Raft log is replayed after a restart
+                self._add_changes(one)
+
+    def _add_snapshot(self, heard: _Heard) -> None:
+        """Add what a snapshot tells. The changes that led to it are not known."""
+        is_first = any(map(_is_first_state, heard.batch.events))
+        if is_first and self._is_new():  # this manager joined, or was upgraded
+            self._add(Entry(heard.time, "log-begin", detail="the swarm existed before"))
+        elif heard.started:
+            detail = "caught up from a snapshot: changes since the entry before may be missing"
+            self._add(Entry(heard.time, GAP, detail=detail))
+        if not is_first:
+            self._add_changes(heard)
+
+    def _add_changes(self, heard: _Heard) -> None:
+        for event in heard.batch.events:
+            for entry in entries_of(event, heard.time):
+                self._followed = max(self._followed, heard.index)
+                entry = _with_callers(entry, heard.callers.get(entry.node or event.object.id, ()))
                 detail = self._limited(entry)
                 if detail is not None:
                     self._add(entry if detail == entry.detail else replace(entry, detail=detail))
@@ -204,18 +238,6 @@ class AuditLog:
     def _is_new(self) -> bool:
         return self._files is not None and not self._files.last.number and not self._pending
 
-    def _with_caller(self, entry: Entry, object_id: str) -> Entry:
-        """Return a copy of the entry that names the node which requested the change.
-
-        Only the leader knows that node. Other managers return the entry unchanged.
-        """
-        callers = self._asking.get(object_id)
-        if not callers:
-            return entry
-        by = _listed(_named(peer) for peer in callers)
-        address = entry.address or _listed(host_of(peer.remote_addr) for peer in callers)
-        return replace(entry, by=by, address=address)
-
     async def read(self, look: Callable[[Kept], T], after: int = 0) -> T | None:
         """Read the log in a thread, pass it to `look`, and return the result of `look`.
 
@@ -224,6 +246,7 @@ class AuditLog:
         lane, files = self._lane, self._files
         if lane is None or files is None:
             raise Unavailable("this manager keeps no audit log")
+        self._make_entries()
         if self._pending:
             await self._write(lane, files)
         if after >= files.last.number > 0:
@@ -232,6 +255,15 @@ class AuditLog:
             return await lane.run(lambda: look(files.read()))
         except OSError as error:
             raise Unavailable(f"the audit log cannot be read: {error}") from error
+
+
+def _with_callers(entry: Entry, callers: Sequence[Peer]) -> Entry:
+    """Return the entry with the nodes that requested the change. Only the leader knows them."""
+    if not callers:
+        return entry
+    by = _listed(_named(peer) for peer in callers)
+    address = entry.address or _listed(host_of(peer.remote_addr) for peer in callers)
+    return replace(entry, by=by, address=address)
 
 
 def _named(peer: Peer) -> str:

@@ -132,7 +132,9 @@ class Manager:
         self._health.set(JOIN_TOKENS, True)
         self._health.set(RELAY, True)
         self._cas = CfsslClient(pair)
-        self.audit = AuditLog(config.audit, self.store, self.raft.applied_index, clock)
+        self.audit = AuditLog(
+            config.audit, self.store, self.raft.applied_index, clock, lambda: bool(self.raft.id)
+        )
         self._ca = self._make_ca()
         self._dispatcher = Dispatcher(
             self.store,

@@ -84,6 +84,17 @@ def test_verify(run: Run, daemon: FakeDaemon) -> None:
     assert ran.err == "The audit log was changed:\nentry 3 is missing\n"
 
 
+def test_verify_warns_of_a_gap(run: Run, daemon: FakeDaemon) -> None:
+    gap = {**LOG[1], "Action": "log-gap", "Time": "2026-11-22T08:00:00Z"}
+    daemon.on("GET", "/swarmd/audit", {"Entries": [LOG[0], gap], "Problems": []})
+    ran = run("audit", "--verify")
+    assert (ran.exit, ran.err) == (
+        0,
+        "WARNING: this manager may have missed changes before 2026-11-22T08:00:00Z (entry 2): "
+        "ask another manager for them\n",
+    )
+
+
 def test_a_stock_engine_keeps_none(run: Run, daemon: FakeDaemon) -> None:
     daemon.on("GET", "/swarmd/audit", Reply.error(404, "page not found"))
     assert run("audit").err == "this daemon cannot keep an audit log: only swarmd can\n"

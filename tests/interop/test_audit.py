@@ -6,7 +6,7 @@ import pytest
 
 from tests.harness.engines import require_netns, wait_until
 from tests.harness.lan import Lan
-from tests.harness.quorum import init, leader, wait_leader, wait_listed
+from tests.harness.quorum import init, keep_short_log, leader, wait_leader, wait_listed
 from tests.harness.swarmds import Swarmd
 
 pytestmark = [pytest.mark.netns, pytest.mark.timeout(300)]
@@ -58,6 +58,33 @@ def test_every_manager_tells_the_same_after_the_leader_died() -> None:
         assert "none changed or missing" in m2.ctl("audit", "--verify").stdout
         for node in (m1, m2, m3, w1):
             assert made.rpartition("-")[2] not in node.log
+
+
+def test_a_manager_that_catches_up_from_a_snapshot_says_so() -> None:
+    require_netns()
+    with (
+        Lan() as lan,
+        Swarmd("m1", lan=lan) as m1,
+        Swarmd("m2", lan=lan) as m2,
+        Swarmd("m3", lan=lan) as m3,
+    ):
+        init(m1)
+        keep_short_log(m1)
+        wait_until("m1 has a snapshot", lambda: any(m1.state_dir.rglob("*.snap")))
+        m1.stop()
+        m1.start()
+        wait_listed(m1, m1="Ready Leader")
+        assert m1.ctl("audit", "--verify").stderr == "", "its own snapshot is no gap"
+
+        for node in (m2, m3):
+            node.ctl("join", "--token", m1.token("manager"), f"{m1.ip}:2377")
+        wait_listed(m1, m1="Ready Leader", m2="Ready Reachable", m3="Ready Reachable")
+        m3.stop()
+        for _ in range(12):
+            m1.ctl("join-token", "--rotate", "-q", "worker")
+        m3.start()
+        wait_until("m3 tells of a gap", lambda: "log-gap" in m3.ctl("audit", check=False).stdout)
+        assert "may have missed changes" in m3.ctl("audit", "--verify").stderr
 
 
 def named(at: Swarmd) -> str:

@@ -14,8 +14,9 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.errors import InvalidArgument
-from swarmd.cluster.audit import Entry, decode, problems
+from swarmd.cluster.audit import Entry, decode, problems, unchanged_since
 from swarmd.cluster.model.defaults import first_node
+from swarmd.cluster.store import Store
 from swarmd.manager import auditfiles, auditlog
 from swarmd.manager.auditfiles import AuditFiles
 from swarmd.manager.auditlog import AuditLog
@@ -28,9 +29,11 @@ from tests.harness.waiting import eventually
 
 
 @asynccontextmanager
-async def following(directory: Path, world: World) -> AsyncIterator[AuditLog]:
+async def following(directory: Path, world: World, started: bool = True) -> AsyncIterator[AuditLog]:
     committer = world.committer
-    audit = AuditLog(directory, world.store, lambda: committer.index - 1, committer.clock)
+    audit = AuditLog(
+        directory, world.store, lambda: committer.index - 1, committer.clock, lambda: started
+    )
     async with Tasks() as tasks:
         ready = asyncio.Event()
         tasks.spawn(audit.run(ready), "audit")
@@ -138,6 +141,51 @@ async def test_entries_right_after_a_write_wait_for_the_next_one(
             await audit._lane.run(lambda: None)  # a write that has begun is over after this
         assert len(audit._pending) == 1
     assert len(shown(tmp_path / "audit")) == 2
+
+
+async def test_a_snapshot_from_the_leader_leaves_a_marked_gap(tmp_path: Path) -> None:
+    world, directory = World(), tmp_path / "audit"
+    async with following(directory, world):
+        world.change_cluster(rotate)
+        snapshot = world.store.save()
+        snapshot.nodes.add(id="w1")
+        world.store.restore(snapshot)
+    assert [action for action, _, _ in shown(directory)] == ["token-rotate", "log-gap", "node-join"]
+
+
+@pytest.mark.parametrize(
+    ("has_log", "started", "actions"),
+    [
+        (False, True, ["log-begin"]),
+        (False, False, ["log-begin"]),
+        (True, False, ["token-rotate"]),
+        (True, True, ["token-rotate", "log-gap"]),
+    ],
+    ids=["joined", "restored from a backup", "restarted", "promoted again"],
+)
+async def test_the_first_snapshot_is_a_gap_only_if_the_leader_sent_it_to_a_former_manager(
+    tmp_path: Path, has_log: bool, started: bool, actions: list[str]
+) -> None:
+    world, directory = World(), tmp_path / "audit"
+    if has_log:
+        async with following(directory, world):
+            world.change_cluster(rotate)
+    snapshot, world.store = world.store.save(), Store()
+    assert isinstance(world.committer.clock, ManualClock)
+    world.committer.clock.advance(60)
+    async with following(directory, world, started) as audit:
+        world.store.restore(snapshot)
+        since = await audit.read(lambda kept: unchanged_since(kept, "worker"))
+    assert [action for action, _, _ in shown(directory)] == actions
+    assert since == entries(directory)[-1]["Time"]
+
+
+async def test_changes_and_notes_keep_their_order(tmp_path: Path) -> None:
+    world = World()
+    async with following(tmp_path / "audit", world) as audit:
+        world.change_cluster(rotate)
+        audit.note("swarm-force", "")
+    assert [action for action, _, _ in shown(tmp_path / "audit")] == ["token-rotate", "swarm-force"]
 
 
 async def test_the_first_manager_needed_no_token(tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ from msgspec import Struct
 
 OK, REFUSED = "ok", "refused"
 TOKEN_ROTATION = "token-rotate"
+GAP = "log-gap"  # the manager may have missed changes before this entry
 
 
 class Entry(Struct, frozen=True):
