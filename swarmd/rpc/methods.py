@@ -155,7 +155,10 @@ class Bound(Struct, frozen=True):
     method: Method
     handler: Callable[..., Any]
     at_once: Callable[..., Any] | None = None
-    """The same handler as a plain function that never waits, if the service has one."""
+    """The same handler as a plain function that never waits, if the service has one.
+
+    If it returns None, `handler` is called instead.
+    """
 
 
 def bind(service_objects: Sequence[object]) -> dict[str, Bound]:

@@ -24,7 +24,7 @@ from swarmd.base.clock import Clock, SystemClock
 from swarmd.base.errors import Code, Internal, InvariantViolation, SwarmError, Unavailable
 from swarmd.rpc import identity, methods
 from swarmd.rpc.authorize import authorize
-from swarmd.rpc.crowd import RoleNow
+from swarmd.rpc.crowd import STRANGER_ALLOWANCE, RoleNow
 from swarmd.rpc.front import Front, Limits, granted
 from swarmd.rpc.http2.call import ServerCall
 from swarmd.rpc.http2.line import Answer
@@ -54,6 +54,9 @@ STREAM_MESSAGES = 64
 # Calls whose tasks are cancelled in one iteration of the event loop. A worker can end thousands at
 # once, and each cancelled task runs in the next iteration to clean up.
 CANCELLED_AT_ONCE = 64
+# A method that is open to everybody gives larger answers from a task. Answers without a task are
+# queued until all received frames are read, and those to a stranger's calls must fit in together.
+OPEN_ANSWER_BYTES = STRANGER_ALLOWANCE.untaken_bytes_max // STRANGER_ALLOWANCE.streams_max - 128
 
 
 class Server:
@@ -324,15 +327,20 @@ class _Handlers:
             try:
                 peer = self._admit(method, connection, metadata)
                 assert handler is not None
-                response = handler(_parse(method, raw), peer)
+                try:
+                    request = method.request.FromString(raw)
+                except DecodeError:
+                    return None  # mending it has to wait for a turn
+                response = handler(request, peer)
                 reply = None if response is None else bytes(response.SerializeToString())
             except Exception as error:
                 refusal = self._refusal(method, error)
                 _counter(method.short, refusal.code).inc()
                 raise Refused(refusal.code, refusal.text) from error
-            if reply is not None:
-                answered.inc()
-                seconds.observe(monotonic() - begun)
+            if reply is None or (method.insecure and len(reply) > OPEN_ANSWER_BYTES):
+                return None
+            answered.inc()
+            seconds.observe(monotonic() - begun)
             return reply
 
         return answer
@@ -420,7 +428,8 @@ class _Handlers:
             try:
                 return parsing.parse_mended(method.request, raw, fields_max, error)
             except DecodeError as final:
-                raise _unreadable(final) from final
+                # The code and the start of the text are those of grpc-go.
+                raise Internal(f"grpc: error unmarshalling request: {final}") from final
 
     async def _turn(self) -> None:
         """Wait for an iteration of the event loop in which no other slow message is decoded."""
@@ -504,18 +513,6 @@ def _origin(call: ServerCall) -> Origin:
     return Origin(
         told(call.metadata), connection.subject, connection.remote_addr, call.time_remaining
     )
-
-
-def _parse(method: Method, raw: bytes) -> Any:
-    try:
-        return parsing.parse(method.request, raw, parsing.FIELDS_MAX)
-    except DecodeError as error:
-        raise _unreadable(error) from error
-
-
-def _unreadable(error: DecodeError) -> Internal:
-    # The code and the start of the text are those of grpc-go.
-    return Internal(f"grpc: error unmarshalling request: {error}")
 
 
 def _unknown(path: str, served: frozenset[str]) -> str:

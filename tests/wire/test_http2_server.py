@@ -16,9 +16,11 @@ import pytest
 from swarmd import api
 from swarmd.base import limits
 from swarmd.base.errors import NotFound, ResourceExhausted
+from swarmd.rpc import methods
+from swarmd.rpc.crowd import STRANGER_ALLOWANCE
 from swarmd.rpc.front import Limits
 from swarmd.rpc.peer import Peer as Someone
-from swarmd.rpc.server import Server
+from swarmd.rpc.server import OPEN_ANSWER_BYTES, Server
 from tests.harness.h2peer import CALL, Frame, Peer, frame, frames, message, number
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import Cluster, Root, Seen, call, dialled, dummy_services, serving
@@ -85,13 +87,16 @@ class Raw:
 
 
 @contextlib.asynccontextmanager
-async def raw(server: Server, root: Root, *, begin: bool = True) -> AsyncIterator[Raw]:
-    """Yield a connected worker for hand-written frames."""
+async def raw(
+    server: Server, root: Root, *, begin: bool = True, stranger: bool = False
+) -> AsyncIterator[Raw]:
+    """Yield a connected worker for hand-written frames. A `stranger` shows no certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     credentials = root.issue("w9")
     context.load_verify_locations(cadata=root.pem.decode())
     context.set_alpn_protocols(["h2"])
-    load(context, credentials.cert_pem, credentials.key_pem)
+    if not stranger:
+        load(context, credentials.cert_pem, credentials.key_pem)
     reader, writer = await asyncio.open_connection(
         "127.0.0.1", server.port, ssl=context, server_hostname="swarm-manager"
     )
@@ -269,6 +274,49 @@ async def test_text_that_is_no_utf8_does_not_keep_a_node_out() -> None:
         client.say(client.peer.headers(1), frame("DATA", 1, message(b"\x0a\x02s\xfc"), 1))
         assert (await client.status())["grpc-status"] == "0"
         assert seen[0].request.session_id == "s\ufffd"
+
+
+@contextlib.asynccontextmanager
+async def with_shortcut(
+    short: str, at_once: Callable[..., Any]
+) -> AsyncIterator[tuple[Server, Root, list[Seen]]]:
+    """Like `house`, but `at_once` answers the method `short` without a task."""
+    root, method = Root(), methods.find(short)
+    seen: list[Seen] = []
+    services: list[Any] = dummy_services(seen)
+    service = next(one for one in services if method.service == one.SERVICE)
+    setattr(service, f"{methods.python_name(method.name)}_at_once", at_once)
+    async with serving(services, root.issue("m1", "swarm-manager")) as server:
+        yield server, root, seen
+
+
+async def test_text_that_is_no_utf8_is_mended_by_a_task() -> None:
+    async with (
+        with_shortcut("Dispatcher/Heartbeat", lambda *_: api.HeartbeatResponse()) as made,
+        raw(*made[:2]) as client,
+    ):
+        for stream, text in ((1, b"ok"), (3, b"s\xfc")):
+            client.say(client.peer.call(stream, b"\x0a\x02" + text))
+            assert (await client.status())["grpc-status"] == "0"
+        assert [one.request.session_id for one in made[2]] == ["s\ufffd"]
+
+
+@pytest.mark.parametrize(("size", "tasks"), [(OPEN_ANSWER_BYTES - 3, 0), (12_000, 5)])
+async def test_answers_without_a_task_stay_within_the_limits_of_a_stranger(
+    size: int, tasks: int
+) -> None:
+    roots = api.GetRootCACertificateResponse(certificate=bytes(size))
+    path = (":path", "/docker.swarmkit.v1.CA/GetRootCACertificate")
+    fields = [path if name == ":path" else (name, value) for name, value in CALL]
+    streams = range(1, 2 * STRANGER_ALLOWANCE.streams_max, 2)
+    async with (
+        with_shortcut("CA/GetRootCACertificate", lambda *_: roots) as (server, root, seen),
+        raw(server, root, stranger=True) as client,
+    ):
+        heads = [client.peer.headers(stream, call=fields) for stream in streams]
+        client.say(*heads, *(frame("DATA", stream, message(b""), 1) for stream in streams))
+        assert [(await client.status())["grpc-status"] for _ in streams] == ["0"] * 5
+        assert len(seen) == tasks
 
 
 async def test_deadline_is_kept_by_the_server_too() -> None:

@@ -150,6 +150,12 @@ class CA:
         self, request: api.GetRootCACertificateRequest, peer: Peer
     ) -> api.GetRootCACertificateResponse:
         """Return the root certificates; callers check them against the digest in their token."""
+        return self.get_root_ca_certificate_at_once(request, peer)
+
+    def get_root_ca_certificate_at_once(
+        self, request: api.GetRootCACertificateRequest, peer: Peer
+    ) -> api.GetRootCACertificateResponse:
+        """Do the same as `get_root_ca_certificate` without a coroutine."""
         return api.GetRootCACertificateResponse(certificate=self._server.root_pem())
 
     async def get_unlock_key(
@@ -290,19 +296,23 @@ class NodeCA:
         Waits without limit; the caller's deadline ends the call. Everybody may call this, because
         the certificate in the answer is not secret.
         """
+        with self._server.watching(request.node_id) as moved:
+            while (status := self.node_certificate_status_at_once(request, peer)) is None:
+                await moved.wait()
+                moved.clear()
+            return status
+
+    def node_certificate_status_at_once(
+        self, request: api.NodeCertificateStatusRequest, peer: Peer
+    ) -> api.NodeCertificateStatusResponse | None:
+        """Return the state of a node's certificate if it is final already, otherwise None."""
         if not request.node_id:
             raise InvalidArgument("InvalidArgument")
         self._server.demand_running()
-        with self._server.watching(request.node_id) as moved:
-            while True:
-                node = self._server.store.view().get(api.Node, request.node_id)
-                if node is None:
-                    raise NotFound("NotFound")
-                if is_final(node.certificate.status):
-                    return _status(node)
-                await moved.wait()
-                moved.clear()
-                self._server.demand_running()
+        node = self._server.store.view().get(api.Node, request.node_id)
+        if node is None:
+            raise NotFound("NotFound")
+        return _status(node) if is_final(node.certificate.status) else None
 
 
 def _new_node(

@@ -1,6 +1,6 @@
-"""Answers heartbeats and Raft messages as soon as they arrive, without an asyncio task for each.
+"""Answers calls that need not wait as soon as they arrive, without an asyncio task for each.
 
-Most calls are of these kinds, and a task with its timers would cost more than the answer itself.
+Most calls are such, and a task with its timers would cost more than the answer itself.
 This works only for a call whose single message has arrived completely. Any other call becomes a
 `ServerCall`.
 """
