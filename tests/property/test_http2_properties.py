@@ -126,6 +126,18 @@ def test_blocks_of_the_librarys_encoder_are_read_right(
         assert reader.read(raw) == block
 
 
+@given(st.lists(fields, max_size=4), st.lists(st.lists(fields, max_size=6), min_size=2, max_size=3))
+def test_connections_that_begin_alike_have_tables_of_their_own(
+    first: list[Header], later: list[list[Header]]
+) -> None:
+    for own in later:
+        encoder, reader = Encoder(), HeaderReader()
+        for block in (first, own, first + own):
+            found = reader.read(encoder.encode(block))
+            assert found == block
+            found.clear()
+
+
 # Two headers that enter the table, references to its first two entries, a literal, and no table.
 _BLOCKS = [b"\x40\x01a\x011", b"\x40\x01b\x012\xbe", b"\xbe", b"\xbf", b"\x00\x01c\x013", b"\x20"]
 

@@ -66,7 +66,7 @@ def test_what_our_servers_say_is_known_by_its_bytes() -> None:
     reader = HeaderReader()
     for block, fields in outgoing._OURS.items():
         assert reader.read(block) == fields
-    assert not reader._table.dynamic_entries
+    assert not reader.table
     at = far()
     answer, _ = at.ask()
     at.say(

@@ -83,7 +83,7 @@ class ServerEndpoint(Endpoint[Stream]):
     __slots__ = ("_accept", "_allowance", "_resets")
 
     def __init__(self, accept: Accept, allowance: Allowance) -> None:
-        settings = {wire.MAX_CONCURRENT_STREAMS: allowance.streams_max}
+        settings = ((wire.MAX_CONCURRENT_STREAMS, allowance.streams_max),)
         super().__init__(
             allowance.window_bytes,
             allowance.useless_max,

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import abc
 from collections.abc import Callable
+from functools import cache
 from typing import Any, ClassVar, Generic, TypeVar
 
 from swarmd.rpc.http2 import wire
@@ -34,7 +35,11 @@ LATE_MAX = 4096
 At the limit the oldest is forgotten.
 """
 
+_TOO_MUCH_WORK = "too many frames, bytes and calls"
+_HEAD_BYTES, _read_head = wire.HEAD_BYTES, wire.HEAD.unpack_from
+
 AnyStream = TypeVar("AnyStream", bound=Stream)
+Settings = tuple[tuple[int, int], ...]
 _Rule = Callable[[Any, int, int, bytes], None]
 
 
@@ -83,7 +88,7 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
         self,
         window_bytes: int,
         useless_max: int,
-        settings: dict[int, int],
+        settings: Settings,
         preface: bytes = b"",
         *,
         work: Budget | None = None,
@@ -126,14 +131,7 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
         self._forgotten = 0
         self._receive_window = max(4 * window_bytes, wire.WINDOW_DEFAULT)
         self._uncredited = 0
-        settings = settings | {
-            wire.INITIAL_WINDOW_SIZE: window_bytes,
-            wire.MAX_HEADER_LIST_SIZE: LIST_BYTES_MAX,
-        }
-        self.sender.put(preface + frame(wire.SETTINGS, 0, 0, wire.settings_payload(settings)))
-        more = self._receive_window - wire.WINDOW_DEFAULT
-        if more:
-            self.sender.put(frame(wire.WINDOW_UPDATE, 0, 0, wire.number(more)))
+        self.sender.put(preface + _first_frames(window_bytes, self._receive_window, settings))
 
     def receive(self, data: bytes, now: float) -> None:
         """Process bytes from the peer; `now` is in monotonic seconds."""
@@ -227,21 +225,22 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
             if not self._greeted:
                 self._rest = data
                 return
-        while end - at >= wire.HEAD_BYTES:
-            high, low, kind, flags, number = wire.HEAD.unpack_from(data, at)
+        work, has_time = self._work, self._has_time
+        while (body := at + _HEAD_BYTES) <= end:
+            high, low, kind, flags, number = _read_head(data, at)
             size = high << 8 | low
             if size > wire.FRAME_BYTES_MAX:
                 raise ConnectionFault(wire.FRAME_SIZE_ERROR, f"frame of {size} bytes")
-            stop = at + wire.HEAD_BYTES + size
+            stop = body + size
             if stop > end:
                 break
-            if self._work is not None:
-                self._spend(1 + size / WORK_BYTES)
-            self._frame(kind, flags, number & wire.WINDOW_MAX, data[at + wire.HEAD_BYTES : stop])
+            if work is not None and not work.spend(self._now, 1 + size / WORK_BYTES):
+                raise ConnectionFault(wire.ENHANCE_YOUR_CALM, _TOO_MUCH_WORK)
+            self._frame(kind, flags, number & wire.WINDOW_MAX, data[body:stop])
             if self.sender.untaken > self._untaken_max:
                 raise ConnectionFault(wire.ENHANCE_YOUR_CALM, "answers are left unread")
             at = stop
-            if at < end and self._has_time is not None and not self._has_time():
+            if at < end and has_time is not None and not has_time():
                 self.behind = True
                 break
         self._rest = data[at:] if at < end else b""
@@ -254,7 +253,7 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
         if self._block is not None and (kind != wire.CONTINUATION or number != self._block_id):
             raise ConnectionFault(wire.PROTOCOL_ERROR, "header block interrupted")
         try:
-            if kind < len(_RULES):
+            if kind <= wire.CONTINUATION:
                 self._rules[kind](self, number, flags, payload)
             else:
                 self._useless()
@@ -274,7 +273,7 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
     def _spend(self, amount: float) -> None:
         """Count the cost of a frame. Raises `ConnectionFault` if the peer caused too much."""
         if self._work is not None and not self._work.spend(self._now, amount):
-            raise ConnectionFault(wire.ENHANCE_YOUR_CALM, "too many frames, bytes and calls")
+            raise ConnectionFault(wire.ENHANCE_YOUR_CALM, _TOO_MUCH_WORK)
 
     def _useless(self) -> None:
         if not self._calm.spend(self._now):
@@ -459,6 +458,18 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
         if stream is None:
             return
         self.sender.widen_stream(stream, size)
+
+
+@cache
+def _first_frames(window_bytes: int, connection_bytes: int, settings: Settings) -> bytes:
+    """Return the frames that tell a peer our settings, and the window of the whole connection."""
+    values = dict(settings) | {
+        wire.INITIAL_WINDOW_SIZE: window_bytes,
+        wire.MAX_HEADER_LIST_SIZE: LIST_BYTES_MAX,
+    }
+    frames = frame(wire.SETTINGS, 0, 0, wire.settings_payload(values))
+    more = connection_bytes - wire.WINDOW_DEFAULT
+    return frames + frame(wire.WINDOW_UPDATE, 0, 0, wire.number(more)) if more else frames
 
 
 _RULES = (

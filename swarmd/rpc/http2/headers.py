@@ -1,14 +1,16 @@
 """Encodes and decodes header blocks (HPACK). Only the peer's blocks use a dynamic table.
 
-The table and the Huffman code are those of the `hpack` library. The loop over a block is our own:
-the library's takes 40 us for a typical request, most of it for copies and log calls (measured), and
-it cannot continue after a list that is too long, which would end every stream of the connection.
+The static table and the Huffman code are those of the `hpack` library. The decoder is our own: the
+library's takes 40 us for a typical request, most of it for copies and log calls (measured), and it
+cannot continue after a list that is too long, which would end every stream of the connection.
 Our own headers are sent as literals that the peer does not add to its table, so most answers are
 constant bytes.
 """
 
 from __future__ import annotations
 
+from collections import deque
+from functools import lru_cache
 from itertools import chain
 
 from hpack.exceptions import HPACKError
@@ -29,9 +31,10 @@ _OVERHEAD = 32
 _COUNT_MAX = LIST_BYTES_MAX // _OVERHEAD
 _STATIC = HeaderTable.STATIC_TABLE
 _STATIC_COUNT = len(_STATIC)
+_DYNAMIC = 0x80 + _STATIC_COUNT + 1  # the byte that stands for the dynamic table's newest header
 _STRING_BYTES_MAX = 1 << 16
 # Maximum bytes of a block whose headers are remembered. A longer one is decoded each time.
-_REMEMBERED_BYTES_MAX = 256
+_REMEMBERED_BYTES_MAX = 512
 
 
 class HeaderReader:
@@ -41,10 +44,12 @@ class HeaderReader:
     remembered, unless it has changed the table and would mean something else the next time.
     """
 
-    __slots__ = ("_block", "_changed", "_headers", "_table")
+    __slots__ = ("_block", "_changed", "_headers", "_room", "_size", "table")
 
     def __init__(self) -> None:
-        self._table = HeaderTable()
+        self.table: deque[Header] = deque()
+        """The dynamic table, the newest header first."""
+        self._size = self._room = HeaderTable.DEFAULT_SIZE  # of the table, in bytes
         self._block: bytes | None = None
         self._headers: tuple[Header, ...] = ()
         self._changed = False  # whether the current block has changed the table
@@ -58,32 +63,34 @@ class HeaderReader:
         if block == self._block:
             return list(self._headers)
         self._block, self._changed = None, False
+        short = len(block) <= _REMEMBERED_BYTES_MAX
         try:
-            found = self._read(block)
+            as_new = short and self._room == HeaderTable.DEFAULT_SIZE
+            found = self._read_as_new(block) if as_new else self._read(block)
         except (HPACKError, IndexError) as error:
             raise ConnectionFault(COMPRESSION_ERROR, f"header block: {error}") from error
-        if found is not None and not self._changed and len(block) <= _REMEMBERED_BYTES_MAX:
+        if found is not None and short and not self._changed:
             self._block, self._headers = block, tuple(found)
         return found
 
+    def _read_as_new(self, block: bytes) -> list[Header] | None:
+        """Decode a block while the table is empty and has its full size."""
+        found, after = _first_block(block)
+        self.table.extend(after.table)
+        self._size, self._room, self._changed = after._size, after._room, after._changed
+        return None if found is None else found.copy()
+
     def _read(self, block: bytes) -> list[Header] | None:
         found: list[Header] = []
-        recent = self._table.dynamic_entries
+        table = self.table
         at, end = 0, len(block)
         while at < end:
             first = block[at]
-            if first >= 0x80:
-                if first < 0xFF:
-                    index, at = first & 0x7F, at + 1
-                else:
-                    index, at = _integer(block, at, 0x7F)
-                # Index 0 is invalid; without this check it would find the last static entry.
-                if index > _STATIC_COUNT:
-                    header = recent[index - _STATIC_COUNT - 1]
-                elif index:
-                    header = _STATIC[index - 1]
-                else:
-                    raise IndexError("index 0")
+            if _DYNAMIC <= first < 0xFF:  # the most frequent case
+                header, at = table[first - _DYNAMIC], at + 1
+            elif first >= 0x80:
+                index, at = (first & 0x7F, at + 1) if first < 0xFF else _integer(block, at, 0x7F)
+                header = self._entry(index)
             elif 0x20 <= first < 0x40:
                 if found:
                     raise IndexError("table size update behind a header")
@@ -96,27 +103,53 @@ class HeaderReader:
         weight = _OVERHEAD * len(found) + sum(map(len, chain.from_iterable(found)))
         return found if weight <= LIST_BYTES_MAX else None
 
+    def _entry(self, index: int) -> Header:
+        if index > _STATIC_COUNT:
+            return self.table[index - _STATIC_COUNT - 1]
+        if not index:  # without this check it would find the last static entry
+            raise IndexError("index 0")
+        return _STATIC[index - 1]
+
     def _literal(self, block: bytes, at: int, first: int) -> tuple[Header, int]:
         indexed = first >= 0x40
         mask = 0x3F if indexed else 0x0F
         if first & mask:
             index, at = _integer(block, at, mask)
-            name = self._table.get_by_index(index)[0]
+            name = self._entry(index)[0]
         else:
             name, at = _string(block, at + 1)
         value, at = _string(block, at)
+        header = name, value
         if indexed:
-            self._table.add(name, value)
-            self._changed = True
-        return (name, value), at
+            self.table.appendleft(header)
+            self._take_room(_OVERHEAD + len(name) + len(value))
+        return header, at
 
     def _resize(self, block: bytes, at: int) -> int:
         size, at = _integer(block, at, 0x1F)
         if size > HeaderTable.DEFAULT_SIZE:
             raise IndexError("table size over its limit")
-        self._table.maxsize = size
-        self._changed = True
+        self._take_room(self._size - size)
+        self._size = size
         return at
+
+    def _take_room(self, size: int) -> None:
+        """Take `size` bytes of the table, and drop its oldest headers until the others fit."""
+        self._room -= size
+        while self._room < 0:
+            name, value = self.table.pop()
+            self._room += _OVERHEAD + len(name) + len(value)
+        self._changed = True
+
+
+@lru_cache(maxsize=32)
+def _first_block(block: bytes) -> tuple[list[Header] | None, HeaderReader]:
+    """Return the headers in the first block of a connection, and a reader that has read it.
+
+    That block spells out all headers, so it is the most expensive one. Many nodes send the same.
+    """
+    reader = HeaderReader()
+    return reader._read(block), reader
 
 
 def _integer(block: bytes, at: int, mask: int) -> tuple[int, int]:

@@ -60,7 +60,6 @@ class ServerConnection(PlainEnd[ServerEndpoint]):
         "_handlers",
         "_keep",
         "_lost",
-        "_reader",
         "_seen",
         "_timer",
         "_used_at",
@@ -87,7 +86,6 @@ class ServerConnection(PlainEnd[ServerEndpoint]):
         self._handlers = handlers
         self._lost: Callable[[ServerConnection], None] | None = lost
         self._keep = keep
-        self._reader = written.Reader()
         self._timer: asyncio.TimerHandle | None = None
         self._seen = 0  # the newest stream at the last check
         self._used_at = self._loop.time()
@@ -182,7 +180,7 @@ class ServerConnection(PlainEnd[ServerEndpoint]):
             if headers is None:
                 text = f"received metadata size exceeds the limit of {LIST_BYTES_MAX} bytes"
                 raise Refused(Code.RESOURCE_EXHAUSTED, text, 431)
-            request = self._reader.read(headers)
+            request = written.read(headers)
             if at_once := self._handlers.find_at_once(request.path):
                 return Shortcut(
                     request, stream, self._connection, at_once, self._begin_call, self.keep

@@ -56,7 +56,7 @@ class Outgoing(Endpoint[Exchange]):
     def __init__(
         self, window_bytes: int = WINDOW_BYTES, answer_bytes_max: int = ANSWER_BYTES_MAX
     ) -> None:
-        super().__init__(window_bytes, USELESS_MAX, {wire.ENABLE_PUSH: 0}, wire.PREFACE)
+        super().__init__(window_bytes, USELESS_MAX, ((wire.ENABLE_PUSH, 0),), wire.PREFACE)
         self.answer_bytes_max = answer_bytes_max
         self.why: Callable[[], SwarmError] = disconnected
         """Creates the error for calls that are cut off by the end of the connection."""

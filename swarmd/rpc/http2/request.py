@@ -36,6 +36,7 @@ _OF_A_CONNECTION = frozenset(
 )
 _NAME = re.compile(rb"[-!#$%&'*+.^_`|~0-9a-z]+")
 _TEXT = re.compile(rb"[ -~]*")
+_ANY_TIMEOUT = (b"grpc-timeout", b"")
 _TIMEOUT = re.compile(rb"([0-9]{1,8})([HMSmun])")
 _UNIT_SECONDS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _UNSAFE = re.compile(rb"[^ -$&-~]")
@@ -61,43 +62,21 @@ class CallHeaders(Struct):
     """Seconds until the caller's deadline."""
 
 
-class Reader:
-    """Reads the headers of all calls on one connection.
-
-    They hardly differ from call to call, so results are reused.
-    """
-
-    __slots__ = ("_fields", "_request")
-
-    def __init__(self) -> None:
-        self._fields: list[Header] = []
-        self._request: CallHeaders | None = None
-
-    def read(self, fields: list[Header]) -> CallHeaders:
-        """Check the headers of a call, and return what they say. Raises `StreamFault` or `Refused`.
-
-        If only the timeout has changed since the last call, that result is reused. The comparison
-        is cheap: headers from the header table are the same objects in every call.
-        """
-        timeout = None
-        for at in range(len(fields) - 1, -1, -1):
-            if fields[at][0] == b"grpc-timeout":
-                timeout = fields.pop(at)[1]
-                break
-        known = self._request
-        if known is None or fields != self._fields:
-            known = read(fields)
-            self._fields, self._request = fields, known
-        if timeout is None:
-            return known
-        return CallHeaders(known.path, known.metadata, seconds_of(timeout))
-
-
 def read(fields: list[Header]) -> CallHeaders:
-    """Check the headers of a call, and return what they say.
+    """Check the headers of a call, and return what they say. The result must not be changed.
 
     Raises `StreamFault` if this is no HTTP request, `Refused` if it is no gRPC call.
     """
+    for at in range(len(fields) - 1, -1, -1):
+        if fields[at][0] == b"grpc-timeout":
+            known = _read((*fields[:at], _ANY_TIMEOUT, *fields[at + 1 :]))
+            return CallHeaders(known.path, known.metadata, seconds_of(fields[at][1]))
+    return _read(tuple(fields))
+
+
+@functools.lru_cache(maxsize=64)
+def _read(fields: tuple[Header, ...]) -> CallHeaders:
+    """Read all headers but the timeout. They hardly differ between the calls of a method."""
     known: dict[bytes, bytes] = {}
     metadata: Metadata = []
     regular = False
@@ -119,8 +98,7 @@ def read(fields: list[Header]) -> CallHeaders:
         raise Refused(
             Code.UNIMPLEMENTED, f"grpc: Decompressor is not installed for grpc-encoding {shown}"
         )
-    timeout = known.get(b"grpc-timeout")
-    return CallHeaders(known[b":path"], metadata, None if timeout is None else seconds_of(timeout))
+    return CallHeaders(known[b":path"], metadata)
 
 
 def _check(known: dict[bytes, bytes]) -> None:
