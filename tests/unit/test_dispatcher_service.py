@@ -24,7 +24,7 @@ from swarmd.base.errors import (
     Unavailable,
 )
 from swarmd.base.timestamps import timestamp
-from swarmd.cluster.store import Batch, Store
+from swarmd.cluster.store import Batch, Store, edit
 from swarmd.daemon.engine import description_of
 from swarmd.manager.dispatcher import Dispatcher, dispatcher, hub, tenure, writes
 from swarmd.manager.portions import portion_objects_max
@@ -1065,6 +1065,26 @@ async def test_labels_are_told_at_once_and_then_no_more_for_a_while(
         await turns()
         assert racks(told) == ["1", "3"]
         assert told[-1].node.spec.availability == drain
+
+
+async def test_a_change_of_the_spec_alone_waits_only_if_it_is_one_of_labels(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hub, "idle_news_seconds", 3600.0)
+    active, drain = api.NodeSpec.Availability.ACTIVE, api.NodeSpec.Availability.DRAIN
+    async with world.leading(), told_of(world) as told:
+        for rack, availability in (("1", active), ("2", active), ("3", drain)):
+            await turns()
+            node = world.store.view().get(api.Node, "a")
+            assert node is not None
+            spec = edit(node).spec
+            spec.annotations.labels["rack"], spec.availability = rack, availability
+            version = node.meta.version.index
+            await world.committer.update(
+                lambda tx, version=version, spec=spec: tx.update_node_spec("a", version, spec)
+            )
+        await turns()
+        assert racks(told) == ["1", "3"]
 
 
 async def test_labels_that_waited_are_told_in_the_end(
