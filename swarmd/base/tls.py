@@ -37,4 +37,7 @@ def record_size(data: bytes, at: int = 0) -> int:
 
     If the head is incomplete, the result is larger than the rest of `data`.
     """
-    return RECORD_HEAD_BYTES + int.from_bytes(data[at + 3 : at + RECORD_HEAD_BYTES])
+    try:
+        return RECORD_HEAD_BYTES + (data[at + 3] << 8 | data[at + 4])
+    except IndexError:
+        return RECORD_HEAD_BYTES

@@ -281,16 +281,20 @@ class TlsLink(TransportLink, abc.ABC):
     def data_received(self, data: bytes) -> None:
         """Pass received data to TLS piece by piece (called by the event loop)."""
         for piece in _pieces(data, RECORD_BYTES_MAX):
-            if self._error is not None:
-                return
-            if self._shaken:
-                self._in.write(piece)
-                self._drain()
-                continue
-            self._taken += len(piece)
-            if self._taken > HANDSHAKE_BYTES_MAX:
-                self.fail(ssl.SSLError(1, f"a handshake of more than {HANDSHAKE_BYTES_MAX} bytes"))
-                return
+            self._take(piece)
+
+    def _take(self, piece: bytes | memoryview) -> None:
+        """Pass at most `RECORD_BYTES_MAX` received bytes to TLS."""
+        if self._error is not None:
+            return
+        if self._shaken:
+            self._in.write(piece)
+            self._drain()
+            return
+        self._taken += len(piece)
+        if self._taken > HANDSHAKE_BYTES_MAX:
+            self.fail(ssl.SSLError(1, f"a handshake of more than {HANDSHAKE_BYTES_MAX} bytes"))
+        else:
             self._shake(bytes(piece))
 
     def eof_received(self) -> bool:

@@ -21,6 +21,8 @@ from swarmd.rpc.methods import Method
 from swarmd.rpc.peer import Peer
 from swarmd.rpc.server import Server
 
+_WORKER = api.NodeRole.WORKER
+
 
 class Removals:
     """Ends all streams of removed nodes, and the streams for managers only of demoted nodes.
@@ -78,10 +80,11 @@ def _is_for_managers(method: Method) -> bool:
 
 
 def _changes_role(event: Event) -> bool:
-    """True if a node was created or deleted, or has another role."""
-    if not isinstance(event.object, api.Node):
+    """True if a node was created as a manager, or has another role."""
+    new, old = event.object, event.old
+    if not isinstance(new, api.Node):
         return False
-    return not isinstance(event.old, api.Node) or event.old.role != event.object.role
+    return new.role != (old.role if isinstance(old, api.Node) else _WORKER)
 
 
 def _changes_trust(event: Event) -> bool:

@@ -129,7 +129,7 @@ class _Gate:
             # The certificate has expired since the handshake. This is the stock text for a chain
             # that cannot be verified.
             raise PermissionDenied("no verified chains for remote certificate")
-        if not set(subject.roles) & set(roles):
+        if set(roles).isdisjoint(subject.roles):
             raise PermissionDenied(
                 f"{_DENIED}remote certificate not part of OUs: {_go_list(roles)}"
             )

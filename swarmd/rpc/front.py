@@ -158,6 +158,7 @@ class Front:
         self._delays = self.ports.delays
         _DELAYED.set_function(partial(len, self._delays.addresses))
         self._links: set[Visitor] = set()
+        _OPEN.set_function(partial(len, self._links))
         self._shown_managers: set[Visitor] = set()  # those with a manager's certificate
         # Each connection is counted in one of these groups at a time, in this order.
         self.silent = Places[CrowdMember](limits.silent_max, limits.silent_per_address_max)
@@ -231,7 +232,6 @@ class Front:
 
     def admit(self, link: Visitor) -> None:
         """Register a new TCP connection and start its handshake."""
-        _OPEN.inc()
         self._links.add(link)
         self._delays.count(link.ip)
         # Without a reference to `link`, which would be a cycle.
@@ -334,7 +334,6 @@ class Front:
         self._links.discard(link)
         self._shown_managers.discard(link)
         link.places.leave(link)
-        _OPEN.dec()
         self.changed()
         if not link.shaken:
             self._delays.charge(link.ip, link.handshake_cpu_seconds)
@@ -467,19 +466,20 @@ class Visitor(TlsLink):
         each message of TLS itself.
         """
         # Nothing may come with the end of the handshake, where it would not be counted.
-        shaking_max = 2 if data[begin] == _CHANGE_OF_CIPHER else 1
-        end, count = _whole_records(data, begin, RECORDS_AT_ONCE if self.shaken else shaking_max)
+        shaken = self._shaken
+        count_max = RECORDS_AT_ONCE if shaken else 2 if data[begin] == _CHANGE_OF_CIPHER else 1
+        end, count = _whole_records(data, begin, count_max)
         if self.work is not None and not self.work.spend(0.0, count or 1):
             self.drop("too many TLS records without a certificate")
         elif not count:
             self.rest = data[begin:]
             return len(data)
         else:
-            records, self.records = data[begin:end], count if self.shaken else 1
+            records, self.records = data[begin:end], count if shaken else 1
             if self.contexts is None:
                 self.contexts = self._front.contexts()
                 self.use(self.contexts.for_hello(records), server_side=True)
-            super().data_received(records)
+            self._take(records)
         return end
 
     def _wait(self, data: bytes) -> None:
@@ -537,12 +537,12 @@ def _whole_records(data: bytes, begin: int, count_max: int) -> tuple[int, int]:
     Together they are no larger than the largest record. Bytes that are no record, or claim to be a
     larger one, count as one: TLS refuses them.
     """
-    end, count = begin, 0
-    while count < count_max and end < len(data):
-        size = len(data) - end
-        if data[end] in _RECORD_KINDS:
-            size = min(record_size(data, end), RECORD_BYTES_MAX)
-        if end + size > len(data) or (count and end + size - begin > RECORD_BYTES_MAX):
+    end, count, whole = begin, 0, len(data)
+    while count < count_max and end < whole:
+        size = record_size(data, end) if data[end] in _RECORD_KINDS else whole - end
+        if size > RECORD_BYTES_MAX:
+            size = RECORD_BYTES_MAX
+        if end + size > whole or (count and end + size - begin > RECORD_BYTES_MAX):
             break
         end, count = end + size, count + 1
     return end, count

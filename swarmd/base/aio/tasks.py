@@ -24,8 +24,7 @@ class Tasks:
 
     def __init__(self) -> None:
         self._group = asyncio.TaskGroup()
-        self._children: dict[int, asyncio.Task[Any]] = {}
-        self._count = 0
+        self._children: dict[asyncio.Task[Any], None] = {}  # in the order of their start
         self._cancels = 0
 
     async def __aenter__(self) -> Self:
@@ -51,16 +50,14 @@ class Tasks:
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Start `work` as a task of this group. If it raises an exception, the whole group ends."""
         task = self._group.create_task(work, name=name)
-        self._count += 1
-        number = self._count
-        self._children[number] = task
-        task.add_done_callback(lambda _: self._children.pop(number, None))
+        self._children[task] = None
+        task.add_done_callback(self._children.pop)
         return task
 
     def cancel(self) -> None:
         """Cancel all tasks of the group, in the order they were started."""
-        for number in sorted(self._children):
-            self._children[number].cancel()
+        for task in self._children:
+            task.cancel()
 
 
 def _cancels() -> int:

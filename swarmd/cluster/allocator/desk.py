@@ -125,7 +125,8 @@ class Desk:
             self._give(network_id, int(wanted))
             return wanted
         key = (network_id, str(block.subnet))
-        number = None if key in self._full else next_number(block.span, self._next(key), is_taken)
+        taken = is_taken if given else held.__contains__  # a full subnet is searched much faster
+        number = None if key in self._full else next_number(block.span, self._next(key), taken)
         if number is None:
             self._full.add(key)
             raise CannotAllocate(f"no address is left in {block.subnet}")

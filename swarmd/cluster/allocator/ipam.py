@@ -19,6 +19,7 @@ from ipaddress import (
     ip_interface,
     ip_network,
 )
+from itertools import chain, filterfalse
 from typing import TypeAlias
 
 from msgspec import Struct
@@ -54,13 +55,8 @@ def next_number(span: Span, after: int, taken: Callable[[int], bool]) -> int | N
     If `after` is outside the span, the search starts at the beginning of the span.
     """
     start = after if after in span else span.first
-    for number in range(start, span.last + 1):
-        if not taken(number):
-            return number
-    for number in range(span.first, min(start, span.last + 1)):
-        if not taken(number):
-            return number
-    return None
+    numbers = chain(range(start, span.last + 1), range(span.first, min(start, span.last + 1)))
+    return next(filterfalse(taken, numbers), None)
 
 
 def usable(subnet: Subnet) -> Span:

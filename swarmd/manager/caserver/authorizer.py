@@ -17,6 +17,7 @@ from swarmd.rpc.methods import PACKAGE, Method
 # manager's state up to date: a follower that still has its new leader stored as a worker must not
 # refuse that leader's log.
 BETWEEN_MEMBERS = frozenset((f"{PACKAGE}.Raft", f"{PACKAGE}.Health"))
+_MANAGER = api.NodeRole.MANAGER
 
 
 class StoreAuthorizer:
@@ -58,4 +59,4 @@ class StoreAuthorizer:
         node = view.get(api.Node, node_id)
         if node is None:
             return ""
-        return MANAGER_ROLE if node.role == api.NodeRole.MANAGER else WORKER_ROLE
+        return MANAGER_ROLE if node.role == _MANAGER else WORKER_ROLE
