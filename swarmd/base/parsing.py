@@ -35,17 +35,20 @@ def parse(kind: type[M], raw: bytes, fields_max: int | None = None) -> M:
     try:
         return kind.FromString(raw)
     except DecodeError as error:
-        return parse_mended(kind, raw, fields_max, error)
+        return parse_mended(kind, raw, fields_max, str(error))
 
 
-def parse_mended(kind: type[M], raw: bytes, fields_max: int | None, error: DecodeError) -> M:
-    """The second half of `parse`, after `kind.FromString` has raised `error`."""
+def parse_mended(kind: type[M], raw: bytes, fields_max: int | None, error: str) -> M:
+    """The second half of `parse`, after `kind.FromString` has failed with the text `error`.
+
+    Raising that exception again would form a cycle, which keeps `raw` in memory.
+    """
     try:
         mended = _Mender(fields_max).message(kind.DESCRIPTOR, raw, 0)
     except ValueError:  # broken in another way, or more fields than allowed
-        raise error from None
+        raise DecodeError(error) from None
     if mended == raw:
-        raise error
+        raise DecodeError(error)
     return kind.FromString(mended)
 
 

@@ -426,7 +426,7 @@ class _Handlers:
             await self._turn()
             fields_max = parsing.FIELDS_MAX if call.connection.subject is not None else 0
             try:
-                return parsing.parse_mended(method.request, raw, fields_max, error)
+                return parsing.parse_mended(method.request, raw, fields_max, str(error))
             except DecodeError as final:
                 # The code and the start of the text are those of grpc-go.
                 raise Internal(f"grpc: error unmarshalling request: {final}") from final

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import logging
 import os
 import ssl
+import tracemalloc
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from typing import Any
@@ -299,6 +301,25 @@ async def test_text_that_is_no_utf8_is_mended_by_a_task() -> None:
             client.say(client.peer.call(stream, b"\x0a\x02" + text))
             assert (await client.status())["grpc-status"] == "0"
         assert [one.request.session_id for one in made[2]] == ["s\ufffd"]
+
+
+@pytest.mark.parametrize("field", [b"\xff", b"\x0a\x01\xfc"], ids=["broken", "too many fields"])
+async def test_unreadable_messages_are_freed_without_the_garbage_collector(field: bytes) -> None:
+    body = field * (60_000 // len(field))
+    pieces = [message(body)[at : at + 16_000] for at in range(0, len(body) + 5, 16_000)]
+    async with house() as (server, root, _), raw(server, root) as client:
+        gc.disable()
+        tracemalloc.start()
+        try:
+            for stream in range(1, 40, 2):
+                data = [frame("DATA", stream, piece) for piece in pieces]
+                client.say(client.peer.headers(stream), *data, frame("DATA", stream, b"", 1))
+                assert (await client.status())["grpc-status"] == "13"
+            kept, _ = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+            gc.enable()
+    assert kept < 10 * len(body)
 
 
 @pytest.mark.parametrize(("size", "tasks"), [(OPEN_ANSWER_BYTES - 3, 0), (12_000, 5)])
