@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from swarmd import api
-from swarmd.base.aio import Lane, Tasks, first_of, until, until_true
+from swarmd.base.aio import Lane, Tasks, first_of, race, until, until_true
 from swarmd.base.backoff import Backoff
 from swarmd.base.errors import FailedPrecondition, PermissionDenied, SwarmError
 from swarmd.cluster.ca import chains, envelope
@@ -357,11 +357,12 @@ class Membership:
         while True:
             await until_true(lambda: raft.leaving, raft.subscribe)
             self._moved_on.clear()
+            self._dialled_leaving = False
             self._agent.reopen()
             if self._demoted_early:
                 self._renewer.renew_now()
-            await self._moved_on.wait()
-            if raft.leaving:  # otherwise it was told wrongly
+            await race(until_true(lambda: not raft.leaving, raft.subscribe), self._moved_on)
+            if raft.leaving and self._moved_on.is_set():  # otherwise it was told wrongly
                 raise NotMember
 
     async def _leave_log(self, raft: RaftNode) -> None:
@@ -516,6 +517,10 @@ class Membership:
             self._note_refusal(error)
         else:
             self.refusal = ""
+            # `on_node` is not called if the node is the same as in the last session.
+            raft = self.manager.raft if self._dialled_leaving and self.manager else None
+            if raft and raft.membership.is_removed(raft.id) and self._promoted.is_set():
+                self._moved_on.set()
         self._in_session = error is None
         if self._chosen is not None:
             weight = OBSERVATION if error is None else -OBSERVATION
@@ -523,6 +528,7 @@ class Membership:
 
     def _note_refusal(self, error: SwarmError) -> None:
         if isinstance(error, PermissionDenied) and REMOVED in error.message:
+            self._promoted.clear()
             self._moved_on.set()
         # A certificate that is not valid now is refused, too, but that may change by itself.
         lasts = not (self.registered.is_set() or self.early or self.expired)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -178,6 +179,58 @@ def test_a_removed_member_that_missed_its_demotion_goes_on_until_its_node_is_rem
         node._note_refusal(PermissionDenied("Permission denied: node n1 was removed from swarm"))
         with pytest.raises(NotMember):
             await asyncio.wait_for(ending, 1)
+        with pytest.raises(TimeoutError):  # it must not try to join again at once
+            await asyncio.wait_for(node._after_removal(), 5)
+
+    run_virtual(main())
+
+
+@asynccontextmanager
+async def leaving(path: Path, how: str) -> AsyncIterator[tuple[Any, Raft, asyncio.Task[None]]]:
+    """Yield a manager's node, its member, and the task that stops it.
+
+    The member takes itself for removed, and the node has dialled a manager since.
+    """
+    raft = Raft()
+    node: Any = Kit(path, MANAGER_ROLE).node
+    node.manager = SimpleNamespace(raft=raft, note_renewal=lambda: None)
+    ending = asyncio.ensure_future(node._until_moved_on(raft))
+    node.on_node(told(MANAGER, MANAGER))
+    setattr(raft, how, True)
+    await asyncio.sleep(1)
+    with pytest.raises(NoRemotes):
+        await node._connect()
+    try:
+        yield node, raft, ending
+    finally:
+        ending.cancel()
+        await asyncio.gather(ending, return_exceptions=True)
+
+
+@pytest.mark.parametrize(("how", "ends"), [("removed", True), ("told", False)])
+def test_a_new_session_with_an_unchanged_manager_node_ends_only_a_member_removed_by_its_log(
+    tmp_path: Path, how: str, ends: bool
+) -> None:
+    async def main() -> None:
+        async with leaving(tmp_path, how) as (node, _, ending):
+            node.on_session(None)
+            await asyncio.sleep(1)
+            assert ending.done() == ends
+
+    run_virtual(main())
+
+
+def test_a_session_from_the_time_of_a_false_removal_does_not_count_for_a_real_one(
+    tmp_path: Path,
+) -> None:
+    async def main() -> None:
+        async with leaving(tmp_path, "told") as (node, raft, ending):
+            for raft.told, raft.removed in ((False, False), (False, True)):
+                raft.change()
+                await asyncio.sleep(1)
+            node.on_node(told(MANAGER, MANAGER))
+            await asyncio.sleep(1)
+            assert not ending.done()
 
     run_virtual(main())
 

@@ -506,6 +506,7 @@ class RaftNode:
         is_first, self._applied_term = entry.Term > self._applied_term, entry.Term
         if self._leaving.begun and is_first and not self._members.is_removed(self.id):
             self._leaving = Leaving()  # the group goes on with this member: it was told wrongly
+            self._listeners.call()
         leads = self._role is Role.LEADER and not self._leaving.begun
         if leads and not self._signalled and entry.Term == self._term:
             log.info("raft: %x leads at term %d", self.id, self._term)
