@@ -19,7 +19,7 @@ from swarmd import api
 from swarmd.base.aio import Lane, until
 from swarmd.base.clock import Clock, SystemClock
 from swarmd.base.errors import Unavailable
-from swarmd.cluster.audit import GAP, OK, Entry, Kept
+from swarmd.cluster.audit import BEGIN, GAP, OK, Entry, Kept
 from swarmd.cluster.audit.changes import entries_of
 from swarmd.cluster.store import Action, Batch, Event, Store
 from swarmd.manager.auditfiles import AuditFiles
@@ -207,13 +207,14 @@ class AuditLog:
     def _add_snapshot(self, heard: _Heard) -> None:
         """Add what a snapshot tells. The changes that led to it are not known."""
         is_first = any(map(_is_first_state, heard.batch.events))
-        if is_first and self._is_new():  # this manager joined, or was upgraded
-            self._add(Entry(heard.time, "log-begin", detail="the swarm existed before"))
-        elif heard.started:
+        is_new = is_first and self._is_new()  # this manager joined, or was upgraded
+        if heard.started and not is_new:
             detail = "caught up from a snapshot: changes since the entry before may be missing"
             self._add(Entry(heard.time, GAP, detail=detail))
         if not is_first:
             self._add_changes(heard)
+        elif heard.started or is_new:
+            self._add(Entry(heard.time, BEGIN, detail="the swarm existed before"))
 
     def _add_changes(self, heard: _Heard) -> None:
         for event in heard.batch.events:

@@ -145,11 +145,15 @@ async def test_entries_right_after_a_write_wait_for_the_next_one(
 
 async def test_a_snapshot_from_the_leader_leaves_a_marked_gap(tmp_path: Path) -> None:
     world, directory = World(), tmp_path / "audit"
-    async with following(directory, world):
+    assert isinstance(world.committer.clock, ManualClock)
+    async with following(directory, world) as audit:
         world.change_cluster(rotate)
+        world.committer.clock.advance(60)
         snapshot = world.store.save()
         snapshot.nodes.add(id="w1")
         world.store.restore(snapshot)
+        since = await audit.read(lambda kept: unchanged_since(kept, "worker"))
+    assert since == entries(directory)[0]["Time"], "the snapshot has the same token"
     assert [action for action, _, _ in shown(directory)] == ["token-rotate", "log-gap", "node-join"]
 
 
@@ -159,7 +163,7 @@ async def test_a_snapshot_from_the_leader_leaves_a_marked_gap(tmp_path: Path) ->
         (False, True, ["log-begin"]),
         (False, False, ["log-begin"]),
         (True, False, ["token-rotate"]),
-        (True, True, ["token-rotate", "log-gap"]),
+        (True, True, ["token-rotate", "log-gap", "log-begin"]),
     ],
     ids=["joined", "restored from a backup", "restarted", "promoted again"],
 )

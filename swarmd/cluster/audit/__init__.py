@@ -10,9 +10,10 @@ from swarmd.cluster.audit.chain import (
     problems,
     unchanged_since,
 )
-from swarmd.cluster.audit.entry import GAP, OK, REFUSED, Entry
+from swarmd.cluster.audit.entry import BEGIN, GAP, OK, REFUSED, Entry
 
 __all__ = [
+    "BEGIN",
     "GAP",
     "OK",
     "REFUSED",

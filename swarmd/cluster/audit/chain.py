@@ -14,7 +14,7 @@ from typing import Any
 from msgspec import Struct
 
 from swarmd.base.go.times import show_time
-from swarmd.cluster.audit.entry import GAP, TOKEN_ROTATION, Entry
+from swarmd.cluster.audit.entry import BEGIN, TOKEN_ROTATION, Entry
 
 # Maximum problems reported for one log. Further ones are left out.
 problems_max = 20
@@ -123,14 +123,14 @@ def _missing(first: int, last: int) -> str:
 def unchanged_since(kept: Kept, role: str) -> str:
     """Return a time since which the permanent join token for `role` has not changed.
 
-    It is the time of the last rotation or gap in the log, or of its first entry; "" if unknown.
+    It is the time of the last rotation in the log, or of its last beginning; "" if unknown.
     """
     for line in reversed(kept.lines):
-        entry = decode(line) if TOKEN_ROTATION.encode() in line or GAP.encode() in line else None
+        entry = decode(line) if TOKEN_ROTATION.encode() in line or BEGIN.encode() in line else None
         if entry is None:
             continue
         action = entry.get("Action")
-        if action == GAP or (action, entry.get("Detail")) == (TOKEN_ROTATION, role):
+        if action == BEGIN or (action, entry.get("Detail")) == (TOKEN_ROTATION, role):
             return str(entry["Time"])
     first = decode(kept.lines[0]) if kept.lines else None
     return str(first["Time"]) if first else ""
