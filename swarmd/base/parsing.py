@@ -25,23 +25,23 @@ FIELDS_MAX = 10_000
 _VARINT, _FIXED64, _DELIMITED, _FIXED32 = 0, 1, 2, 5
 
 
-def parse(kind: type[M], raw: bytes, fields_max: int | None = None) -> M:
+def parse(kind: type[M], raw: bytes) -> M:
     """Decode a message like `kind.FromString`, but replace invalid bytes in strings.
 
-    Raises `DecodeError`. Only a message with invalid bytes takes extra time. Such a message is
-    refused if it has more than `fields_max` fields; None (no limit) is for managers' messages and
-    our own disk.
+    Raises `DecodeError`. Only a message with invalid bytes takes extra time. That time has no
+    limit, so this is for managers' messages and our own disk.
     """
     try:
         return kind.FromString(raw)
     except DecodeError as error:
-        return parse_mended(kind, raw, fields_max, str(error))
+        return parse_mended(kind, raw, None, str(error))
 
 
 def parse_mended(kind: type[M], raw: bytes, fields_max: int | None, error: str) -> M:
     """The second half of `parse`, after `kind.FromString` has failed with the text `error`.
 
-    Raising that exception again would form a cycle, which keeps `raw` in memory.
+    The message is refused if it has more than `fields_max` fields; None is no limit. Raising the
+    first exception again would form a cycle, which keeps `raw` in memory.
     """
     try:
         mended = _Mender(fields_max).message(kind.DESCRIPTOR, raw, 0)

@@ -157,7 +157,8 @@ class Bound(Struct, frozen=True):
     at_once: Callable[..., Any] | None = None
     """The same handler as a plain function that never waits, if the service has one.
 
-    If it returns None, `handler` is called instead.
+    If it returns None, `handler` is called instead. If the method is open to everybody, that also
+    happens after a large answer, so it must change nothing.
     """
 
 

@@ -54,8 +54,9 @@ STREAM_MESSAGES = 64
 # Calls whose tasks are cancelled in one iteration of the event loop. A worker can end thousands at
 # once, and each cancelled task runs in the next iteration to clean up.
 CANCELLED_AT_ONCE = 64
-# A method that is open to everybody gives larger answers from a task. Answers without a task are
-# queued until all received frames are read, and those to a stranger's calls must fit in together.
+# A method that is open to everybody gives larger answers from a task. Answers without one stay
+# queued until all received frames are read. So those to all calls that a stranger may have at once
+# must fit into `untaken_bytes_max`, each with 128 bytes for its headers and frames.
 OPEN_ANSWER_BYTES = STRANGER_ALLOWANCE.untaken_bytes_max // STRANGER_ALLOWANCE.streams_max - 128
 
 

@@ -66,7 +66,7 @@ def test_the_work_for_a_stranger_is_bounded() -> None:
     for number in range(3 * parsing.FIELDS_MAX):
         request.updates.add(task_id=f"{number}{MARK}")
     with pytest.raises(DecodeError):
-        parse(api.UpdateTaskStatusRequest, go_bytes(request), parsing.FIELDS_MAX)
+        parsing.parse_mended(type(request), go_bytes(request), parsing.FIELDS_MAX, "invalid")
 
 
 def test_an_answer_that_names_such_a_node_is_read() -> None:

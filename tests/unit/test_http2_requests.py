@@ -29,9 +29,15 @@ def changed(name: str, value: str | None) -> list[tuple[bytes, bytes]]:
     return [*kept[:at], (name.encode(), value.encode()), *kept[at:]]
 
 
+def test_only_short_lists_of_headers_are_remembered() -> None:
+    many = [*BASE, *[(b"x", b"1")] * 100]
+    assert request.read(BASE) is request.read(BASE)
+    assert request.read(many) is not request.read(many)
+
+
 def test_the_usual_request() -> None:
     got = request.read(BASE)
-    assert (got.path, got.metadata, got.timeout) == (BASE[2][1], [], None)
+    assert (got.path, got.metadata, got.timeout) == (BASE[2][1], (), None)
 
 
 @pytest.mark.parametrize(
@@ -58,7 +64,7 @@ def test_metadata_keeps_order_repeats_and_empty_values() -> None:
         (b"forwarded_cert", b"true"), (b"forwarded_cert_ou", b"a"), (b"grpc-trace-bin", b"AA"),
         (b"forwarded_cert_cn", b""), (b"forwarded_cert_ou", b"b"), (b"user-agent", b"x"),
     ]  # fmt: skip
-    assert request.read([*BASE, *more]).metadata == [
+    assert list(request.read([*BASE, *more]).metadata) == [
         ("forwarded_cert", "true"),
         ("forwarded_cert_ou", "a"),
         ("forwarded_cert_cn", ""),
@@ -68,7 +74,7 @@ def test_metadata_keeps_order_repeats_and_empty_values() -> None:
 
 @pytest.mark.parametrize("value", [b"AAE=", b"!!!!", b"," * 4000])
 def test_binary_metadata_is_left_out(value: bytes) -> None:
-    assert request.read([*BASE, (b"x-bin", value), (b"x", b"1")]).metadata == [("x", "1")]
+    assert request.read([*BASE, (b"x-bin", value), (b"x", b"1")]).metadata == (("x", "1"),)
 
 
 @pytest.mark.parametrize(
@@ -134,7 +140,7 @@ def test_a_refusal_repeats_only_the_start_of_what_was_sent() -> None:
 
 
 def test_identity_is_no_compression() -> None:
-    assert request.read([*BASE, (b"grpc-encoding", b"identity")]).metadata == []
+    assert request.read([*BASE, (b"grpc-encoding", b"identity")]).metadata == ()
 
 
 @pytest.mark.parametrize(

@@ -108,15 +108,19 @@ async def test_a_removed_manager_sees_no_more_of_the_store(by_snapshot: bool) ->
         await streams[1].aclose()
 
 
-async def test_a_demoted_manager_sees_no_more_of_the_store() -> None:
+@pytest.mark.parametrize("joins_later", [False, True])
+async def test_a_demoted_manager_sees_no_more_of_the_store(joins_later: bool) -> None:
     root, store = Root(), a_store()
-    set_role(store, ROLE)
+    if not joins_later:
+        set_role(store, ROLE)
     services = dummy_services([], {"Watch/Watch": watch, "Dispatcher/Session": watch})
     async with (
         serving(services, root.issue("m1", "swarm-manager")) as server,
         dialled(server, root.issue("m2", "swarm-manager")) as demoted,
     ):
         Removals(store, server).follow()
+        if joins_later:
+            set_role(store, ROLE)
         stream = await begun(demoted)
         session: Any = demoted.server_stream("Dispatcher/Session", api.SessionRequest())
         await asyncio.wait_for(anext(session), 5)

@@ -16,7 +16,7 @@ from swarmd.rpc.http2 import headers, wire
 from swarmd.rpc.http2.headers import Header
 from swarmd.rpc.http2.wire import StreamFault
 
-Metadata = list[tuple[str, str]]
+Metadata = tuple[tuple[str, str], ...]
 
 CONTENT_TYPE = b"application/grpc"
 TEXT_MAX = 256
@@ -36,6 +36,8 @@ _OF_A_CONNECTION = frozenset(
 )
 _NAME = re.compile(rb"[-!#$%&'*+.^_`|~0-9a-z]+")
 _TEXT = re.compile(rb"[ -~]*")
+# Longer lists of headers are checked each time, so that the remembered ones take 2 MiB at most.
+_REMEMBERED_FIELDS_MAX = 20
 _ANY_TIMEOUT = (b"grpc-timeout", b"")
 _TIMEOUT = re.compile(rb"([0-9]{1,8})([HMSmun])")
 _UNIT_SECONDS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
@@ -52,7 +54,7 @@ class Refused(Exception):
         self.http = http
 
 
-class CallHeaders(Struct):
+class CallHeaders(Struct, frozen=True):
     """The headers of one call."""
 
     path: bytes
@@ -63,22 +65,22 @@ class CallHeaders(Struct):
 
 
 def read(fields: list[Header]) -> CallHeaders:
-    """Check the headers of a call, and return what they say. The result must not be changed.
+    """Check the headers of a call, and return what they say.
 
     Raises `StreamFault` if this is no HTTP request, `Refused` if it is no gRPC call.
     """
+    check = _read_again if len(fields) <= _REMEMBERED_FIELDS_MAX else _read
     for at in range(len(fields) - 1, -1, -1):
         if fields[at][0] == b"grpc-timeout":
-            known = _read((*fields[:at], _ANY_TIMEOUT, *fields[at + 1 :]))
+            known = check((*fields[:at], _ANY_TIMEOUT, *fields[at + 1 :]))
             return CallHeaders(known.path, known.metadata, seconds_of(fields[at][1]))
-    return _read(tuple(fields))
+    return check(tuple(fields))
 
 
-@functools.lru_cache(maxsize=64)
 def _read(fields: tuple[Header, ...]) -> CallHeaders:
-    """Read all headers but the timeout. They hardly differ between the calls of a method."""
+    """Read all headers but the timeout."""
     known: dict[bytes, bytes] = {}
-    metadata: Metadata = []
+    metadata: list[tuple[str, str]] = []
     regular = False
     for name, value in fields:
         if name in _PSEUDO:
@@ -98,7 +100,11 @@ def _read(fields: tuple[Header, ...]) -> CallHeaders:
         raise Refused(
             Code.UNIMPLEMENTED, f"grpc: Decompressor is not installed for grpc-encoding {shown}"
         )
-    return CallHeaders(known[b":path"], metadata)
+    return CallHeaders(known[b":path"], tuple(metadata))
+
+
+# The headers hardly differ between the calls of a method.
+_read_again = functools.lru_cache(maxsize=64)(_read)
 
 
 def _check(known: dict[bytes, bytes]) -> None:
@@ -120,7 +126,7 @@ def is_grpc(kind: bytes) -> bool:
     return kind.startswith(CONTENT_TYPE) and rest[:1] in (b"", b"+", b";")
 
 
-def _custom(name: bytes, value: bytes) -> Metadata:
+def _custom(name: bytes, value: bytes) -> list[tuple[str, str]]:
     """Return the metadata entry of one request header; none if it is binary.
 
     No method reads binary metadata, and one such header can list thousands of values.

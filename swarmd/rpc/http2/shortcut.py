@@ -22,7 +22,7 @@ It must fit into the smallest window.
 """
 
 AnswerAtOnce = Callable[[PeerConnection, Metadata, bytes], bytes | None]
-"""Returns the answer to a message, or None if the handler would have to wait for something.
+"""Returns the answer to a message, or None if the call needs a task: to wait, or for much work.
 
 Raises `Refused`.
 """
@@ -90,7 +90,7 @@ class Shortcut:
             stream.listener.received(data, ended)
 
     def _respond(self, message: bytes) -> bool:
-        """Answer the request; False if the handler would have to wait for something."""
+        """Answer the request; False if the call needs a task."""
         try:
             reply = self._answer(self._connection, self._request.metadata, message)
         except Refused as refusal:
