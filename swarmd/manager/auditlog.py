@@ -19,7 +19,7 @@ from swarmd import api
 from swarmd.base.aio import Lane, until
 from swarmd.base.clock import Clock, SystemClock
 from swarmd.base.errors import Unavailable
-from swarmd.cluster.audit import BEGIN, GAP, OK, Entry, Kept
+from swarmd.cluster.audit import LOG_BEGIN, LOG_GAP, OK, Entry, Kept
 from swarmd.cluster.audit.changes import entries_of
 from swarmd.cluster.store import Action, Batch, Event, Store
 from swarmd.manager.auditfiles import AuditFiles
@@ -210,11 +210,11 @@ class AuditLog:
         is_new = is_first and self._is_new()  # this manager joined, or was upgraded
         if heard.started and not is_new:
             detail = "caught up from a snapshot: changes since the entry before may be missing"
-            self._add(Entry(heard.time, GAP, detail=detail))
+            self._add(Entry(heard.time, LOG_GAP, detail=detail))
         if not is_first:
             self._add_changes(heard)
         elif heard.started or is_new:
-            self._add(Entry(heard.time, BEGIN, detail="the swarm existed before"))
+            self._add(Entry(heard.time, LOG_BEGIN, detail="the swarm existed before"))
 
     def _add_changes(self, heard: _Heard) -> None:
         for event in heard.batch.events:

@@ -184,6 +184,27 @@ async def test_the_first_snapshot_is_a_gap_only_if_the_leader_sent_it_to_a_forme
     assert since == entries(directory)[-1]["Time"]
 
 
+async def test_a_change_is_written_by_itself_after_its_callers_had_their_turn(
+    tmp_path: Path,
+) -> None:
+    world = World()
+    async with following(tmp_path / "audit", world) as audit:
+        world.change_cluster(rotate)
+        assert not audit._pending
+        await eventually(lambda: audit._written == 1)
+
+
+async def test_a_change_right_before_the_end_is_written(tmp_path: Path) -> None:
+    world = World()
+    audit, ready = AuditLog(tmp_path / "audit", world.store), asyncio.Event()
+    running = asyncio.create_task(audit.run(ready))
+    await ready.wait()
+    running.cancel()
+    world.change_cluster(rotate)
+    await asyncio.wait([running])
+    assert shown(tmp_path / "audit") == [("token-rotate", "", "worker")]
+
+
 async def test_changes_and_notes_keep_their_order(tmp_path: Path) -> None:
     world = World()
     async with following(tmp_path / "audit", world) as audit:

@@ -10,11 +10,11 @@ from swarmd.cluster.audit.chain import (
     problems,
     unchanged_since,
 )
-from swarmd.cluster.audit.entry import BEGIN, GAP, OK, REFUSED, Entry
+from swarmd.cluster.audit.entry import LOG_BEGIN, LOG_GAP, OK, REFUSED, Entry
 
 __all__ = [
-    "BEGIN",
-    "GAP",
+    "LOG_BEGIN",
+    "LOG_GAP",
     "OK",
     "REFUSED",
     "START",

@@ -14,7 +14,7 @@ from typing import Any
 from msgspec import Struct
 
 from swarmd.base.go.times import show_time
-from swarmd.cluster.audit.entry import BEGIN, TOKEN_ROTATION, Entry
+from swarmd.cluster.audit.entry import LOG_BEGIN, TOKEN_ROTATION, Entry
 
 # Maximum problems reported for one log. Further ones are left out.
 problems_max = 20
@@ -126,11 +126,11 @@ def unchanged_since(kept: Kept, role: str) -> str:
     It is the time of the last rotation in the log, or of its last beginning; "" if unknown.
     """
     for line in reversed(kept.lines):
-        entry = decode(line) if TOKEN_ROTATION.encode() in line or BEGIN.encode() in line else None
-        if entry is None:
+        may_fit = TOKEN_ROTATION.encode() in line or LOG_BEGIN.encode() in line
+        if not may_fit or (entry := decode(line)) is None:
             continue
         action = entry.get("Action")
-        if action == BEGIN or (action, entry.get("Detail")) == (TOKEN_ROTATION, role):
+        if action == LOG_BEGIN or (action, entry.get("Detail")) == (TOKEN_ROTATION, role):
             return str(entry["Time"])
     first = decode(kept.lines[0]) if kept.lines else None
     return str(first["Time"]) if first else ""

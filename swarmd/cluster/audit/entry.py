@@ -6,8 +6,8 @@ from msgspec import Struct
 
 OK, REFUSED = "ok", "refused"
 TOKEN_ROTATION = "token-rotate"
-BEGIN = "log-begin"  # the state of the swarm before this entry is not known
-GAP = "log-gap"  # the manager may have missed changes before this entry
+LOG_BEGIN = "log-begin"  # the state of the swarm before this entry is not known
+LOG_GAP = "log-gap"  # the manager may have missed changes before this entry
 
 
 class Entry(Struct, frozen=True):

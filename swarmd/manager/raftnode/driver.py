@@ -114,7 +114,7 @@ class RaftNode:
 
     @property
     def id(self) -> int:
-        """This member's raft id; 0 before the state is open."""
+        """This member's raft id; 0 until the state is open, and its own snapshot is loaded."""
         return self._raw.id if self._raw is not None else NONE
 
     def commit_index(self) -> int:
