@@ -120,6 +120,17 @@ async def test_an_answer_is_one_write() -> None:
         assert at.desk.over == [Code.OK]
 
 
+async def test_an_answer_that_is_not_written_yet_does_not_count_as_unread() -> None:
+    async def then_ping(call: ServerCall) -> None:
+        await echo(call)
+        at.line.send(frame("PING", 0, bytes(8)))
+
+    async with bench(then_ping, untaken_bytes_max=1000) as at:
+        at.line.send(at.peer.call(1, bytes(2000)))
+        await eventually(lambda: at.desk.over)
+        assert at.line.fault is None and at.status()["grpc-status"] == "0"
+
+
 @pytest.mark.parametrize(("count", "expected"), [(1, 1), (8, 1), (10, 2)])
 async def test_a_few_answers_of_one_turn_share_a_write(count: int, expected: int) -> None:
     async with bench(echo) as at:

@@ -35,6 +35,11 @@ def test_only_short_lists_of_headers_are_remembered() -> None:
     assert request.read(many) is not request.read(many)
 
 
+def test_a_malformed_timeout_is_refused_before_a_valid_one() -> None:
+    with pytest.raises(request.Refused, match="malformed grpc-timeout"):
+        request.read([*BASE, (b"grpc-timeout", b"x"), (b"grpc-timeout", b"1S")])
+
+
 def test_the_usual_request() -> None:
     got = request.read(BASE)
     assert (got.path, got.metadata, got.timeout) == (BASE[2][1], (), None)
