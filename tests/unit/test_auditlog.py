@@ -205,6 +205,14 @@ async def test_a_change_right_before_the_end_is_written(tmp_path: Path) -> None:
     assert shown(tmp_path / "audit") == [("token-rotate", "", "worker")]
 
 
+async def test_a_spec_that_comes_back_without_the_imported_key_is_no_import(tmp_path: Path) -> None:
+    world = World()
+    world.change_cluster(configure)
+    async with following(tmp_path / "audit", world):
+        world.change_cluster(lambda cluster: cluster.spec.ca_config.ClearField("signing_ca_key"))
+    assert shown(tmp_path / "audit") == []
+
+
 async def test_changes_and_notes_keep_their_order(tmp_path: Path) -> None:
     world = World()
     async with following(tmp_path / "audit", world) as audit:

@@ -114,6 +114,8 @@ def _settings(new: api.ClusterSpec, old: api.ClusterSpec) -> Iterator[str]:
         values, previous = getattr(new, group), getattr(old, group)
         for field in values.DESCRIPTOR.fields:
             value = getattr(values, field.name)
+            if field.name.startswith("signing_ca_") and not value:
+                continue  # clients do not get these fields, and so write them back empty
             # `ca --rotate` also counts up `force_rotate`; it has entries of its own.
             if value != getattr(previous, field.name) and field.name != "force_rotate":
                 name = _OPTIONS.get(field.name, field.name.replace("_", "-"))
