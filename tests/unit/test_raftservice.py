@@ -427,6 +427,16 @@ async def test_without_a_leader_a_member_still_hears_who_it_is(addr: str) -> Non
     assert {m.raft_id: m.addr for m in answer.members} == {1: "10.0.0.1:2377", 2: addr}
 
 
+async def test_without_a_leader_a_forwarded_call_moves_no_member() -> None:
+    """A demoted manager could name a relay of its own as the member's address."""
+    hall = Hall()
+    hall.node.leads = False
+    claimed = Peer(node_id="node2", roles=("swarm-manager",), forwarded_by="former")
+    with pytest.raises(SwarmError, match="lost leader status"):
+        await hall.service.join(api.JoinRequest(addr="10.0.0.7:2377"), claimed)
+    assert hall.checked == [] and hall.found == {}
+
+
 async def test_a_member_that_moves_is_dialled_there_before_the_change_is_committed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -92,7 +92,8 @@ class RaftMembershipService:
             raise FailedPrecondition(NOT_YET_MEMBER)
         known = self._node.membership.of_node(peer.node_id)
         leads = self._node.is_leader()
-        if not leads and (known is None or self._node.leader() is not None):
+        # Only the leader can tell whether the manager that forwarded a call still is one.
+        if not leads and (known is None or peer.forwarded_by or self._node.leader() is not None):
             raise FailedPrecondition(LOST_LEADERSHIP)
         if known is None:
             self._admit(peer)
