@@ -8,6 +8,7 @@ bytes become U+FFFD, which is also what the stock REST API shows for them.
 
 from __future__ import annotations
 
+import math
 from typing import Any, TypeVar
 
 from google.protobuf.descriptor import FieldDescriptor
@@ -20,7 +21,11 @@ M = TypeVar("M", bound=Message)
 NESTED_MAX = 100
 """Maximum depth of nested messages, as in the protobuf library."""
 FIELDS_MAX = 10_000
-"""Maximum fields examined in a message from an unknown peer: about 10 ms of work."""
+"""Maximum fields examined in a message from an unknown peer: about 10 ms of work.
+
+A field that has to be mended counts once more, and so do each `_NUMBER_BYTES` of its numbers.
+"""
+_NUMBER_BYTES = 6
 
 _VARINT, _FIXED64, _DELIMITED, _FIXED32 = 0, 1, 2, 5
 
@@ -33,23 +38,19 @@ def parse(kind: type[M], raw: bytes) -> M:
     """
     try:
         return kind.FromString(raw)
-    except DecodeError as error:
-        return parse_mended(kind, raw, None, str(error))
+    except DecodeError:
+        return kind.FromString(mend(kind, raw))
 
 
-def parse_mended(kind: type[M], raw: bytes, fields_max: int | None, error: str) -> M:
-    """The second half of `parse`, after `kind.FromString` has failed with the text `error`.
+def mend(kind: type[Message], raw: bytes, fields_max: int | None = None) -> bytes:
+    """Return the encoded message `raw` with valid strings.
 
-    The message is refused if it has more than `fields_max` fields; None is no limit. Raising the
-    first exception again would form a cycle, which keeps `raw` in memory.
+    It is returned unchanged if it is broken in another way, or has more than `fields_max` fields.
     """
     try:
-        mended = _Mender(fields_max).message(kind.DESCRIPTOR, raw, 0)
-    except ValueError:  # broken in another way, or more fields than allowed
-        raise DecodeError(error) from None
-    if mended == raw:
-        raise DecodeError(error)
-    return kind.FromString(mended)
+        return _Mender(fields_max).message(kind.DESCRIPTOR, raw, 0)
+    except ValueError:
+        return raw
 
 
 def demand_few_fields(raw: bytes, fields_max: int) -> None:
@@ -75,8 +76,7 @@ class _Mender:
     """Copies the encoded form of one message and makes every string valid UTF-8."""
 
     def __init__(self, fields_max: int | None) -> None:
-        # Counts down to 0, where the work is refused. Starting below zero means no limit.
-        self._fields_left = fields_max if fields_max is not None else -1
+        self._fields_left = fields_max if fields_max is not None else math.inf
 
     def message(self, kind: Any, raw: bytes, depth: int) -> bytes:
         """Return the encoded message `raw` with valid strings. Raises `ValueError`.
@@ -88,11 +88,13 @@ class _Mender:
         out: list[bytes] = []
         at = copied = 0
         while at < len(raw):
-            if not self._fields_left:
+            if self._fields_left <= 0:
                 raise ValueError("too many fields")
-            self._fields_left -= 1
+            start = at
             tag, at = varint.decode(raw, at)
             begin, end = _extent(raw, at, tag & 7)
+            numbers_end = end if tag & 7 == _VARINT else begin
+            self._fields_left -= 1 + (numbers_end - start) // _NUMBER_BYTES
             field = kind.fields_by_number.get(tag >> 3)
             if field is not None and tag & 7 == _DELIMITED:
                 before = raw[begin:end]
@@ -100,6 +102,7 @@ class _Mender:
                 if after != before:
                     out += (raw[copied:at], varint.encode(len(after)), after)
                     copied = end
+                    self._fields_left -= 1
             at = end
         out.append(raw[copied:])
         return b"".join(out)

@@ -12,7 +12,7 @@ import functools
 import itertools
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Coroutine, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Any
 
 from google.protobuf.message import DecodeError
@@ -300,7 +300,7 @@ class _Handlers:
         seconds, monotonic = _SECONDS.labels(method.short), self._server.clock.monotonic
 
         async def answer(call: ServerCall, peer: Peer) -> None:
-            request = await self._request(method, call)
+            request = await self._request(method, call, peer)
             here = self._here(method, handler, call, request)
             if _for_leader(method, call) and not proxy.answers_at_once(method):
                 response = await proxy.unary(method, request, _origin(call), here)
@@ -350,7 +350,7 @@ class _Handlers:
         method, handler, proxy = bound.method, bound.handler, self._proxy
 
         async def answer(call: ServerCall, peer: Peer) -> None:
-            request = await self._request(method, call)
+            request = await self._request(method, call, peer)
             here = self._here(method, handler, call, request)
             if _for_leader(method, call) and not proxy.answers_at_once(method):
                 stream = proxy.server_stream(method, request, _origin(call), here)
@@ -374,7 +374,7 @@ class _Handlers:
         async def answer(call: ServerCall, peer: Peer) -> None:
             call.pauses = True
             with self._server.calls.ending(method, peer):
-                async with aclosing(self._requests(method, call)) as requests:
+                async with aclosing(self._requests(method, call, peer)) as requests:
                     here = self._here(method, handler, call, requests)
                     if _for_leader(method, call) and not proxy.answers_at_once(method):
                         response = await proxy.client_stream(method, requests, _origin(call), here)
@@ -397,40 +397,43 @@ class _Handlers:
         """
         return lambda: handler(request, self._admit(method, call.connection, call.metadata))
 
-    async def _request(self, method: Method, call: ServerCall) -> Any:
+    async def _request(self, method: Method, call: ServerCall, peer: Peer) -> Any:
         """Read the only request message of a call."""
         raw = await call.read()
         if raw is None:
             raise Internal(f"{method.short}: no request message")
-        return await self._parse_in_turn(method, call, raw)
+        return await self._parse_in_turn(method, peer, raw)
 
-    async def _requests(self, method: Method, call: ServerCall) -> AsyncGenerator[Any, None]:
+    async def _requests(
+        self, method: Method, call: ServerCall, peer: Peer
+    ) -> AsyncGenerator[Any, None]:
         """Iterate over the messages of a client stream; ends only when the sender has finished."""
         for number in itertools.count(1):
             raw = await call.read()
             if raw is None:
                 return
-            yield await self._parse_in_turn(method, call, raw)
+            yield await self._parse_in_turn(method, peer, raw)
             if number % STREAM_MESSAGES == 0:
                 await asyncio.sleep(0)
 
-    async def _parse_in_turn(self, method: Method, call: ServerCall, raw: bytes) -> Any:
+    async def _parse_in_turn(self, method: Method, peer: Peer, raw: bytes) -> Any:
         """Decode a request. One that is large or has invalid UTF-8 waits for its turn.
 
-        Invalid UTF-8 is replaced only for callers with a certificate; others are refused.
+        Invalid UTF-8 is replaced only for nodes of the swarm; others are refused.
         """
         if len(raw) > LARGE_BYTES:
+            await self._turn()
+        with suppress(DecodeError):
+            return method.request.FromString(raw)
+        await self._turn()
+        if peer.node_id:
+            raw = parsing.mend(method.request, raw, parsing.FIELDS_MAX)
             await self._turn()
         try:
             return method.request.FromString(raw)
         except DecodeError as error:
-            await self._turn()
-            fields_max = parsing.FIELDS_MAX if call.connection.subject is not None else 0
-            try:
-                return parsing.parse_mended(method.request, raw, fields_max, str(error))
-            except DecodeError as final:
-                # The code and the start of the text are those of grpc-go.
-                raise Internal(f"grpc: error unmarshalling request: {final}") from final
+            # The code and the start of the text are those of grpc-go.
+            raise Internal(f"grpc: error unmarshalling request: {error}") from error
 
     async def _turn(self) -> None:
         """Wait for an iteration of the event loop in which no other slow message is decoded."""

@@ -65,8 +65,20 @@ def test_the_work_for_a_stranger_is_bounded() -> None:
     request = api.UpdateTaskStatusRequest()
     for number in range(3 * parsing.FIELDS_MAX):
         request.updates.add(task_id=f"{number}{MARK}")
-    with pytest.raises(DecodeError):
-        parsing.parse_mended(type(request), go_bytes(request), parsing.FIELDS_MAX, "invalid")
+    raw = go_bytes(request)
+    assert parsing.mend(type(request), raw, parsing.FIELDS_MAX) == raw
+    assert parsing.mend(type(request), raw) != raw
+
+
+@pytest.mark.parametrize(
+    ("field", "count"),
+    [(b"\x0a\x01a", 99), (b"\x0a\x01\xff", 49), (b"\x8a\x80\x80\x80\x00\x81\x80\x00a", 49)],
+    ids=["plain", "invalid", "long numbers"],
+)
+def test_fields_that_take_longer_count_more(field: bytes, count: int) -> None:
+    raw = field * count + b"\x0a\x01\xff"
+    assert parsing.mend(api.HeartbeatRequest, raw, 100) != raw
+    assert parsing.mend(api.HeartbeatRequest, field + raw, 100) == field + raw
 
 
 def test_an_answer_that_names_such_a_node_is_read() -> None:

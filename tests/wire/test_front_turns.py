@@ -25,7 +25,7 @@ from swarmd.rpc.peer import Peer
 from swarmd.rpc.tls import Credentials
 from tests.harness import h2peer
 from tests.harness.waiting import eventually
-from tests.wire.rpc_kit import Root, dummy_services, serving
+from tests.wire.rpc_kit import Cluster, Root, dummy_services, serving
 
 HELLO = wire.PREFACE + wire.frame(wire.SETTINGS, 0, 0)
 RECORDS = 100
@@ -210,20 +210,19 @@ async def test_a_large_message_is_not_decoded_and_mended_in_one_iteration(
         steps.append(rounds.number)
         raise DecodeError
 
-    monkeypatch.setattr(parsing, "parse_mended", fails)
+    monkeypatch.setattr(parsing, "mend", lambda *_: steps.append(rounds.number))
     method: Any = SimpleNamespace(request=SimpleNamespace(FromString=fails))
-    call: Any = SimpleNamespace(connection=SimpleNamespace(subject=None))
     async with serving(dummy_services([]), Root().issue(role="swarm-manager")) as server:
         with pytest.raises(Internal, match="error unmarshalling request"):
             await server._handlers._parse_in_turn(
-                method, call, bytes(server_module.LARGE_BYTES + 1)
+                method, Peer("w1"), bytes(server_module.LARGE_BYTES + 1)
             )
-    assert len(set(steps)) == len(steps) == 2
+    assert len(set(steps)) == len(steps) == 3
 
 
-@pytest.mark.parametrize(("certified", "wanted"), [(True, ["\ufffd"]), (False, [])])
-async def test_invalid_text_is_mended_only_for_callers_with_a_certificate(
-    tmp_path: Path, certified: bool, wanted: list[str]
+@pytest.mark.parametrize(("node_id", "wanted"), [("w1", ["\ufffd"]), ("removed", []), ("", [])])
+async def test_invalid_text_is_mended_only_for_nodes_of_the_swarm(
+    tmp_path: Path, node_id: str, wanted: list[str]
 ) -> None:
     seen: list[str] = []
 
@@ -237,9 +236,11 @@ async def test_invalid_text_is_mended_only_for_callers_with_a_certificate(
     call = [*h2peer.CALL[:2], (":path", f"/{PACKAGE}.{name}"), *h2peer.CALL[3:]]
     body = h2peer.frame("DATA", 1, h2peer.message(b"\x0a\x01\xff"), 1)
     async with serving(
-        dummy_services([], {name: note}), root.issue(role="swarm-manager")
+        dummy_services([], {name: note}),
+        root.issue(role="swarm-manager"),
+        cluster=Cluster({"removed"}),
     ) as server:
-        node = root.issue("w1") if certified else Credentials(root.pem)
+        node = root.issue(node_id) if node_id else Credentials(root.pem)
         pieces = [HELLO + client.headers(1, call=call) + body]
         writer, data = await connect(server.port, node, tmp_path / "w1", pieces)
         writer.write(data)
