@@ -18,7 +18,7 @@ from swarmd.rpc.http2.line import Answer, ServerConnection
 from swarmd.rpc.http2.request import Metadata, Refused
 from swarmd.rpc.http2.shortcut import MESSAGE_BYTES_MAX, AnswerAtOnce
 from swarmd.rpc.registry import PeerConnection
-from tests.harness.h2peer import Peer, frame, frames, message, number
+from tests.harness.h2peer import Peer, frame, frames, message, number, settings
 from tests.harness.waiting import eventually
 
 
@@ -129,6 +129,39 @@ async def test_an_answer_that_is_not_written_yet_does_not_count_as_unread() -> N
         at.line.send(at.peer.call(1, bytes(2000)))
         await eventually(lambda: at.desk.over)
         assert at.line.fault is None and at.status()["grpc-status"] == "0"
+
+
+@pytest.mark.parametrize(("whole", "kept"), [(True, 1005), (False, 0)])
+async def test_a_request_may_count_until_it_is_answered(whole: bool, kept: int) -> None:
+    read, go_on = asyncio.Event(), asyncio.Event()
+
+    async def slow(call: ServerCall) -> None:
+        await call.read()
+        read.set()
+        await go_on.wait()
+        call.answer(b"")
+
+    async with bench(slow, counts_whole_calls=whole) as at:
+        at.line.send(at.peer.call(1, bytes(1000)))
+        await read.wait()
+        assert at.kept == kept
+        go_on.set()
+        await eventually(lambda: at.line.idle)
+        assert at.kept == 0
+
+
+@pytest.mark.parametrize("end", ["read", "reset", "lost"])
+async def test_an_answer_that_waits_for_room_counts_as_a_whole(end: str) -> None:
+    async with bench(echo, counts_whole_calls=True) as at:
+        at.line.send(settings((4, 0)) + at.peer.call(1, bytes(1000)))
+        await eventually(lambda: at.desk.over)
+        at.line.send(number("WINDOW_UPDATE", 1, 1004))
+        assert at.kept == 1005
+        if end == "lost":
+            at.line.finish()
+        else:
+            at.line.send(number("WINDOW_UPDATE" if end == "read" else "RST_STREAM", 1, 1))
+        assert at.kept == 0
 
 
 @pytest.mark.parametrize(("count", "expected"), [(1, 1), (8, 1), (10, 2)])

@@ -37,7 +37,7 @@ async def everything() -> None:
         seen, {"Dispatcher/Session": house.session, "CA/GetRootCACertificate": certificate}
     )
     current = [root.issue("m1", "swarm-manager")]
-    limits = Limits(handshake_seconds=1.0)
+    limits = Limits(handshake_seconds=1.0, strangers_bytes_max=2 * len(data))
     async with serving(services, lambda: current[0], limits=limits) as server:
         async with dialled(server, Credentials(None)) as nobody:
             with pytest.raises(ResourceExhausted):

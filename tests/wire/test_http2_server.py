@@ -23,7 +23,7 @@ from swarmd.rpc.crowd import STRANGER_ALLOWANCE
 from swarmd.rpc.front import Limits
 from swarmd.rpc.peer import Peer as Someone
 from swarmd.rpc.server import OPEN_ANSWER_BYTES, Server
-from tests.harness.h2peer import CALL, Frame, Peer, frame, frames, message, number
+from tests.harness.h2peer import CALL, Frame, Peer, frame, frames, message, number, settings
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import Cluster, Root, Seen, call, dialled, dummy_services, serving
 
@@ -338,6 +338,24 @@ async def test_answers_without_a_task_stay_within_the_limits_of_a_stranger(
         client.say(*heads, *(frame("DATA", stream, message(b""), 1) for stream in streams))
         assert [(await client.status())["grpc-status"] for _ in streams] == ["0"] * 5
         assert len(seen) == tasks
+
+
+async def test_a_stranger_who_gives_answers_no_room_is_dropped_at_the_limit() -> None:
+    async def roots(request: Any, peer: Someone) -> Any:
+        return api.GetRootCACertificateResponse(certificate=bytes(60_000))
+
+    path = (":path", "/docker.swarmkit.v1.CA/GetRootCACertificate")
+    fields = [path if name == ":path" else (name, value) for name, value in CALL]
+    few = Limits(strangers_bytes_max=100_000)
+    async with (
+        house({"CA/GetRootCACertificate": roots}, few) as (server, root, _),
+        raw(server, root, stranger=True) as client,
+    ):
+        client.say(settings((4, 0)))
+        client.say(client.peer.headers(1, call=fields), frame("DATA", 1, message(b""), 1))
+        await client.frame("HEADERS")
+        client.say(client.peer.headers(3, call=fields), frame("DATA", 3, message(b""), 1))
+        await client.hung_up()
 
 
 async def test_deadline_is_kept_by_the_server_too() -> None:

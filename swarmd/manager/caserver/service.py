@@ -46,6 +46,7 @@ ids_tried_max = 5
 renewals_burst = 20
 renewals_per_second = 0.1
 _State = api.IssuanceStatus.State
+_TOKEN_CHARACTERS_MAX = 256  # a right one has fewer than 100
 
 
 class CAServer:
@@ -201,7 +202,8 @@ class NodeCA:
         if self._is_member(peer, cluster):
             return await self._renew(peer.node_id, request.csr)
         try:
-            shown_token(self._server.store.view(), request.token)  # a wrong one costs no quorum
+            # A wrong token costs no quorum. The error keeps it in memory while the answer waits.
+            shown_token(self._server.store.view(), request.token[:_TOKEN_CHARACTERS_MAX])
             return await self._admit(request, peer)
         except JoinRefused as error:
             await self._server.refusals.take(error, host_of(peer.remote_addr))

@@ -104,7 +104,7 @@ class ServerCall:
             self._check_open()
             if self._queue:
                 message = self._queue.popleft()
-                if self._kept:
+                if self._kept and not self._host.allowance.counts_whole_calls:
                     self._keep(-min(self._kept, len(message) + PREFIX_BYTES))
                 if not self._queue:
                     self._took(self._unread)
@@ -175,7 +175,8 @@ class ServerCall:
             return
         if self._reader is not None and (ended or self._queue) and not self._reader.done():
             self._reader.set_result(None)
-        if not ended and not self._keep(len(data)):
+        counts = not ended or self._host.allowance.counts_whole_calls
+        if counts and not self._keep(len(data)):
             self.trouble = "unfinished"
             self._abort(Code.RESOURCE_EXHAUSTED, "too many unfinished requests on this connection")
 

@@ -64,6 +64,9 @@ class Allowance(Struct, frozen=True):
 
     Most of them are unfinished messages. The call that exceeds the limit is refused.
     """
+    counts_whole_calls: bool = False
+    """If True, a request counts as unread until its call ends. So does an answer that waits for
+    room in the client's windows."""
     request_seconds: float = 60.0
     """Maximum seconds between the beginning and the end of a request message.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
 from swarmd.base.errors import Code
 from swarmd.rpc.http2 import request as written
@@ -56,6 +56,7 @@ class ServerConnection(PlainEnd[ServerEndpoint]):
     """
 
     __slots__ = (
+        "_answer_bytes",
         "_connection",
         "_handlers",
         "_keep",
@@ -87,6 +88,7 @@ class ServerConnection(PlainEnd[ServerEndpoint]):
         self._lost: Callable[[ServerConnection], None] | None = lost
         self._keep = keep
         self._timer: asyncio.TimerHandle | None = None
+        self._answer_bytes = 0  # of `unread_bytes`: answers that wait for room in the windows
         self._seen = 0  # the newest stream at the last check
         self._used_at = self._loop.time()
         self.allowance = allowance
@@ -147,12 +149,28 @@ class ServerConnection(PlainEnd[ServerEndpoint]):
             self._timer.cancel()
             self._timer = None
         self._protocol.release()
+        self._count_answers()
         # The link refers to this object. A reference cycle would keep the link's TLS state (20 KiB)
         # in memory until the garbage collector looks at old objects: once in 100,000 connections.
         self._link = GONE
         lost, self._lost = self._lost, None
         if lost is not None:
             lost(self)
+
+    def _flush(self) -> None:
+        super()._flush()
+        if self.allowance.counts_whole_calls:
+            self._count_answers()
+
+    def _count_answers(self) -> None:
+        """Count the answers that wait. One is in memory as a whole until its last byte has left."""
+        size = 0
+        for stream in self._protocol.streams.values():
+            for piece in stream.pending or ():
+                size += len(cast(bytes, piece.obj))
+        if change := size - self._answer_bytes:
+            self._answer_bytes = size
+            self.keep(change)
 
     def _look(self) -> None:
         """Refuse calls whose requests stopped arriving; close the connection if it is unused.
