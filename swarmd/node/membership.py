@@ -527,7 +527,8 @@ class Membership:
             self.remotes.observe_if_known(self._chosen, weight)
 
     def _note_refusal(self, error: SwarmError) -> None:
-        if isinstance(error, PermissionDenied) and REMOVED in error.message:
+        removed = f"node {self._identity.node_id} {REMOVED}"  # not the manager that forwards
+        if isinstance(error, PermissionDenied) and removed in error.message:
             self._promoted.clear()
             self._moved_on.set()
         # A certificate that is not valid now is refused, too, but that may change by itself.

@@ -174,6 +174,7 @@ def test_a_removed_member_that_missed_its_demotion_goes_on_until_its_node_is_rem
         raft.change()
         await asyncio.sleep(1)
         node._note_refusal(PermissionDenied("no verified chains for remote certificate"))
+        node._note_refusal(PermissionDenied("forwarder role: node m2 was removed from swarm"))
         await asyncio.sleep(100)
         assert not ending.done()
         node._note_refusal(PermissionDenied("Permission denied: node n1 was removed from swarm"))
