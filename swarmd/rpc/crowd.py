@@ -36,6 +36,7 @@ STRANGER_ALLOWANCE = Allowance(
     untaken_bytes_max=8 << 10,
     message_bytes_max=128 << 10,
     unread_bytes_max=256 << 10,
+    metadata_bytes_max=2 << 10,
     counts_whole_calls=True,
     request_seconds=10.0,
     idle_seconds=30.0,

@@ -12,7 +12,7 @@ import pytest
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import Code
 from swarmd.rpc.http2.budget import Budget
-from swarmd.rpc.http2.call import ServerCall
+from swarmd.rpc.http2.call import ITEM_BYTES, ServerCall
 from swarmd.rpc.http2.connection import Allowance
 from swarmd.rpc.http2.line import Answer, ServerConnection
 from swarmd.rpc.http2.request import Metadata, Refused
@@ -131,7 +131,7 @@ async def test_an_answer_that_is_not_written_yet_does_not_count_as_unread() -> N
         assert at.line.fault is None and at.status()["grpc-status"] == "0"
 
 
-@pytest.mark.parametrize(("whole", "kept"), [(True, 1005), (False, 0)])
+@pytest.mark.parametrize(("whole", "kept"), [(True, 1005 + ITEM_BYTES), (False, 0)])
 async def test_a_request_may_count_until_it_is_answered(whole: bool, kept: int) -> None:
     read, go_on = asyncio.Event(), asyncio.Event()
 
@@ -162,6 +162,28 @@ async def test_an_answer_that_waits_for_room_counts_as_a_whole(end: str) -> None
         else:
             at.line.send(number("WINDOW_UPDATE" if end == "read" else "RST_STREAM", 1, 1))
         assert at.kept == 0
+
+
+async def test_an_answer_that_waits_keeps_nothing_of_the_request() -> None:
+    calls: list[ServerCall] = []
+
+    async def note(call: ServerCall) -> None:
+        calls.append(call)
+        await echo(call)
+
+    async with bench(note) as at:
+        more = message(b"xy") * 100 + message(bytes(100))[:-1]
+        at.line.send(settings((4, 0)) + at.peer.headers(1) + frame("DATA", 1, more))
+        await eventually(lambda: at.desk.over)
+        assert not at.line.idle and not calls[0]._queue and not calls[0]._messages.partial
+
+
+@pytest.mark.parametrize(("count", "status"), [(15, "0"), (16, "8")])
+async def test_much_metadata_is_refused_where_it_is_limited(count: int, status: str) -> None:
+    async with bench(echo, metadata_bytes_max=2048) as at:
+        at.line.send(at.peer.call(1, b"", *[("xy", "ab")] * count))
+        await eventually(lambda: at.link.writes)
+        assert at.status()["grpc-status"] == status
 
 
 @pytest.mark.parametrize(("count", "expected"), [(1, 1), (8, 1), (10, 2)])

@@ -40,6 +40,11 @@ def test_a_malformed_timeout_is_refused_before_a_valid_one() -> None:
         request.read([*BASE, (b"grpc-timeout", b"x"), (b"grpc-timeout", b"1S")])
 
 
+def test_a_timeout_must_not_come_before_the_pseudo_headers() -> None:
+    with pytest.raises(StreamFault, match="out of place"):
+        request.read([(b"grpc-timeout", b"1S"), *BASE])
+
+
 def test_the_usual_request() -> None:
     got = request.read(BASE)
     assert (got.path, got.metadata, got.timeout) == (BASE[2][1], (), None)

@@ -25,6 +25,8 @@ TIMER_SECONDS_MAX = 10.0 * 86_400
 
 Calls with a later deadline have no timer.
 """
+ITEM_BYTES = 128
+"""Bytes of memory that a message or an entry of metadata takes besides its content."""
 
 
 class ServerCall:
@@ -168,6 +170,7 @@ class ServerCall:
 
         Complete messages wait in a queue until the handler reads them.
         """
+        queued = len(self._queue or ())
         if self.code is not None or (data and not self._add(data)):
             return
         if ended and self._messages.partial:
@@ -175,8 +178,10 @@ class ServerCall:
             return
         if self._reader is not None and (ended or self._queue) and not self._reader.done():
             self._reader.set_result(None)
-        counts = not ended or self._host.allowance.counts_whole_calls
-        if counts and not self._keep(len(data)):
+        size = 0 if ended else len(data)
+        if self._host.allowance.counts_whole_calls:
+            size = len(data) + (len(self._queue or ()) - queued) * ITEM_BYTES
+        if size and not self._keep(size):
             self.trouble = "unfinished"
             self._abort(Code.RESOURCE_EXHAUSTED, "too many unfinished requests on this connection")
 
@@ -253,6 +258,10 @@ class ServerCall:
         if self.code is not None:
             return True
         self.code = code
+        # An answer that waits for room in the windows keeps this object in memory.
+        self._queue = None
+        if self._messages.partial:
+            self._messages = Messages(0)
         if self._kept:
             self._keep(-self._kept)
         if self._timer is not None:

@@ -64,6 +64,8 @@ class Allowance(Struct, frozen=True):
 
     Most of them are unfinished messages. The call that exceeds the limit is refused.
     """
+    metadata_bytes_max: int | None = None
+    """Maximum bytes of memory for the caller's own headers of a call. Above that it is refused."""
     counts_whole_calls: bool = False
     """If True, a request counts as unread until its call ends. So does an answer that waits for
     room in the client's windows."""

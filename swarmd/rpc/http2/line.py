@@ -9,11 +9,11 @@ from typing import Any, Protocol, cast
 from swarmd.base.errors import Code
 from swarmd.rpc.http2 import request as written
 from swarmd.rpc.http2 import wire
-from swarmd.rpc.http2.call import ServerCall
+from swarmd.rpc.http2.call import ITEM_BYTES, ServerCall
 from swarmd.rpc.http2.connection import Allowance, ServerEndpoint
 from swarmd.rpc.http2.headers import LIST_BYTES_MAX, Header
 from swarmd.rpc.http2.plain import GONE, PlainEnd, TlsTransport
-from swarmd.rpc.http2.request import CallHeaders, Refused
+from swarmd.rpc.http2.request import CallHeaders, Metadata, Refused
 from swarmd.rpc.http2.shortcut import AnswerAtOnce, Shortcut
 from swarmd.rpc.http2.stream import NOBODY, Stream, StreamListener
 from swarmd.rpc.http2.wire import StreamFault
@@ -196,9 +196,11 @@ class ServerConnection(PlainEnd[ServerEndpoint]):
             raise StreamFault(wire.REFUSED_STREAM, "too many calls under way")
         try:
             if headers is None:
-                text = f"received metadata size exceeds the limit of {LIST_BYTES_MAX} bytes"
-                raise Refused(Code.RESOURCE_EXHAUSTED, text, 431)
+                raise _too_long(LIST_BYTES_MAX)
             request = written.read(headers)
+            bytes_max = self.allowance.metadata_bytes_max
+            if bytes_max and request.metadata and _size_of(request.metadata) > bytes_max:
+                raise _too_long(bytes_max)
             if at_once := self._handlers.find_at_once(request.path):
                 return Shortcut(
                     request, stream, self._connection, at_once, self._begin_call, self.keep
@@ -225,3 +227,12 @@ class ServerConnection(PlainEnd[ServerEndpoint]):
         # If the task was cancelled from outside, the caller has no answer yet.
         call.end(Code.UNAVAILABLE, "transport is closing")
         self._handlers.ended(call)
+
+
+def _size_of(metadata: Metadata) -> int:
+    return sum(ITEM_BYTES + len(key) + len(value) for key, value in metadata)
+
+
+def _too_long(bytes_max: int) -> Refused:
+    text = f"received metadata size exceeds the limit of {bytes_max} bytes"
+    return Refused(Code.RESOURCE_EXHAUSTED, text, 431)

@@ -38,6 +38,7 @@ _NAME = re.compile(rb"[-!#$%&'*+.^_`|~0-9a-z]+")
 _TEXT = re.compile(rb"[ -~]*")
 # Longer lists of headers are checked each time, so that the remembered ones take 2 MiB at most.
 _REMEMBERED_FIELDS_MAX = 20
+_ANY_TIMEOUT = (b"grpc-timeout", b"1S")
 _TIMEOUT = re.compile(rb"([0-9]{1,8})([HMSmun])")
 _UNIT_SECONDS = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _UNSAFE = re.compile(rb"[^ -$&-~]")
@@ -71,13 +72,13 @@ def read(fields: list[Header]) -> CallHeaders:
     check = _read_again if len(fields) <= _REMEMBERED_FIELDS_MAX else _read
     for at in range(len(fields) - 1, -1, -1):
         if fields[at][0] == b"grpc-timeout":
-            known = check((*fields[:at], *fields[at + 1 :]))
+            known = check((*fields[:at], _ANY_TIMEOUT, *fields[at + 1 :]))
             return CallHeaders(known.path, known.metadata, seconds_of(fields[at][1]))
     return check(tuple(fields))
 
 
 def _read(fields: tuple[Header, ...]) -> CallHeaders:
-    """Do the work of `read`, which leaves out the timeout: it differs from call to call."""
+    """Do the work of `read`, which hides the timeout: it differs from call to call."""
     known: dict[bytes, bytes] = {}
     metadata: list[tuple[str, str]] = []
     regular = False
@@ -99,9 +100,10 @@ def _read(fields: tuple[Header, ...]) -> CallHeaders:
         raise Refused(
             Code.UNIMPLEMENTED, f"grpc: Decompressor is not installed for grpc-encoding {shown}"
         )
-    timeout = known.get(b"grpc-timeout")
-    seconds = None if timeout is None else seconds_of(timeout)
-    return CallHeaders(known[b":path"], tuple(metadata), seconds)
+    for name, value in fields:
+        if name == b"grpc-timeout":
+            seconds_of(value)  # an earlier one does not count, but must be valid
+    return CallHeaders(known[b":path"], tuple(metadata))
 
 
 # The headers hardly differ between the calls of a method.
