@@ -361,10 +361,11 @@ async def test_a_container_that_does_not_stop_is_asked_again_with_pauses(
         place.engine.stubborn = True
         place.assign(a_task())
         await place.reaches(S.RUNNING)
+        time = asyncio.get_running_loop().time
+        begun = time()
         place.assign(a_task(S.SHUTDOWN))
-        await asyncio.sleep(0.3)
-        asked = [path for _, path in place.engine.asked if path.endswith("/stop")]
-        assert 2 <= len(asked) <= 7
+        await eventually(lambda: sum(path.endswith("/stop") for _, path in place.engine.asked) > 7)
+        assert time() - begun >= 0.3
         place.engine.stubborn = False
         await place.reaches(S.SHUTDOWN)
 
