@@ -143,6 +143,10 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
         except ConnectionFault as fault:
             self.fail(fault)
 
+    def has_much_untaken(self) -> bool:
+        """Whether the frames that wait to be written take more than an eighth of their limit."""
+        return 8 * self.sender.untaken > self._untaken_max
+
     def fail(self, fault: ConnectionFault) -> None:
         """End the connection because of `fault`: queue a GOAWAY and end all streams."""
         if self.fault is None:

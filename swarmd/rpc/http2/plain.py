@@ -75,8 +75,8 @@ class PlainEnd(Generic[AnyEndpoint]):
 
     def send(self, data: bytes) -> None:
         """Process decrypted bytes from the peer (called by `TlsLink`)."""
-        if self._flushing:  # or answers that we have not written yet would count as unread
-            self._flush()
+        if self._flushing and self._protocol.has_much_untaken():
+            self._flush()  # or answers that we have not written yet would count as unread
         self._receiving = True
         try:
             self._protocol.receive(data, self._loop.time())
