@@ -465,9 +465,11 @@ class Visitor(TlsLink):
         A record that is not whole yet is kept. Records are counted, so that `wordless` hears of
         each message of TLS itself.
         """
-        # Nothing may come with the end of the handshake, where it would not be counted.
         shaken = self._shaken
-        count_max = RECORDS_AT_ONCE if shaken else 2 if data[begin] == _CHANGE_OF_CIPHER else 1
+        if shaken:
+            count_max = RECORDS_AT_ONCE
+        else:  # nothing may come with the end of the handshake, where it would not be counted
+            count_max = 2 if data[begin] == _CHANGE_OF_CIPHER else 1
         end, count = _whole_records(data, begin, count_max)
         if self.work is not None and not self.work.spend(0.0, count or 1):
             self.drop("too many TLS records without a certificate")

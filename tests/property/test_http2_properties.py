@@ -123,7 +123,7 @@ def test_blocks_of_the_librarys_encoder_are_read_right(
         if data.draw(st.booleans()):
             encoder.header_table_size = data.draw(st.sampled_from([0, 64, 200, 4096]))
         raw = encoder.encode(block, huffman=data.draw(st.booleans()))
-        assert reader.read(raw) == block
+        assert reader.read(raw) == tuple(block)
 
 
 @given(st.lists(fields, max_size=4), st.lists(st.lists(fields, max_size=6), min_size=2, max_size=3))
@@ -133,9 +133,7 @@ def test_connections_that_begin_alike_have_tables_of_their_own(
     for own in later:
         encoder, reader = Encoder(), HeaderReader()
         for block in (first, own, first + own):
-            found = reader.read(encoder.encode(block))
-            assert found == block
-            found.clear()
+            assert reader.read(encoder.encode(block)) == tuple(block)
 
 
 # Two headers that enter the table, references to its first two entries, a literal, and no table.
@@ -152,9 +150,7 @@ def test_a_repeated_block_is_read_as_the_library_reads_it(blocks: list[bytes]) -
             with pytest.raises(ConnectionFault):
                 reader.read(block)
             return
-        found = reader.read(block)
-        assert found == wanted
-        found.clear()  # callers change the list
+        assert reader.read(block) == tuple(wanted)
 
 
 @given(st.lists(st.binary(max_size=60), max_size=8))

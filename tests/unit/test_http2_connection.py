@@ -11,7 +11,7 @@ from swarmd.rpc.http2 import request, wire
 from swarmd.rpc.http2.budget import Budget
 from swarmd.rpc.http2.connection import Allowance, ServerEndpoint
 from swarmd.rpc.http2.endpoint import LATE_MAX, UNTAKEN_BYTES_MAX
-from swarmd.rpc.http2.headers import LIST_BYTES_MAX, Header
+from swarmd.rpc.http2.headers import LIST_BYTES_MAX, Headers
 from swarmd.rpc.http2.stream import Stream
 from tests.harness.h2peer import CALL, Frame, Peer, frame, frames, message, number, settings
 
@@ -22,7 +22,7 @@ PRIORITY = b"\0\0\0\0\1"
 class Ear:
     """Records the events of one stream."""
 
-    def __init__(self, stream: Stream, headers: list[Header] | None) -> None:
+    def __init__(self, stream: Stream, headers: Headers | None) -> None:
         self.stream = stream
         self.headers = headers
         self.data = b""
@@ -51,7 +51,7 @@ class Bench:
         self.now = 0.0
         self.opening = self.say(self.peer.begin(*pairs))
 
-    def _accept(self, stream: Stream, headers: list[Header] | None) -> Ear:
+    def _accept(self, stream: Stream, headers: Headers | None) -> Ear:
         self.ears[stream.id] = ear = Ear(stream, headers)
         return ear
 
@@ -91,7 +91,7 @@ def test_a_call_from_end_to_end() -> None:
     bench = Bench()
     assert bench.say(bench.peer.call(1, b"beat")) == []
     ear = bench.ears[1]
-    assert ear.headers == [(name.encode(), value.encode()) for name, value in CALL]
+    assert ear.headers == tuple((name.encode(), value.encode()) for name, value in CALL)
     assert ear.data == message(b"beat") and ear.ended
     ear.stream.respond(request.HEAD, message(b"yes"), request.OK_TAIL)
     head, data, tail = bench.taken()

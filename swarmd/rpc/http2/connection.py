@@ -11,7 +11,7 @@ from swarmd.base import limits
 from swarmd.rpc.http2 import wire
 from swarmd.rpc.http2.budget import Budget
 from swarmd.rpc.http2.endpoint import UNTAKEN_BYTES_MAX, Endpoint
-from swarmd.rpc.http2.headers import Header
+from swarmd.rpc.http2.headers import Headers
 from swarmd.rpc.http2.stream import NOBODY, Stream, StreamListener
 from swarmd.rpc.http2.wire import ConnectionFault, StreamFault
 
@@ -20,7 +20,7 @@ CALL_WORK = 15
 BLOCK_BYTES = 64
 """Bytes of a header block that cost as much as a frame: each may be a header of its own."""
 
-Accept = Callable[[Stream, "list[Header] | None"], StreamListener]
+Accept = Callable[[Stream, Headers | None], StreamListener]
 
 
 class Allowance(Struct, frozen=True):
@@ -196,5 +196,5 @@ def _nothing(stream: Stream) -> None:
     """Do nothing: replaces the callback of a connection that has ended."""
 
 
-def _nobody(stream: Stream, headers: list[Header] | None) -> StreamListener:
+def _nobody(stream: Stream, headers: Headers | None) -> StreamListener:
     return NOBODY

@@ -35,7 +35,6 @@ LATE_MAX = 4096
 At the limit the oldest is forgotten.
 """
 
-_TOO_MUCH_WORK = "too many frames, bytes and calls"
 _HEAD_BYTES, _read_head = wire.HEAD_BYTES, wire.HEAD.unpack_from
 
 AnyStream = TypeVar("AnyStream", bound=Stream)
@@ -229,7 +228,7 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
             if not self._greeted:
                 self._rest = data
                 return
-        work, has_time = self._work, self._has_time
+        has_time = self._has_time
         while (body := at + _HEAD_BYTES) <= end:
             high, low, kind, flags, number = _read_head(data, at)
             size = high << 8 | low
@@ -238,8 +237,8 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
             stop = body + size
             if stop > end:
                 break
-            if work is not None and not work.spend(self._now, 1 + size / WORK_BYTES):
-                raise ConnectionFault(wire.ENHANCE_YOUR_CALM, _TOO_MUCH_WORK)
+            if self._work is not None:
+                self._spend(1 + size / WORK_BYTES)
             self._frame(kind, flags, number & wire.WINDOW_MAX, data[body:stop])
             if self.sender.untaken > self._untaken_max:
                 raise ConnectionFault(wire.ENHANCE_YOUR_CALM, "answers are left unread")
@@ -277,7 +276,7 @@ class Endpoint(abc.ABC, Generic[AnyStream]):
     def _spend(self, amount: float) -> None:
         """Count the cost of a frame. Raises `ConnectionFault` if the peer caused too much."""
         if self._work is not None and not self._work.spend(self._now, amount):
-            raise ConnectionFault(wire.ENHANCE_YOUR_CALM, _TOO_MUCH_WORK)
+            raise ConnectionFault(wire.ENHANCE_YOUR_CALM, "too many frames, bytes and calls")
 
     def _useless(self) -> None:
         if not self._calm.spend(self._now):

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from swarmd.base.errors import DeadlineExceeded, Internal, SwarmError, error_for
 from swarmd.rpc.http2 import response, wire
-from swarmd.rpc.http2.headers import Header
+from swarmd.rpc.http2.headers import Headers
 from swarmd.rpc.http2.messages import Messages
 from swarmd.rpc.http2.request import Refused
 from swarmd.rpc.http2.response import Told
@@ -84,7 +84,7 @@ class Exchange(Stream):
 
     # Used by the connection.
 
-    def answered(self, fields: list[Header] | None, ended: bool) -> None:
+    def answered(self, fields: Headers | None, ended: bool) -> None:
         """Process a header block of the answer. Raises `StreamFault`.
 
         `fields` is None if the block was too long; then the call fails. `ended` is True if

@@ -20,6 +20,7 @@ from hpack.table import HeaderTable
 from swarmd.rpc.http2.wire import COMPRESSION_ERROR, ConnectionFault
 
 Header = tuple[bytes, bytes]
+Headers = tuple[Header, ...]
 LIST_BYTES_MAX = 16_384
 """Maximum size of a decoded header list, counted as in RFC 9113 6.5.2.
 
@@ -51,17 +52,17 @@ class HeaderReader:
         """The dynamic table, the newest header first."""
         self._size = self._room = HeaderTable.DEFAULT_SIZE  # of the table, in bytes
         self._block: bytes | None = None
-        self._headers: tuple[Header, ...] = ()
+        self._headers: Headers = ()
         self._changed = False  # whether the current block has changed the table
 
-    def read(self, block: bytes) -> list[Header] | None:
+    def read(self, block: bytes) -> Headers | None:
         """Decode a block into headers, or into None when they are too long.
 
         The table for later blocks is updated in any case. Raises `ConnectionFault` for a block that
         cannot be decoded.
         """
         if block == self._block:
-            return list(self._headers)
+            return self._headers
         self._block, self._changed = None, False
         short = len(block) <= _REMEMBERED_BYTES_MAX
         try:
@@ -70,17 +71,17 @@ class HeaderReader:
         except (HPACKError, IndexError) as error:
             raise ConnectionFault(COMPRESSION_ERROR, f"header block: {error}") from error
         if found is not None and short and not self._changed:
-            self._block, self._headers = block, tuple(found)
+            self._block, self._headers = block, found
         return found
 
-    def _read_as_new(self, block: bytes) -> list[Header] | None:
+    def _read_as_new(self, block: bytes) -> Headers | None:
         """Decode a block while the table is empty and has its full size."""
         found, after = _first_block(block)
         self.table.extend(after.table)
         self._size, self._room, self._changed = after._size, after._room, after._changed
-        return None if found is None else found.copy()
+        return found
 
-    def _read(self, block: bytes) -> list[Header] | None:
+    def _read(self, block: bytes) -> Headers | None:
         found: list[Header] = []
         table = self.table
         at, end = 0, len(block)
@@ -101,7 +102,7 @@ class HeaderReader:
             if len(found) <= _COUNT_MAX:
                 found.append(header)
         weight = _OVERHEAD * len(found) + sum(map(len, chain.from_iterable(found)))
-        return found if weight <= LIST_BYTES_MAX else None
+        return tuple(found) if weight <= LIST_BYTES_MAX else None
 
     def _entry(self, index: int) -> Header:
         if index > _STATIC_COUNT:
@@ -143,7 +144,7 @@ class HeaderReader:
 
 
 @lru_cache(maxsize=32)
-def _first_block(block: bytes) -> tuple[list[Header] | None, HeaderReader]:
+def _first_block(block: bytes) -> tuple[Headers | None, HeaderReader]:
     """Return the headers in the first block of a connection, and a reader that has read it.
 
     That block spells out all headers, so it is the most expensive one. Many nodes send the same.

@@ -11,7 +11,7 @@ from swarmd.rpc.http2 import request as written
 from swarmd.rpc.http2 import wire
 from swarmd.rpc.http2.call import ITEM_BYTES, ServerCall
 from swarmd.rpc.http2.connection import Allowance, ServerEndpoint
-from swarmd.rpc.http2.headers import LIST_BYTES_MAX, Header
+from swarmd.rpc.http2.headers import LIST_BYTES_MAX, Headers
 from swarmd.rpc.http2.plain import GONE, PlainEnd, TlsTransport
 from swarmd.rpc.http2.request import CallHeaders, Metadata, Refused
 from swarmd.rpc.http2.shortcut import AnswerAtOnce, Shortcut
@@ -190,7 +190,7 @@ class ServerConnection(PlainEnd[ServerEndpoint]):
             return
         self._timer = self._loop.call_later(allowance.request_seconds, self._look)
 
-    def _accept(self, stream: Stream, headers: list[Header] | None) -> StreamListener:
+    def _accept(self, stream: Stream, headers: Headers | None) -> StreamListener:
         """Start a call for a new request, or refuse it. `headers` is None if they were too long."""
         if len(self.calls) >= 2 * self.allowance.streams_max:
             raise StreamFault(wire.REFUSED_STREAM, "too many calls under way")

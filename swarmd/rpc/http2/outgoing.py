@@ -13,6 +13,7 @@ from swarmd.base.errors import Internal, SwarmError
 from swarmd.rpc.http2 import request, response, wire
 from swarmd.rpc.http2.endpoint import Endpoint
 from swarmd.rpc.http2.exchange import Exchange, Slot
+from swarmd.rpc.http2.headers import Headers
 from swarmd.rpc.http2.stream import Stream
 from swarmd.rpc.http2.wire import ConnectionFault, StreamFault, frame
 from swarmd.rpc.peer import Disconnected
@@ -40,7 +41,10 @@ calls a second.
 
 # Our own servers always send the same header blocks, and these do not change the header table. So
 # they are recognised without decoding.
-_OURS = {request.HEAD: response.USUAL_HEAD, request.OK_TAIL: response.USUAL_TAIL}
+_OURS: dict[bytes, Headers] = {
+    request.HEAD: response.USUAL_HEAD,
+    request.OK_TAIL: response.USUAL_TAIL,
+}
 
 
 def disconnected(reason: str = "transport is closing") -> SwarmError:

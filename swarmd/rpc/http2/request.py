@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import functools
 import re
+from collections.abc import Sequence
 
 from msgspec import Struct
 
 from swarmd.base.errors import Code
 from swarmd.base.go.strconv import quote
 from swarmd.rpc.http2 import headers, wire
-from swarmd.rpc.http2.headers import Header
+from swarmd.rpc.http2.headers import Header, Headers
 from swarmd.rpc.http2.wire import StreamFault
 
 Metadata = tuple[tuple[str, str], ...]
@@ -64,7 +65,7 @@ class CallHeaders(Struct, frozen=True):
     """Seconds until the caller's deadline."""
 
 
-def read(fields: list[Header]) -> CallHeaders:
+def read(fields: Sequence[Header]) -> CallHeaders:
     """Check the headers of a call, and return what they say.
 
     Raises `StreamFault` if this is no HTTP request, `Refused` if it is no gRPC call.
@@ -77,7 +78,7 @@ def read(fields: list[Header]) -> CallHeaders:
     return check(tuple(fields))
 
 
-def _read(fields: tuple[Header, ...]) -> CallHeaders:
+def _read(fields: Headers) -> CallHeaders:
     """Do the work of `read`, which hides the timeout: it differs from call to call."""
     known: dict[bytes, bytes] = {}
     metadata: list[tuple[str, str]] = []

@@ -21,7 +21,7 @@ from swarmd.base.errors import (
     error_for,
 )
 from swarmd.rpc.http2 import headers, wire
-from swarmd.rpc.http2.headers import LIST_BYTES_MAX, Header
+from swarmd.rpc.http2.headers import LIST_BYTES_MAX, Headers
 from swarmd.rpc.http2.request import CONTENT_TYPE, is_grpc
 from swarmd.rpc.http2.wire import StreamFault
 
@@ -50,8 +50,8 @@ _OF_RESET = {
     wire.INADEQUATE_SECURITY: Code.PERMISSION_DENIED,
 }
 
-USUAL_HEAD = [(b":status", b"200"), (b"content-type", CONTENT_TYPE)]
-USUAL_TAIL = [(b"grpc-status", b"0")]
+USUAL_HEAD = ((b":status", b"200"), (b"content-type", CONTENT_TYPE))
+USUAL_TAIL = ((b"grpc-status", b"0"),)
 
 
 # Requests.
@@ -106,7 +106,7 @@ class Told:
 
     __slots__ = ("_kind", "_status", "_text", "http")
 
-    def __init__(self, fields: list[Header] | None, *, first: bool) -> None:
+    def __init__(self, fields: Headers | None, *, first: bool) -> None:
         """`first`: whether this block begins the answer. `fields` is None if it was too long.
 
         Raises `StreamFault` if the block is no part of an HTTP answer, `ResourceExhausted` if it
