@@ -48,6 +48,8 @@ WORKER_ALLOWANCE = Allowance(
     resets_max=2000,
     message_bytes_max=512 << 10,
     unread_bytes_max=4 << 20,
+    metadata_bytes_max=2 << 10,
+    handled_bytes_free=16 << 10,
     request_seconds=30.0,
     idle_seconds=300.0,
 )

@@ -8,11 +8,13 @@ from collections.abc import AsyncIterator, Coroutine
 from typing import Any
 
 import pytest
+from msgspec.structs import asdict
 
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import Code
+from swarmd.rpc.crowd import STRANGER_ALLOWANCE, WORKER_ALLOWANCE
 from swarmd.rpc.http2.budget import Budget
-from swarmd.rpc.http2.call import ITEM_BYTES, ServerCall
+from swarmd.rpc.http2.call import QUEUED_BYTES, ServerCall
 from swarmd.rpc.http2.connection import Allowance
 from swarmd.rpc.http2.line import Answer, ServerConnection
 from swarmd.rpc.http2.request import Metadata, Refused
@@ -120,6 +122,18 @@ async def test_an_answer_is_one_write() -> None:
         assert at.desk.over == [Code.OK]
 
 
+@pytest.mark.parametrize(("size", "writes"), [(10, 1), (900, 2)])
+async def test_only_much_is_written_before_more_is_read(size: int, writes: int) -> None:
+    async def then_ping(call: ServerCall) -> None:
+        await echo(call)
+        at.line.send(frame("PING", 0, bytes(8)))
+
+    async with bench(then_ping, untaken_bytes_max=1000) as at:
+        at.line.send(at.peer.call(1, bytes(size)))
+        await eventually(lambda: at.desk.over)
+        assert len(at.link.writes) == writes
+
+
 async def test_an_answer_that_is_not_written_yet_does_not_count_as_unread() -> None:
     async def then_ping(call: ServerCall) -> None:
         await echo(call)
@@ -131,7 +145,7 @@ async def test_an_answer_that_is_not_written_yet_does_not_count_as_unread() -> N
         assert at.line.fault is None and at.status()["grpc-status"] == "0"
 
 
-@pytest.mark.parametrize(("whole", "kept"), [(True, 1005 + ITEM_BYTES), (False, 0)])
+@pytest.mark.parametrize(("whole", "kept"), [(True, 1005), (False, 0)])
 async def test_a_request_may_count_until_it_is_answered(whole: bool, kept: int) -> None:
     read, go_on = asyncio.Event(), asyncio.Event()
 
@@ -178,12 +192,54 @@ async def test_an_answer_that_waits_keeps_nothing_of_the_request() -> None:
         assert not at.line.idle and not calls[0]._queue and not calls[0]._messages.partial
 
 
-@pytest.mark.parametrize(("count", "status"), [(15, "0"), (16, "8")])
-async def test_much_metadata_is_refused_where_it_is_limited(count: int, status: str) -> None:
-    async with bench(echo, metadata_bytes_max=2048) as at:
-        at.line.send(at.peer.call(1, b"", *[("xy", "ab")] * count))
+@pytest.mark.parametrize("allowance", [STRANGER_ALLOWANCE, WORKER_ALLOWANCE])
+@pytest.mark.parametrize(
+    ("count", "size", "status"), [(15, 2, "0"), (16, 2, "8"), (1, 1900, "0"), (1, 2000, "8")]
+)
+async def test_much_metadata_is_refused(
+    allowance: Allowance, count: int, size: int, status: str
+) -> None:
+    async with bench(echo, **asdict(allowance)) as at:
+        at.line.send(at.peer.call(1, b"", *[("xy", "a" * size)] * count))
         await eventually(lambda: at.link.writes)
         assert at.status()["grpc-status"] == status
+
+
+@pytest.mark.parametrize("ended", [0, 1])
+async def test_messages_that_wait_count_with_the_memory_that_they_take(ended: int) -> None:
+    go_on, read = asyncio.Event(), asyncio.Event()
+
+    async def late(call: ServerCall) -> None:
+        await go_on.wait()
+        for _ in range(100):
+            await call.read()
+        read.set()
+        await forever(call)
+
+    async with bench(late) as at:
+        at.line.send(at.peer.headers(1) + frame("DATA", 1, message(b"xy") * 100, ended))
+        assert at.kept == 99 * QUEUED_BYTES + (0 if ended else 700)
+        go_on.set()
+        await read.wait()
+        assert at.kept == 0
+
+
+async def test_a_workers_large_message_counts_while_it_is_worked_on() -> None:
+    sizes: list[int] = []
+
+    async def keep_reading(call: ServerCall) -> None:
+        while (found := await call.read()) is not None:
+            sizes.append(len(found))
+
+    async with bench(keep_reading, **asdict(WORKER_ALLOWANCE)) as at:
+        at.line.send(at.peer.headers(1))
+        for size, kept in ((20_000, 20_005), (30_000, 30_005), (16_000, 0), (20_000, 20_005)):
+            data = message(bytes(size))
+            at.line.send(frame("DATA", 1, data[:15_000]) + frame("DATA", 1, data[15_000:]))
+            await eventually(lambda size=size: sizes[-1:] == [size])
+            assert at.kept == kept
+        at.line.send(number("RST_STREAM", 1, 8))
+        assert at.kept == 0
 
 
 @pytest.mark.parametrize(("count", "expected"), [(1, 1), (8, 1), (10, 2)])

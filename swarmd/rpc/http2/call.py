@@ -25,8 +25,8 @@ TIMER_SECONDS_MAX = 10.0 * 86_400
 
 Calls with a later deadline have no timer.
 """
-ITEM_BYTES = 128
-"""Bytes of memory that a message or an entry of metadata takes besides its content."""
+QUEUED_BYTES = 48
+"""Bytes of memory that a message takes besides its content, while it waits behind another."""
 
 
 class ServerCall:
@@ -36,6 +36,7 @@ class ServerCall:
         "_begun",
         "_deadline",
         "_due",
+        "_held",
         "_host",
         "_kept",
         "_loop",
@@ -79,6 +80,7 @@ class ServerCall:
         self._begun = False
         self._messages = Messages(host.allowance.message_bytes_max)
         self._kept = 0
+        self._held = 0  # of `_kept`: the large message that the handler works on
         self._due = False
         self._queue: deque[bytes] | None = None
         self._unread = 0
@@ -107,7 +109,7 @@ class ServerCall:
             if self._queue:
                 message = self._queue.popleft()
                 if self._kept and not self._host.allowance.counts_whole_calls:
-                    self._keep(-min(self._kept, len(message) + PREFIX_BYTES))
+                    self._hand_over(len(message))
                 if not self._queue:
                     self._took(self._unread)
                     if self._stream.ended:
@@ -178,9 +180,12 @@ class ServerCall:
             return
         if self._reader is not None and (ended or self._queue) and not self._reader.done():
             self._reader.set_result(None)
-        size = 0 if ended else len(data)
-        if self._host.allowance.counts_whole_calls:
-            size = len(data) + (len(self._queue or ()) - queued) * ITEM_BYTES
+        size = len(data)
+        allowance = self._host.allowance
+        if ended and size <= allowance.handled_bytes_free and not allowance.counts_whole_calls:
+            size = 0  # a small call is answered even if other calls have used up the limit
+        if self._queue:
+            size += (len(self._queue) - (queued or 1)) * QUEUED_BYTES
         if size and not self._keep(size):
             self.trouble = "unfinished"
             self._abort(Code.RESOURCE_EXHAUSTED, "too many unfinished requests on this connection")
@@ -230,6 +235,17 @@ class ServerCall:
     def _keep(self, size: int) -> bool:
         self._kept += size
         return self._host.keep(size)
+
+    def _hand_over(self, size: int) -> None:
+        """Stop counting the handler's last message, and its new one of `size` unless it is large.
+
+        The last one is in memory until then, also while the handler waits for the new one.
+        """
+        queued = QUEUED_BYTES if self._queue else 0
+        counted = min(self._kept - self._held, PREFIX_BYTES + size + queued)
+        held = counted if size > self._host.allowance.handled_bytes_free else 0
+        self._keep(held - counted - self._held)
+        self._held = held
 
     def _took(self, size: int) -> None:
         if size:

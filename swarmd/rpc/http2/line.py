@@ -9,7 +9,7 @@ from typing import Any, Protocol, cast
 from swarmd.base.errors import Code
 from swarmd.rpc.http2 import request as written
 from swarmd.rpc.http2 import wire
-from swarmd.rpc.http2.call import ITEM_BYTES, ServerCall
+from swarmd.rpc.http2.call import ServerCall
 from swarmd.rpc.http2.connection import Allowance, ServerEndpoint
 from swarmd.rpc.http2.headers import LIST_BYTES_MAX, Headers
 from swarmd.rpc.http2.plain import GONE, PlainEnd, TlsTransport
@@ -18,6 +18,9 @@ from swarmd.rpc.http2.shortcut import AnswerAtOnce, Shortcut
 from swarmd.rpc.http2.stream import NOBODY, Stream, StreamListener
 from swarmd.rpc.http2.wire import StreamFault
 from swarmd.rpc.registry import PeerConnection
+
+ENTRY_BYTES = 128
+"""Bytes of memory that an entry of metadata takes besides its content."""
 
 Answer = Callable[[ServerCall], Coroutine[Any, Any, None]]
 
@@ -230,7 +233,7 @@ class ServerConnection(PlainEnd[ServerEndpoint]):
 
 
 def _size_of(metadata: Metadata) -> int:
-    return sum(ITEM_BYTES + len(key) + len(value) for key, value in metadata)
+    return sum(ENTRY_BYTES + len(key) + len(value) for key, value in metadata)
 
 
 def _too_long(bytes_max: int) -> Refused:
