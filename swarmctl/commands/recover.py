@@ -56,6 +56,11 @@ def _outcome(found: Found) -> Iterator[str]:
     if _has_quorum(found):
         yield "The managers can elect a leader: there is nothing to recover."
         return
+    if found.get("Removed"):
+        yield "Another manager says that this node was removed: the swarm goes on without it."
+        yield f"`{_WAY}` here would split the swarm in two."
+        yield "Run `swarmctl leave --force` here; then the node can join again."
+        return
     yield "First try to bring one of the unreachable managers back: then nothing is lost."
     yield f"If that cannot be done, `{_WAY}` on this node would"
     yield "- keep the swarm's id, certificate authority, join tokens, nodes and all other objects,"

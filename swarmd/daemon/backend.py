@@ -274,6 +274,7 @@ class NodeBackend:
             certificates_expired=expired,
             remotes=tuple(membership.managers()),
             warning=node.warning,
+            removed=membership.removed,
         )
 
     def control(self) -> Caller:

@@ -15,7 +15,7 @@ from swarmd.base.aio import Lane, Tasks, first_of, race, until, until_true
 from swarmd.base.backoff import Backoff
 from swarmd.base.errors import FailedPrecondition, PermissionDenied, SwarmError
 from swarmd.cluster.ca import chains, envelope
-from swarmd.cluster.ca.certificates import Identity, KeyPair
+from swarmd.cluster.ca.certificates import Identity
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
@@ -36,7 +36,7 @@ from swarmd.node.remotes import OBSERVATION, NoRemotes, Remotes
 from swarmd.node.renewer import Renewed, Renewer
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.rpc.address import split
-from swarmd.rpc.authorize import REMOVED
+from swarmd.rpc.authorize import BAD_FORWARDER, REMOVED
 from swarmd.rpc.peer import Caller
 from swarmd.rpc.tls import Credentials
 from swarmd.worker.agent import Agent
@@ -97,6 +97,8 @@ class Membership:
         """Set when the first session with a manager begins."""
         self.refusal = ""
         """Why managers refuse this worker, which has not registered yet."""
+        self.removed = False
+        """True if, since the last session, a manager has said that this node was removed."""
         self._refused = asyncio.Event()
         self.manager: Manager | None = None
         self.remotes = Remotes(state.remotes(), lambda _: self._remotes_changed.set())
@@ -293,7 +295,7 @@ class Membership:
         await self._lane.run(partial(ensure_log_key, self._keys, self._outfit.entropy))
         manager = Manager(
             self._manager_config(),
-            self._pair,
+            lambda: self._identity.pair,
             lambda: self._root_pem,
             self._outfit.clock,
             self._outfit.entropy,
@@ -424,9 +426,6 @@ class Membership:
             return self._outfit.gossip
         return split(self._settings.listen_addr)[0]
 
-    def _pair(self) -> KeyPair:
-        return self._identity.pair
-
     def _own_manager(self) -> Caller | None:
         """Return the way to this node's manager, if it serves. A removed one finds no leader."""
         manager = self.manager
@@ -516,7 +515,7 @@ class Membership:
             self._own_reaches_leader = self._in_session or self._chosen is not None
             self._note_refusal(error)
         else:
-            self.refusal = ""
+            self.refusal, self.removed = "", False
             # `on_node` is not called if the node is the same as in the last session.
             raft = self.manager.raft if self._dialled_leaving and self.manager else None
             if raft and raft.membership.is_removed(raft.id) and self._promoted.is_set():
@@ -527,13 +526,15 @@ class Membership:
             self.remotes.observe_if_known(self._chosen, weight)
 
     def _note_refusal(self, error: SwarmError) -> None:
-        removed = f"node {self._identity.node_id} {REMOVED}"  # not the manager that forwards
-        if isinstance(error, PermissionDenied) and removed in error.message:
+        if not isinstance(error, PermissionDenied):
+            return
+        if f"node {self._identity.node_id} {REMOVED}" in error.message:
+            self.removed = True
             self._promoted.clear()
             self._moved_on.set()
         # A certificate that is not valid now is refused, too, but that may change by itself.
         lasts = not (self.registered.is_set() or self.early or self.expired)
-        if isinstance(error, PermissionDenied) and lasts and not self._identity.is_manager:
+        if lasts and not self._identity.is_manager and BAD_FORWARDER not in error.message:
             self.refusal = error.message.removesuffix(GIVE_UP)
             self._refused.set()
 

@@ -22,6 +22,8 @@ from swarmd.rpc.peer import Authorizer, Peer
 _DENIED = "Permission denied: "
 REMOVED = "was removed from swarm"
 """In the refusal of a removed node, also by stock managers."""
+BAD_FORWARDER = "unauthorized forwarder role"
+"""In the refusal of a manager that forwards a call, also by stock managers."""
 
 
 def authorize(
@@ -99,7 +101,7 @@ class _Gate:
         try:
             forwarder = self._certificate(subject, (MANAGER_ROLE,))
         except PermissionDenied as inner:
-            raise _wrapped("unauthorized forwarder role", inner) from inner
+            raise _wrapped(BAD_FORWARDER, inner) from inner
         if not claims.complete:
             raise PermissionDenied(_DENIED + "missing information in forwarded request")
         if not set(claims.roles) & set(roles):

@@ -348,3 +348,24 @@ def test_recover_says_what_force_does_and_does_nothing(place: Path) -> None:
         m2.start()
         m1.wait_ready("m1", "m2", timeout=60)
         assert m1.shape() == before
+
+
+def test_a_manager_that_was_removed_meanwhile_is_not_advised_to_force(place: Path) -> None:
+    with Daemon(place / "m1") as m1, Daemon(place / "m2") as m2:
+        m1.init()
+        m2.join(m1.token("Manager"), m1)
+        m1.wait_ready("m1", "m2")
+        m2.kill()
+        addresses = ("--listen-addr", m1.addr, "--advertise-addr", m1.addr)
+        done(ctl(m1, "init", "--force-new-cluster", *addresses))
+        done(ctl(m1, "node", "rm", "--force", "m2"))
+        m2.start()
+
+        def knows() -> bool:
+            return "would split the swarm" in ctl(m2, "recover", "--dry-run").stdout
+
+        wait_until("m2 has heard of its removal", knows, 60, pause=0.3)
+        assert "First try" not in done(ctl(m2, "recover", "--dry-run"))
+        assert "this node was removed from the swarm" in ctl(m2, "info").stderr
+        done(ctl(m2, "leave", "--force"))
+        assert "was removed" not in ctl(m2, "info").stderr

@@ -360,3 +360,25 @@ def test_a_session_comes_back_to_the_own_manager_with_its_leader(tmp_path: Path)
             assert not moves, "a removed manager is no home"
 
     run_virtual(main())
+
+
+@pytest.mark.parametrize(
+    ("text", "refused", "removed"),
+    [
+        ("Permission denied: node n1 was removed from swarm", True, True),
+        ("unauthorized forwarder role: node n1 was removed from swarm", False, True),
+        ("unauthorized forwarder role: node m2 was removed from swarm", False, False),
+        ("unauthorized forwarder role: node m2 is not a manager any more", False, False),
+    ],
+)
+def test_a_new_worker_tells_its_own_refusal_from_that_of_a_forwarding_manager(
+    tmp_path: Path, text: str, refused: bool, removed: bool
+) -> None:
+    async def main() -> None:
+        node = Kit(tmp_path, WORKER_ROLE).node
+        node.on_session(PermissionDenied(text))
+        assert (bool(node.refusal), node.removed) == (refused, removed)
+        node.on_session(None)
+        assert not node.refusal and not node.removed
+
+    run_virtual(main())

@@ -165,4 +165,5 @@ async def test_recovery_tells_members_and_log(tmp_path: Path) -> None:
         "CommitIndex": 8,
         "LastIndex": 9,
         "Dropped": 0,
+        "Removed": False,
     }

@@ -114,6 +114,7 @@ class LocalState(Struct, frozen=True):
     certificates_expired: bool = False
     remotes: tuple[Remote, ...] = ()
     warning: str = ""  # something that failed at the start without stopping the node
+    removed: bool = False  # a manager says that this node was removed from the swarm
 
 
 class HostFacts(Struct, frozen=True):

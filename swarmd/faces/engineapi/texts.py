@@ -29,6 +29,10 @@ LOCKED_LEAVE = (
 CERTIFICATES_EXPIRED = (
     "Swarm certificates have expired. To replace them, leave the swarm and join again."
 )
+NODE_REMOVED = (
+    "A manager says that this node was removed from the swarm. Run `swarmctl leave --force` here; "
+    "then the node can join again."
+)
 CERTIFICATE_EARLY = (
     "The certificate of this node begins in the future, and other nodes refuse it until then: a "
     "clock was ahead, or this one is behind. Correct this host's clock, or leave the swarm and "

@@ -116,6 +116,7 @@ async def recovery(context: Context, call: RestCall) -> web.StreamResponse:
             "CommitIndex": found.commit,
             "LastIndex": found.last,
             "Dropped": found.uncommitted,
+            "Removed": context.backend.local().removed,
         }
     )
 

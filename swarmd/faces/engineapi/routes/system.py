@@ -153,7 +153,8 @@ async def swarm_info(context: Context) -> Json:
         ]
     if local.control_available:
         await _add_cluster(context, out)
-    for warning in (context.backend.gossip_warning(), local.warning):
+    removed = texts.NODE_REMOVED if local.removed else ""
+    for warning in (context.backend.gossip_warning(), local.warning, removed):
         if warning:
             out["Warnings"] = [f"WARNING: {warning}", *out.get("Warnings", ())]
     return out
