@@ -18,6 +18,7 @@ from swarmctl.human import printable
 from swarmctl.kinds import BOOL, LIST, STRING
 
 PROGRAM = "swarmctl"
+DOCKER_HINT = 'Type "swarmctl" in place of "docker", which may talk to another daemon.'
 _SWARM = "swarmctl.commands.swarm"
 _JOINING = "swarmctl.commands.joining"
 
@@ -192,6 +193,9 @@ def run(words: Sequence[str]) -> int:
     except CliError as error:
         if error.message:
             print(printable(error.message), file=sys.stderr)
+        # Scripts match on docker's words, so only people get the hint.
+        if '"docker swarm ' in error.message and sys.stderr.isatty():
+            print(DOCKER_HINT, file=sys.stderr)
         return error.status
     except click.Abort:
         return 130

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from swarmctl.cli import DOCKER_HINT
 from swarmctl.commands.info import quorum_margin
 from swarmd.base import archive
+from swarmd.faces.engineapi import texts
 from tests.cli.conftest import Run, recorded
 from tests.harness.fakedaemon import FakeDaemon, Reply
 
@@ -151,6 +154,17 @@ def test_recover_lists_what_force_would_do(run: Run, daemon: FakeDaemon) -> None
 def test_recover_with_a_quorum_has_nothing_to_do(run: Run, daemon: FakeDaemon) -> None:
     daemon.on("GET", "/swarmd/backup/recovery", {**FOUND, "Reachable": 2})
     assert "there is nothing to recover" in run("recover", "--dry-run").out
+
+
+@pytest.mark.parametrize("terminal", [False, True])
+def test_only_people_are_told_that_the_daemons_advice_means_swarmctl(
+    run: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch, terminal: bool
+) -> None:
+    daemon.on("GET", "/nodes", Reply.error(503, texts.NOT_IN_SWARM_MANAGER_CALL))
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: terminal)
+    error, *more = run("node", "ls").err.splitlines()
+    assert error == f"Error response from daemon: {texts.NOT_IN_SWARM_MANAGER_CALL}"
+    assert more == [DOCKER_HINT] * terminal
 
 
 def test_recover_on_a_stock_engine_says_that_it_cannot(run: Run) -> None:
