@@ -9,6 +9,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Unavailable
+from swarmd.rpc.crowd import WORKER_ALLOWANCE
 from swarmd.worker.agent import logs
 from swarmd.worker.agent.logs import Outlet, collect
 from swarmd.worker.agent.tasks import TaskBook
@@ -114,3 +115,16 @@ def test_a_slow_client_holds_up_the_reading() -> None:
         assert sizes == [logs.lines_gathered_max] * 4 + [0]
 
     run_virtual(work())
+
+
+def test_long_lines_make_no_message_that_a_manager_refuses() -> None:
+    async def work() -> list[api.PublishLogsMessage]:
+        outlet = Outlet("x")
+        for _ in range(100):
+            await outlet.put(api.LogMessage(data=bytes(16 << 10)))
+        await outlet.put(None)
+        return [message async for message in outlet.messages()]
+
+    messages = run_virtual(work())
+    assert max(message.ByteSize() for message in messages) <= WORKER_ALLOWANCE.message_bytes_max
+    assert sum(len(message.messages) for message in messages) == 100

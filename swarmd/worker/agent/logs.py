@@ -16,9 +16,9 @@ log = logging.getLogger(__name__)
 
 # Maximum lines read from containers and not sent yet, per client. When full, reading waits.
 lines_waiting_max = 256
-# Maximum lines in one message to the broker; further lines go into the next one. A line has at most
-# 16 KiB.
+# With so many lines or bytes a message to the broker is full. A line has at most 16 KiB.
 lines_gathered_max = 64
+bytes_gathered_max = 64 << 10
 look_seconds = 1.0
 
 
@@ -41,11 +41,15 @@ class Outlet:
         line: api.LogMessage | None
         while (line := await self._lines.get()) is not None:
             message = api.PublishLogsMessage(subscription_id=self._id, messages=[line])
-            while len(message.messages) < lines_gathered_max and not self._lines.empty():
+            size = line.ByteSize()
+            while len(message.messages) < lines_gathered_max and size < bytes_gathered_max:
+                if self._lines.empty():
+                    break
                 line = self._lines.get_nowait()
                 if line is None:
                     break
                 message.messages.append(line)
+                size += line.ByteSize()
             yield message
             if line is None:
                 break
