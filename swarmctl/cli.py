@@ -194,7 +194,7 @@ def run(words: Sequence[str]) -> int:
         if error.message:
             print(printable(error.message), file=sys.stderr)
         # Scripts match on docker's words, so only people get the hint.
-        if '"docker swarm ' in error.message and sys.stderr.isatty():
+        if 'use "docker swarm ' in error.message.lower() and sys.stderr.isatty():
             print(DOCKER_HINT, file=sys.stderr)
         return error.status
     except click.Abort:

@@ -156,15 +156,27 @@ def test_recover_with_a_quorum_has_nothing_to_do(run: Run, daemon: FakeDaemon) -
     assert "there is nothing to recover" in run("recover", "--dry-run").out
 
 
-@pytest.mark.parametrize("terminal", [False, True])
+@pytest.mark.parametrize(
+    ("text", "terminal", "hints"),
+    [
+        (texts.NOT_IN_SWARM_MANAGER_CALL, False, 0),
+        (texts.NOT_IN_SWARM_MANAGER_CALL, True, 1),
+        (texts.LOCKED, True, 1),
+        (texts.ENGINE_IN_SWARM, True, 0),  # this one does mean docker
+    ],
+)
 def test_only_people_are_told_that_the_daemons_advice_means_swarmctl(
-    run: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch, terminal: bool
+    run: Run,
+    daemon: FakeDaemon,
+    monkeypatch: pytest.MonkeyPatch,
+    text: str,
+    terminal: bool,
+    hints: int,
 ) -> None:
-    daemon.on("GET", "/nodes", Reply.error(503, texts.NOT_IN_SWARM_MANAGER_CALL))
+    daemon.on("GET", "/nodes", Reply.error(503, text))
     monkeypatch.setattr(sys.stderr, "isatty", lambda: terminal)
-    error, *more = run("node", "ls").err.splitlines()
-    assert error == f"Error response from daemon: {texts.NOT_IN_SWARM_MANAGER_CALL}"
-    assert more == [DOCKER_HINT] * terminal
+    said = run("node", "ls").err.splitlines()
+    assert said == [f"Error response from daemon: {text}"] + [DOCKER_HINT] * hints
 
 
 def test_recover_on_a_stock_engine_says_that_it_cannot(run: Run) -> None:
