@@ -40,6 +40,7 @@ def node(
         expired=expired,
         early=early,
         refusal="",
+        removed=False,
     )
     return SimpleNamespace(
         place=place,
