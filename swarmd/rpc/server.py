@@ -413,6 +413,7 @@ class _Handlers:
             if raw is None:
                 return
             yield await self._parse_in_turn(method, peer, raw)
+            del raw  # it counts no longer, and the next one may take hours
             if number % STREAM_MESSAGES == 0:
                 await asyncio.sleep(0)
 

@@ -95,6 +95,7 @@ class WireCaller(Reconnecting["_Connection"]):
                         more = await _written(call, request.SerializeToString())
                     if not more:
                         break
+                    del request  # the next one may take hours
                 with _Translated(connection):
                     if not call.done():
                         await call.done_writing()

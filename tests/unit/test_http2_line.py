@@ -224,20 +224,28 @@ async def test_messages_that_wait_count_with_the_memory_that_they_take(ended: in
         assert at.kept == 0
 
 
-async def test_a_workers_large_message_counts_while_it_is_worked_on() -> None:
-    sizes: list[int] = []
+@pytest.mark.parametrize(("size", "kept"), [(20_000, 20_005), (16_000, 0)])
+@pytest.mark.parametrize("end", ["next", "reset"])
+async def test_a_workers_large_message_counts_while_it_is_worked_on(
+    size: int, kept: int, end: str
+) -> None:
+    read, go_on = asyncio.Event(), asyncio.Event()
 
-    async def keep_reading(call: ServerCall) -> None:
-        while (found := await call.read()) is not None:
-            sizes.append(len(found))
+    async def work(call: ServerCall) -> None:
+        await call.read()
+        read.set()
+        await go_on.wait()
+        await call.read()
 
-    async with bench(keep_reading, **asdict(WORKER_ALLOWANCE)) as at:
+    async with bench(work, **asdict(WORKER_ALLOWANCE)) as at:
+        data = message(bytes(size))
         at.line.send(at.peer.headers(1))
-        for size, kept in ((20_000, 20_005), (30_000, 30_005), (16_000, 0), (20_000, 20_005)):
-            data = message(bytes(size))
-            at.line.send(frame("DATA", 1, data[:15_000]) + frame("DATA", 1, data[15_000:]))
-            await eventually(lambda size=size: sizes[-1:] == [size])
-            assert at.kept == kept
+        at.line.send(frame("DATA", 1, data[:15_000]) + frame("DATA", 1, data[15_000:]))
+        await read.wait()
+        assert at.kept == kept
+        if end == "next":  # a log may be quiet for hours
+            go_on.set()
+            await eventually(lambda: at.kept == 0)
         at.line.send(number("RST_STREAM", 1, 8))
         assert at.kept == 0
 

@@ -287,6 +287,7 @@ class LogBroker:
                 outbox = term.outboxes.get(subscription.id)
                 if outbox is not None:
                     await outbox.put(api.SubscribeLogsMessage(messages=request.messages))
+                del request  # the next one may take hours
         except BaseException as trouble:
             if not isinstance(trouble, SwarmError):
                 trouble = error_for(Code.CANCELLED, STOPPED)

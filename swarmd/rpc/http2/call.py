@@ -104,6 +104,9 @@ class ServerCall:
 
         Only one task may read. Flow control lets the caller send more only when messages are read.
         """
+        if self._held and self.code is None:
+            self._keep(-self._held)
+            self._held = 0
         while True:
             self._check_open()
             if self._queue:
@@ -237,15 +240,12 @@ class ServerCall:
         return self._host.keep(size)
 
     def _hand_over(self, size: int) -> None:
-        """Stop counting the handler's last message, and its new one of `size` unless it is large.
-
-        The last one is in memory until then, also while the handler waits for the new one.
-        """
-        queued = QUEUED_BYTES if self._queue else 0
-        counted = min(self._kept - self._held, PREFIX_BYTES + size + queued)
-        held = counted if size > self._host.allowance.handled_bytes_free else 0
-        self._keep(held - counted - self._held)
-        self._held = held
+        """Stop counting a message of `size` bytes: now or, if it is large, at the next `read`."""
+        counted = min(self._kept, PREFIX_BYTES + size + (QUEUED_BYTES if self._queue else 0))
+        if size > self._host.allowance.handled_bytes_free:
+            self._held = counted
+        else:
+            self._keep(-counted)
 
     def _took(self, size: int) -> None:
         if size:

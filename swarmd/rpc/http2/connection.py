@@ -67,7 +67,7 @@ class Allowance(Struct, frozen=True):
     metadata_bytes_max: int | None = None
     """Maximum bytes of memory for the caller's own headers of a call. Above that it is refused."""
     handled_bytes_free: float = math.inf
-    """A larger message counts as unread until its handler gets the next one, or its call ends."""
+    """A larger message counts as unread until its handler asks for the next or its call ends."""
     counts_whole_calls: bool = False
     """If True, a request counts as unread until its call ends. So does an answer that waits for
     room in the client's windows."""
