@@ -51,14 +51,18 @@ class Secrets:
         self.add_raw("unlock key", base64.b64decode(raw + "=" * (-len(raw) % 4)))
         return key
 
-    def add_key_file(self, daemon: Daemon) -> None:
-        """Add the node's private key, encrypted or not, and the raft keys in the file's headers."""
+    def add_key_file(self, daemon: Daemon) -> str:
+        """Add the node's private key, encrypted or not, and the raft keys in the file's headers.
+
+        Returns the file as it was read: the daemon may write it again at any time.
+        """
         text = (daemon.swarm_dir / "certificates" / "swarm-node.key").read_text()
         self.add_pem("node key", text)
         for line in text.splitlines():
             name, colon, value = line.partition(": ")
             if colon and "dek" in name.lower() and len(value) > 16:
                 self.add("raft key", value.strip().rstrip("="))
+        return text
 
     def add_pem(self, what: str, pem: str) -> None:
         """Add a PEM block, line by line."""
@@ -176,8 +180,7 @@ def test_the_search_would_find_what_is_there(place: Path) -> None:
         daemon.init(EncryptionConfig={"AutoLockManagers": True})
         secrets.add_tokens(daemon)
         key = secrets.add_unlock_key(daemon)
-        secrets.add_key_file(daemon)
-        file = (daemon.swarm_dir / "certificates" / "swarm-node.key").read_text()
+        file = secrets.add_key_file(daemon)
         assert secrets.found_in(f"joined with {daemon.token()}") == ["Worker token"]
         assert secrets.found_in(key) == ["unlock key"]
         assert set(secrets.found_in(file)) >= {"node key", "raft key"}
