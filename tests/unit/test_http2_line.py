@@ -122,8 +122,10 @@ async def test_an_answer_is_one_write() -> None:
         assert at.desk.over == [Code.OK]
 
 
-@pytest.mark.parametrize(("size", "writes"), [(10, 1), (900, 2)])
-async def test_only_much_is_written_before_more_is_read(size: int, writes: int) -> None:
+@pytest.mark.parametrize(("size", "writes"), [(10, 1), (900, 2), (2000, 2)])
+async def test_an_answer_that_is_not_written_yet_does_not_count_as_unread(
+    size: int, writes: int
+) -> None:
     async def then_ping(call: ServerCall) -> None:
         await echo(call)
         at.line.send(frame("PING", 0, bytes(8)))
@@ -131,18 +133,8 @@ async def test_only_much_is_written_before_more_is_read(size: int, writes: int) 
     async with bench(then_ping, untaken_bytes_max=1000) as at:
         at.line.send(at.peer.call(1, bytes(size)))
         await eventually(lambda: at.desk.over)
-        assert len(at.link.writes) == writes
-
-
-async def test_an_answer_that_is_not_written_yet_does_not_count_as_unread() -> None:
-    async def then_ping(call: ServerCall) -> None:
-        await echo(call)
-        at.line.send(frame("PING", 0, bytes(8)))
-
-    async with bench(then_ping, untaken_bytes_max=1000) as at:
-        at.line.send(at.peer.call(1, bytes(2000)))
-        await eventually(lambda: at.desk.over)
         assert at.line.fault is None and at.status()["grpc-status"] == "0"
+        assert len(at.link.writes) == writes  # only much is written before more is read
 
 
 @pytest.mark.parametrize(("whole", "kept"), [(True, 1005), (False, 0)])
