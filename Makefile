@@ -13,7 +13,7 @@ help: ## List the targets
 PIP    := $(BIN)/python -m pip --disable-pip-version-check install -q
 
 # A copy of the lock that is installed. Packages that it no longer names go with the environment.
-$(VENV)/.locked: .make/requirements-dev.txt
+$(VENV)/.locked: requirements/dev.txt
 	cmp -s $< $@ || { $(PYTHON) -m venv --clear $(VENV) && $(PIP) --require-hashes -r $<; }
 	cp $< $@
 
@@ -27,8 +27,8 @@ COMPILE := $(BIN)/uv pip compile -q --no-config --universal --python-version 3.1
            --custom-compile-command 'make lock' $(if $(UPGRADE),--upgrade) pyproject.toml
 
 lock: setup ## Bring the lock in line with pyproject.toml; UPGRADE=1 takes the newest of everything
-	$(COMPILE) --extra dev -o .make/requirements-dev.txt
-	$(COMPILE) --extra build -c .make/requirements-dev.txt -o .make/requirements.txt
+	$(COMPILE) --extra dev -o requirements/dev.txt
+	$(COMPILE) --extra build -c requirements/dev.txt -o requirements/runtime.txt
 
 RUN    := .run
 SOCKET := unix://$(RUN)/swarmd.sock
@@ -56,10 +56,10 @@ down: ## End the daemon of `make up`; CLEAN=1 also forgets its state
 	@if [ -n "$(CLEAN)" ]; then rm -rf $(RUN); fi
 
 cluster: setup ## Three managers and two workers with their state in .run/cluster/
-	@.make/cluster.sh $(BIN) up
+	@scripts/cluster.sh $(BIN) up
 
 cluster-down: ## End the daemons of `make cluster`; CLEAN=1 also forgets their state
-	@CLEAN=$(CLEAN) .make/cluster.sh $(BIN) down
+	@CLEAN=$(CLEAN) scripts/cluster.sh $(BIN) down
 
 check: setup ## Format, lint, types, import contracts, wire facts, generated code fresh, tidy
 	$(BIN)/ruff format --check .
@@ -102,10 +102,10 @@ nightly: setup ## Long tests: other draws, 12000 simulated Raft groups; historie
 	SWARMD_REQUIRE_ENGINE=1 $(BIN)/pytest -q -rP tests/nightly/nightly_*.py
 
 man: setup ## Write the manual pages from the programs' help
-	$(BIN)/python .make/manpages.py docs/man </dev/null
+	$(BIN)/python scripts/manpages.py docs/man </dev/null
 
 screenshots: setup ## Write the pictures of the page into the guide (root, chromium)
-	PYTHONPATH=. $(BIN)/python .make/screenshots.py docs/guide/images
+	PYTHONPATH=. $(BIN)/python scripts/screenshots.py docs/guide/images
 
 page: ## Build the page of `swarmctl ui` from its TypeScript (node, npm)
 	cd swarmd/faces/page && npm ci --silent && node_modules/.bin/tsc

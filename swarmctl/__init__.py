@@ -5,4 +5,4 @@ reading at `__main__.main`, then `cli`.
 """
 
 __version__ = "0.1.0"
-COMMIT = "dev"  # the commit a wheel was built from; .make/backend.py sets it in the wheel
+COMMIT = "dev"  # the commit a wheel was built from; scripts/backend.py sets it in the wheel

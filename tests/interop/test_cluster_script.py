@@ -33,7 +33,7 @@ def five_free_ports() -> int:
 
 
 class Script:
-    """Runs .make/cluster.sh with its own programs and state."""
+    """Runs scripts/cluster.sh with its own programs and state."""
 
     def __init__(self, place: Path) -> None:
         self.place = place
@@ -76,10 +76,10 @@ class Script:
         )
 
     def up(self) -> str:
-        return self.run(str(ROOT / ".make/cluster.sh"), str(self.place), "up")
+        return self.run(str(ROOT / "scripts/cluster.sh"), str(self.place), "up")
 
     def down(self, clean: str = "") -> str:
-        return self.run(str(ROOT / ".make/cluster.sh"), str(self.place), "down", clean=clean)
+        return self.run(str(ROOT / "scripts/cluster.sh"), str(self.place), "down", clean=clean)
 
     def pids(self) -> dict[str, str]:
         """Return node -> process id of its daemon."""
@@ -151,6 +151,6 @@ def test_locked_managers_are_named_at_once(script: Script) -> None:
     """They wait for their unlock key, so the script must not wait for them."""
     stand_in = script.place / "swarmctl"
     stand_in.write_text("#!/bin/sh\ncase $2 in */m3/*) echo active ;; *) echo locked ;; esac\n")
-    refused = script.call(str(ROOT / ".make/cluster.sh"), str(script.place), "up")
+    refused = script.call(str(ROOT / "scripts/cluster.sh"), str(script.place), "up")
     assert refused.returncode == 1
     assert refused.stderr.startswith("locked: m1 m2\nUnlock each, then again: ")

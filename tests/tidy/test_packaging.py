@@ -17,13 +17,13 @@ from tests.harness.checkout import tracked
 
 ROOT = Path(__file__).resolve().parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
-LOCKS = {"requirements.txt": ("build",), "requirements-dev.txt": ("build", "test", "dev")}
+LOCKS = {"runtime.txt": ("build",), "dev.txt": ("build", "test", "dev")}
 
 
 def pins(lock: str) -> dict[str, str]:
     """Return the versions in a lock file, each with hashes of its files."""
     found = {}
-    for line in (ROOT / ".make" / lock).read_text().replace("\\\n", "").splitlines():
+    for line in (ROOT / "requirements" / lock).read_text().replace("\\\n", "").splitlines():
         pin, *hashes = line.partition("#")[0].split("--hash=sha256:")
         if pin.strip():
             assert hashes, f"{pin} has no hash"
@@ -34,7 +34,9 @@ def pins(lock: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("lock", LOCKS)
 def test_the_lock_has_what_the_project_asks_for(lock: str) -> None:
-    assert "://" not in (ROOT / ".make" / lock).read_text(), "names an index; mirrors must do"
+    assert "://" not in (ROOT / "requirements" / lock).read_text(), (
+        "names an index; mirrors must do"
+    )
     locked = pins(lock)
     asked = [*PROJECT["build-system"]["requires"], *PROJECT["project"]["dependencies"]]
     for extra in LOCKS[lock]:
@@ -46,11 +48,11 @@ def test_the_lock_has_what_the_project_asks_for(lock: str) -> None:
 
 
 def test_both_locks_agree() -> None:
-    assert pins("requirements.txt").items() <= pins("requirements-dev.txt").items()
+    assert pins("runtime.txt").items() <= pins("dev.txt").items()
 
 
 def test_manual_pages_are_fresh(tmp_path: Path) -> None:
-    command = [sys.executable, ".make/manpages.py", str(tmp_path)]
+    command = [sys.executable, "scripts/manpages.py", str(tmp_path)]
     subprocess.run(command, cwd=ROOT, check=True, stdin=subprocess.DEVNULL)
     made = {path.name: path.read_text() for path in tmp_path.iterdir()}
     kept = {path.name: path.read_text() for path in (ROOT / "docs/man").iterdir()}
@@ -84,7 +86,7 @@ def build(kind: str, source: Path, out: Path) -> Path:
     done = subprocess.run(
         [sys.executable, "-c", code, str(out)],
         cwd=source,
-        env={**os.environ, "PYTHONPATH": str(source / ".make")},
+        env={**os.environ, "PYTHONPATH": str(source / "scripts")},
         stdout=subprocess.DEVNULL,
         stderr=subprocess.PIPE,
         text=True,

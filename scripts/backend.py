@@ -70,7 +70,7 @@ class Sdist(sdist):
 
     def make_release_tree(self, base_dir: str, files: list[str]) -> None:
         """Copy, with this file, which setuptools leaves out; then write the commit."""
-        super().make_release_tree(base_dir, [*files, ".make/backend.py"])
+        super().make_release_tree(base_dir, [*files, "scripts/backend.py"])
         write_commit(Path(base_dir))
 
 
