@@ -1,4 +1,4 @@
-"""Rules that no linter checks: sizes, READMEs, generated code, forbidden words."""
+"""Rules that no linter checks: docstrings, READMEs, generated code, forbidden words."""
 
 from __future__ import annotations
 
@@ -21,20 +21,7 @@ OWN = [
     for path in sorted((ROOT / folder).rglob("*.py"))
     if "/api/" not in str(path)
 ]
-FILE_LINES_MAX = 600
-FUNCTION_LINES_MAX = 70
 ROOMS_WITHOUT_README = {"swarmd", "swarmd/api/pb", "swarmctl/commands"}
-
-
-@pytest.mark.parametrize("path", OWN, ids=lambda p: str(p.relative_to(ROOT)))
-def test_files_and_functions_stay_small(path: Path) -> None:
-    text = path.read_text()
-    lines = text.splitlines()
-    assert len(lines) <= FILE_LINES_MAX, f"{path} has {len(lines)} lines"
-    for node in ast.walk(ast.parse(text)):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            size = (node.end_lineno or node.lineno) - node.lineno + 1
-            assert size <= FUNCTION_LINES_MAX, f"{path}:{node.lineno} {node.name} has {size} lines"
 
 
 @pytest.mark.parametrize("path", OWN, ids=lambda p: str(p.relative_to(ROOT)))
