@@ -14,13 +14,13 @@ from collections.abc import Callable, Collection, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any
 
-from swarmd.base.logs import Sparing
 from swarmd.base.newcomers import Newcomers
 from swarmd.base.places import network_of
+from swarmd.base.ratelimit import LogThrottle
 from swarmd.base.slowqueue import SlowQueue
 
 log = logging.getLogger(__name__)
-log.addFilter(Sparing())
+log.addFilter(LogThrottle())
 
 # Processor time of a failed handshake that counts as one connection. A usual one takes half of it;
 # with chosen certificates it takes four times as much.

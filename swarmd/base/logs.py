@@ -12,6 +12,8 @@ import re
 import sys
 from datetime import UTC, datetime
 
+from swarmd.base.ratelimit import LogThrottle
+
 LEVELS = ("debug", "info", "warn", "error", "fatal")
 _SECRET = re.compile(
     r"SWM(?:TKN|KEY)-[0-9]-[0-9A-Za-z+/-]+|-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END|$)",
@@ -35,32 +37,7 @@ def mask(text: str) -> str:
     return _SECRET.sub("[redacted]", text)
 
 
-# Minimum seconds between two log lines about something that a peer can repeat at will. Lines in
-# between are dropped and counted.
-SPARING_SECONDS = 60.0
-
-
-class Sparing(logging.Filter):
-    """Passes one log record per `SPARING_SECONDS`, with the number of those dropped before it."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._last = float("-inf")
-        self._left_out = 0
-
-    def filter(self, record: logging.LogRecord) -> bool:
-        """Return whether to log the record: False if another one was logged shortly before."""
-        if 0 <= record.created - self._last < SPARING_SECONDS:
-            self._left_out += 1
-            return False
-        if self._left_out:
-            record.msg = f"{record.getMessage()} ({self._left_out} more since the last such line)"
-            record.args = ()
-        self._last, self._left_out = record.created, 0
-        return True
-
-
-class BadRequests(Sparing):
+class BadRequests(LogThrottle):
     """Shortens aiohttp's tracebacks of invalid HTTP requests to one line, at most one a minute.
 
     Tracebacks of errors in swarmd pass unchanged.
@@ -80,7 +57,7 @@ class BadRequests(Sparing):
         return super().filter(record)
 
 
-class OutOfFiles(Sparing):
+class OutOfFiles(LogThrottle):
     """Shortens asyncio's tracebacks of connections it could not accept to one line per minute."""
 
     def filter(self, record: logging.LogRecord) -> bool:
@@ -111,7 +88,7 @@ class _Json(logging.Formatter):
         entry = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(),
             "level": record.levelname.lower(),
-            "room": record.name,
+            "logger": record.name,
             "message": mask(record.getMessage()),
         }
         if record.exc_info:
@@ -124,9 +101,6 @@ def setup(level: str, style: str) -> None:
     names = {"warn": "WARNING", "fatal": "CRITICAL"}
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(_Json() if style == "json" else _Text())
-    # No format shows the source line, the thread or the process: see "Optimization" in the HOWTO.
-    logging._srcfile = None
-    logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(names.get(level, level.upper()))

@@ -21,11 +21,11 @@ import socket
 import struct
 from collections.abc import Callable, Collection, Iterator
 
-from swarmd.base.logs import Sparing
+from swarmd.base.ratelimit import LogThrottle
 from swarmd.base.tlslink import keep_alive
 
 log = logging.getLogger(__name__)
-log.addFilter(Sparing())
+log.addFilter(LogThrottle())
 
 # Seconds between two times at which connections are taken. Stock nodes and ours give up after 5 s.
 WAIT_SECONDS = 4.0

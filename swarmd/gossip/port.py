@@ -14,7 +14,7 @@ from typing import Any
 from swarmd.base import metrics
 from swarmd.base.aio import Lane, Tasks
 from swarmd.base.entropy import Entropy
-from swarmd.base.logs import Sparing
+from swarmd.base.ratelimit import LogThrottle
 from swarmd.gossip import limits, streams
 from swarmd.gossip.core import Core
 from swarmd.gossip.errors import BadMessage, Undecryptable
@@ -27,7 +27,7 @@ from swarmd.gossip.wire import Address, Message, PushPull, read_packet, read_str
 log = logging.getLogger(__name__)
 # Strangers can cause these warnings, so they are limited to one line a minute.
 complaints = logging.getLogger(f"{__name__}.refused")
-complaints.addFilter(Sparing())
+complaints.addFilter(LogThrottle())
 
 _refused = metrics.counter("gossip_refused_total", "Gossip messages that were dropped", "reason")
 NAME_BYTES = 6

@@ -7,15 +7,15 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import cast
 
-from swarmd.base.logs import Sparing
 from swarmd.base.places import Places, network_of, peer_of
+from swarmd.base.ratelimit import LogThrottle
 from swarmd.gossip import limits
 from swarmd.gossip.errors import BadMessage
 from swarmd.gossip.keys import OVERHEAD, KeyRing
 from swarmd.gossip.wire import ENCRYPTED, Ack, Address, Ping, read_stream, write
 
 log = logging.getLogger(__name__)
-log.addFilter(Sparing())
+log.addFilter(LogThrottle())
 
 _HEAD = 5
 

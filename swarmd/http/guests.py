@@ -18,14 +18,14 @@ from typing import Any, cast
 from swarmd.base.aio import Tasks
 from swarmd.base.delays import Delays
 from swarmd.base.errors import invariant
-from swarmd.base.logs import Sparing
 from swarmd.base.places import Places, network_of, peer_of
+from swarmd.base.ratelimit import LogThrottle
 from swarmd.http.hijack import Handler
 from swarmd.http.tls import TLSLayer, secured
 
 # At most one line a minute, even if a client takes all connections on purpose.
 log = logging.getLogger("http.guests")
-log.addFilter(Sparing())
+log.addFilter(LogThrottle())
 
 
 def limited(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from swarmd.base.guard import Guard
+from swarmd.base.ratelimit import TokenBucket
 
 # Maximum addresses that are counted one by one for the entries of a kind that were left out.
 # Further ones are counted together.
@@ -16,7 +16,7 @@ class EntryRate:
     """Limits the audit entries of each kind. The next entry written says how many were left out."""
 
     def __init__(self, burst: int, seconds_each: float) -> None:
-        self._guard = Guard(burst, seconds_each)
+        self._bucket = TokenBucket(burst, 1 / seconds_each)
         self._left_out: dict[str, Counter[str]] = {}  # kind -> address -> entries
 
     def take(self, kind: str, detail: str, now: float, address: str) -> str | None:
@@ -26,12 +26,11 @@ class EntryRate:
         many entries were left out before. `address`: that of the node in the entry; empty if
         unknown.
         """
-        if self._guard.wait(kind, now):
+        if not self._bucket.take(now, kind):
             counts = self._left_out.setdefault(kind, Counter())
             known = address in counts or len(counts) < addresses_max
             counts[address if known else _OTHERS] += 1
             return None
-        self._guard.spend(kind, now)
         left_out = self._left_out.pop(kind, None)
         return f"{detail} ({_summary(left_out)})" if left_out else detail
 

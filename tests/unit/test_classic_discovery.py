@@ -20,7 +20,6 @@ from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import InvalidArgument, NotFound, ResourceExhausted, SwarmError
 from swarmd.base.go.hostport import join_host_port, split_host_port
-from swarmd.base.guard import Guard
 from swarmd.classic.discovery import backends, entries
 from swarmd.classic.discovery.door import DoorLimits, granted
 from swarmd.classic.discovery.registry import RegistryLimits, TokenRegistry, is_token
@@ -221,33 +220,6 @@ def test_clusters_registered_in_once_make_room_after_a_day(tmp_path: Path) -> No
     registry.create(86_402.0)
     assert registry.entries(tokens[0], 86_402.0) == ["a:1"]
     registry.close()
-
-
-def test_a_budget_is_spent_and_comes_back() -> None:
-    guard = Guard(burst=2, seconds_each=10.0, addresses_max=2)
-    for _ in range(3):
-        guard.spend("1.2.3.4", 0.0)
-    assert guard.wait("1.2.3.4", 0.0) == 10.0
-    assert guard.wait("1.2.3.4", 4.0) == pytest.approx(6.0)
-    assert guard.wait("1.2.3.4", 10.0) == 0.0
-    assert guard.wait("4.3.2.1", 0.0) == 0.0
-    guard.spend("2001:db8::1", 0.0)
-    guard.spend("2001:db8::2", 0.0)
-    assert guard.wait("2001:db8::3", 0.0) > 0
-    assert guard.wait("2001:db8:0:1::3", 0.0) == 0.0
-    guard.spend("::ffff:1.2.3.4", 0.0)
-    assert len(guard._left) == 2
-
-
-@given(st.lists(st.tuples(st.floats(0, 100), st.booleans()), max_size=40))
-def test_a_budget_never_gives_more_than_its_rate(steps: list[tuple[float, bool]]) -> None:
-    guard, now, taken = Guard(burst=3, seconds_each=10.0), 0.0, 0
-    for wait, spend in steps:
-        now += wait
-        if spend and guard.wait("a", now) == 0.0:
-            guard.spend("a", now)
-            taken += 1
-    assert taken <= 3 + now / 10.0 + 1e-6
 
 
 @pytest.mark.parametrize(

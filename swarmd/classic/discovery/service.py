@@ -14,14 +14,14 @@ from urllib.parse import parse_qsl
 from swarmd.base.aio import Lane
 from swarmd.base.clock import Clock
 from swarmd.base.errors import InvalidArgument, NotFound, ResourceExhausted, SwarmError
-from swarmd.base.guard import Guard
-from swarmd.base.logs import Sparing
+from swarmd.base.places import network_of
+from swarmd.base.ratelimit import LogThrottle, TokenBucket
 from swarmd.classic.discovery.registry import DEFAULT_TTL_SECONDS, TokenRegistry, is_token
 from swarmd.http import web
 
 # Clients can cause one of these lines per request, so most are left out.
 log = logging.getLogger("discovery.requests")
-log.addFilter(Sparing())
+log.addFilter(LogThrottle())
 
 body_bytes_max = 1024
 prefix_bytes_max = 128
@@ -43,8 +43,8 @@ class DiscoveryService:
         self._body_seconds_max = body_seconds_max
         # Tokens of 128 bits cannot be guessed at any rate; this makes clients with a wrong token
         # wait.
-        self.guesses = Guard(burst=20, seconds_each=10.0)
-        self.creations = Guard(creations_burst, CREATION_SECONDS)
+        self.guesses = TokenBucket(burst=20, per_second=0.1)
+        self.creations = TokenBucket(creations_burst, 1 / CREATION_SECONDS)
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer one request; errors become a status and a line of text."""
@@ -72,19 +72,19 @@ class DiscoveryService:
             return await self._cluster(request, token)
         except NotFound:
             # Checked only for wrong tokens: they must not block right ones from the same address.
-            wait = self.guesses.wait(address, self._clock.monotonic())
+            wait = self.guesses.wait_seconds(self._clock.monotonic(), network_of(address))
             if wait:
                 return _too_many(wait)
-            self.guesses.spend(address, self._clock.monotonic())
+            self.guesses.take(self._clock.monotonic(), network_of(address))
             raise
 
     async def _create(self, request: web.BaseRequest, address: str) -> web.Response:
         if request.method != "POST":
             return _not_allowed("POST")
-        wait = self.creations.wait(address, self._clock.monotonic())
+        wait = self.creations.wait_seconds(self._clock.monotonic(), network_of(address))
         if wait:
             return _too_many(wait)
-        self.creations.spend(address, self._clock.monotonic())
+        self.creations.take(self._clock.monotonic(), network_of(address))
         token = await self._lane.run(lambda: self._registry.create(self._clock.now()))
         return web.Response(text=token, content_type="text/plain")
 

@@ -6,7 +6,8 @@ import asyncio
 
 from swarmd import api
 from swarmd.base import metrics
-from swarmd.base.guard import Guard
+from swarmd.base.places import network_of
+from swarmd.base.ratelimit import TokenBucket
 from swarmd.cluster.admission.nodes import TOKEN_LABEL
 from swarmd.cluster.audit import REFUSED
 from swarmd.manager.auditlog import AuditLog
@@ -38,7 +39,7 @@ class RefusedJoins:
 
     def __init__(self, audit: AuditLog) -> None:
         self._audit = audit
-        self._guesses = Guard(guesses_burst, GUESS_SECONDS)
+        self._guesses = TokenBucket(guesses_burst, 1 / GUESS_SECONDS)
         self._entries = EntryRate(entries_burst, ENTRY_SECONDS)
         self._waiting = 0
 
@@ -48,8 +49,7 @@ class RefusedJoins:
         self._write_down(error.reason, f"{error.reason} {error.token}".rstrip(), address)
         if error.reason != WRONG:
             return
-        too_many = self._guesses.wait(address, now) > 0
-        self._guesses.spend(address, now)
+        too_many = not self._guesses.take(now, network_of(address))
         if too_many and self._waiting < waiting_max:
             self._waiting += 1
             try:
