@@ -25,9 +25,9 @@ from swarmd.base.errors import (
 )
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.store import Batch, Store, edit
-from swarmd.daemon.engine import description_of
 from swarmd.manager.dispatcher import Dispatcher, dispatcher, hub, tenure, writes
 from swarmd.manager.portions import portion_objects_max
+from swarmd.worker.agent.describe import describe
 from tests.harness.localstore import Caller, FixedMembers, LocalCommitter, LocalWorld, Manager
 from tests.harness.waiting import soon
 
@@ -512,9 +512,9 @@ async def test_a_stock_node_whose_connection_was_closed_is_down_soon(
     world: World, engine: str, forwarded_by: str, state: int
 ) -> None:
     request = api.SessionRequest()
-    request.description.CopyFrom(description_of({"Plugins": {"Network": ["bridge", "overlay"]}}))
-    if engine == "stock":
-        request.description.engine.plugins.add(type="Network", name="overlay")
+    if engine != "stock":
+        request.description.CopyFrom(await describe(None))
+    request.description.engine.plugins.add(type="Network", name="overlay")
     async with world.leading():
         staying, _ = await world.register("b")
         stream = world.dispatcher.session(request, Caller("a", forwarded_by=forwarded_by))

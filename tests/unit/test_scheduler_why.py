@@ -59,7 +59,7 @@ def test_each_node_gives_its_first_reason() -> None:
         ("host-c", "not available for new tasks: the node is down"),
         ("host-d", "insufficient resources: 768 MiB of memory reserved, 512 MiB left"),
         ("host-e", "scheduling constraints not satisfied: node.labels.disk!=slow"),
-        ("host-f", "not available for new tasks: the node has no container engine"),
+        ("host-f", "no container engine"),
     ]
 
 

@@ -6,6 +6,7 @@ A task's state number only grows, so states can be compared by `<`.
 from __future__ import annotations
 
 from swarmd import api
+from swarmd.cluster.model.nodes import lacks_engine
 
 
 def has_ended(task: api.Task) -> bool:
@@ -26,9 +27,7 @@ def takes_tasks(node: api.Node) -> bool:
 
     A node of swarmd without an engine says so in its description, and would reject every task.
     """
-    described = node.HasField("description")
-    lacks_engine = described and not node.description.HasField("engine")
-    return node.spec.availability == api.NodeSpec.Availability.ACTIVE and not lacks_engine
+    return node.spec.availability == api.NodeSpec.Availability.ACTIVE and not lacks_engine(node)
 
 
 def fits_same_tasks(old: api.Node, new: api.Node) -> bool:

@@ -12,8 +12,8 @@ from msgspec import Struct
 
 from swarmd import api
 from swarmd.cluster.model import constraints
+from swarmd.cluster.model.nodes import lacks_engine
 from swarmd.cluster.model.resources import Port
-from swarmd.cluster.model.states import takes_tasks
 from swarmd.cluster.scheduler.nodes import NodeInfo, host_ports
 from swarmd.cluster.scheduler.volumes import Volumes, cluster_mounts
 
@@ -74,7 +74,7 @@ def demands_of(task: api.Task) -> Demands:
 
 def filters_for(task: api.Task, volumes: Volumes) -> list[Filter]:
     """The filters that apply to a task, in the order in which they are checked."""
-    made = (_ready, _resources, _plugins, _constraints, _platforms, _ports, _replicas)
+    made = (_ready, _engine, _resources, _plugins, _constraints, _platforms, _ports, _replicas)
     filters = [found for make in made if (found := make(task)) is not None]
     if mounts := cluster_mounts(task):
         filters.append(_volumes(mounts, volumes))
@@ -102,10 +102,14 @@ def _on_nodes(name: str, accepts: Check, text: str) -> Filter:
 def _ready(task: api.Task) -> Filter:
     def accepts(info: NodeInfo) -> bool:
         ready = info.node.status.state == api.NodeStatus.State.READY
-        return ready and takes_tasks(info.node)
+        return ready and info.node.spec.availability == api.NodeSpec.Availability.ACTIVE
 
     text = "not available for new tasks"
     return Filter("ready", accepts, text, f"1 node {text}", f"{{}} nodes {text}")
+
+
+def _engine(task: api.Task) -> Filter:
+    return _on_nodes("engine", lambda info: not lacks_engine(info.node), "no container engine")
 
 
 def _resources(task: api.Task) -> Filter | None:

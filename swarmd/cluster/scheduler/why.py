@@ -65,8 +65,7 @@ def _readiness(task: api.Task, info: NodeInfo) -> str:
     state = info.node.status.state
     if state != _State.READY:
         return f"the node is {_State.Name(state).lower()}"
-    availability = _AVAILABILITIES.get(info.node.spec.availability)
-    return f"the node is {availability}" if availability else "the node has no container engine"
+    return f"the node is {_AVAILABILITIES.get(info.node.spec.availability, 'not active')}"
 
 
 def _missing(task: api.Task, info: NodeInfo) -> str:

@@ -16,6 +16,7 @@ from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import Aborted, PermissionDenied
 from swarmd.base.timestamps import duration
+from swarmd.cluster.model.nodes import swarmd_version
 from swarmd.cluster.store import Store
 from swarmd.manager.dispatcher.assignments import AssignmentSet
 from swarmd.manager.dispatcher.hub import Listener
@@ -48,11 +49,9 @@ def ip_of(remote_addr: str) -> str:
 def ends_with_its_daemon(node: api.Node) -> bool:
     """Whether the tasks of a node end with its daemon: true for stock engines.
 
-    Containers of swarmd workers continue. A stock engine is recognised by its overlay networks,
-    because a node cannot be asked when it is gone.
+    Containers of swarmd workers continue.
     """
-    plugins = node.description.engine.plugins
-    return any((each.type, each.name) == ("Network", "overlay") for each in plugins)
+    return node.description.HasField("engine") and not swarmd_version(node)
 
 
 class Dispatcher:

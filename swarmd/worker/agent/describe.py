@@ -7,7 +7,8 @@ import platform
 import socket
 from typing import Protocol
 
-from swarmd import api
+from swarmd import COMMIT, VERSION, api
+from swarmd.cluster.model.nodes import VERSION_LABEL
 
 NANO = 1_000_000_000
 
@@ -56,13 +57,15 @@ async def describe(
     """Return the description with which this node registers at a manager.
 
     `hostname` overrides the kernel's. What `engine` and `tls_info` would tell is left out if they
-    are None.
+    are None. The engine's label `swarmd.version` is there even without an engine.
     """
     description = host_description(hostname)
     found = await engine.describe() if engine is not None else None
     if found is not None:
         description.engine.CopyFrom(engine_description(found.engine))
         description.resources.generic.extend(found.resources.generic)
+    build = "" if COMMIT == "dev" else f"+{COMMIT}"  # tells two builds of one version apart
+    description.engine.labels[VERSION_LABEL] = VERSION + build
     if tls_info is not None:
         description.tls_info.CopyFrom(tls_info)
     return description
