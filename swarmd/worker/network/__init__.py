@@ -1,0 +1,1 @@
+"""The network service `swarmd-net`: overlay networks, names, virtual IPs and the routing mesh."""

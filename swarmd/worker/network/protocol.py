@@ -1,0 +1,292 @@
+"""What swarmd and the network service tell each other, as JSON over a unix socket.
+
+    PUT    /node       NodeConfig
+    PUT    /tasks/ID   TaskConfig -> TaskResult, once the kernel holds it
+    DELETE /tasks/ID
+    GET    /tasks      -> {ID: TaskConfig}, with the host ports that were chosen
+    GET    /status     -> Status
+    GET    /check      -> [Finding]; `?network=ID` for one network
+    GET    /metrics    -> Prometheus text
+    POST   /leave      removes all that the service made, and ends it
+
+Every call states what is wanted and may be repeated. An error is an `ErrorBody`, with status 400 if
+the request can never succeed (the task is rejected with that text) or 503 if it may succeed later.
+Decoding validates every value, so nothing that reaches a command is free text.
+"""
+
+from __future__ import annotations
+
+import enum
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+from typing import Annotated, Any, Literal, TypeVar
+
+import msgspec
+from msgspec import Meta, Struct
+
+from swarmd.base.errors import InvalidArgument
+
+T = TypeVar("T")
+
+DEFAULT_VXLAN_PORT = 4789
+DEFAULT_GOSSIP_PORT = 7946
+# With the value "false", a service's tasks see a node's address in place of the client's.
+CLIENT_ADDRESS_LABEL = "swarmd.client-address"
+
+Id = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9][A-Za-z0-9_.-]{0,127}\Z")]
+Mac = Annotated[str, Meta(pattern=r"\A[0-9a-f]{2}(:[0-9a-f]{2}){5}\Z")]
+PortNumber = Annotated[int, Meta(ge=1, le=65535)]
+Transport = Literal["tcp", "udp", "sctp"]
+
+
+def service_directory(run_dir: Path) -> Path:
+    """Return the directory of the network service within swarmd's run directory."""
+    return run_dir / "net"
+
+
+def socket_path(run_dir: Path) -> Path:
+    """Return the path of the control socket."""
+    return service_directory(run_dir) / "control.sock"
+
+
+def mac_of(address: IPv4Address) -> str:
+    """Return the MAC that the stock overlay driver gives an address: 02:42 and its four bytes."""
+    return "02:42:" + address.packed.hex(":")
+
+
+class Subnet(Struct, frozen=True):
+    """An IPv4 subnet of an overlay network. Each has a VXLAN id of its own."""
+
+    cidr: IPv4Network
+    gateway: IPv4Address
+    vni: Annotated[int, Meta(ge=1, lt=1 << 24)]
+
+    def __post_init__(self) -> None:
+        if self.gateway not in self.cidr:
+            raise ValueError(f"the gateway {self.gateway} is outside the subnet {self.cidr}")
+
+
+class Network(Struct, frozen=True):
+    """An overlay network, with the driver options that matter here."""
+
+    id: Id
+    name: str
+    subnets: Annotated[tuple[Subnet, ...], Meta(min_length=1)]
+    ingress: bool = False
+    internal: bool = False
+    encrypted: bool = False
+    dsr: bool = False
+    # The option com.docker.network.driver.mtu: the MTU between the hosts, not that of a container.
+    underlay_mtu: int = 1500
+
+    def subnet_of(self, address: IPv4Address) -> Subnet | None:
+        """Return the subnet that holds `address`."""
+        return next((subnet for subnet in self.subnets if address in subnet.cidr), None)
+
+
+class NodeAttachment(Struct, frozen=True):
+    """The node's own address in a network (its load balancer address), from `Node.attachments`."""
+
+    network: Network
+    address: IPv4Address
+
+    def __post_init__(self) -> None:
+        _require_inside(self.network, self.address)
+
+
+class Key(Struct, frozen=True):
+    """One of the cluster's network bootstrap keys."""
+
+    lamport_time: int
+    key: bytes
+
+    def __repr__(self) -> str:
+        return f"Key(lamport_time={self.lamport_time})"
+
+
+class NodeConfig(Struct, frozen=True):
+    """This node as a member of the swarm."""
+
+    node_id: Id
+    advertise_address: IPv4Address  # for gossip
+    data_path_address: IPv4Address  # for VXLAN; the advertise address unless the user set another
+    listen_address: IPv4Address = IPv4Address(0)
+    vxlan_port: PortNumber = DEFAULT_VXLAN_PORT
+    gossip_port: PortNumber = DEFAULT_GOSSIP_PORT
+    gossip_keys: tuple[Key, ...] = ()  # subsystem networking:gossip, in any order
+    ipsec_keys: tuple[Key, ...] = ()  # subsystem networking:ipsec, in any order
+    managers: tuple[IPv4Address, ...] = ()  # through which gossip is joined
+    # The service keeps an attachment that is dropped here for as long as a task still uses it.
+    attachments: tuple[NodeAttachment, ...] = ()
+
+
+class Attachment(Struct, frozen=True):
+    """A task's address in an overlay network, the ingress network included."""
+
+    network: Network
+    address: IPv4Address
+    aliases: tuple[str, ...] = ()  # further names of the service in this network
+    virtual_ip: IPv4Address | None = None  # None for dnsrr and for containers without a service
+    mac: Mac | None = None  # only if the user chose one
+
+    def __post_init__(self) -> None:
+        _require_inside(self.network, self.address)
+
+    @property
+    def effective_mac(self) -> str:
+        """Return the MAC that the container has, and that its peer record names."""
+        return self.mac or mac_of(self.address)
+
+
+class Port(Struct, frozen=True):
+    """A published port. In host mode, `published` 0 asks the service to choose a free one."""
+
+    protocol: Transport
+    target: PortNumber
+    published: Annotated[int, Meta(ge=0, le=65535)]
+    mode: Literal["ingress", "host"] = "ingress"
+    name: str = ""
+    host_address: IPv4Address | None = None  # `docker run -p ADDRESS:...`; None for all addresses
+
+
+class TaskState(enum.Enum):
+    """How far a task takes part in its networks."""
+
+    PREPARED = "prepared"  # reachable at its addresses and its host ports; no names yet
+    SERVING = "serving"  # has its names, and gets connections of its service
+    DRAINING = "draining"  # open connections go on; no names and no new connections
+
+
+class TaskConfig(Struct, frozen=True):
+    """A task with at least one overlay network, or a container attached by `docker run`."""
+
+    id: Id
+    state: TaskState
+    container_name: str
+    # In the order in which names are looked up.
+    attachments: Annotated[tuple[Attachment, ...], Meta(min_length=1)]
+    service_id: str = ""
+    service_name: str = ""
+    task_aliases: tuple[str, ...] = ()  # further names of this container, such as its short id
+    ports: tuple[Port, ...] = ()
+    dns_servers: tuple[str, ...] = ()  # addresses from `--dns`; empty for the host's resolvers
+    # Whether the task sees the client's address through the mesh. Must be False for a container
+    # whose default route may lead elsewhere than to us, such as one that also has a bridge network.
+    client_address: bool = True
+
+    @property
+    def connected(self) -> tuple[Attachment, ...]:
+        """Return the attachments for which the container has an interface.
+
+        The router answers for a task's ingress address, so the container gets an interface in the
+        ingress network only if it has no other overlay network.
+        """
+        return tuple(a for a in self.attachments if not a.network.ingress) or self.attachments
+
+
+class Interface(Struct, frozen=True):
+    """What the engine needs to connect a container: a local macvlan network and an address."""
+
+    network_id: str
+    parent: str  # the macvlan network's parent device; one per subnet, the same after a reboot
+    macvlan_mode: Literal["bridge", "private"]
+    subnet: IPv4Network
+    gateway: IPv4Address  # also the container's resolver
+    mtu: int  # inherited from the parent
+    address: IPv4Address
+    mac: str
+
+
+class TaskResult(Struct, frozen=True):
+    """The response to `PUT /tasks/ID`."""
+
+    interfaces: tuple[Interface, ...]  # one for each of `TaskConfig.connected`, in that order
+    host_ports: tuple[Port, ...] = ()  # the host-mode ports, each with its published number
+
+
+class Peer(Struct, frozen=True):
+    """A member of the gossip cluster."""
+
+    name: str
+    address: str
+
+
+class BackendStatus(Struct, frozen=True):
+    """A task of a service, as `network inspect --verbose` lists it."""
+
+    name: str
+    endpoint_id: str
+    address: str
+    host_address: str
+
+
+class ServiceStatus(Struct, frozen=True):
+    """A service in one network, as `network inspect --verbose` lists it."""
+
+    virtual_ip: str = ""
+    ports: tuple[Port, ...] = ()
+    tasks: tuple[BackendStatus, ...] = ()
+
+
+class NetworkStatus(Struct, frozen=True):
+    """A network that this node takes part in."""
+
+    peers: tuple[Peer, ...] = ()
+    services: dict[str, ServiceStatus] = {}  # by name
+
+
+class Status(Struct, frozen=True):
+    """The response to `GET /status`."""
+
+    version: str
+    pid: int
+    # Drawn anew when the service starts without saved state: swarmd must then send all again.
+    instance: str = ""
+    node_id: str = ""  # empty until the first `PUT /node`
+    problems: tuple[str, ...] = ()  # sentences for the user: what is missing or fails, what to do
+    members: tuple[Peer, ...] = ()
+    networks: dict[str, NetworkStatus] = {}  # by id
+
+
+class Finding(Struct, frozen=True):
+    """One result of `swarmctl network check`, in words."""
+
+    ok: bool
+    text: str
+    network: str = ""  # the network's name; empty if it concerns the node
+
+
+class ErrorBody(Struct, frozen=True):
+    """The body of a response with status 400 or 503."""
+
+    message: str
+
+
+def encode(value: object) -> bytes:
+    """Return `value` as JSON, with addresses as strings."""
+    return msgspec.json.encode(value, enc_hook=_encode_address)
+
+
+def decode(data: bytes, kind: type[T]) -> T:
+    """Parse and validate JSON. Raises `InvalidArgument`, naming the field that is wrong."""
+    try:
+        return msgspec.json.decode(data, type=kind, dec_hook=_decode_address)
+    except msgspec.DecodeError as error:
+        raise InvalidArgument(f"invalid network configuration: {error}") from error
+
+
+def _require_inside(network: Network, address: IPv4Address) -> None:
+    if network.subnet_of(address) is None:
+        raise ValueError(f"{address} is in no subnet of the network {network.name}")
+
+
+def _encode_address(value: object) -> str:
+    if isinstance(value, IPv4Address | IPv4Network):
+        return str(value)
+    raise NotImplementedError(type(value))
+
+
+def _decode_address(kind: type, value: Any) -> Any:
+    if kind in (IPv4Address, IPv4Network) and isinstance(value, str):
+        return kind(value)
+    raise TypeError(f"expected {kind.__name__} as a string")
