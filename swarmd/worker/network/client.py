@@ -9,7 +9,13 @@ import aiohttp
 
 from swarmd.base.errors import InvalidArgument, Unavailable
 from swarmd.worker.network import protocol
-from swarmd.worker.network.protocol import Finding, NodeConfig, Status, TaskConfig, TaskResult
+from swarmd.worker.network.protocol import (
+    DataplaneStatus,
+    Finding,
+    NodeConfig,
+    TaskConfig,
+    TaskResult,
+)
 
 REQUEST_TIMEOUT_SECONDS = 60
 
@@ -45,9 +51,9 @@ class NetworkClient:
         """Return the tasks that the service holds, by id."""
         return protocol.decode(await self._call("GET", "/tasks"), dict[str, TaskConfig])
 
-    async def status(self) -> Status:
+    async def status(self) -> DataplaneStatus:
         """Return the service's version, problems, members and networks."""
-        return protocol.decode(await self._call("GET", "/status"), Status)
+        return protocol.decode(await self._call("GET", "/status"), DataplaneStatus)
 
     async def check(self, network_id: str = "") -> list[Finding]:
         """Test what usually breaks, in one network or in all."""

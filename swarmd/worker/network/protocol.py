@@ -4,7 +4,7 @@
     PUT    /tasks/ID   TaskConfig -> TaskResult, once the kernel holds it
     DELETE /tasks/ID
     GET    /tasks      -> {ID: TaskConfig}, with the host ports that were chosen
-    GET    /status     -> Status
+    GET    /status     -> DataplaneStatus
     GET    /check      -> [Finding]; `?network=ID` for one network
     GET    /metrics    -> Prometheus text
     POST   /leave      removes all that the service made, and ends it
@@ -94,14 +94,14 @@ class NodeAttachment(Struct, frozen=True):
         _require_inside(self.network, self.address)
 
 
-class Key(Struct, frozen=True):
+class NetworkKey(Struct, frozen=True):
     """One of the cluster's network bootstrap keys."""
 
     lamport_time: int
     key: bytes
 
     def __repr__(self) -> str:
-        return f"Key(lamport_time={self.lamport_time})"
+        return f"NetworkKey(lamport_time={self.lamport_time})"
 
 
 class NodeConfig(Struct, frozen=True):
@@ -113,8 +113,8 @@ class NodeConfig(Struct, frozen=True):
     listen_address: IPv4Address = IPv4Address(0)
     vxlan_port: PortNumber = DEFAULT_VXLAN_PORT
     gossip_port: PortNumber = DEFAULT_GOSSIP_PORT
-    gossip_keys: tuple[Key, ...] = ()  # subsystem networking:gossip, in any order
-    ipsec_keys: tuple[Key, ...] = ()  # subsystem networking:ipsec, in any order
+    gossip_keys: tuple[NetworkKey, ...] = ()  # subsystem networking:gossip, in any order
+    ipsec_keys: tuple[NetworkKey, ...] = ()  # subsystem networking:ipsec, in any order
     managers: tuple[IPv4Address, ...] = ()  # through which gossip is joined
     # The service keeps an attachment that is dropped here for as long as a task still uses it.
     attachments: tuple[NodeAttachment, ...] = ()
@@ -184,7 +184,7 @@ class TaskConfig(Struct, frozen=True):
         return tuple(a for a in self.attachments if not a.network.ingress) or self.attachments
 
 
-class Interface(Struct, frozen=True):
+class ContainerInterface(Struct, frozen=True):
     """What the engine needs to connect a container: a local macvlan network and an address."""
 
     network_id: str
@@ -200,11 +200,13 @@ class Interface(Struct, frozen=True):
 class TaskResult(Struct, frozen=True):
     """The response to `PUT /tasks/ID`."""
 
-    interfaces: tuple[Interface, ...]  # one for each of `TaskConfig.connected`, in that order
+    interfaces: tuple[
+        ContainerInterface, ...
+    ]  # one for each of `TaskConfig.connected`, in that order
     host_ports: tuple[Port, ...] = ()  # the host-mode ports, each with its published number
 
 
-class Peer(Struct, frozen=True):
+class GossipPeer(Struct, frozen=True):
     """A member of the gossip cluster."""
 
     name: str
@@ -231,11 +233,11 @@ class ServiceStatus(Struct, frozen=True):
 class NetworkStatus(Struct, frozen=True):
     """A network that this node takes part in."""
 
-    peers: tuple[Peer, ...] = ()
+    peers: tuple[GossipPeer, ...] = ()
     services: dict[str, ServiceStatus] = {}  # by name
 
 
-class Status(Struct, frozen=True):
+class DataplaneStatus(Struct, frozen=True):
     """The response to `GET /status`."""
 
     version: str
@@ -244,7 +246,7 @@ class Status(Struct, frozen=True):
     instance: str = ""
     node_id: str = ""  # empty until the first `PUT /node`
     problems: tuple[str, ...] = ()  # sentences for the user: what is missing or fails, what to do
-    members: tuple[Peer, ...] = ()
+    members: tuple[GossipPeer, ...] = ()
     networks: dict[str, NetworkStatus] = {}  # by id
 
 
@@ -283,7 +285,7 @@ def _require_inside(network: Network, address: IPv4Address) -> None:
 def _encode_address(value: object) -> str:
     if isinstance(value, IPv4Address | IPv4Network):
         return str(value)
-    raise NotImplementedError(type(value))
+    raise TypeError(f"cannot encode {type(value).__name__}")
 
 
 def _decode_address(kind: type, value: Any) -> Any:
