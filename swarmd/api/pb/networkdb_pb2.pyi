@@ -117,3 +117,80 @@ class CompoundMessage(_message.Message):
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     messages: _containers.RepeatedCompositeFieldContainer[SimpleMessage]
     def __init__(self, messages: _Optional[_Iterable[_Union[SimpleMessage, _Mapping]]] = ...) -> None: ...
+
+class TableEvent(_message.Message):
+    __slots__ = ("type", "l_time", "node_name", "network_id", "table_name", "key", "value", "residual_reap_time")
+    class Type(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        INVALID: _ClassVar[TableEvent.Type]
+        CREATE: _ClassVar[TableEvent.Type]
+        UPDATE: _ClassVar[TableEvent.Type]
+        DELETE: _ClassVar[TableEvent.Type]
+    INVALID: TableEvent.Type
+    CREATE: TableEvent.Type
+    UPDATE: TableEvent.Type
+    DELETE: TableEvent.Type
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    L_TIME_FIELD_NUMBER: _ClassVar[int]
+    NODE_NAME_FIELD_NUMBER: _ClassVar[int]
+    NETWORK_ID_FIELD_NUMBER: _ClassVar[int]
+    TABLE_NAME_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    RESIDUAL_REAP_TIME_FIELD_NUMBER: _ClassVar[int]
+    type: TableEvent.Type
+    l_time: int
+    node_name: str
+    network_id: str
+    table_name: str
+    key: str
+    value: bytes
+    residual_reap_time: int
+    def __init__(self, type: _Optional[_Union[TableEvent.Type, str]] = ..., l_time: _Optional[int] = ..., node_name: _Optional[str] = ..., network_id: _Optional[str] = ..., table_name: _Optional[str] = ..., key: _Optional[str] = ..., value: _Optional[bytes] = ..., residual_reap_time: _Optional[int] = ...) -> None: ...
+
+class EndpointRecord(_message.Message):
+    __slots__ = ("name", "service_name", "service_id", "virtual_ip", "endpoint_ip", "ingress_ports", "aliases", "task_aliases", "service_disabled")
+    class Port(_message.Message):
+        __slots__ = ("name", "protocol", "target_port", "published_port")
+        NAME_FIELD_NUMBER: _ClassVar[int]
+        PROTOCOL_FIELD_NUMBER: _ClassVar[int]
+        TARGET_PORT_FIELD_NUMBER: _ClassVar[int]
+        PUBLISHED_PORT_FIELD_NUMBER: _ClassVar[int]
+        name: str
+        protocol: int
+        target_port: int
+        published_port: int
+        def __init__(self, name: _Optional[str] = ..., protocol: _Optional[int] = ..., target_port: _Optional[int] = ..., published_port: _Optional[int] = ...) -> None: ...
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SERVICE_NAME_FIELD_NUMBER: _ClassVar[int]
+    SERVICE_ID_FIELD_NUMBER: _ClassVar[int]
+    VIRTUAL_IP_FIELD_NUMBER: _ClassVar[int]
+    ENDPOINT_IP_FIELD_NUMBER: _ClassVar[int]
+    INGRESS_PORTS_FIELD_NUMBER: _ClassVar[int]
+    ALIASES_FIELD_NUMBER: _ClassVar[int]
+    TASK_ALIASES_FIELD_NUMBER: _ClassVar[int]
+    SERVICE_DISABLED_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    service_name: str
+    service_id: str
+    virtual_ip: str
+    endpoint_ip: str
+    ingress_ports: _containers.RepeatedCompositeFieldContainer[EndpointRecord.Port]
+    aliases: _containers.RepeatedScalarFieldContainer[str]
+    task_aliases: _containers.RepeatedScalarFieldContainer[str]
+    service_disabled: bool
+    def __init__(self, name: _Optional[str] = ..., service_name: _Optional[str] = ..., service_id: _Optional[str] = ..., virtual_ip: _Optional[str] = ..., endpoint_ip: _Optional[str] = ..., ingress_ports: _Optional[_Iterable[_Union[EndpointRecord.Port, _Mapping]]] = ..., aliases: _Optional[_Iterable[str]] = ..., task_aliases: _Optional[_Iterable[str]] = ..., service_disabled: _Optional[bool] = ...) -> None: ...
+
+class PeerRecord(_message.Message):
+    __slots__ = ("endpoint_ip", "endpoint_mac", "tunnel_endpoint_ip", "is_swarmd", "keeps_client_address")
+    ENDPOINT_IP_FIELD_NUMBER: _ClassVar[int]
+    ENDPOINT_MAC_FIELD_NUMBER: _ClassVar[int]
+    TUNNEL_ENDPOINT_IP_FIELD_NUMBER: _ClassVar[int]
+    IS_SWARMD_FIELD_NUMBER: _ClassVar[int]
+    KEEPS_CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    endpoint_ip: str
+    endpoint_mac: str
+    tunnel_endpoint_ip: str
+    is_swarmd: bool
+    keeps_client_address: bool
+    def __init__(self, endpoint_ip: _Optional[str] = ..., endpoint_mac: _Optional[str] = ..., tunnel_endpoint_ip: _Optional[str] = ..., is_swarmd: _Optional[bool] = ..., keeps_client_address: _Optional[bool] = ...) -> None: ...
