@@ -157,7 +157,7 @@ def build(config: DaemonConfig) -> tuple[SwarmNode, APIServer, DockerEngine]:
         dial,
         hostname,
         engine,
-        partial(new_executor, find, hostname, file_places, clock),
+        partial(new_executor, find, config, file_places, clock),
         gossip=config.gossip_listen,
     )
     readdress = partial(at_start, config.advertise_addr, system_interfaces)
@@ -181,7 +181,7 @@ def build(config: DaemonConfig) -> tuple[SwarmNode, APIServer, DockerEngine]:
 
 
 def new_executor(
-    find: Callable[[], str | None], hostname: str, file_places: Sequence[Path], clock: Clock
+    find: Callable[[], str | None], config: DaemonConfig, file_places: Sequence[Path], clock: Clock
 ) -> Executor:
     """Return what runs this node's tasks in the engine that `find` finds.
 
@@ -191,7 +191,8 @@ def new_executor(
     from swarmd.worker.agent.describe import host_description
     from swarmd.worker.executor import EngineExecutor, MemoryFiles
 
-    return EngineExecutor(find, host_description(hostname), MemoryFiles(file_places), clock)
+    node = partial(host_description, config.hostname)
+    return EngineExecutor(find, node, MemoryFiles(file_places), config.state_dir / "tasks", clock)
 
 
 def read_metrics(node: SwarmNode) -> bytes:

@@ -24,6 +24,8 @@ class TaskEngine(FakeEngine):
     start_error: str = ""
     pulling: asyncio.Event | None = None
     """If set, image pulls wait for this event."""
+    creating: asyncio.Event | None = None
+    """If set, the creation of containers waits for this event."""
     queries: list[dict[str, str]] = field(default_factory=list)
     headers: list[dict[str, str]] = field(default_factory=list)
 
@@ -56,7 +58,7 @@ class TaskEngine(FakeEngine):
             [(by, [wanted])] = json.loads(request.query["filters"]).items()
             name, _, value = wanted.partition("=")
             found = [
-                {"Id": id, "Labels": one["Config"]["Labels"]}
+                {"Id": id, "Names": [one["Name"]], "Labels": one["Config"]["Labels"]}
                 for id, one in self.containers.items()
                 if (by == "label" and one["Config"]["Labels"].get(name) == value)
                 or (by == "network" and one["HostConfig"].get("NetworkMode") == wanted)
@@ -80,6 +82,8 @@ class TaskEngine(FakeEngine):
     ) -> web.StreamResponse:
         if parts == ["create"]:
             name = request.query["name"]
+            if self.creating is not None:
+                await self.creating.wait()
             if any(one["Name"] == f"/{name}" for one in self.containers.values()):
                 return web.json_response({"message": f"name {name} is in use"}, status=409)
             response = await super()._container(request, parts, body)

@@ -89,7 +89,8 @@ async def test_odd_answers_about_containers_are_errors_of_the_engine(
     task = api.Task(id="")
     files = MemoryFiles([tmp_path / "memory"])
     async with answering(tmp_path, answer) as socket:
-        executor = EngineExecutor(lambda: socket, api.NodeDescription(), files, SystemClock())
+        node, records = api.NodeDescription, tmp_path / "records"
+        executor = EngineExecutor(lambda: socket, node, files, records, SystemClock())
         for call in (executor.look(task), executor.tasks("n1")):
             try:
                 await call

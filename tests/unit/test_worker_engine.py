@@ -40,7 +40,9 @@ class Place:
         self.book = TaskBook()
         self.states: list[int] = []
         files = MemoryFiles([self.memory])
-        self.executor = EngineExecutor(lambda: self.found, NODE, files, SystemClock())
+        self.executor = EngineExecutor(
+            lambda: self.found, lambda: NODE, files, root / "records", SystemClock()
+        )
         self.worker = Worker(
             self.book, self.executor, SystemClock(), SeededEntropy(1), self._on_status
         )

@@ -3,7 +3,7 @@
 from swarmd.base.aio.changes import changes, subscribed, until_true
 from swarmd.base.aio.channel import Channel, ChannelClosed
 from swarmd.base.aio.lane import Lane
-from swarmd.base.aio.tasks import Tasks, cancel_and_wait, first_of, race, until
+from swarmd.base.aio.tasks import Tasks, cancel_and_wait, first_of, race, uninterrupted, until
 
 __all__ = [
     "Channel",
@@ -15,6 +15,7 @@ __all__ = [
     "first_of",
     "race",
     "subscribed",
+    "uninterrupted",
     "until",
     "until_true",
 ]

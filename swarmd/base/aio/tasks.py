@@ -97,3 +97,19 @@ async def race(work: Coroutine[Any, Any, T], stop: asyncio.Event) -> T | None:
         waiter = tasks.spawn(stop.wait(), "race-stop")
         await asyncio.wait({task, waiter}, return_when=asyncio.FIRST_COMPLETED)
         return task.result() if task.done() else None
+
+
+async def uninterrupted(work: Coroutine[Any, Any, T], grace_seconds: float) -> T:
+    """Run `work`. If the caller is cancelled, `work` gets `grace_seconds` to finish first."""
+    task = asyncio.create_task(work, name="uninterrupted")
+    try:
+        await asyncio.wait([task])
+    except asyncio.CancelledError:
+        try:
+            await asyncio.wait([task], timeout=grace_seconds)
+        finally:
+            await cancel_and_wait(task)
+            if not task.cancelled():
+                task.exception()  # nobody waits for the result any more
+        raise
+    return task.result()

@@ -17,6 +17,10 @@ from swarmd.worker.executor.base import Container, Health, Phase
 S = api.TaskState
 UNHEALTHY = "dockerexec: unhealthy container"
 DESTROYED = "dockerexec: container destroyed"
+OUT_OF_MEMORY = "out of memory"
+# Every status is stored by all managers.
+ERROR_MAX_BYTES = 1024
+HEALTH_OUTPUT_MAX_BYTES = 512
 
 
 class Act(enum.Enum):
@@ -107,16 +111,38 @@ def _unhealthy(state: api.TaskState, seen: Container) -> Step:
     """
     if seen.phase is Phase.RUNNING:
         return STOP
-    return failed(state, f"{_exit(seen)}: {UNHEALTHY}")
+    output = printable(" ".join(seen.health_output.split()), HEALTH_OUTPUT_MAX_BYTES)
+    return failed(state, ": ".join(filter(None, (_exit(seen), UNHEALTHY, output))))
 
 
 def _exit(seen: Container) -> str:
-    return f"task: non-zero exit ({seen.exit_code})" if seen.exit_code else "task: ended"
+    text = f"task: non-zero exit ({seen.exit_code})" if seen.exit_code else "task: ended"
+    return f"{text}: {OUT_OF_MEMORY}" if seen.out_of_memory else text
 
 
 def failed(state: api.TaskState, error: str) -> Step:
-    """Return the step that reports a failed task: REJECTED before its start, FAILED after it."""
-    return Step(Act.REPORT, S.REJECTED if state < S.STARTING else S.FAILED, error=error)
+    """Return the step that reports a failed task: REJECTED before its start, FAILED after it.
+
+    `error` may be any text; the status gets what `printable` makes of it.
+    """
+    end = S.REJECTED if state < S.STARTING else S.FAILED
+    return Step(Act.REPORT, end, error=printable(error, ERROR_MAX_BYTES))
+
+
+def printable(text: str, max_bytes: int) -> str:
+    """Return `text` as one line of valid UTF-8 of at most `max_bytes`, without control characters.
+
+    A longer text loses its middle: errors begin with what failed and end with the cause.
+    """
+    if len(text) > 2 * max_bytes:
+        text = text[:max_bytes] + text[-max_bytes:]
+    data = "".join(
+        c if c.isprintable() else " " if c.isspace() else "\ufffd" for c in text
+    ).encode()
+    if len(data) > max_bytes:
+        half = (max_bytes - 3) // 2
+        data = data[:half] + b"..." + data[-half:]
+    return data.decode(errors="ignore")
 
 
 def status_after(

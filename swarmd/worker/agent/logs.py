@@ -97,6 +97,8 @@ async def _copy(
             await outlet.put(line)
     except SwarmError as error:
         log.warning("the log of task %s cannot be read: %s", task.id, error)
+    except Exception:  # no log may end the daemon
+        log.exception("reading the log of task %s", task.id)
 
 
 async def _until_started(worker: Worker, task: api.Task) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from msgspec.structs import replace
@@ -35,6 +35,8 @@ repeat_seconds = 1.0
 # replace it on another node, as they do when a stock engine is away.
 engine_seconds_max = 30.0
 ENGINE_AWAY = "the container engine of this node does not answer"
+# A sweep also finds what an engine has created after its client had given up.
+SWEEP_INTERVAL_SECONDS = 60.0
 WORK = (Act.PREPARE, Act.START, Act.STOP)
 
 
@@ -84,7 +86,10 @@ class Worker:
         self._tell()
 
     def sweep(self, node_id: str) -> None:
-        """Remove containers of earlier runs whose tasks are no longer assigned to this node."""
+        """From now on, remove containers whose tasks are not assigned to this node.
+
+        Call it once, when `book` has the complete list of tasks.
+        """
         if self._tasks is not None:
             self._tasks.spawn(self._sweep(node_id), "worker-sweep")
 
@@ -126,6 +131,8 @@ class Worker:
                 await self.executor.follow(self._on_event)
             except SwarmError as error:
                 log.debug("no events of containers: %s", error)
+            except Exception:  # no answer of an engine may end the daemon
+                log.exception("following the events of containers")
             self._on_container("")
             attempt = 0 if self.clock.monotonic() - began > RETRY.cap_seconds else attempt + 1
             await asyncio.sleep(RETRY.delay(attempt, self.entropy))
@@ -145,16 +152,15 @@ class Worker:
         attempt = 0
         while True:
             try:
-                found = await self.executor.tasks(node_id)
-                break
-            except SwarmError as error:
-                log.debug("leftover containers cannot be listed: %s", error)
-                await asyncio.sleep(RETRY.delay(attempt, self.entropy))
-                attempt += 1
-        for task_id in found:
-            if task_id not in self.book.tasks:
-                log.info("removing the container of task %s, no longer assigned", task_id)
-                self._start(task_id)
+                for task_id in await self.executor.tasks(node_id):
+                    if task_id not in self._runners:
+                        log.info("removing the container of task %s, no longer assigned", task_id)
+                        self._start(task_id)
+                attempt, pause = 0, SWEEP_INTERVAL_SECONDS
+            except Exception as error:  # no answer of an engine may end the daemon
+                log.debug("leftover containers cannot be listed: %r", error)
+                attempt, pause = attempt + 1, RETRY.delay(attempt, self.entropy)
+            await asyncio.sleep(pause)
 
 
 class Runner:
@@ -209,9 +215,7 @@ class Runner:
                     trouble = TaskFailed(ENGINE_AWAY)
             ended = task is None or task.status.state > api.TaskState.RUNNING
             if task is not None and not ended and isinstance(trouble, TaskFailed):
-                log.warning("task %s failed: %s", self.id, trouble)
-                seen = await self._look_after(task, trouble)
-                self._report(task, failed(task.status.state, trouble.message), seen)
+                await self._fail(task, trouble)
                 continue
             log.log(logging.DEBUG if attempt else logging.WARNING, "task %s: %s", self.id, trouble)
             await until(self._ended, RETRY.delay(attempt, self._worker.entropy))
@@ -263,14 +267,15 @@ class Runner:
             return replace(seen, health=Health.UNHEALTHY)
         return seen
 
-    async def _look_after(self, task: api.Task, trouble: TaskFailed) -> Container | None:
-        """Return the container that failed to start: the engine has given it an exit code."""
-        if self._last is not Act.START or trouble.message == ENGINE_AWAY:
-            return None
-        try:
-            return await self._executor.look(task)
-        except SwarmError:
-            return None
+    async def _fail(self, task: api.Task, error: TaskFailed) -> None:
+        """Report that the task has failed. Raises nothing, whatever the text or the engine says."""
+        step = failed(task.status.state, error.message)
+        log.warning("task %s failed: %s", self.id, step.error)
+        if self._last is Act.START and error.message != ENGINE_AWAY:
+            with suppress(Exception):  # the engine has given the container an exit code
+                self._report(task, step, await self._executor.look(task))
+                return
+        self._report(task, step, None)
 
     async def _unless_ended(self, work: Coroutine[Any, Any, None]) -> None:
         """Run `work`, and cancel it if the task is told to stop meanwhile."""

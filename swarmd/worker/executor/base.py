@@ -56,6 +56,8 @@ class Container(Struct, frozen=True):
     id: str = ""
     pid: int = 0
     exit_code: int = 0
+    out_of_memory: bool = False  # the kernel has killed a process at the memory limit
+    health_output: str = ""  # of the last health check that failed
     ports: tuple[api.PortConfig, ...] = ()
 
 

@@ -6,9 +6,11 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, contextmanager, nullcontext, suppress
+from pathlib import Path
 
 from swarmd import api
 from swarmd.base import images
+from swarmd.base.aio import uninterrupted
 from swarmd.base.clock import Clock
 from swarmd.base.errors import Unavailable
 from swarmd.cluster.model.names import task_name
@@ -26,7 +28,6 @@ from swarmd.worker.executor.base import (
 )
 from swarmd.worker.executor.container import (
     NODE_LABEL,
-    TASK_LABEL,
     Json,
     create_request,
     task_of,
@@ -36,6 +37,7 @@ from swarmd.worker.executor.container import (
 from swarmd.worker.executor.logs import LogReader, query_of
 from swarmd.worker.executor.memory import MemoryFiles
 from swarmd.worker.executor.networks import is_copy, needs_copy, network_request
+from swarmd.worker.executor.ownership import Record, Records, task_by_name
 from swarmd.worker.executor.payloads import files_of
 from swarmd.worker.executor.status import container_of
 
@@ -45,6 +47,9 @@ NOUN = "the container engine of this node"
 # Maximum seconds to wait for an engine's answer that a container has stopped. Then it is asked
 # again.
 stop_seconds_max = 3600.0
+# An engine finishes a container even if its client has gone. So a cancelled preparation waits
+# this long for it; one that appears later is found by the next sweep.
+CREATE_GRACE_SECONDS = 10.0
 
 
 class EngineExecutor:
@@ -53,17 +58,20 @@ class EngineExecutor:
     def __init__(
         self,
         find: Callable[[], str | None],
-        node: api.NodeDescription,
+        node: Callable[[], api.NodeDescription],
         files: MemoryFiles,
+        records: Path,
         clock: Clock,
     ) -> None:
         """`find` returns the path of the engine's socket, or None while there is no engine.
 
         `node` describes this host: specs may contain templates such as `{{.Node.Hostname}}`.
+        `records` is the directory in which the executor notes what it has made.
         """
         self._find = find
         self._node = node
         self._files = files
+        self._records = Records(records)
         self._clock = clock
         # Held from the creation of a network to that of its container, when it looks unused.
         self._networks = asyncio.Lock()
@@ -102,7 +110,7 @@ class EngineExecutor:
         self._spec(task)
 
     async def look(self, task: api.Task) -> Container | None:
-        """Return the state of the container with this task's label; None without one."""
+        """Return the state of the task's container; None without one."""
         info = await self._inspect(task)
         with translated():
             return None if info is None else container_of(info)
@@ -110,8 +118,9 @@ class EngineExecutor:
     async def prepare(self, task: api.Task, payloads: Payloads) -> None:
         """Pull the image, write secrets and configs to memory, create volumes and the container."""
         spec = self._spec(task)
-        files = files_of(self._node, task, spec, payloads)
+        files = files_of(self._node(), task, spec, payloads)
         trouble = await self._pull(spec)
+        self._records.put(task.id, Record(task.node_id, task_name(task)))
         try:
             pairs = self._files.write(task.id, files)
         except OSError as error:
@@ -125,7 +134,7 @@ class EngineExecutor:
             with translated():
                 for volume in volume_requests(spec):
                     await self._calls().post("/volumes/create", volume)
-            await self._create(task, body)
+            await uninterrupted(self._create(task, body), CREATE_GRACE_SECONDS)
         except Taken:
             if await self._inspect(task) is None:
                 raise  # the name belongs to another container
@@ -149,24 +158,31 @@ class EngineExecutor:
             await self._stop(info)
 
     async def remove(self, task_id: str) -> None:
-        """Stop and remove the task's containers, their anonymous volumes, and the task's files.
+        """Stop and remove the task's container, its anonymous volumes, and the task's files.
 
-        The containers are found by their label. Networks that were created for tasks go with their
-        last container.
+        Only what this executor has a record of is touched. Networks that were created for tasks
+        go with their last container.
         """
-        for found in await self._list(f"{TASK_LABEL}={task_id}"):
-            await self._stop(found)
+        record = self._records.get(task_id)
+        if record is None:
+            return
+        if info := await self._inspect_as(task_id, record.container_id or record.name):
+            await self._stop(info)
             with translated(gone_is_fine=True):
-                await self._calls().delete(_path(found), v=1, force=1)
+                await self._calls().delete(_path(info), v=1, force=1)
         self._files.remove(task_id)
         await self._remove_unused_networks()
+        self._records.delete(task_id)
 
     async def tasks(self, node_id: str) -> list[str]:
-        """Return the ids of tasks that have a container with this node's label, or files here."""
+        """Return the ids of the tasks of node `node_id` for which something was made here."""
         found = await self._list(f"{NODE_LABEL}={node_id}")
         with translated():
-            ids = {task_of(one.get("Labels") or {}) for one in found}
-        return sorted({*ids, *self._files.tasks()} - {""})
+            for listed in found:
+                task_id = task_by_name(listed, node_id)
+                if task_id and self._records.get(task_id) is None:
+                    self._records.put(task_id, Record(node_id, listed["Names"][0], listed["Id"]))
+        return self._records.tasks(node_id)
 
     async def logs(
         self, task: api.Task, options: api.LogSubscriptionOptions
@@ -202,7 +218,8 @@ class EngineExecutor:
                 with suppress(Taken), translated(prefix):
                     await self._calls().post("/networks/create", network_request(network))
             with translated():
-                await self._calls().post("/containers/create", body, name=task_name(task))
+                made = await self._calls().post("/containers/create", body, name=task_name(task))
+                self._records.put(task.id, Record(task.node_id, task_name(task), made["Id"]))
 
     async def _remove_unused_networks(self) -> None:
         """Remove the copies of swarm networks that no container has.
@@ -235,30 +252,28 @@ class EngineExecutor:
 
     def _spec(self, task: api.Task) -> api.ContainerSpec:
         try:
-            return expand_container(self._node, task, task.spec.container)
+            return expand_container(self._node(), task, task.spec.container)
         except ExpandError as error:
             raise TaskFailed(str(error)) from None
 
     async def _inspect(self, task: api.Task) -> Json | None:
-        """Return the task's container, also after `docker rename`.
+        """Return the task's container, also after `docker rename`."""
+        record = self._records.get(task.id)
+        known = (record and record.container_id) or task.status.container.container_id
+        info = await self._inspect_as(task.id, known or task_name(task))
+        if info is not None and not (record and record.container_id):
+            with translated():
+                self._records.put(task.id, Record(task.node_id, task_name(task), info["Id"]))
+        return info
 
-        The name is tried first: that is one request, and labels can be copied to other containers.
-        """
-        if info := await self._inspect_as(task, task_name(task)):
-            return info
-        for found in await self._list(f"{TASK_LABEL}={task.id}"):
-            if info := await self._inspect_as(task, str(found.get("Id"))):
-                return info
-        return None
-
-    async def _inspect_as(self, task: api.Task, name: str) -> Json | None:
+    async def _inspect_as(self, task_id: str, name_or_id: str) -> Json | None:
         try:
             with translated():
-                info: Json = await self._calls().get(f"/containers/{segment(name)}/json")
+                info: Json = await self._calls().get(f"/containers/{segment(name_or_id)}/json")
                 found = task_of((info.get("Config") or {}).get("Labels") or {})
         except Gone:
             return None
-        return info if found == task.id else None
+        return info if found == task_id else None
 
     async def _list(self, value: str, by: str = "label") -> list[Json]:
         with translated():

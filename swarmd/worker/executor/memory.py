@@ -9,11 +9,12 @@ from __future__ import annotations
 import os
 import shutil
 import stat
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from swarmd.worker.executor.base import TaskFailed
+from swarmd.worker.executor.ownership import path_below
 from swarmd.worker.executor.payloads import File
 
 NO_MEMORY = "this node has no tmpfs for secrets and configs"
@@ -35,7 +36,7 @@ class MemoryFiles:
         """
         if not files:
             return []
-        folder = self._root() / task_id
+        folder = path_below(self._root(), task_id)
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(mode=0o700)
         pairs = []
@@ -51,13 +52,9 @@ class MemoryFiles:
         After the last task, the parent of these directories is removed, too.
         """
         for place in self._places:
-            shutil.rmtree(place / task_id, ignore_errors=True)
+            shutil.rmtree(path_below(place, task_id), ignore_errors=True)
             with suppress(OSError):
                 place.rmdir()
-
-    def tasks(self) -> list[str]:
-        """Return the ids of the tasks that have a directory."""
-        return sorted({path.name for place in self._places for path in _list(place)})
 
     def _root(self) -> Path:
         mounts = _mounts()
@@ -91,13 +88,6 @@ def _give(fd: int, file: File) -> None:
         if file.uid != 0 and not file.mode & stat.S_IROTH:
             text = f"{file.path} cannot be given to user {file.uid}: swarmd runs without root"
             raise TaskFailed(text) from None
-
-
-def _list(place: Path) -> Iterable[Path]:
-    try:
-        return list(place.iterdir())
-    except OSError:
-        return []
 
 
 def _mounts() -> list[tuple[str, str]]:

@@ -26,6 +26,8 @@ def container_of(info: Mapping[str, Any]) -> Container:
         id=str(info.get("Id") or ""),
         pid=int(state.get("Pid") or 0),
         exit_code=int(state.get("ExitCode") or 0),
+        out_of_memory=state.get("OOMKilled") is True,
+        health_output=_health_output(state),
         ports=ports_of((info.get("NetworkSettings") or {}).get("Ports") or {}),
     )
 
@@ -47,6 +49,11 @@ def _health(info: Mapping[str, Any], state: Mapping[str, Any], phase: Phase) -> 
     if phase is not Phase.RUNNING:
         return Health.PENDING  # engines call every ended container unhealthy
     return _HEALTH.get(str((state.get("Health") or {}).get("Status")), Health.PENDING)
+
+
+def _health_output(state: Mapping[str, Any]) -> str:
+    failures = [one for one in (state.get("Health") or {}).get("Log") or [] if one.get("ExitCode")]
+    return str(failures[-1].get("Output") or "") if failures else ""
 
 
 def ports_of(found: Mapping[str, Any]) -> tuple[api.PortConfig, ...]:

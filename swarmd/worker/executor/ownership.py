@@ -1,0 +1,97 @@
+"""Tells the containers that this daemon made from all others.
+
+Labels alone prove nothing: an image can carry any label, and `docker commit` copies those of a
+task. So the executor keeps a record of each container. Where there is none (the state directory
+was lost, or a stock engine made the container), it goes by the name, which no image can set.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from swarmd.worker.executor.base import TaskFailed
+from swarmd.worker.executor.container import NODE_LABEL, task_of
+
+log = logging.getLogger(__name__)
+
+_FILE_NAME = re.compile(r"[0-9A-Za-z_-]{1,64}")
+_SWARM_ID = re.compile(r"[0-9a-z]{25}")
+
+
+class Record(msgspec.Struct, frozen=True):
+    """What was made for one task. `container_id` is empty until the engine has told it."""
+
+    node_id: str
+    name: str
+    container_id: str = ""
+
+
+class Records:
+    """One file for each task, written before anything is made for it and deleted last."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._unsaved: dict[str, Record] = {}  # a full disk must not end a task
+
+    def get(self, task_id: str) -> Record | None:
+        """Return the task's record; None if it is missing or damaged."""
+        if task_id in self._unsaved:
+            return self._unsaved[task_id]
+        try:
+            data = path_below(self._directory, task_id).read_bytes()
+            return msgspec.json.decode(data, type=Record)
+        except (OSError, ValueError, msgspec.DecodeError, TaskFailed):
+            return None
+
+    def put(self, task_id: str, record: Record) -> None:
+        """Store the task's record. Raises `TaskFailed` for a malformed id."""
+        path, draft = path_below(self._directory, task_id), self._directory / ".draft"
+        try:
+            self._directory.mkdir(mode=0o700, exist_ok=True)
+            draft.write_bytes(msgspec.json.encode(record))
+            draft.replace(path)
+            self._unsaved.pop(task_id, None)
+        except OSError as error:
+            log.warning("the record of task %s is kept in memory only: %s", task_id, error)
+            self._unsaved[task_id] = record
+
+    def delete(self, task_id: str) -> None:
+        """Delete the task's record if there is one."""
+        self._unsaved.pop(task_id, None)
+        with suppress(OSError, TaskFailed):
+            path_below(self._directory, task_id).unlink()
+
+    def tasks(self, node_id: str) -> list[str]:
+        """Return the ids of the recorded tasks of a node."""
+        ids = set(self._unsaved)
+        with suppress(OSError):
+            ids.update(path.name for path in self._directory.iterdir())
+        return [id for id in sorted(ids) if (record := self.get(id)) and record.node_id == node_id]
+
+
+def path_below(directory: Path, task_id: str) -> Path:
+    """Return the path for a task in `directory`. Raises `TaskFailed` if the id is no plain name."""
+    if not _FILE_NAME.fullmatch(task_id):
+        raise TaskFailed(f"{task_id!r:.80} is not the id of a task")
+    return directory / task_id
+
+
+def task_by_name(listed: Mapping[str, Any], node_id: str) -> str:
+    """Return the task of node `node_id` that a container is named after, or "".
+
+    `listed` is an entry of GET /containers/json. A task's name ends with a dot and its id.
+    """
+    labels = listed.get("Labels") or {}
+    task_id = task_of(labels)
+    if labels.get(NODE_LABEL) != node_id or not _SWARM_ID.fullmatch(task_id):
+        return ""
+    # Further names, with a second slash, are aliases that `docker run --link` has given.
+    names = [name for name in listed.get("Names") or [] if name.count("/") == 1]
+    return task_id if any(name.endswith(f".{task_id}") for name in names) else ""
