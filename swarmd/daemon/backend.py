@@ -56,6 +56,12 @@ AVAILABILITIES = {
 }
 
 
+def _availability(text: str) -> api.NodeSpec.Availability:
+    if text not in AVAILABILITIES:
+        raise Refusal(400, f'invalid Availability: "{text}"')
+    return AVAILABILITIES[text]
+
+
 class NodeBackend:
     """Implements `faces.engineapi.Backend` over a `SwarmNode`."""
 
@@ -70,7 +76,7 @@ class NodeBackend:
         Returns the node's id.
         """
         wishes = Wishes(
-            availability=await self._availability(request.availability),
+            availability=_availability(request.availability),
             default_address_pool=request.default_addr_pool or (),
             subnet_size=request.subnet_size,
             data_path_port=request.data_path_port,
@@ -90,8 +96,8 @@ class NodeBackend:
             return await self._node.go_on_alone(settings)
         return await self._node.init(wishes, settings)
 
-    async def join(self, request: JoinRequest) -> None:
-        """Join a swarm. Errors of the remote manager are raised unchanged."""
+    async def join(self, request: JoinRequest) -> list[str]:
+        """Join a swarm; return warnings. Errors of the remote manager are raised unchanged."""
         settings = NodeSettings(
             local_addr=local_address_towards(request.remote_addr),
             remote_addr=request.remote_addr,
@@ -99,8 +105,10 @@ class NodeBackend:
             advertise_addr=request.advertise_addr,
             data_path_addr=request.data_path_addr,
         )
-        availability = await self._availability(request.availability)
-        wish = JoinWish(request.join_token, settings, availability)
+        has_engine = self._engine is not None and await self._engine.describe() is not None
+        wish = JoinWish(
+            request.join_token, settings, _availability(request.availability), has_engine
+        )
         try:
             await self._node.join(wish)
         except JoinGoesOn:
@@ -109,19 +117,9 @@ class NodeBackend:
             raise Refusal(503, error.message) from error
         except (CAError, CannotBegin, StateError) as error:  # errors of this node, not of a manager
             raise Refusal(500, error.message) from error
-
-    async def _availability(self, text: str) -> api.NodeSpec.Availability:
-        if text not in AVAILABILITIES:
-            raise Refusal(400, f'invalid Availability: "{text}"')
-        wanted = AVAILABILITIES[text]
-        if wanted != api.NodeSpec.Availability.ACTIVE:
-            return wanted
-        if self._engine is not None and await self._engine.describe() is not None:
-            return wanted
-        # This node would reject every task, and drain is the only availability that keeps stock
-        # schedulers from using it (docs/decisions/0030).
-        log.info("no usable container engine: this node enters the swarm with availability drain")
-        return api.NodeSpec.Availability.DRAIN
+        if not self._node.joined_drained:
+            return []
+        return [texts.JOINED_DRAINED.format(node_id=self.local().node_id)]
 
     async def leave(self, force: bool) -> None:
         """Leave the swarm and delete its state from this node.

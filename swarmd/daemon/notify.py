@@ -1,9 +1,13 @@
-"""systemd's readiness protocol: one datagram to $NOTIFY_SOCKET (sd_notify(3))."""
+"""Talks to systemd: its readiness protocol (sd_notify(3)), and whether it shuts the host down."""
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
+import subprocess
+
+SYSTEMCTL_TIMEOUT_SECONDS = 2.0
 
 
 def notify(state: str) -> bool:
@@ -19,3 +23,19 @@ def notify(state: str) -> bool:
     except OSError:
         return False
     return True
+
+
+async def is_host_stopping() -> bool:
+    """True if systemd runs this daemon and is shutting the host down; False if that is unknown."""
+    if not os.environ.get("NOTIFY_SOCKET"):
+        return False
+    try:
+        result = await asyncio.to_thread(
+            subprocess.run,
+            ["systemctl", "is-system-running"],
+            capture_output=True,
+            timeout=SYSTEMCTL_TIMEOUT_SECONDS,
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return False
+    return result.stdout.strip() == b"stopping"

@@ -28,7 +28,7 @@ from swarmd.daemon.backend import NodeBackend, at_start
 from swarmd.daemon.config import DaemonConfig, Discovery
 from swarmd.daemon.engine import DockerEngine, find_engine
 from swarmd.daemon.metrics import MetricsPage
-from swarmd.daemon.notify import notify
+from swarmd.daemon.notify import is_host_stopping, notify
 from swarmd.daemon.options import read_again
 from swarmd.daemon.ownfiles import daemon_id, pidfile
 from swarmd.daemon.reload import Reloader
@@ -108,6 +108,8 @@ async def serve(config: DaemonConfig) -> None:
         await stop.wait()
         log.info("stopping")
         notify("STOPPING=1")
+        if node.membership is not None and not await is_host_stopping():
+            await node.membership.announce_stop()
         await node.hand_over()
 
 

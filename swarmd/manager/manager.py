@@ -458,17 +458,22 @@ class Manager:
 
     async def _lead_when_elected(self) -> None:
         with changes(self.raft.subscribe) as changed:
+            # A leader without a quorum fails at once, again and again, until Raft makes it step
+            # down. Only the first attempt is worth a line.
+            level = logging.INFO
             while True:
                 changed.clear()
                 if self.raft.is_leader():
-                    await self._lead(changed)
+                    await self._lead(changed, level)
+                    level = logging.DEBUG if self.raft.is_leader() else logging.INFO
                     if self.raft.is_leader():
                         await until(changed, LEAD_AGAIN_SECONDS)
                 else:
+                    level = logging.INFO
                     await changed.wait()
 
-    async def _lead(self, changed: asyncio.Event) -> None:
-        log.info("this manager leads")
+    async def _lead(self, changed: asyncio.Event, level: int) -> None:
+        log.log(level, "this manager leads")
         group, reconciler = self._leader_group()
         try:
             async with Tasks() as tasks:
@@ -479,7 +484,7 @@ class Manager:
                     changed.clear()
                     await changed.wait()
         except* NotLeader:
-            log.info("leadership was lost before this manager was ready to lead")
+            log.log(level, "leadership was lost before this manager was ready to lead")
         finally:
             self.leading.clear()
 

@@ -27,6 +27,7 @@ from swarmd.base.entropy import Entropy
 from swarmd.base.errors import (
     DeadlineExceeded,
     InvalidArgument,
+    NotFound,
     SwarmError,
     Unimplemented,
 )
@@ -37,6 +38,7 @@ from swarmd.cluster.ca.keyfile import KEK
 from swarmd.cluster.ca.root import load_root
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import CA_ROLE, MANAGER_ROLE, WORKER_ROLE
+from swarmd.cluster.model.nodes import PROBE_NODE_ID
 from swarmd.node.remotes import OBSERVATION, Remotes
 from swarmd.rpc.peer import Caller
 from swarmd.rpc.tls import Credentials
@@ -153,6 +155,22 @@ class IdentityClient:
             raise WrongRoot(digest)
         load_root(root_pem, self._clock.now())
         return root_pem
+
+    async def is_led_by_swarmd(self, root_pem: bytes) -> bool:
+        """Ask a manager whether swarmd leads; False for a stock leader. Raises `SwarmError`."""
+
+        async def ask(_: int) -> bool:
+            request = api.NodeCertificateStatusRequest(node_id=PROBE_NODE_ID)
+            async with self._connection(Credentials(root_pem), CA_ROLE) as caller:
+                try:
+                    await caller.unary(
+                        "NodeCA/NodeCertificateStatus", request, timeout=CALL_SECONDS
+                    )
+                except NotFound:
+                    return False
+            return True
+
+        return await self._tries(ask, JOIN_PAUSE_SECONDS, "kind of the leader")
 
     async def obtain(self, root_pem: bytes, request: Request) -> Granted:
         """Get a certificate under `root_pem`, and the unlock key that goes with it.

@@ -178,6 +178,10 @@ class Membership:
             ready.set()
             await asyncio.Event().wait()
 
+    async def announce_stop(self) -> None:
+        """Ask the leader to keep this node's tasks while the daemon restarts."""
+        await self._agent.announce_stop()
+
     async def end_if_refused(self) -> None:
         """Wait until managers refuse this new worker, then raise `PermissionDenied`."""
         await self._refused.wait()

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
+from swarmd import api
 from swarmd.base.aio import Lane, Tasks, cancel_and_wait, first_of
 from swarmd.base.backoff import Backoff
 from swarmd.base.errors import FailedPrecondition, SwarmError, Unauthenticated, Unavailable
@@ -117,6 +118,8 @@ class SwarmNode:
 
         Empty once an operator has set an address.
         """
+        self.joined_drained = False
+        """True if the last join asked for the availability drain, though the operator did not."""
         self.membership: Membership | None = None
         self.settings = NodeSettings()
         self._keys: KeyStore | None = None  # open while a membership runs
@@ -124,8 +127,8 @@ class SwarmNode:
     async def run(self, ready: asyncio.Event) -> None:
         """Continue from the state on disk, set `ready`, then accept commands until cancelled.
 
-        A sole manager serves before `ready` is set. Other nodes may still be looking for their
-        managers then, and the REST API must answer meanwhile. A state that cannot be read is not
+        A manager serves before `ready` is set. The node may still be looking for a leader
+        then, and the REST API must answer meanwhile. A state that cannot be read is not
         changed, and this node shows the state "error".
         """
         try:
@@ -170,9 +173,12 @@ class SwarmNode:
             self.place = LocalNodeState.LOCKED
         else:
             keys = await self._open_keys(b"")
+            has_log = self.is_manager  # without one, a manager has to join the others first
             settled = self._begin(keys, Start(self.settings))
             if await self._is_sole_manager(keys):
-                await self._served_first(settled)
+                await self._served_first(settled, registered=True)
+            elif keys.identity().is_manager and has_log:
+                await self._served_first(settled, registered=False)
 
     def _by_options(self, settings: NodeSettings) -> NodeSettings:
         try:
@@ -187,12 +193,16 @@ class SwarmNode:
         remotes = await self._blocking(self._state.remotes)
         return own.is_manager and all(remote.node_id == own.node_id for remote in remotes)
 
-    async def _served_first(self, settled: asyncio.Event) -> None:
-        """Wait, for a limited time, until this manager leads and its own node is registered."""
+    async def _served_first(self, settled: asyncio.Event, *, registered: bool) -> None:
+        """Wait, for a limited time, until this manager serves, which needs no other manager.
+
+        `registered`: also until it leads and its own node is registered.
+        """
         try:
             async with asyncio.timeout(ready_seconds_max):
                 await settled.wait()
-                await self._registered()
+                if registered:
+                    await self._registered()
         except TimeoutError:
             log.warning("this manager does not serve yet after %.0f s", ready_seconds_max)
 
@@ -400,7 +410,17 @@ class SwarmNode:
         outfit = self._outfit
         client = IdentityClient(outfit.dial, remotes, outfit.clock, outfit.entropy)
         root_pem = await client.download_root(wish.token)
-        granted = await client.obtain(root_pem, Request(wish.token, wish.availability))
+        availability = wish.availability
+        self.joined_drained = (
+            availability == api.NodeSpec.Availability.ACTIVE
+            and not wish.has_engine
+            and not await client.is_led_by_swarmd(root_pem)
+        )
+        if self.joined_drained:
+            # Only this keeps a stock scheduler from assigning tasks that the node must reject.
+            availability = api.NodeSpec.Availability.DRAIN
+            log.warning("no container engine, and a stock manager leads: joining as drained")
+        granted = await client.obtain(root_pem, Request(wish.token, availability))
         keys = self._new_keys()
         write = partial(write_joined, self._state, keys, wish.settings, remotes.all(), granted)
         await self._blocking(write)

@@ -26,3 +26,4 @@ class JoinWish(Confidential, frozen=True):
     token: str
     settings: NodeSettings
     availability: api.NodeSpec.Availability = api.NodeSpec.Availability.ACTIVE
+    has_engine: bool = True

@@ -10,7 +10,8 @@ import pytest
 
 from swarmd import api
 from swarmd.base import limits
-from swarmd.base.errors import InvalidArgument, ResourceExhausted, Unavailable
+from swarmd.base.aio import Tasks
+from swarmd.base.errors import InvalidArgument, ResourceExhausted
 from swarmd.cluster.store import edit
 from swarmd.manager import pace
 from swarmd.manager.dispatcher import budgets, dispatcher, hub, sessions, tenure, writes
@@ -113,18 +114,25 @@ async def test_a_node_that_reports_without_pause_is_refused_for_a_while(world: W
         await other.aclose()
 
 
-async def test_a_node_that_changes_its_description_all_the_time_is_refused(world: World) -> None:
-    async with world.leading():
+async def test_a_node_that_changes_its_description_all_the_time_waits(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(budgets, "DESCRIPTIONS_PER_SECOND", 100)
+    async with Tasks() as tasks, world.leading():
         stream, message = await world.register("a")
-        streams = [stream]
-        with pytest.raises(Unavailable, match="exceeded rate limit"):
-            for number in range(10):
-                again = await world.register("a", message.session_id, hostname=f"h{number}")
-                streams.append(again[0])
-        known = world.node("a").description.hostname
-        same, _ = await world.register("a", message.session_id, hostname=known)  # no store write
-        for stream in (*streams, same):
+        for number in range(budgets.DESCRIPTIONS_BURST):  # as many root rotations in a row do
             await stream.aclose()
+            stream, again = await world.register("a", message.session_id, hostname=f"h{number}")
+            assert again.session_id == message.session_id
+        await stream.aclose()
+        late = tasks.spawn(world.register("a", message.session_id, hostname="late"), "late")
+        other, _ = await world.register("b")
+        assert not late.done() and world.node("a").description.hostname != "late"
+        world.clock.advance(1)
+        stream, _ = await late
+        assert world.node("a").description.hostname == "late"
+        await stream.aclose()
+        await other.aclose()
 
 
 async def test_reports_beyond_a_nodes_share_of_the_log_wait_and_the_last_one_counts(

@@ -24,6 +24,7 @@ from swarmd.base.errors import (
     Unavailable,
 )
 from swarmd.base.timestamps import timestamp
+from swarmd.cluster.model.nodes import STOPPING_LABEL
 from swarmd.cluster.store import Batch, Store, edit
 from swarmd.manager.dispatcher import Dispatcher, dispatcher, hub, tenure, writes
 from swarmd.manager.portions import portion_objects_max
@@ -259,7 +260,7 @@ async def test_an_unknown_session_id_registers_anew_and_ends_the_old_stream(
 
 async def test_too_many_registrations_are_refused(world: World) -> None:
     async with world.leading():
-        for _ in range(3):
+        for _ in range(4):  # the first session is free, as under a stock leader
             stream, _ = await world.register()
             await stream.aclose()
         with pytest.raises(Unavailable) as caught:
@@ -526,6 +527,44 @@ async def test_a_stock_node_whose_connection_was_closed_is_down_soon(
         assert world.node("a").status.state == state
         assert world.node("b").status.state == N.READY
         await staying.aclose()
+
+
+async def announce_stop(world: World, session_id: str) -> None:
+    request = api.SessionRequest(session_id=session_id, description=await describe(None))
+    request.description.engine.labels[STOPPING_LABEL] = "true"
+    stream = world.dispatcher.session(request, Caller("a"))
+    message = await soon(stream)
+    await world.heartbeat("a", message.session_id)
+    await stream.aclose()
+
+
+@pytest.mark.parametrize("same_session", [True, False])
+@pytest.mark.parametrize("returns", [True, False])
+async def test_a_node_that_announces_its_stop_has_time_for_a_restart(
+    world: World, same_session: bool, returns: bool
+) -> None:
+    async with world.leading():
+        stream, message = await world.register()
+        await stream.aclose()
+        await announce_stop(world, message.session_id if same_session else "")
+        await world.pass_seconds(70)
+        assert world.node("a").status.state == N.DISCONNECTED
+        if returns:
+            stream, _ = await world.register()
+            await stream.aclose()
+            assert world.node("a").status.state == N.READY
+        await world.pass_seconds(17 if returns else 21)  # after a return, the usual three periods
+        assert world.node("a").status.state == N.DOWN
+
+
+async def test_the_next_leader_waits_for_a_restart_too(world: World) -> None:
+    async with world.leading():
+        await announce_stop(world, "")
+    async with world.leading():
+        await world.pass_seconds(70)
+        assert [world.node(id).status.state for id in "ab"] == [N.DISCONNECTED, N.DOWN]
+        await world.pass_seconds(21)
+        assert world.node("a").status.state == N.DOWN
 
 
 async def test_the_period_of_the_spec_is_followed_live(world: World) -> None:

@@ -8,7 +8,6 @@ from typing import Any, cast
 
 import pytest
 
-from swarmd import api
 from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.daemon.backend import NodeBackend
 from swarmd.faces.engineapi import JoinRequest, Refusal, texts
@@ -103,29 +102,6 @@ def test_a_certificate_that_begins_in_the_future_is_told(place: LocalNodeState) 
     made = node(place, is_manager=False, alive=True, manager=False, early=True)
     local = NodeBackend(made).local()
     assert (local.state, local.error) == (place.value, texts.CERTIFICATE_EARLY)
-
-
-@pytest.mark.parametrize(
-    ("asked", "engine", "entered"),
-    [
-        ("", True, "ACTIVE"),
-        ("", False, "DRAIN"),  # otherwise managers would assign tasks that this node must reject
-        ("active", False, "DRAIN"),
-        ("pause", False, "PAUSE"),
-        ("drain", True, "DRAIN"),
-    ],
-)
-async def test_only_a_node_with_an_engine_enters_ready_for_tasks(
-    asked: str, engine: bool, entered: str
-) -> None:
-    made = node(LocalNodeState.INACTIVE, is_manager=False, alive=False, manager=False)
-
-    async def describe() -> api.NodeDescription | None:
-        return api.NodeDescription() if engine else None
-
-    backend = NodeBackend(made, SimpleNamespace(describe=describe))
-    availability = await backend._availability(asked)
-    assert api.NodeSpec.Availability.Name(availability) == entered
 
 
 @pytest.mark.parametrize(

@@ -49,7 +49,7 @@ async def test_a_refused_join_ends_nothing_but_itself(
         monkeypatch.setattr(state, "forget", failing)
     node = SwarmNode(state, Outfit(SystemClock(), SeededEntropy(1), refuse, "host"))
     token = World().cluster.root_ca.join_tokens.worker
-    wish = JoinWish(token, NodeSettings(remote_addr="10.0.0.1:2377"))
+    wish = JoinWish(token, NodeSettings(remote_addr="127.0.0.1:1"))
     async with Tasks() as tasks:
         ready = asyncio.Event()
         running = tasks.spawn(node.run(ready), "node")
@@ -112,7 +112,7 @@ async def test_killed_at_any_step_of_a_join_it_is_a_stranger_or_goes_on(
     pair = world.pair("n1", MANAGER_ROLE)
     issuer = verify(pair.cert_pem, world.root.pem, NOW).issuer
     granted = Granted(identity(pair), issuer, KEK(), world.root.pem)
-    settings = NodeSettings(remote_addr="10.0.0.1:2377", listen_addr="127.0.0.1:0")
+    settings = NodeSettings(remote_addr="127.0.0.1:1", listen_addr="127.0.0.1:0")
     places = []
     for step in range(20):
         state = StateDir(tmp_path / str(step))
@@ -129,7 +129,7 @@ async def test_killed_at_any_step_of_a_join_it_is_a_stranger_or_goes_on(
             patch.setattr("swarmd.node.statedir.write_atomically", killed)
             keys = KeyStore(state, SeededEntropy(1))
             try:
-                write_joined(state, keys, settings, [Remote("", "10.0.0.1:2377")], granted)
+                write_joined(state, keys, settings, [Remote("", "127.0.0.1:1")], granted)
                 break
             except Killed:
                 pass

@@ -162,9 +162,10 @@ class FakeBackend:
         self._do("init", request)
         return self.new_id
 
-    async def join(self, request: JoinRequest) -> None:
+    async def join(self, request: JoinRequest) -> list[str]:
         """Record a join."""
         self._do("join", request)
+        return []
 
     async def leave(self, force: bool) -> None:
         """Record a leave."""

@@ -9,6 +9,11 @@ from __future__ import annotations
 from swarmd import api
 
 VERSION_LABEL = "swarmd.version"
+# In the last description before an orderly stop of swarmd. The node's containers go on.
+STOPPING_LABEL = "swarmd.stopping"
+# No node has this id. A swarmd leader answers a request for the status of its certificate, and a
+# stock one says "not found". So a node without a certificate can tell them apart.
+PROBE_NODE_ID = "swarmd"
 
 
 def swarmd_version(node: api.Node) -> str:
@@ -22,3 +27,8 @@ def lacks_engine(node: api.Node) -> bool:
         engine = node.description.engine
         return not engine.engine_version and not engine.plugins
     return node.HasField("description") and not node.description.HasField("engine")
+
+
+def is_stopping(description: api.NodeDescription) -> bool:
+    """True if swarmd on a node has announced an orderly stop, and has not registered since."""
+    return STOPPING_LABEL in description.engine.labels

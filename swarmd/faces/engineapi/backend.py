@@ -186,8 +186,8 @@ class Backend(Protocol):
         """
         ...
 
-    async def join(self, request: JoinRequest) -> None:
-        """Join a cluster. Returns when this node has its certificate.
+    async def join(self, request: JoinRequest) -> list[str]:
+        """Join a cluster. Returns warnings for the operator when this node has its certificate.
 
         After 20 s it raises `Refusal(503, texts.JOIN_TIMEOUT)`, and the attempt continues in the
         background.

@@ -87,6 +87,11 @@ NO_ENGINE = (
     "this node has no container engine and only takes part in the swarm. To use containers here, "
     "start one, or swarmd with --engine unix:///path/to/docker.sock"
 )
+JOINED_DRAINED = (
+    "this node joined with availability drain: it has no container engine, and the stock manager "
+    "that leads would give it tasks all the same. When it has an engine, run on a manager: "
+    "swarmctl node update --availability active {node_id}"
+)
 TOKEN_EXTENSION = (
     "Join tokens of swarmd that expire. Stock managers keep them, but admit no node with one."
 )

@@ -28,6 +28,7 @@ from swarmd.base.errors import (
 from swarmd.cluster.ca.certificates import csr_bytes_max
 from swarmd.cluster.housekeeping.signer import is_final
 from swarmd.cluster.model.names import MANAGER_KEYS, MANAGER_ROLE, WORKER_ROLE
+from swarmd.cluster.model.nodes import PROBE_NODE_ID
 from swarmd.cluster.store import Action, Batch, Store, Transaction, edit
 from swarmd.manager.auditlog import AuditLog
 from swarmd.manager.budgets import NodeBudgets
@@ -311,6 +312,8 @@ class NodeCA:
         if not request.node_id:
             raise InvalidArgument("InvalidArgument")
         self._server.demand_running()
+        if request.node_id == PROBE_NODE_ID:
+            return api.NodeCertificateStatusResponse()
         node = self._server.store.view().get(api.Node, request.node_id)
         if node is None:
             raise NotFound("NotFound")

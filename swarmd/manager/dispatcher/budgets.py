@@ -21,3 +21,7 @@ report_bytes_per_second = 512 << 10
 # `ports_per_report` published ports in a report count as one more report.
 reports_per_write_max = 128
 ports_per_report = 128
+# Changes of one node's description within its session, at once and per second. At the limit the
+# node waits. Each root rotation makes two.
+DESCRIPTIONS_BURST = 12
+DESCRIPTIONS_PER_SECOND = 0.5

@@ -29,6 +29,8 @@ grace_periods_unknown = 6
 join_seconds_min = 30.0
 # A node whose connection was closed has so long to come back. Stock nodes try five times by then.
 return_seconds = 4.0
+# After an announced stop of swarmd, its node has so long to come back: a minute, and time to start.
+RESTART_SECONDS = 90.0
 rate_limit_seconds = 8.0
 registrations_max = 3
 orphan_seconds = 24 * 3600.0
@@ -41,6 +43,7 @@ class Record(Struct):
     registered: float  # monotonic seconds of the last admitted registration
     attempts: int = 0
     disconnect: bool = False  # the node is to be disconnected
+    expires_not_before: float = float("-inf")  # monotonic seconds; set by `expect_restart`
 
 
 class NodeTable:
@@ -87,16 +90,24 @@ class NodeTable:
 
     def _expect_by(self, node_id: str, at: float) -> None:
         self._closed.pop(node_id, None)
-        self._expiry.arm(node_id, at)
+        self._expiry.arm(node_id, max(at, self._records[node_id].expires_not_before))
+
+    def expect_restart(self, node_id: str, now: float) -> None:
+        """Let a node of the table be silent for `RESTART_SECONDS`, unless it registers again."""
+        self._records[node_id].expires_not_before = now + RESTART_SECONDS
+        self._expect_by(node_id, self._expiry.at(node_id) or now)
 
     def admit(self, node_id: str, now: float) -> None:
         """Count one attempt of a node to register.
 
         Raises Unavailable after three attempts in a row, while the last admitted one is less than
-        eight seconds old. Nodes that are not in the table are always admitted.
+        eight seconds old. The first session of a node is always admitted, and not counted.
         """
         record = self._records.get(node_id)
         if record is None:
+            return
+        if not record.session_id and record.registered == float("-inf"):
+            record.registered = now
             return
         if now - record.registered > rate_limit_seconds:
             record.attempts = 0

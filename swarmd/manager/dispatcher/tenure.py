@@ -18,8 +18,10 @@ from swarmd.base.aio import until
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import Aborted, PermissionDenied, ResourceExhausted, SwarmError
+from swarmd.base.ratelimit import TokenBucket
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.admission import name_refusal
+from swarmd.cluster.model.nodes import is_stopping
 from swarmd.cluster.store import Batch, Store, Transaction, View
 from swarmd.cluster.store.kinds import number
 from swarmd.manager.budgets import NodeBudgets
@@ -116,6 +118,9 @@ class Tenure:
         self._held = 0  # how many of them wait because their nodes have used up their limit
         self._updates = NodeBudgets(budgets.updates_burst, budgets.updates_per_second)
         self._bytes = NodeBudgets(budgets.report_bytes_burst, budgets.report_bytes_per_second)
+        self._descriptions = TokenBucket(
+            budgets.DESCRIPTIONS_BURST, budgets.DESCRIPTIONS_PER_SECOND
+        )
         self._unpublished: dict[tuple[str, str], None] = {}  # (volume id, node id)
         self._marks: dict[str, tuple[api.NodeStatus.State, str]] = {}
         self._orphans: dict[str, None] = {}  # node ids
@@ -143,22 +148,25 @@ class Tenure:
     async def take_over(self) -> None:
         """At the start of a leadership, give all nodes that are not down time to register here.
 
-        Until they have registered, their state is UNKNOWN.
+        Until they have registered, their state is UNKNOWN, unless they have announced a stop.
         """
         self._read_period()
         view = self._store.view()
         now = self._clock.monotonic()
         others: list[str] = []
+        stopping = {node.id for node in view.all(api.Node) if is_stopping(node.description)}
         for node in view.all(api.Node):
             if node.status.state == writes.DOWN:
                 self.table.add_down(node.id, now)
             else:
                 others.append(node.id)
-        for portion in list(writes.node_portions(view, others)):
+        unknown = [id for id in others if id not in stopping]
+        for portion in list(writes.node_portions(view, unknown)):
             await self._committer.update(self._unknown(portion))
         now = self._clock.monotonic()
         for node_id in others:
             self.table.expect(node_id, now, grace_periods_unknown)
+            self._note_stop(node_id)
 
     def _unknown(self, node_ids: list[str]) -> Callable[[Transaction], None]:
         def change(tx: Transaction) -> None:
@@ -212,6 +220,7 @@ class Tenure:
             if not self._registering[node_id]:
                 del self._registering[node_id]
         session_id = self.table.register(node_id, self._clock.monotonic())
+        self._note_stop(node_id)
         self.hub.wake_node(node_id)  # streams of an older session end
         log.info("node %s registered from %s", node_id, addr or "an unknown address")
         return session_id
@@ -221,13 +230,22 @@ class Tenure:
     ) -> None:
         """Let a registered node continue its session on a new stream.
 
-        Raises Unavailable (rate limit), and the errors of the write. A change of the description
-        counts as a registration.
+        A node that changes its description all the time has to wait. It is not refused: each root
+        rotation changes the description twice. Raises the errors of the write.
         """
         node = self._store.view().get(api.Node, node_id)
         if node is not None and writes.as_ready(node, description, addr) != node:
-            self.table.admit(node_id, self._clock.monotonic())
+            while not self._descriptions.take(self._clock.monotonic(), node_id):
+                pause = self._descriptions.wait_seconds(self._clock.monotonic(), node_id)
+                await asyncio.sleep(pause)
         await self.write_ready(node_id, description, addr)
+        self._note_stop(node_id)
+
+    def _note_stop(self, node_id: str) -> None:
+        """If a node has announced that its daemon stops, wait longer for it."""
+        node = self._store.view().get(api.Node, node_id)
+        if node is not None and is_stopping(node.description) and node_id in self.table:
+            self.table.expect_restart(node_id, self._clock.monotonic())
 
     async def write_ready(
         self, node_id: str, description: api.NodeDescription | None, addr: str

@@ -13,6 +13,7 @@ from swarmd import api
 from swarmd.base import limits
 from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.base.timestamps import seconds, timestamp
+from swarmd.cluster.model.nodes import is_stopping
 from swarmd.cluster.store import Transaction, View, edit
 from swarmd.manager.portions import portions
 
@@ -29,6 +30,7 @@ HEARTBEAT_FAILURE = "heartbeat failure"
 UNKNOWN_HEARTBEAT_FAILURE = 'heartbeat failure for node in "unknown" state'
 MOVED_TO_UNKNOWN = 'Node moved to "unknown" state due to leadership change in cluster'
 FINDING_MANAGER = "node is currently trying to find new manager"
+STOPPING = "swarmd was stopped; its tasks stay for a while, in case it is restarted"
 NODE_NOT_FOUND = "node not found"
 
 stamp_bytes = 128  # meta, applied_by and applied_at
@@ -143,7 +145,8 @@ def mark_refused(tx: Transaction, node_id: str, reason: str, addr: str) -> bool:
 def as_ready(node: api.Node, description: api.NodeDescription | None, addr: str) -> api.Node:
     """Return a copy of the node as it is after its registration.
 
-    Without a `description` or an `addr`, it keeps its old one.
+    Without a `description` or an `addr`, it keeps its old one. A node that announces a stop is
+    DISCONNECTED: it keeps its tasks and gets no new ones.
     """
     draft = edit(node)
     draft.status.state = READY
@@ -152,6 +155,8 @@ def as_ready(node: api.Node, description: api.NodeDescription | None, addr: str)
         draft.status.addr = addr
     if description is not None:
         draft.description.CopyFrom(description)
+    if is_stopping(draft.description):
+        draft.status.state, draft.status.message = DISCONNECTED, STOPPING
     return draft
 
 

@@ -12,10 +12,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
 from swarmd import api
-from swarmd.base.aio import Tasks, first_of
+from swarmd.base.aio import Tasks, first_of, until
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError
+from swarmd.cluster.model.nodes import STOPPING_LABEL, is_stopping
+from swarmd.cluster.model.states import has_ended
 from swarmd.rpc.peer import Caller
 from swarmd.worker.agent.logs import Outlet, collect
 from swarmd.worker.agent.session import Session, call_seconds
@@ -28,6 +30,7 @@ log = logging.getLogger(__name__)
 backoff_seconds_first = 0.1
 backoff_seconds_max = 8.0
 describe_seconds = 20.0
+ANNOUNCE_SECONDS = 3.0
 
 Connect = Callable[[], Awaitable[Caller]]
 Describe = Callable[[], Awaitable[api.NodeDescription]]
@@ -111,6 +114,8 @@ class Agent:
             self._recheck.set,  # managers give a node no tasks until they know of its engine
         )
         self._reopen = False
+        self._stopping = False
+        self._announced = asyncio.Event()
         self._session_id = ""
         self._backoff = 0.0
         self._trouble = ""  # error text of the last session; empty after a session was opened
@@ -135,6 +140,25 @@ class Agent:
         """
         self._reopen = True
         self._recheck.set()
+
+    async def announce_stop(self) -> None:
+        """Tell the leader that this daemon stops while its containers go on.
+
+        A swarmd leader then keeps the tasks here for the time of a restart. Does nothing on a node
+        without tasks, and gives up after `ANNOUNCE_SECONDS`.
+        """
+        if all(has_ended(task) for task in self._book.tasks.values()):
+            return
+        self._stopping = True
+        self.reopen()
+        if not await until(self._announced, ANNOUNCE_SECONDS):
+            log.warning("agent: no leader heard of this stop, so it may replace the tasks soon")
+
+    async def _description(self) -> api.NodeDescription:
+        description = await self._describe()
+        if self._stopping:
+            description.engine.labels[STOPPING_LABEL] = "true"
+        return description
 
     async def run(self, ready: asyncio.Event) -> None:
         """Stay registered until cancelled. `ready` is set by the first session.
@@ -163,7 +187,7 @@ class Agent:
         """Open a session and serve it. Returns when a new session must be opened."""
         self._recheck.clear()
         self._reopen = False
-        description = await self._describe()
+        description = await self._description()
         caller = await self._connect()
         try:
             session = Session(caller, self, self._session_id)
@@ -187,6 +211,8 @@ class Agent:
             self._host.on_session(None)
             ready.set()
             opened.set()
+            if is_stopping(description):
+                self._announced.set()
 
         opened = asyncio.Event()
         try:
@@ -217,7 +243,7 @@ class Agent:
                 # expires. It then accepts the heartbeats, but lists the node as down.
                 log.warning("agent: listed as down during a session, opening a new one")
                 return
-            if await self._describe() != description:
+            if await self._description() != description:
                 log.info("agent: this node's description changed, opening a new session")
                 return
 

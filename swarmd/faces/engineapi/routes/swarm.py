@@ -186,9 +186,9 @@ async def join(context: Context, call: RestCall) -> web.StreamResponse:
         data_path_addr=addresses.resolve_data_path(fields.text("DataPathAddr"), interfaces),
         availability=fields.text("Availability"),
     )
-    await context.backend.join(request)
+    warnings = await context.backend.join(request)
     context.events.poke()
-    return call.replies.empty()
+    return call.replies.json({"Warnings": warnings}) if warnings else call.replies.empty()
 
 
 def _join_advertise(text: str, port: str, around: addresses.Surroundings) -> str:
