@@ -66,7 +66,7 @@ def swarm() -> Iterator[Swarm]:
         worker, engine = start_node(stack, lan, "w")
         init(manager)
         join(worker, manager, "worker")
-        wait_listed(manager, m="Ready", w="Ready")
+        wait_listed(manager, m="Ready Leader", w="Ready")
         yield Swarm(manager, worker, engine)
 
 
