@@ -1,7 +1,4 @@
-"""Write the manual pages from the programs' own help: `make man`, or FOLDER as the argument.
-
-Standard input must not be a terminal: help texts are wrapped to its width.
-"""
+"""Write the manual pages from the programs' own help: `make man`, or FOLDER as the argument."""
 
 from __future__ import annotations
 
@@ -11,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from swarmctl.cli import Root
+from swarmctl.__main__ import cli as swarmctl
 from swarmd.classic.commands.program import program as swarm
 from swarmd.daemon.options import command as swarmd
 
@@ -39,7 +36,7 @@ The Docker Engine REST API.
 """,
     ),
     (
-        Root(),
+        swarmctl,
         "swarmctl",
         1,
         "command line of a swarm",

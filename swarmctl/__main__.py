@@ -1,47 +1,152 @@
-"""Entry point. Answers `--version` itself, because importing the rest takes longer."""
+"""The root command: global options, the list of commands, and exit codes."""
 
 from __future__ import annotations
 
-import gc
-import os
 import sys
 from collections.abc import Sequence
 
+import click
+from click.exceptions import NoArgsIsHelpError
+from click.shell_completion import ShellComplete, get_completion_class
+
+from swarmctl import COMMIT, __version__
+from swarmctl.clickext import Group
+from swarmctl.commands import (
+    audit,
+    backup,
+    ca,
+    events,
+    info,
+    network,
+    node,
+    recover,
+    secret_config,
+    swarm,
+    system,
+    task,
+    token,
+    ui,
+    update_address,
+    version,
+)
+from swarmctl.commands.service.group import service
+from swarmctl.errors import CliError
+from swarmctl.output import echo, warn
+
+PROGRAM = "swarmctl"
+DOCKER_HINT = 'Type "swarmctl" in place of "docker", which may talk to another daemon.'
+INVALID_OPTION_EXIT_CODE = 125
+
+
+@click.group(PROGRAM, cls=Group, context_settings={"help_option_names": ["-h", "--help"]})
+@click.option(
+    "--context",
+    "-c",
+    help="Name of the context to use to connect to the daemon (overrides DOCKER_HOST and the "
+    'default context set with "docker context use").',
+)
+@click.option("--debug", "-D", is_flag=True, help="Enable debug mode.")
+@click.option("--host", "-H", multiple=True, help="Daemon socket to connect to.")
+@click.option("--tls", is_flag=True, help="Use TLS; implied by --tlsverify.")
+@click.option("--tlscacert", metavar="FILE", help="Trust certs signed only by this CA.")
+@click.option("--tlscert", metavar="FILE", help="Path to TLS certificate file.")
+@click.option("--tlskey", metavar="FILE", help="Path to TLS key file.")
+@click.option("--tlsverify", is_flag=True, help="Use TLS and verify the remote.")
+@click.version_option(
+    __version__, "--version", "-v", message=f"{PROGRAM} version %(version)s, build {COMMIT}"
+)
+def cli(**_: object) -> None:
+    """Manage a swarm."""
+    # `options.pass_client` reads these options when a command needs the daemon.
+
+
+@cli.command("help")
+@click.argument("names", nargs=-1, metavar="[COMMAND]...")
+@click.pass_context
+def show_help(ctx: click.Context, names: Sequence[str]) -> None:
+    """Show the help of a command."""
+    ctx = ctx.find_root()
+    for name in names:
+        if not isinstance(ctx.command, click.Group):
+            ctx.fail(f"No such command {name!r}.")
+        _, command, _ = ctx.command.resolve_command(ctx, [name])
+        assert command is not None
+        ctx = click.Context(command, ctx, name)
+    echo(ctx.get_help())
+
+
+@cli.command()
+@click.argument("shell", type=click.Choice(["bash", "fish", "zsh"]))
+def completion(shell: str) -> None:
+    """Print a completion script for bash, zsh or fish."""
+    completer = get_completion_class(shell)
+    assert completer is not None
+    # The bash class would first check the bash of this machine, where the script may never run.
+    echo(ShellComplete.source(completer(cli, {}, PROGRAM, "_SWARMCTL_COMPLETE")))
+
+
+# `swarmctl init` is short for `swarmctl swarm init`.
+_SWARM_COMMANDS = [
+    ca.ca,
+    swarm.init,
+    swarm.join,
+    swarm.join_token,
+    swarm.leave,
+    swarm.unlock,
+    swarm.unlock_key,
+    swarm.update,
+]
+for _command in (
+    *_SWARM_COMMANDS,
+    Group("swarm", _SWARM_COMMANDS, help="Manage Swarm."),
+    audit.audit,
+    backup.backup,
+    events.events,
+    info.info,
+    network.network,
+    node.node,
+    recover.recover,
+    secret_config.config,
+    secret_config.secret,
+    service,
+    system.system,
+    task.task,
+    token.token,
+    ui.ui,
+    update_address.update_address,
+    version.version,
+):
+    cli.add_command(_command)
+
 
 def main(args: Sequence[str] | None = None) -> int:
-    """Run one command line. Returns the exit code."""
-    words = list(sys.argv[1:] if args is None else args)
-    if words in (["--version"], ["-v"]):
-        from swarmctl import COMMIT, __version__
+    """Run one command line, print its error if it has one, and return the exit code.
 
-        print(f"swarmctl version {__version__}, build {COMMIT}")
-        return 0
-    if args is None:
-        gc.disable()  # the process ends before a collection would be worth its time
-    from swarmctl.later import postpone
-
-    # click imports `inspect` for the long help texts of commands, which ours do not have. Importing
-    # it with the parsers it needs takes a tenth of a short command's time.
-    postpone("inspect")
-    from swarmctl.cli import run
-
-    status = run(words)
-    if args is None:
-        _leave(status)
-    return status
-
-
-def _leave(status: int) -> None:
-    """End the process without Python's clean-up, which takes a tenth of a short command's time.
-
-    Returns only if the output cannot be written. The interpreter then reports the error as usual.
+    The codes are docker's: 125 for an invalid option, 1 for wrong arguments or an unknown command.
     """
     try:
-        sys.stdout.flush()
-        sys.stderr.flush()
-    except (OSError, ValueError):
-        return
-    os._exit(status)
+        return int(cli.main(args, PROGRAM, standalone_mode=False) or 0)
+    except NoArgsIsHelpError as error:
+        error.show()
+        return 0
+    except click.UsageError as error:
+        error.show()
+        return INVALID_OPTION_EXIT_CODE if _is_about_option(error) else 1
+    except click.Abort:
+        return 130
+    except CliError as error:
+        if error.message:
+            warn(error.message)
+        # Scripts match on docker's words, so only people get the hint.
+        if 'use "docker swarm ' in error.message.lower() and sys.stderr.isatty():
+            warn(DOCKER_HINT)
+        return error.status
+
+
+def _is_about_option(error: click.UsageError) -> bool:
+    if isinstance(error, click.BadParameter):
+        return isinstance(error.param, click.Option)
+    return isinstance(error, click.NoSuchOption | click.BadOptionUsage)
 
 
 if __name__ == "__main__":

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Mapping
+from hashlib import sha256
 from typing import Any
 
 from swarmctl.errors import CliError
@@ -18,15 +20,15 @@ def settings_folder(env: Mapping[str, str]) -> str:
     return env.get("DOCKER_CONFIG") or os.path.expanduser("~/.docker")
 
 
-def choose(given: str, has_host: bool, own_socket: str, env: Mapping[str, str]) -> str:
+def choose(option: str, has_host: bool, own_socket: str, env: Mapping[str, str]) -> str:
     """Return the name of the context to use.
 
-    `given` is the value of --context. `has_host`: whether -H or the environment names a daemon.
+    `option` is the value of --context. `has_host`: whether -H or the environment names a daemon.
     A swarmd on this machine, at `own_socket`, comes before docker's current context, because
     docker's installers choose one, too.
     """
-    if given or has_host:
-        return given or DEFAULT
+    if option or has_host:
+        return option or DEFAULT
     if named := env.get("DOCKER_CONTEXT"):
         return named
     if os.path.exists(own_socket):
@@ -41,10 +43,6 @@ def _current(folder: str) -> str:
             text = file.read()
     except OSError:
         return ""
-    if b"currentContext" not in text:  # saves the import of a module in most runs
-        return ""
-    import json
-
     try:
         return str(json.loads(text).get("currentContext") or "")
     except (ValueError, AttributeError):
@@ -56,9 +54,6 @@ def load(name: str, env: Mapping[str, str]) -> tuple[str, bool, str]:
 
     The folder is "" if there are none. Raises CliError with docker's text.
     """
-    import json
-    from hashlib import sha256
-
     own = sha256(name.encode()).hexdigest()
     root = os.path.join(settings_folder(env), "contexts")
     path = os.path.join(root, "meta", own, "meta.json")

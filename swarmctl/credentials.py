@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 from base64 import b64decode, urlsafe_b64encode
 from collections.abc import Mapping
 from typing import Any
@@ -87,8 +88,6 @@ def _decoded(auth: str, registry: str) -> tuple[str, str]:
 
 
 def _ask(helper: str, registry: str) -> dict[str, str]:
-    import subprocess
-
     program = f"docker-credential-{helper}"
     try:
         ran = subprocess.run(
@@ -104,8 +103,8 @@ def _ask(helper: str, registry: str) -> dict[str, str]:
     if ran.returncode and b"credentials not found" in ran.stdout:
         return {}
     try:
-        answer = {} if ran.returncode else json.loads(ran.stdout)
-        user, secret = str(answer["Username"]), str(answer["Secret"])
+        response = {} if ran.returncode else json.loads(ran.stdout)
+        user, secret = str(response["Username"]), str(response["Secret"])
     except (ValueError, KeyError, TypeError):
         raise CliError(f"error getting credentials: {program} failed") from None
     if user == _TOKEN_USER:

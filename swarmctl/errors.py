@@ -1,8 +1,7 @@
 """The command line's errors and their exit codes.
 
 CliError            exit 1 unless it says otherwise; the text goes to standard error
-├── UsageError      exit 125: an invalid flag
-├── ApiError        the daemon answered with an error; has the HTTP status
+├── ApiError        the daemon returned an error; has the HTTP status
 └── ConnectError    the daemon could not be reached
 """
 
@@ -13,7 +12,7 @@ from collections.abc import Iterator
 
 
 class CliError(Exception):
-    """The command failed. An empty text prints nothing."""
+    """The command failed. An empty text prints nothing. `status` is the exit code."""
 
     def __init__(self, message: str = "", status: int = 1) -> None:
         super().__init__(message)
@@ -21,15 +20,8 @@ class CliError(Exception):
         self.status = status
 
 
-class UsageError(CliError):
-    """A flag that does not exist or has an invalid value."""
-
-    def __init__(self, message: str) -> None:
-        super().__init__(message, 125)
-
-
 class ApiError(CliError):
-    """The daemon answered with an error."""
+    """The daemon returned an error. `code` is the HTTP status."""
 
     def __init__(self, message: str, code: int) -> None:
         super().__init__(message)
@@ -54,7 +46,7 @@ class ConnectError(CliError):
     """The daemon could not be reached."""
 
 
-def joined(errors: list[CliError]) -> None:
+def raise_all(errors: list[CliError]) -> None:
     """Raise one CliError with the texts of all `errors`, a line each. Do nothing without errors."""
     if errors:
         raise CliError("\n".join(error.message for error in errors))

@@ -1,162 +1,204 @@
-"""Flags that several commands share, and their effect on a swarm's spec."""
+"""Decorators for commands: the client, options that several commands share, and completion."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any
+import functools
+import os
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import closing
+from typing import Any, TypeVar
 
+import click
+from click.core import ParameterSource
+
+from swarmctl.client import Client
+from swarmctl.endpoint import resolve_endpoint
 from swarmctl.errors import CliError
-from swarmctl.flags import Flag, Given
-from swarmctl.kinds import (
-    BOOL,
-    DURATION,
-    EXTERNAL_CA,
-    FILTER,
-    INT,
-    NODE_ADDR,
-    STRING,
-    UINT,
-)
-from swarmd.base.go.durations import SECOND
+from swarmctl.paramtypes import DURATION, EXTERNAL_CA, FILTER, INT, NODE_ADDR, UINT
 from swarmd.base.go.jsontext import encode
-from swarmd.base.go.strconv import quote
 
-FORMAT_HELP = (
-    "Format output using a custom template:\n"
-    "'table':            Print output in table format with column headers (default)\n"
-    "'table TEMPLATE':   Print output in table format using the given Go template\n"
-    "'json':             Print in JSON format\n"
-    "'TEMPLATE':         Print output using the given Go template"
-)
-INSPECT_FORMAT_HELP = (
-    "Format output using a custom template:\n'json':             Print in JSON format\n"
-    "'TEMPLATE':         Print output using the given Go template"
-)
+_F = TypeVar("_F", bound=Callable[..., Any])
+Decorator = Callable[[_F], _F]
+Completer = Callable[[click.Context, click.Parameter, str], list[str]]
+Filters = Sequence[tuple[str, str] | None]
+"""The values of `--filter`, as (name, value). None stands for an empty one, which is ignored."""
+
 AVAILABILITIES = ("active", "pause", "drain")
-LISTEN_DEFAULT = "0.0.0.0:2377"
 
 
-def quiet(text: str) -> Flag:
-    """Make the flag -q, with the help `text`."""
-    return Flag("quiet", BOOL, text, short="q", value=False)
+class Options:
+    """All options of a command that has too many for a parameter each.
 
-
-def formatted(text: str = FORMAT_HELP, short: str = "") -> Flag:
-    """Make the flag --format. `text` is its help, `short` its short form."""
-    return Flag("format", STRING, text, short=short, value="")
-
-
-def filtered(text: str = "Filter output based on conditions provided") -> Flag:
-    """Make the flag -f, --filter, with the help `text`."""
-    return Flag("filter", FILTER, text, short="f")
-
-
-def availability(default: str) -> Flag:
-    """Make the flag --availability."""
-    text = 'Availability of the node ("active", "pause", "drain")'
-    return Flag(
-        "availability", STRING, text, default=default, value=default, choices=AVAILABILITIES
-    )
-
-
-def addresses() -> tuple[Flag, ...]:
-    """Make the flags for a node's listen, advertise and data path addresses."""
-    form = '(format: "<ip|interface>[:port]")'
-    return (
-        Flag("advertise-addr", STRING, f"Advertised address {form}", value=""),
-        Flag(
-            "data-path-addr",
-            STRING,
-            'Address or interface to use for data path traffic (format: "<ip|interface>")',
-            value="",
-        ),
-        Flag(
-            "listen-addr",
-            NODE_ADDR,
-            f"Listen address {form}",
-            default=LISTEN_DEFAULT,
-            value=LISTEN_DEFAULT,
-        ),
-    )
-
-
-CA_FLAGS = (
-    Flag(
-        "cert-expiry",
-        DURATION,
-        "Validity period for node certificates (ns|us|ms|s|m|h)",
-        default="2160h0m0s",
-        value=2160 * 3600 * SECOND,
-    ),
-    Flag("external-ca", EXTERNAL_CA, "Specifications of one or more certificate signing endpoints"),
-)
-SPEC_FLAGS = (
-    *CA_FLAGS,
-    Flag(
-        "dispatcher-heartbeat",
-        DURATION,
-        "Dispatcher heartbeat period (ns|us|ms|s|m|h)",
-        default="5s",
-        value=5 * SECOND,
-    ),
-    Flag("max-snapshots", UINT, "Number of additional Raft snapshots to retain", value=0),
-    Flag(
-        "snapshot-interval",
-        UINT,
-        "Number of log entries between Raft snapshots",
-        default="10000",
-        value=10000,
-    ),
-    Flag("task-history-limit", INT, "Task history retention limit", default="5", value=5),
-)
-
-
-def merge_spec(spec: dict[str, Any], given: Given, ca_cert: str | None) -> None:
-    """Change a swarm's spec in place, by the flags that the user gave.
-
-    External CAs without a certificate get `ca_cert`.
+    `options["limit-cpu"]` is the value of `--limit-cpu`; that of a repeatable option is one flat
+    list. `changed` has the names of those that are on the command line.
     """
-    changes = (
-        ("task-history-limit", "Orchestration", "TaskHistoryRetentionLimit"),
-        ("dispatcher-heartbeat", "Dispatcher", "HeartbeatPeriod"),
-        ("max-snapshots", "Raft", "KeepOldSnapshots"),
-        ("snapshot-interval", "Raft", "SnapshotInterval"),
-        ("autolock", "EncryptionConfig", "AutoLockManagers"),
+
+    def __init__(self, values: Mapping[str, Any], changed: Iterable[str] = ()) -> None:
+        self._values, self.changed = values, set(changed)
+
+    def __getitem__(self, name: str) -> Any:
+        return self._values[name]
+
+
+def pass_options(function: Callable[..., None]) -> Callable[..., None]:
+    """Pass a command its options as one `Options`. Its arguments stay keyword parameters."""
+
+    @functools.wraps(function)
+    def wrapper(**params: Any) -> None:
+        ctx = click.get_current_context()
+        values, changed = {}, set()
+        for param in ctx.command.params:
+            if not isinstance(param, click.Option):
+                continue
+            name, value = max(param.opts, key=len).removeprefix("--"), params.pop(param.name)
+            values[name] = _flatten(value) if param.multiple else value
+            if ctx.get_parameter_source(param.name) is ParameterSource.COMMANDLINE:
+                changed.add(name)
+        function(Options(values, changed), **params)
+
+    return wrapper
+
+
+def _flatten(uses: Iterable[Any]) -> list[Any]:
+    return [item for use in uses for item in (use if isinstance(use, list) else [use])]
+
+
+def pass_client(function: Callable[..., None]) -> Callable[..., None]:
+    """Pass a command the `Client` of the daemon that the global options name, before all else."""
+
+    @functools.wraps(function)
+    def wrapper(*args: Any, **params: Any) -> None:
+        with closing(_client(click.get_current_context())) as client:
+            function(client, *args, **params)
+
+    return wrapper
+
+
+def _client(ctx: click.Context) -> Client:
+    endpoint = resolve_endpoint(ctx.find_root().params, os.environ)
+    return Client(endpoint, os.environ.get("DOCKER_API_VERSION", ""))
+
+
+def complete_from(names: Callable[[Client], list[str]]) -> Completer:
+    """Return a `shell_complete` function for names from the daemon. An error completes nothing."""
+
+    def complete(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
+        try:
+            with closing(_client(ctx)) as client:
+                return [name for name in names(client) if name.startswith(incomplete)]
+        except CliError:
+            return []
+
+    return complete
+
+
+def complete_words(*words: str) -> Completer:
+    """Return a `shell_complete` function that offers `words`.
+
+    Unlike `click.Choice` it accepts others too, so that the error is docker's or the daemon's.
+    """
+    return lambda ctx, param, incomplete: [word for word in words if word.startswith(incomplete)]
+
+
+def combine(*decorators: Decorator[Any]) -> Decorator[Any]:
+    """Return one decorator that declares several options, in this order."""
+    return lambda function: functools.reduce(lambda f, add: add(f), reversed(decorators), function)
+
+
+def format_option(*short: str, kinds: str = '"json" or a Go template') -> Decorator[Any]:
+    """Declare `--format`, passed as `output_format`; "" without it. `kinds` is for the help."""
+    return click.option(
+        "--format", *short, "output_format", default="", help=f"Output format: {kinds}."
     )
-    for flag, section, field in changes:
-        if flag in given.changed:
-            spec.setdefault(section, {})[field] = given[flag]
-    merge_ca(spec, given, ca_cert)
 
 
-def merge_ca(spec: dict[str, Any], given: Given, ca_cert: str | None) -> None:
-    """Apply the CA flags to a swarm's spec. External CAs without a certificate get `ca_cert`."""
-    config = spec.setdefault("CAConfig", {})
-    if "cert-expiry" in given.changed:
-        config["NodeCertExpiry"] = given["cert-expiry"]
-    if "external-ca" in given.changed:
-        config["ExternalCAs"] = [
-            {**entry, "CACert": entry["CACert"] or ca_cert or ""} for entry in given["external-ca"]
-        ]
+def filter_option(help: str = "Filter output based on conditions provided.") -> Decorator[Any]:
+    """Declare `-f, --filter`, passed as `filters`."""
+    return click.option("--filter", "-f", "filters", type=FILTER, multiple=True, help=help)
 
 
-def node_availability(given: Given) -> str:
-    """Return the availability given at init or join; empty when not given."""
-    if "availability" not in given.changed:
-        return ""
-    wanted = str(given["availability"]).lower()
-    if wanted not in AVAILABILITIES:
-        raise CliError(
-            f"invalid availability {quote(given['availability'])}, "
-            "only active, pause and drain are supported"
-        )
-    return wanted
+def availability_option(default: str = "") -> Decorator[Any]:
+    """Declare `--availability`."""
+    return click.option(
+        "--availability",
+        default=default,
+        show_default=bool(default),
+        shell_complete=complete_words(*AVAILABILITIES),
+        help='Availability of the node ("active", "pause", "drain").',
+    )
 
 
-def filter_query(entries: Iterable[tuple[str, str]], **more: str) -> Mapping[str, str] | None:
-    """Return the `filters` parameter of a list call, or None without filters."""
+list_format_option = format_option(
+    kinds='"table" (default), "table TEMPLATE", "json" or a Go template'
+)
+address_options = combine(
+    click.option(
+        "--advertise-addr", default="", help='Advertised address (format: "<ip|interface>[:port]").'
+    ),
+    click.option(
+        "--data-path-addr",
+        default="",
+        help='Address or interface to use for data path traffic (format: "<ip|interface>").',
+    ),
+    click.option(
+        "--listen-addr",
+        type=NODE_ADDR,
+        default="0.0.0.0:2377",
+        show_default=True,
+        help='Listen address (format: "<ip|interface>[:port]").',
+    ),
+)
+ca_options = combine(
+    click.option(
+        "--cert-expiry",
+        type=DURATION,
+        default="2160h0m0s",
+        show_default=True,
+        help="Validity period for node certificates (ns|us|ms|s|m|h).",
+    ),
+    click.option(
+        "--external-ca",
+        type=EXTERNAL_CA,
+        multiple=True,
+        help="Specifications of one or more certificate signing endpoints.",
+    ),
+)
+spec_options = combine(
+    ca_options,
+    click.option(
+        "--dispatcher-heartbeat",
+        type=DURATION,
+        default="5s",
+        show_default=True,
+        help="Dispatcher heartbeat period (ns|us|ms|s|m|h).",
+    ),
+    click.option(
+        "--max-snapshots",
+        type=UINT,
+        default=0,
+        help="Number of additional Raft snapshots to retain.",
+    ),
+    click.option(
+        "--snapshot-interval",
+        type=UINT,
+        default="10000",
+        show_default=True,
+        help="Number of log entries between Raft snapshots.",
+    ),
+    click.option(
+        "--task-history-limit",
+        type=INT,
+        default="5",
+        show_default=True,
+        help="Task history retention limit.",
+    ),
+)
+
+
+def filter_query(entries: Filters, **more: str) -> Mapping[str, str] | None:
+    """Return the query of a list call, `{"filters": '{"name":{"web":true}}'}`, or None if empty."""
     found: dict[str, dict[str, bool]] = {}
-    for key, value in (*entries, *more.items()):
+    for key, value in (*filter(None, entries), *more.items()):
         found.setdefault(key, {})[value] = True
     if not found:
         return None

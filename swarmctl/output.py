@@ -7,9 +7,11 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, TextIO
 
+import click
+
 from swarmctl.errors import CliError
-from swarmctl.human import printable
-from swarmctl.tabs import align
+from swarmctl.humanize import printable
+from swarmctl.tabwriter import align
 from swarmctl.values import BytesValue, encode
 from swarmd.base.go.jsontext import compact, escape_html, indent
 from swarmd.base.go.template import NilPointer, Struct, Template, TemplateError, TemplateMethod
@@ -18,7 +20,18 @@ from swarmd.base.go.template.functions import TemplateFunction
 from swarmd.base.go.template.values import Value, is_sequence, show, type_name
 
 QUIET = "{{.ID}}"
-format_status = 64  # exit code for an invalid template, in commands where docker has this code
+TEMPLATE_EXIT_CODE = 64  # exit code for an invalid template, in commands where docker has this code
+
+
+def echo(*words: object) -> None:
+    """Print a line for people to standard output, with control characters escaped."""
+    click.echo(" ".join(printable(str(word)) for word in words))
+
+
+def warn(*words: object) -> None:
+    """Print a line for people to standard error, with control characters escaped."""
+    sys.stdout.flush()  # keeps the order where both streams go to one file
+    click.echo(" ".join(printable(str(word)) for word in words), err=True)
 
 
 def _encode(value: Value) -> str:
@@ -114,13 +127,12 @@ def run(template: Template, value: Value) -> str:
         raise CliError(f"template parsing error: {error}") from None
 
 
-def print_typed(template: Template, value: Struct, out: TextIO) -> None:
+def print_typed(template: Template, value: Struct) -> None:
     """Print `value` by a template. If that fails, end the line and raise CliError."""
     try:
-        out.write(template.run(value) + "\n")
+        sys.stdout.write(template.run(value) + "\n")
     except TemplateError as error:
-        out.write("\n")
-        out.flush()
+        sys.stdout.write("\n")
         raise CliError(str(error)) from None
 
 
@@ -153,7 +165,7 @@ class Listing:
         self._raw = "\n".join([*lines, ""]) if raw else "raw"
         self._quiet_raw = lines[0] if raw else "raw"
 
-    def print(self, rows: Iterable[Struct], form: str, quiet: bool, out: TextIO) -> None:
+    def print(self, rows: Iterable[Struct], form: str, quiet: bool) -> None:
         """Print the rows in the format `form`; "" for a table. `quiet`: only the ids."""
         source = self._source(form or "table", quiet)
         is_table = source.startswith("table")
@@ -165,13 +177,13 @@ class Listing:
             rows = [printable_row(row) for row in rows]
         body = "".join(run(template, row) + "\n" for row in rows)
         if not is_table:
-            out.write(body)
+            sys.stdout.write(body)
             return
         fields: dict[str, Value] = dict(self._titles)
         if self._label:
             fields["Label"] = TemplateMethod(label_header)
         header = run(parse(text, _HEADER_FUNCTIONS), Struct("formatter.SubHeaderContext", fields))
-        out.write(align(f"{header}\n{body}"))
+        sys.stdout.write(align(f"{header}\n{body}"))
 
     def _source(self, form: str, quiet: bool) -> str:
         if form == "table":
@@ -189,7 +201,7 @@ def printable_row(row: Struct) -> Struct:
             return printable(value, keep="")
         if isinstance(value, TemplateMethod):
             function = value.function
-            return TemplateMethod(lambda *given: clean(function(*given)))
+            return TemplateMethod(lambda *args: clean(function(*args)))
         return (lambda: clean(value())) if callable(value) else value
 
     fields = {name: clean(value) for name, value in row.fields.items()}
@@ -199,8 +211,8 @@ def printable_row(row: Struct) -> Struct:
 Fetch = Callable[[str], tuple[Struct, str]]  # reference -> (typed object, its JSON text)
 
 
-def inspect(
-    references: Sequence[str], form: str, fetch: Fetch, out: TextIO, *, raw_too: bool = True
+def print_objects(
+    references: Sequence[str], form: str, fetch: Fetch, *, raw_too: bool = True
 ) -> None:
     """Print objects as JSON or by a template. Objects that were not found are reported at the end.
 
@@ -212,7 +224,7 @@ def inspect(
         try:
             template = Template("", form, FUNCTIONS)
         except TemplateError as error:
-            raise CliError(f"template parsing error: {error}", format_status) from None
+            raise CliError(f"template parsing error: {error}", TEMPLATE_EXIT_CODE) from None
     shown: list[str] = []
     errors: list[str] = []
     for reference in references:
@@ -224,14 +236,13 @@ def inspect(
         except CliError as error:
             errors.append(error.message)
     if template is not None:
-        out.write("".join(text + "\n" for text in shown) or "\n")
+        sys.stdout.write("".join(text + "\n" for text in shown) or "\n")
     elif not shown:
-        out.write("[]\n")
+        sys.stdout.write("[]\n")
     else:
         whole = "[" + ",".join(shown) + "]"
-        out.write((compact(whole) if form == "json" else indent(whole)) + "\n")
+        sys.stdout.write((compact(whole) if form == "json" else indent(whole)) + "\n")
     if errors:
-        out.flush()
         raise CliError("\n".join(errors))
 
 

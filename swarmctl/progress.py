@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TextIO
 
-from swarmctl.human import printable
+from swarmctl.humanize import printable
 from swarmctl.output import is_terminal
 
 _BAR_WIDTH_MIN = 110  # minimum columns of a terminal for progress bars

@@ -15,9 +15,9 @@ from urllib.parse import unquote
 from swarmctl.errors import CliError
 
 # Maximum seconds that ssh may take to end, after its connection has ended.
-end_seconds_max = 10.0
+EXIT_TIMEOUT_SECONDS = 10.0
 # Maximum bytes of ssh's error text that are shown.
-error_bytes_max = 4096
+MAX_ERROR_BYTES = 4096
 
 
 def command(url: str, options: Sequence[str] = ()) -> list[str]:
@@ -79,16 +79,16 @@ class CommandSocket(socket.socket):
         finally:
             theirs.close()
 
-    def why(self) -> str:
+    def failure(self) -> str:
         """After the connection has ended, return why the command failed; "" if it did not fail."""
         try:
-            status = self._process.wait(end_seconds_max)
+            status = self._process.wait(EXIT_TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:
             return f"command [{' '.join(self._words)}] did not exit"
         if not status:
             return ""
         self._errors.seek(0)
-        shown = self._errors.read(error_bytes_max).decode("utf-8", "replace").strip()
+        shown = self._errors.read(MAX_ERROR_BYTES).decode("utf-8", "replace").strip()
         hint = (
             f"command [{' '.join(self._words)}] has exited with exit status {status}, make sure "
             "the URL is valid, and swarmd or Docker 18.09 or later is installed on the remote host"
@@ -102,7 +102,7 @@ class CommandSocket(socket.socket):
         if self._process.poll() is None:
             self._process.terminate()
             try:
-                self._process.wait(end_seconds_max)
+                self._process.wait(EXIT_TIMEOUT_SECONDS)
             except subprocess.TimeoutExpired:
                 self._process.kill()
                 self._process.wait()

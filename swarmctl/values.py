@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64decode
 from typing import Any
 
 from swarmd.base.go import jsontext
@@ -37,8 +38,6 @@ class BytesValue(list[int]):
     """Bytes, sent in base64. Templates show them as numbers."""
 
     def __init__(self, raw: str) -> None:
-        from base64 import b64decode
-
         super().__init__(b64decode(raw))
         self.raw = raw
 

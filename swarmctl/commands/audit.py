@@ -5,42 +5,46 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from swarmctl.command import Call, Command
+import click
+
+from swarmctl.clickext import Command
+from swarmctl.client import Client
 from swarmctl.errors import CliError, only_swarmd
-from swarmctl.flags import Flag
-from swarmctl.human import printable
-from swarmctl.kinds import BOOL
-from swarmctl.options import INSPECT_FORMAT_HELP, formatted
-from swarmctl.output import parse, printable_row, run
+from swarmctl.humanize import printable
+from swarmctl.options import format_option, pass_client
+from swarmctl.output import echo, parse, printable_row, run, warn
 from swarmd.base.go.template import Struct, Template
 
 POLL_SECONDS = 1.0
 
 
-def _audit(call: Call) -> None:
-    form = call.given["format"]
+@click.command(cls=Command)
+@click.option("--follow", "-f", is_flag=True, help="Go on with new entries.")
+@format_option()
+@click.option("--verify", is_flag=True, help="Only check whether entries were changed or removed.")
+@pass_client
+def audit(client: Client, follow: bool, output_format: str, verify: bool) -> None:
+    """Show who joined or was refused, and changes of roles, tokens, keys and settings."""
+    form = output_format
     template = parse("{{json .}}" if form == "json" else form) if form else None
-    found = _ask(call, 0)
-    if call.given["verify"]:
-        _verify(call, found)
+    found = _fetch(client, 0)
+    if verify:
+        _verify(found)
         return
-    try:
-        after = _print(call, found, template, 0)
-        _warn(call, found["Problems"])
-        while call.given["follow"]:
-            time.sleep(POLL_SECONDS)
-            after = _print(call, _ask(call, after), template, after)
-    except KeyboardInterrupt:
-        raise CliError(status=130) from None
+    after = _print(found, template, 0)
+    _warn(found["Problems"])
+    while follow:
+        time.sleep(POLL_SECONDS)
+        after = _print(_fetch(client, after), template, after)
 
 
-def _ask(call: Call, after: int) -> dict[str, Any]:
+def _fetch(client: Client, after: int) -> dict[str, Any]:
     with only_swarmd("keep an audit log"):
-        answer: dict[str, Any] = call.client.get("/swarmd/audit", {"after": str(after)}).json()
-    return answer
+        response: dict[str, Any] = client.get("/swarmd/audit", {"after": str(after)}).json()
+    return response
 
 
-def _verify(call: Call, found: dict[str, Any]) -> None:
+def _verify(found: dict[str, Any]) -> None:
     """Print that the audit log is complete and unchanged, or raise CliError with its problems.
 
     Also prints the last entry's hash, which covers the whole log, and warns of gaps.
@@ -49,37 +53,34 @@ def _verify(call: Call, found: dict[str, Any]) -> None:
         raise CliError("The audit log was changed:\n" + "\n".join(found["Problems"]))
     entries = found["Entries"]
     if not entries:
-        call.say("The audit log is empty.")
+        echo("The audit log is empty.")
         return
-    call.say(f"{len(entries)} entries since {entries[0]['Time']}, none changed or missing.")
-    call.say(f"Entry {entries[-1]['Number']} has the hash {entries[-1]['Hash']}")
-    call.out.flush()
+    echo(f"{len(entries)} entries since {entries[0]['Time']}, none changed or missing.")
+    echo(f"Entry {entries[-1]['Number']} has the hash {entries[-1]['Hash']}")
     for entry in entries:
         if entry["Action"] == "log-gap":
-            call.warn(
+            warn(
                 f"WARNING: this manager may have missed changes before {entry['Time']} "
                 f"(entry {entry['Number']}): ask another manager for them"
             )
 
 
-def _warn(call: Call, problems: list[str]) -> None:
-    call.out.flush()
+def _warn(problems: list[str]) -> None:
     for problem in problems:
-        call.warn(f"WARNING: the audit log was changed: {problem}")
+        warn(f"WARNING: the audit log was changed: {problem}")
 
 
-def _print(call: Call, found: dict[str, Any], template: Template | None, after: int) -> int:
+def _print(found: dict[str, Any], template: Template | None, after: int) -> int:
     """Print the audit entries in `found`, by the `template` if there is one.
 
     Returns the number of the last entry; `after` if there are none.
     """
     for entry in found["Entries"]:
         if template is not None:
-            call.say(run(template, printable_row(Struct("swarm.AuditEntry", entry, entry))))
+            echo(run(template, printable_row(Struct("swarm.AuditEntry", entry, entry))))
         else:
-            call.say(_line(entry))
+            echo(_line(entry))
         after = max(after, entry["Number"])
-    call.out.flush()
     return after
 
 
@@ -89,16 +90,3 @@ def _line(entry: dict[str, Any]) -> str:
     named = [f"{name.lower()}={entry[name]}" for name in ("By", "Address") if entry[name]]
     line = " ".join(filter(None, words)) + (f" ({', '.join(named)})" if named else "")
     return printable(line, keep="")
-
-
-AUDIT = Command(
-    "audit",
-    "[OPTIONS]",
-    "Show who joined or was refused, and changes of roles, tokens, keys and settings",
-    _audit,
-    flags=(
-        Flag("follow", BOOL, "Go on with new entries", short="f", value=False),
-        formatted(INSPECT_FORMAT_HELP),
-        Flag("verify", BOOL, "Only check whether entries were changed or removed", value=False),
-    ),
-)

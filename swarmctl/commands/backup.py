@@ -10,12 +10,14 @@ import os
 import tempfile
 from typing import TYPE_CHECKING, Any
 
-from swarmctl.command import ONE, Call, Command
+import click
+
+from swarmctl.clickext import Group
+from swarmctl.client import Client
 from swarmctl.commands.secretfile import only_one, read_secret
 from swarmctl.errors import CliError, only_swarmd
-from swarmctl.flags import Flag
-from swarmctl.kinds import BOOL, STRING
-from swarmctl.options import addresses
+from swarmctl.options import Options, address_options, pass_client, pass_options
+from swarmctl.output import echo, warn
 
 if TYPE_CHECKING:
     from swarmd.base.archive import Bundle, Lock
@@ -23,18 +25,23 @@ if TYPE_CHECKING:
 _PRIVATE = 0o600
 
 
-def _lock_for(call: Call) -> Lock | None:
+@click.group(cls=Group)
+def backup() -> None:
+    """Manage backups of the swarm's state."""
+
+
+def _lock_for(client: Client, options: Options) -> Lock | None:
     """Return the encryption for the backup, or None if the user asked for an unencrypted one."""
     from swarmd.base import archive
 
-    only_one(call, "passphrase-file", "no-encryption")
-    if call.given["no-encryption"]:
+    only_one(options, "passphrase-file", "no-encryption")
+    if options["no-encryption"]:
         return None
-    path = call.given["passphrase-file"]
+    path = options["passphrase-file"]
     if path:
         return archive.from_passphrase(read_secret(path))
     with only_swarmd("make backups"):  # /swarm/unlockkey would need a leader
-        key = call.client.get("/swarmd/backup/unlockkey").json().get("UnlockKey")
+        key = client.get("/swarmd/backup/unlockkey").json().get("UnlockKey")
     if not key:
         raise CliError(
             "say how to protect the backup: --passphrase-file FILE, or --no-encryption.\n"
@@ -43,22 +50,31 @@ def _lock_for(call: Call) -> Lock | None:
     return archive.from_unlock_key(key)
 
 
-def _create(call: Call) -> None:
+@backup.command()
+@click.option(
+    "--passphrase-file", default="", help="File with the passphrase in its first line ('-': stdin)."
+)
+@click.option("--no-encryption", is_flag=True, help="Write the swarm's secrets in clear.")
+@click.option("--force", "-f", is_flag=True, help="Replace FILE if it exists.")
+@click.argument("path", metavar="FILE", type=click.Path(readable=False))
+@pass_options
+@pass_client
+def create(client: Client, options: Options, path: str) -> None:
+    """Write the state of the manager asked to a file, while it runs."""
     from swarmd.base import archive
 
-    path = call.args[0]
-    if os.path.exists(path) and not call.given["force"]:
+    if os.path.exists(path) and not options["force"]:
         raise CliError(f"{path} exists; use --force to replace it")
     with _explained():
-        lock = _lock_for(call)
+        lock = _lock_for(client, options)
         with only_swarmd("make backups"):
-            data = call.client.call("POST", "/swarmd/backup").content()
+            data = client.call("POST", "/swarmd/backup").content()
         bundle = archive.unpack(data)  # check that it arrived complete
         _write(path, [data] if lock is None else archive.seal(data, lock))
     protection = "not encrypted" if lock is None else f"encrypted with the {lock.kind.value}"
-    call.say(f"Backup of swarm {bundle.manifest['ClusterID']} written to {path}, {protection}.")
+    echo(f"Backup of swarm {bundle.manifest['ClusterID']} written to {path}, {protection}.")
     if lock is None:
-        call.warn("WARNING: whoever reads this file has every secret of the swarm.")
+        warn("WARNING: whoever reads this file has every secret of the swarm.")
 
 
 def _write(path: str, pieces: Any) -> None:
@@ -98,42 +114,51 @@ def _explained() -> Any:
         raise CliError(error.message) from None
 
 
-def _read(call: Call) -> tuple[bytes, Bundle, str]:
-    """Read and decrypt the backup that the arguments name.
+def _read(options: Options, path: str) -> tuple[bytes, Bundle, str]:
+    """Read and decrypt the backup at `path`.
 
     Returns its decrypted bytes, its parsed content, and the word for how it was encrypted.
     """
     from swarmd.base import archive
 
-    path = call.args[0]
     try:
         with open(path, "rb") as file:
             data = file.read()
     except OSError as error:
         raise CliError(f"cannot read {path}: {error.strerror or error}") from None
-    only_one(call, "passphrase-file", "unlock-key-file")
+    only_one(options, "passphrase-file", "unlock-key-file")
     with _explained():
         kind = archive.kind_of(data)
         if kind is archive.Protection.PASSPHRASE:
-            if not call.given["passphrase-file"] and not call.given["unlock-key-file"]:
+            if not options["passphrase-file"] and not options["unlock-key-file"]:
                 raise CliError("the backup is encrypted: give its passphrase by --passphrase-file")
-        elif kind is archive.Protection.UNLOCK_KEY and not call.given["unlock-key-file"]:
+        elif kind is archive.Protection.UNLOCK_KEY and not options["unlock-key-file"]:
             raise CliError("the backup is encrypted: give the unlock key by --unlock-key-file")
         if kind is not archive.Protection.CLEAR:
-            data = archive.open_sealed(data, _given_lock(call))
+            data = archive.open_sealed(data, _key_from(options))
         return data, archive.unpack(data), kind.value
 
 
-def _given_lock(call: Call) -> Lock:
+def _key_from(options: Options) -> Lock:
     from swarmd.base import archive
 
-    if call.given["unlock-key-file"]:
-        return archive.from_unlock_key(read_secret(call.given["unlock-key-file"]))
-    return archive.from_passphrase(read_secret(call.given["passphrase-file"]))
+    if options["unlock-key-file"]:
+        return archive.from_unlock_key(read_secret(options["unlock-key-file"]))
+    return archive.from_passphrase(read_secret(options["passphrase-file"]))
 
 
-def _verify(call: Call) -> None:
-    _, bundle, protection = _read(call)
+@backup.command()
+@click.option(
+    "--passphrase-file", default="", help="File with the passphrase in its first line ('-': stdin)."
+)
+@click.option(
+    "--unlock-key-file", default="", help="File with the unlock key, if that was used ('-': stdin)."
+)
+@click.argument("path", metavar="FILE", type=click.Path(readable=False))
+@pass_options
+def verify(options: Options, path: str) -> None:
+    """Check that a backup is whole and can be opened; needs no daemon."""
+    _, bundle, protection = _read(options, path)
     facts = bundle.manifest
     counts = facts.get("Objects") or {}
     objects = ", ".join(f"{count} {kind}" for kind, count in counts.items() if count)
@@ -149,55 +174,31 @@ def _verify(call: Call) -> None:
         ("Objects", objects),
         ("Made by", f"swarmd {facts.get('SwarmdVersion', '')}"),
     ):
-        call.say(f"{label + ':':<12} {value}")
-    call.say("The backup is whole.")
+        echo(f"{label + ':':<12} {value}")
+    echo("The backup is whole.")
 
 
-def _restore(call: Call) -> None:
-    data, bundle, _ = _read(call)
+@backup.command()
+@address_options
+@click.option(
+    "--passphrase-file", default="", help="File with the passphrase in its first line ('-': stdin)."
+)
+@click.option(
+    "--unlock-key-file", default="", help="File with the unlock key, if that was used ('-': stdin)."
+)
+@click.argument("path", metavar="FILE", type=click.Path(readable=False))
+@pass_options
+@pass_client
+def restore(client: Client, options: Options, path: str) -> None:
+    """Begin anew on this node with the state in a backup."""
+    data, bundle, _ = _read(options, path)
     names = {"listen-addr": "listenAddr", "advertise-addr": "advertiseAddr"}
     names["data-path-addr"] = "dataPathAddr"
-    query = {names[flag]: str(call.given[flag]) for flag in names if flag in call.given.changed}
+    query = {names[flag]: str(options[flag]) for flag in names if flag in options.changed}
     with only_swarmd("restore backups"):
-        node_id = call.client.upload("/swarmd/backup/restore", data, query).json()
-    call.say(f"Swarm {bundle.manifest['ClusterID']} restored: node {node_id} is its only manager.")
-    call.say(
+        node_id = client.upload("/swarmd/backup/restore", data, query).json()
+    echo(f"Swarm {bundle.manifest['ClusterID']} restored: node {node_id} is its only manager.")
+    echo(
         "Keep the managers it had before off the network. Workers that know none of this\n"
         "node's addresses, and all other managers, have to leave and join again."
     )
-
-
-_PASSPHRASE = Flag(
-    "passphrase-file", STRING, "File with the passphrase in its first line ('-': stdin)", value=""
-)
-_UNLOCK_KEY = Flag(
-    "unlock-key-file", STRING, "File with the unlock key, if that was used ('-': stdin)", value=""
-)
-CREATE = Command(
-    "create",
-    "[OPTIONS] FILE",
-    "Write the state of the manager asked to a file, while it runs",
-    _create,
-    flags=(
-        _PASSPHRASE,
-        Flag("no-encryption", BOOL, "Write the swarm's secrets in clear", value=False),
-        Flag("force", BOOL, "Replace FILE if it exists", short="f", value=False),
-    ),
-    arity=ONE,
-)
-VERIFY = Command(
-    "verify",
-    "[OPTIONS] FILE",
-    "Check that a backup is whole and can be opened; needs no daemon",
-    _verify,
-    flags=(_PASSPHRASE, _UNLOCK_KEY),
-    arity=ONE,
-)
-RESTORE = Command(
-    "restore",
-    "[OPTIONS] FILE",
-    "Begin anew on this node with the state in a backup",
-    _restore,
-    flags=(*addresses(), _PASSPHRASE, _UNLOCK_KEY),
-    arity=ONE,
-)

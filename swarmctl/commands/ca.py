@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import hashlib
+import sys
 import time
 from typing import Any
 
-from swarmctl.command import Call, Command
-from swarmctl.commands.joining import update_swarm
+import click
+
+from swarmctl.clickext import Command
+from swarmctl.client import Client
+from swarmctl.commands.swarm import merge_ca, update_swarm
 from swarmctl.errors import CliError
-from swarmctl.flags import Flag
-from swarmctl.kinds import BOOL, PEM_FILE
-from swarmctl.options import CA_FLAGS, merge_ca, quiet
+from swarmctl.options import Options, ca_options, pass_client, pass_options
+from swarmctl.output import echo
+from swarmctl.paramtypes import PEM_FILE
 from swarmctl.progress import ProgressLines
 
 POLL_SECONDS = 0.2
@@ -22,59 +26,84 @@ _DIGEST, _CERTS, _ROOTS = (
 )
 
 
-def _ca(call: Call) -> None:
-    given = call.given
-    swarm = call.client.get("/swarm").json()
-    if not given["rotate"]:
+@click.command(cls=Command)
+@ca_options
+@click.option(
+    "--ca-cert",
+    type=PEM_FILE,
+    help="Path to the PEM-formatted root CA certificate to use for the new cluster.",
+)
+@click.option(
+    "--ca-key",
+    type=PEM_FILE,
+    help="Path to the PEM-formatted root CA key to use for the new cluster.",
+)
+@click.option(
+    "--detach",
+    "-d",
+    is_flag=True,
+    help="Exit immediately instead of waiting for the root rotation to converge.",
+)
+@click.option("--quiet", "-q", is_flag=True, help="Suppress progress output.")
+@click.option(
+    "--rotate",
+    is_flag=True,
+    help="Rotate the swarm CA - if no certificate or key are provided, new ones will be generated.",
+)
+@pass_options
+@pass_client
+def ca(client: Client, options: Options) -> None:
+    """Display and rotate the root CA."""
+    swarm = client.get("/swarm").json()
+    if not options["rotate"]:
         for flag in ("ca-cert", "ca-key", "cert-expiry", "external-ca"):
-            if flag in given.changed:
+            if flag in options.changed:
                 raise CliError(f"`--{flag}` flag requires the `--rotate` flag to update the CA")
-        _show_root(call, swarm)
+        _show_root(swarm)
         return
-    _check(call)
+    _check(options)
     spec = swarm["Spec"]
-    cert, key = given["ca-cert"], given["ca-key"]
-    merge_ca(spec, given, cert)
+    cert, key = options["ca-cert"], options["ca-key"]
+    merge_ca(spec, options, cert)
     for field, value in (("SigningCACert", cert), ("SigningCAKey", key)):
         spec["CAConfig"].pop(field, None)
         if value:
             spec["CAConfig"][field] = value
     if not cert and not key:
         spec["CAConfig"]["ForceRotate"] = spec["CAConfig"].get("ForceRotate", 0) + 1
-    update_swarm(call, swarm)
-    if given["detach"]:
+    update_swarm(client, swarm)
+    if options["detach"]:
         return
-    progress = None if given["quiet"] else ProgressLines(call.out)
-    if not watch(call, progress):
+    progress = None if options["quiet"] else ProgressLines(sys.stdout)
+    if not watch(client, progress):
         return
-    if not given["quiet"]:
-        _show_root(call, call.client.get("/swarm").json())
+    if not options["quiet"]:
+        _show_root(client.get("/swarm").json())
 
 
-def _check(call: Call) -> None:
-    given = call.given
-    external = bool(given["external-ca"])
-    if external and "ca-cert" not in given.changed:
+def _check(options: Options) -> None:
+    external = bool(options["external-ca"])
+    if external and "ca-cert" not in options.changed:
         raise CliError(
             "rotating to an external CA requires the `--ca-cert` flag to specify the external "
             "CA's cert - to add an external CA with the current root CA certificate, use the "
             "`update` command instead"
         )
-    if "ca-cert" in given.changed and not external and "ca-key" not in given.changed:
+    if "ca-cert" in options.changed and not external and "ca-key" not in options.changed:
         raise CliError(
             "the --ca-cert flag requires that a --ca-key flag and/or --external-ca flag be "
             "provided as well"
         )
 
 
-def _show_root(call: Call, swarm: dict[str, Any]) -> None:
+def _show_root(swarm: dict[str, Any]) -> None:
     root = str((swarm.get("TLSInfo") or {}).get("TrustRoot") or "")
     if not root:
         raise CliError("No CA information available")
-    call.say(root.strip())
+    echo(root.strip())
 
 
-def watch(call: Call, progress: ProgressLines | None) -> bool:
+def watch(client: Client, progress: ProgressLines | None) -> bool:
     """Wait until every node trusts the new root CA and has a certificate from it.
 
     Shows the `progress`. Returns False if the user interrupted the wait.
@@ -86,10 +115,10 @@ def watch(call: Call, progress: ProgressLines | None) -> bool:
     done = False
     try:
         while True:
-            swarm = call.client.get("/swarm").json()
+            swarm = client.get("/swarm").json()
             if done:
                 return True
-            done = _report(swarm, call.client.get("/nodes").json(), progress)
+            done = _report(swarm, client.get("/nodes").json(), progress)
             time.sleep(POLL_SECONDS)
     except KeyboardInterrupt:
         if progress is not None and not done:
@@ -114,41 +143,3 @@ def _report(
         progress.line(_CERTS, "", certs, total, "nodes")
         progress.line(_ROOTS, " ", roots if over else 0, total, "nodes")
     return over and roots == total
-
-
-CA = Command(
-    "ca",
-    "[OPTIONS]",
-    "Display and rotate the root CA",
-    _ca,
-    flags=(
-        *CA_FLAGS,
-        Flag(
-            "ca-cert",
-            PEM_FILE,
-            "Path to the PEM-formatted root CA certificate to use for the new cluster",
-            value="",
-        ),
-        Flag(
-            "ca-key",
-            PEM_FILE,
-            "Path to the PEM-formatted root CA key to use for the new cluster",
-            value="",
-        ),
-        Flag(
-            "detach",
-            BOOL,
-            "Exit immediately instead of waiting for the root rotation to converge",
-            short="d",
-            value=False,
-        ),
-        quiet("Suppress progress output"),
-        Flag(
-            "rotate",
-            BOOL,
-            "Rotate the swarm CA - if no certificate or key are provided, "
-            "new ones will be generated",
-            value=False,
-        ),
-    ),
-)

@@ -2,40 +2,44 @@
 
 from __future__ import annotations
 
+import time
 from datetime import datetime, tzinfo
 from typing import Any
 
-from swarmctl.clock import wall_seconds
-from swarmctl.command import Call, Command
+import click
+
+from swarmctl.clickext import Command
+from swarmctl.client import Client
 from swarmctl.errors import CliError
-from swarmctl.flags import Flag
-from swarmctl.human import printable
-from swarmctl.kinds import STRING
-from swarmctl.options import INSPECT_FORMAT_HELP, filter_query, filtered, formatted
-from swarmctl.output import FUNCTIONS, format_status
-from swarmctl.shapes import EVENT, typed
+from swarmctl.humanize import printable
+from swarmctl.options import Filters, filter_option, filter_query, format_option, pass_client
+from swarmctl.output import FUNCTIONS, TEMPLATE_EXIT_CODE
+from swarmctl.schemas import EVENT, typed
 from swarmd.base.go.durations import SECOND, parse_duration
 from swarmd.base.go.strconv import quote
 from swarmd.base.go.template import Template, TemplateError
 from swarmd.base.go.times import parse_time, show_local_time
 
 
-def _events(call: Call) -> None:
-    form = call.given["format"]
+@click.command(cls=Command)
+@filter_option()
+@format_option()
+@click.option("--since", default="", help="Show all events created since timestamp.")
+@click.option("--until", default="", help="Stream events until this timestamp.")
+@pass_client
+def events(client: Client, filters: Filters, output_format: str, since: str, until: str) -> None:
+    """Get real time events from the server."""
+    form = output_format
     template = _template("{{json .}}" if form == "json" else form) if form else None
-    entries = list(call.given["filter"])
+    entries = list(filter(None, filters))
     if not any(key == "scope" for key, _ in entries):
         entries.append(("scope", "swarm"))
     query = dict(filter_query(entries) or {})
-    for name in ("since", "until"):
-        if call.given[name]:
-            query[name] = timestamp(call.given[name], wall_seconds())
-    try:
-        for event in call.client.get("/events", query).objects():
-            call.out.write(_line(event, template) + "\n")
-            call.out.flush()
-    except KeyboardInterrupt:
-        raise CliError(status=130) from None
+    for name, text in (("since", since), ("until", until)):
+        if text:
+            query[name] = parse_since(text, time.time())
+    for event in client.get("/events", query).objects():
+        print(_line(event, template), flush=True)
 
 
 def _template(form: str) -> Template:
@@ -44,7 +48,7 @@ def _template(form: str) -> Template:
         template = Template("", form, FUNCTIONS)
         template.run(typed({}, EVENT))
     except TemplateError as error:
-        raise CliError(f"Error parsing format: {error}", format_status) from None
+        raise CliError(f"Error parsing format: {error}", TEMPLATE_EXIT_CODE) from None
     return template
 
 
@@ -63,8 +67,12 @@ def _line(event: dict[str, Any], template: Template | None) -> str:
     return printable(f"{show_local_time(nanos)} {line}" if nanos else line, keep="")
 
 
-def timestamp(text: str, now: float) -> str:
-    """Return the API's value for `--since`, from a duration, a date or seconds."""
+def parse_since(text: str, now: float) -> str:
+    """Convert `10m`, an RFC 3339 date or Unix seconds to the API's "SECONDS[.NANOS]".
+
+    `now` is seconds since the epoch. Raises `CliError` for any other text.
+    Follows `docker events --since`.
+    """
     try:
         if text != "0":
             return str(int(now - parse_duration(text) / SECOND))
@@ -86,18 +94,4 @@ def timestamp(text: str, now: float) -> str:
 
 
 def _local() -> tzinfo | None:
-    return datetime.fromtimestamp(wall_seconds()).astimezone().tzinfo
-
-
-EVENTS = Command(
-    "events",
-    "[OPTIONS]",
-    "Get real time events from the server",
-    _events,
-    flags=(
-        filtered(),
-        formatted(INSPECT_FORMAT_HELP),
-        Flag("since", STRING, "Show all events created since timestamp", value=""),
-        Flag("until", STRING, "Stream events until this timestamp", value=""),
-    ),
-)
+    return datetime.fromtimestamp(time.time()).astimezone().tzinfo

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from swarmctl import __version__, shapes
-from swarmctl.clock import wall_seconds
-from swarmctl.command import Call, Command
-from swarmctl.commands.joining import permanent_tokens
-from swarmctl.commands.tokenage import reminders
-from swarmctl.connect import DEFAULT_API_VERSION
+import click
+
+from swarmctl import __version__, schemas
+from swarmctl.clickext import Command
+from swarmctl.client import DEFAULT_API_VERSION, Client
+from swarmctl.commands.swarm import permanent_tokens
+from swarmctl.commands.token_rotation import reminders
 from swarmctl.errors import CliError, ConnectError
-from swarmctl.options import INSPECT_FORMAT_HELP, formatted
-from swarmctl.output import format_status, parse, print_typed
+from swarmctl.options import format_option, pass_client
+from swarmctl.output import TEMPLATE_EXIT_CODE, echo, parse, print_typed, warn
 from swarmd.base.go.durations import SECOND
 from swarmd.base.go.units import age_text, size_text
 
@@ -30,74 +32,80 @@ _NO_SWARM = {
 }
 
 
-def _info(call: Call) -> None:
-    form = call.given["format"]
+@click.command(cls=Command)
+@format_option("-f")
+@pass_client
+def info(client: Client, output_format: str) -> None:
+    """Display system-wide information."""
+    form = output_format
     if form:
-        _by_template(call, form)
+        _by_template(client, form)
         return
-    context = call.client.endpoint.context
-    call.say("Client:")
-    call.say(f" Version:    {__version__}")
-    call.say(f" Context:    {context}")
-    call.say(f" Debug Mode: {_word(call.debug)}")
-    call.say()
-    call.say("Server:")
+    context = client.endpoint.context
+    echo("Client:")
+    echo(f" Version:    {__version__}")
+    echo(f" Context:    {context}")
+    echo(f" Debug Mode: {_word(_debug())}")
+    echo()
+    echo("Server:")
     try:
-        info = call.client.get("/info").json()
+        info = client.get("/info").json()
     except ConnectError:
         raise
     except CliError as error:
-        call.out.flush()
-        call.warn("ERROR:", error.message)
+        warn("ERROR:", error.message)
         raise CliError("errors pretty printing info") from None
     lines, tokens = _server(info), list[str]()
-    if (info.get("Swarm") or {}).get("Managers") and _is_swarmd(call):
-        lines, tokens = with_quorum(lines, _unreachable(call)), _token_warnings(call, info)
+    if (info.get("Swarm") or {}).get("Managers") and _is_swarmd(client):
+        lines, tokens = with_quorum(lines, _unreachable(client)), _token_warnings(client, info)
     for line in lines:
-        call.say(line)
-    call.say()
-    call.out.flush()
+        echo(line)
+    echo()
     for warning in info.get("Warnings") or ():
-        call.warn(warning)
+        warn(warning)
     for warning in tokens:
-        call.warn(f"WARNING: {warning}")
+        warn(f"WARNING: {warning}")
 
 
-def _token_warnings(call: Call, info: Info) -> list[str]:
+def _debug() -> bool:
+    return bool(click.get_current_context().find_root().params["debug"])
+
+
+def _token_warnings(client: Client, info: Info) -> list[str]:
     """Return warnings about join tokens.
 
     They say why nodes cannot join now with tokens from `token create`, and which permanent tokens
     should be replaced.
     """
     try:
-        answer = call.client.get("/swarmd/tokens").json()
+        response = client.get("/swarmd/tokens").json()
     except CliError:
         return []
-    warnings = list(answer["Warnings"]) if answer["Tokens"] else []
+    warnings = list(response["Warnings"]) if response["Tokens"] else []
     cluster = info["Swarm"].get("Cluster") or {}
     if permanent_tokens(cluster) != "deny":
         labels = cluster.get("Spec", {}).get("Labels") or {}
-        warnings += reminders(labels, answer.get("PermanentSince") or {}, wall_seconds())
+        warnings += reminders(labels, response.get("PermanentSince") or {}, time.time())
     return warnings
 
 
-def _is_swarmd(call: Call) -> bool:
+def _is_swarmd(client: Client) -> bool:
     """Whether the daemon is swarmd.
 
     The answers of a stock engine are shown as docker shows them.
     """
     try:
-        components = call.client.get("/version").json().get("Components")
+        components = client.get("/version").json().get("Components")
     except CliError:
         return False
     return any(component.get("Name") == "swarmd" for component in components or ())
 
 
-def _unreachable(call: Call) -> int:
+def _unreachable(client: Client) -> int:
     """Return how many managers the leader cannot reach now; 0 if unknown."""
     query = {"filters": json.dumps({"role": ["manager"]})}
     try:
-        nodes = call.client.get("/nodes", query).json()
+        nodes = client.get("/nodes", query).json()
     except CliError:
         return 0
     known = [node["ManagerStatus"] for node in nodes if node.get("ManagerStatus")]
@@ -137,29 +145,29 @@ def quorum_margin(managers: int, unreachable: int = 0) -> str:
     return text
 
 
-def _by_template(call: Call, form: str) -> None:
-    client = {
-        "Debug": call.debug,
+def _by_template(client: Client, form: str) -> None:
+    client_info = {
+        "Debug": _debug(),
         "Version": __version__,
         "DefaultAPIVersion": DEFAULT_API_VERSION,
-        "Context": call.client.endpoint.context,
+        "Context": client.endpoint.context,
         "Plugins": [],
         "Warnings": None,
     }
     try:
         template = parse("{{json .}}" if form == "json" else form)
     except CliError as error:
-        raise CliError(error.message, format_status) from None
+        raise CliError(error.message, TEMPLATE_EXIT_CODE) from None
     info: dict[str, Any] = {"Swarm": _NO_SWARM}
     trouble: ConnectError | None = None
     try:
-        info = dict(call.client.get("/info").json())
+        info = dict(client.get("/info").json())
     except ConnectError as error:
         trouble = error
     except CliError as error:
-        call.warn(error.message)
+        warn(error.message)
         info["ServerErrors"] = [error.message]
-    print_typed(template, shapes.typed({**info, "ClientInfo": client}, shapes.INFO), call.out)
+    print_typed(template, schemas.typed({**info, "ClientInfo": client_info}, schemas.INFO))
     if trouble is not None:
         raise trouble
 
@@ -343,12 +351,3 @@ def _settings(info: Info) -> Iterator[str]:
         yield " Default Address Pools:"
         for pool in info["DefaultAddressPools"]:
             yield f"   Base: {pool.get('Base', '')}, Size: {pool.get('Size', 0)}"
-
-
-INFO = Command(
-    "info",
-    "[OPTIONS]",
-    "Display system-wide information",
-    _info,
-    flags=(formatted(INSPECT_FORMAT_HELP, "f"),),
-)

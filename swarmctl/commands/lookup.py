@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
+from urllib.parse import quote
 
-from swarmctl.command import Call
-from swarmctl.connect import Client
-from swarmctl.errors import CliError, joined
+from swarmctl.client import Client
+from swarmctl.errors import CliError, raise_all
+from swarmctl.output import echo
 
 
 def path_of(kind: str, id: str) -> str:
@@ -14,8 +16,6 @@ def path_of(kind: str, id: str) -> str:
 
     Raises CliError for an empty id, because that would be the path of the whole list.
     """
-    from urllib.parse import quote
-
     if not id.strip():
         raise CliError(f"invalid {kind} name or ID: value is empty")
     return f"/{kind}s/{quote(id.strip(), safe='/:@!$&()*+,;=')}"
@@ -37,19 +37,28 @@ def own_node(client: Client, reference: str) -> str:
     return node_id
 
 
-def remove_each(call: Call, kind: str, query: dict[str, str] | None = None) -> None:
-    """Remove the objects of one `kind` that the arguments name, and print each name.
+def remove_each(
+    client: Client, kind: str, references: Sequence[str], query: dict[str, str] | None = None
+) -> None:
+    """Remove the objects of one `kind` that `references` name, and print each name.
 
     An error does not stop the rest. All errors are raised together at the end.
     """
     errors = []
-    for reference in call.args:
+    for reference in references:
         try:
-            call.client.delete(path_of(kind, reference), query)
-            call.say(reference)
+            client.delete(path_of(kind, reference), query)
+            echo(reference)
         except CliError as error:
             errors.append(error)
-    joined(errors)
+    raise_all(errors)
+
+
+def fetch_service(client: Client, reference: str) -> dict[str, Any]:
+    """Return a service as the user specified it, without defaults filled in."""
+    query = {"insertDefaults": "false"}
+    found: dict[str, Any] = client.get(path_of("service", reference), query).json()
+    return found
 
 
 def node_names(client: Client) -> list[str]:

@@ -4,18 +4,32 @@ from __future__ import annotations
 
 import json
 import sys
+from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Any
 
-from swarmctl.command import ONE, SOME, Call, Command
+import click
+
+from swarmctl.clickext import Group
+from swarmctl.client import Client
 from swarmctl.commands.lookup import network_names, path_of
+from swarmctl.commands.peers import peers
 from swarmctl.errors import ApiError, CliError
-from swarmctl.flags import Flag, Given
-from swarmctl.human import natural_key, short_id
-from swarmctl.kinds import BOOL, FILTER, LABELS, MAP, STRING, STRINGS, pairs
-from swarmctl.options import INSPECT_FORMAT_HELP, filter_query, filtered, formatted, quiet
-from swarmctl.output import Listing, inspect, stdin_text
-from swarmctl.shapes import NETWORK, typed
+from swarmctl.humanize import natural_key, short_id
+from swarmctl.options import (
+    Filters,
+    Options,
+    complete_from,
+    filter_option,
+    filter_query,
+    format_option,
+    list_format_option,
+    pass_client,
+    pass_options,
+)
+from swarmctl.output import Listing, echo, print_objects, stdin_text, warn
+from swarmctl.paramtypes import CSV, FILTER, KEY_VALUE, LABEL, pairs
+from swarmctl.schemas import NETWORK, typed
 from swarmd.base.go.template import Struct, TemplateMethod
 from swarmd.base.go.times import ZERO_TIME, show_time_string
 
@@ -43,11 +57,23 @@ _INGRESS_WARNING = (
 _PRUNE_WARNING = "WARNING! This will remove all custom networks not used by at least one container."
 
 
-def _ls(call: Call) -> None:
-    networks = call.client.get("/networks", filter_query(call.given["filter"])).json()
+@click.group(cls=Group)
+def network() -> None:
+    """Manage networks."""
+
+
+@network.command(aliases=["list"])
+@filter_option('Provide filter values (e.g. "driver=bridge").')
+@list_format_option
+@click.option("--no-trunc", is_flag=True, help="Do not truncate the output.")
+@click.option("--quiet", "-q", is_flag=True, help="Only display network IDs.")
+@pass_client
+def ls(client: Client, filters: Filters, output_format: str, no_trunc: bool, quiet: bool) -> None:
+    """List networks."""
+    networks = client.get("/networks", filter_query(filters)).json()
     networks.sort(key=lambda network: natural_key(network.get("Name", "")))
-    rows = [_row(network, call.given["no-trunc"]) for network in networks]
-    _LISTING.print(rows, call.given["format"], call.given["quiet"], call.out)
+    rows = [_row(network, no_trunc) for network in networks]
+    _LISTING.print(rows, output_format, quiet)
 
 
 def _row(network: dict[str, Any], whole: bool) -> Struct:
@@ -70,38 +96,93 @@ def _row(network: dict[str, Any], whole: bool) -> Struct:
     )
 
 
-def _inspect(call: Call) -> None:
-    query = {"verbose": "true"} if call.given["verbose"] else None
+@network.command()
+@format_option("-f")
+@click.option("--verbose", "-v", is_flag=True, help="Verbose output for diagnostics.")
+@click.argument(
+    "references",
+    nargs=-1,
+    required=True,
+    metavar="NETWORK...",
+    shell_complete=complete_from(network_names),
+)
+@pass_client
+def inspect(client: Client, references: Sequence[str], output_format: str, verbose: bool) -> None:
+    """Display detailed information on one or more networks."""
+    query = {"verbose": "true"} if verbose else None
 
     def fetch(reference: str) -> tuple[Struct, str]:
-        raw = call.client.get(path_of("network", reference), query).text()
+        raw = client.get(path_of("network", reference), query).text()
         return typed(json.loads(raw), NETWORK), raw
 
-    inspect(call.args, call.given["format"], fetch, call.out)
+    print_objects(references, output_format, fetch)
 
 
-def _create(call: Call) -> None:
-    given = call.given
+@network.command()
+@click.option("--attachable", is_flag=True, help="Enable manual container attachment.")
+@click.option(
+    "--aux-address",
+    type=KEY_VALUE,
+    multiple=True,
+    help="Auxiliary IPv4 or IPv6 addresses used by Network driver.",
+)
+@click.option("--config-from", default="", help="The network from which to copy the configuration.")
+@click.option("--config-only", is_flag=True, help="Create a configuration only network.")
+@click.option(
+    "--driver", "-d", default="bridge", show_default=True, help="Driver to manage the Network."
+)
+@click.option(
+    "--gateway", type=CSV, multiple=True, help="IPv4 or IPv6 Gateway for the master subnet."
+)
+@click.option("--ingress", is_flag=True, help="Create swarm routing-mesh network.")
+@click.option("--internal", is_flag=True, help="Restrict external access to the network.")
+@click.option("--ip-range", type=CSV, multiple=True, help="Allocate container ip from a sub-range.")
+@click.option(
+    "--ipam-driver", default="default", show_default=True, help="IP Address Management Driver."
+)
+@click.option("--ipam-opt", type=KEY_VALUE, multiple=True, help="Set IPAM driver specific options.")
+@click.option(
+    "--ipv4",
+    is_flag=True,
+    default=True,
+    show_default="true",
+    help="Enable or disable IPv4 address assignment.",
+)
+@click.option("--ipv6", is_flag=True, help="Enable or disable IPv6 address assignment.")
+@click.option("--label", type=LABEL, multiple=True, help="Set metadata on a network.")
+@click.option("--opt", "-o", type=KEY_VALUE, multiple=True, help="Set driver specific options.")
+@click.option("--scope", default="", help="Control the network's scope.")
+@click.option(
+    "--subnet",
+    type=CSV,
+    multiple=True,
+    help="Subnet in CIDR format that represents a network segment.",
+)
+@click.argument("name", metavar="NETWORK")
+@pass_options
+@pass_client
+def create(client: Client, options: Options, name: str) -> None:
+    """Create a network."""
     request: dict[str, Any] = {
-        "Driver": given["driver"],
-        "Scope": given["scope"],
-        "IPAM": ipam(given),
-        "Internal": given["internal"],
-        "Attachable": given["attachable"],
-        "Ingress": given["ingress"],
-        "ConfigOnly": given["config-only"],
-        "ConfigFrom": {"Network": given["config-from"]} if given["config-from"] else None,
-        "Options": pairs(given["opt"]),
-        "Labels": pairs(given["label"]),
-        "Name": call.args[0],
+        "Driver": options["driver"],
+        "Scope": options["scope"],
+        "IPAM": ipam(options),
+        "Internal": options["internal"],
+        "Attachable": options["attachable"],
+        "Ingress": options["ingress"],
+        "ConfigOnly": options["config-only"],
+        "ConfigFrom": {"Network": options["config-from"]} if options["config-from"] else None,
+        "Options": pairs(options["opt"]),
+        "Labels": pairs(options["label"]),
+        "Name": name,
     }
     for flag, field in (("ipv4", "EnableIPv4"), ("ipv6", "EnableIPv6")):
-        if flag in given.changed:
-            request[field] = given[flag]
-    if not call.client.speaks(1, 44):
+        if flag in options.changed:
+            request[field] = options[flag]
+    if not client.speaks(1, 44):
         request["CheckDuplicate"] = True  # later daemons check it always
-    reply = call.client.post("/networks/create", request).json()
-    call.say(reply.get("Id", ""))
+    response = client.post("/networks/create", request).json()
+    echo(response.get("Id", ""))
 
 
 _Network = IPv4Network | IPv6Network
@@ -134,13 +215,13 @@ def _contains(subnet: str, text: str) -> bool:
     return address is not None and address.version == network.version and address in network
 
 
-def ipam(given: Given) -> dict[str, Any]:
+def ipam(options: Options) -> dict[str, Any]:
     """Return the network's IPAM settings: ranges, gateways and aux addresses by subnet.
 
     An invalid subnet is refused here only if a range or address has to be matched with it.
     Otherwise the daemon refuses it with its own text.
     """
-    subnets, ranges, gateways = given["subnet"], given["ip-range"], given["gateway"]
+    subnets, ranges, gateways = options["subnet"], options["ip-range"], options["gateway"]
     if len(subnets) < len(ranges) or len(subnets) < len(gateways):
         raise CliError("every ip-range or gateway must have a corresponding subnet")
     configs: dict[str, dict[str, Any]] = {}
@@ -154,15 +235,15 @@ def ipam(given: Given) -> dict[str, Any]:
         _place(configs, "IPRange", "range", "ranges", text)
     for text in gateways:
         _place(configs, "Gateway", "gateway", "gateways", text)
-    for key, text in sorted(pairs(given["aux-address"]).items()):
+    for key, text in sorted(pairs(options["aux-address"]).items()):
         homes = [config for subnet, config in configs.items() if _contains(subnet, text)]
         if not homes:
             raise CliError(f"no matching subnet for aux-address {text}")
         for config in homes:
             config.setdefault("AuxiliaryAddresses", {})[key] = text
     return {
-        "Driver": given["ipam-driver"],
-        "Options": pairs(given["ipam-opt"]),
+        "Driver": options["ipam-driver"],
+        "Options": pairs(options["ipam-opt"]),
         "Config": list(configs.values()),
     }
 
@@ -183,143 +264,67 @@ def _place(
         config[field] = text
 
 
-def _rm(call: Call) -> None:
+@network.command(aliases=["remove"])
+@click.option("--force", "-f", is_flag=True, help="Do not error if the network does not exist.")
+@click.argument(
+    "references",
+    nargs=-1,
+    required=True,
+    metavar="NETWORK...",
+    shell_complete=complete_from(network_names),
+)
+@pass_client
+def rm(client: Client, references: Sequence[str], force: bool) -> None:
+    """Remove one or more networks."""
     failed = False
-    for name in call.args:
+    for name in references:
         path = path_of("network", name)
-        if _is_ingress(call, path) and not _confirmed(call, _INGRESS_WARNING):
+        if _is_ingress(client, path) and not _confirmed(_INGRESS_WARNING):
             continue
         try:
-            call.client.delete(path)
+            client.delete(path)
         except CliError as error:
             missing = isinstance(error, ApiError) and error.code == 404
-            if not (missing and call.given["force"]):
-                call.warn(error.message)
+            if not (missing and force):
+                warn(error.message)
                 failed = True
             continue
-        call.say(name)
+        echo(name)
     if failed:
-        call.out.flush()
         raise CliError("exit status 1")
 
 
-def _is_ingress(call: Call, path: str) -> bool:
+def _is_ingress(client: Client, path: str) -> bool:
     try:
-        return bool(call.client.get(path).json().get("Ingress"))
+        return bool(client.get(path).json().get("Ingress"))
     except ApiError:
         return False
 
 
-def _prune(call: Call) -> None:
-    if not call.given["force"] and not _confirmed(call, _PRUNE_WARNING):
+@network.command()
+@click.option(
+    "--filter",
+    "filters",
+    type=FILTER,
+    multiple=True,
+    help='Provide filter values (e.g. "until=<timestamp>").',
+)
+@click.option("--force", "-f", is_flag=True, help="Do not prompt for confirmation.")
+@pass_client
+def prune(client: Client, filters: Filters, force: bool) -> None:
+    """Remove all unused networks."""
+    if not force and not _confirmed(_PRUNE_WARNING):
         return
-    query = filter_query(call.given["filter"])
-    names = call.client.post("/networks/prune", query=query).json().get("NetworksDeleted")
+    query = filter_query(filters)
+    names = client.post("/networks/prune", query=query).json().get("NetworksDeleted")
     if names:
-        call.say("\n".join(["Deleted Networks:", *names, ""]))
+        echo("\n".join(["Deleted Networks:", *names, ""]))
 
 
-def _confirmed(call: Call, warning: str) -> bool:
-    call.out.write(f"{warning}\nAre you sure you want to continue? [y/N] ")
-    call.out.flush()
+def _confirmed(warning: str) -> bool:
+    sys.stdout.write(f"{warning}\nAre you sure you want to continue? [y/N] ")
+    sys.stdout.flush()
     return stdin_text().lower() == "y" if sys.stdin else False
 
 
-def _switch(name: str, help: str, short: str = "") -> Flag:
-    return Flag(name, BOOL, help, short=short, value=False)
-
-
-LS = Command(
-    "ls",
-    "[OPTIONS]",
-    "List networks",
-    _ls,
-    flags=(
-        filtered('Provide filter values (e.g. "driver=bridge")'),
-        formatted(),
-        _switch("no-trunc", "Do not truncate the output"),
-        quiet("Only display network IDs"),
-    ),
-    aliases=("list",),
-)
-INSPECT = Command(
-    "inspect",
-    "[OPTIONS] NETWORK [NETWORK...]",
-    "Display detailed information on one or more networks",
-    _inspect,
-    flags=(
-        formatted(INSPECT_FORMAT_HELP, "f"),
-        _switch("verbose", "Verbose output for diagnostics", "v"),
-    ),
-    arity=SOME,
-    complete=network_names,
-)
-CREATE = Command(
-    "create",
-    "[OPTIONS] NETWORK",
-    "Create a network",
-    _create,
-    flags=(
-        _switch("attachable", "Enable manual container attachment"),
-        Flag(
-            "aux-address",
-            MAP,
-            "Auxiliary IPv4 or IPv6 addresses used by Network driver",
-            default="map[]",
-        ),
-        Flag(
-            "config-from",
-            STRING,
-            "The network from which to copy the configuration",
-            value="",
-        ),
-        _switch("config-only", "Create a configuration only network"),
-        Flag(
-            "driver",
-            STRING,
-            "Driver to manage the Network",
-            short="d",
-            default="bridge",
-            value="bridge",
-        ),
-        Flag("gateway", STRINGS, "IPv4 or IPv6 Gateway for the master subnet"),
-        _switch("ingress", "Create swarm routing-mesh network"),
-        _switch("internal", "Restrict external access to the network"),
-        Flag("ip-range", STRINGS, "Allocate container ip from a sub-range"),
-        Flag(
-            "ipam-driver",
-            STRING,
-            "IP Address Management Driver",
-            default="default",
-            value="default",
-        ),
-        Flag("ipam-opt", MAP, "Set IPAM driver specific options", default="map[]"),
-        Flag("ipv4", BOOL, "Enable or disable IPv4 address assignment", default="true", value=True),
-        _switch("ipv6", "Enable or disable IPv6 address assignment"),
-        Flag("label", LABELS, "Set metadata on a network"),
-        Flag("opt", MAP, "Set driver specific options", short="o", default="map[]"),
-        Flag("scope", STRING, "Control the network's scope", value=""),
-        Flag("subnet", STRINGS, "Subnet in CIDR format that represents a network segment"),
-    ),
-    arity=ONE,
-)
-RM = Command(
-    "rm",
-    "NETWORK [NETWORK...]",
-    "Remove one or more networks",
-    _rm,
-    flags=(_switch("force", "Do not error if the network does not exist", "f"),),
-    arity=SOME,
-    aliases=("remove",),
-    complete=network_names,
-)
-PRUNE = Command(
-    "prune",
-    "[OPTIONS]",
-    "Remove all unused networks",
-    _prune,
-    flags=(
-        Flag("filter", FILTER, 'Provide filter values (e.g. "until=<timestamp>")'),
-        _switch("force", "Do not prompt for confirmation", "f"),
-    ),
-)
+network.add_command(peers)

@@ -1,28 +1,36 @@
-"""Nodes: ls, inspect, update, promote, demote, rm."""
+"""Nodes: ls, ps, inspect, update, promote, demote, rm."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from swarmctl.command import ONE, SOME, Call, Command
-from swarmctl.commands.inspecting import inspect_command
+import click
+
+from swarmctl.clickext import Group
+from swarmctl.client import Client
+from swarmctl.commands.inspect import inspect_command
 from swarmctl.commands.lookup import node_names, node_path, own_node, remove_each
-from swarmctl.commands.pretty import pretty_node
-from swarmctl.errors import CliError
-from swarmctl.flags import Flag
-from swarmctl.human import capitalised, natural_key
-from swarmctl.kinds import BOOL, LIST, STRING, pairs
+from swarmctl.commands.node_pretty import pretty_node
+from swarmctl.commands.task_table import Task, print_tasks, task_table_options
+from swarmctl.errors import CliError, raise_all
+from swarmctl.humanize import capitalised, natural_key
 from swarmctl.options import (
-    availability,
+    Filters,
+    Options,
+    availability_option,
+    complete_from,
+    complete_words,
+    filter_option,
     filter_query,
-    filtered,
-    formatted,
-    quiet,
+    list_format_option,
+    pass_client,
+    pass_options,
 )
-from swarmctl.output import Listing
-from swarmctl.shapes import NODE, typed
+from swarmctl.output import Listing, echo, warn
+from swarmctl.paramtypes import pairs
+from swarmctl.schemas import NODE, typed
 from swarmd.base.go.template import Struct
 
 Node = dict[str, Any]
@@ -52,29 +60,39 @@ _LISTING = Listing(
 )
 
 
-def _ls(call: Call) -> None:
-    nodes = call.client.get("/nodes", filter_query(call.given["filter"])).json()
+@click.group(cls=Group)
+def node() -> None:
+    """Manage Swarm nodes."""
+
+
+@node.command(aliases=["list"])
+@filter_option()
+@list_format_option
+@click.option("--quiet", "-q", is_flag=True, help="Only display IDs.")
+@pass_client
+def ls(client: Client, filters: Filters, output_format: str, quiet: bool) -> None:
+    """List nodes in the swarm."""
+    nodes = client.get("/nodes", filter_query(filters)).json()
     info: dict[str, Any] = {}
-    if nodes and not call.given["quiet"]:
-        info = call.client.get("/info").json().get("Swarm") or {}
+    if nodes and not quiet:
+        info = client.get("/info").json().get("Swarm") or {}
     nodes.sort(key=lambda node: natural_key(node["Description"].get("Hostname", "")))
     rows = [_row(node, info) for node in nodes]
-    _LISTING.print(rows, call.given["format"], call.given["quiet"], call.out)
-    if not (call.given["format"] or call.given["quiet"]):
-        _warn(call, nodes)
+    _LISTING.print(rows, output_format, quiet)
+    if not (output_format or quiet):
+        _warn_of_rejected(nodes)
 
 
-def _warn(call: Call, nodes: list[Node]) -> None:
+def _warn_of_rejected(nodes: list[Node]) -> None:
     """Print why managers refused nodes that tried to join.
 
     Such nodes are in the list, but have no host name.
     """
-    call.out.flush()
     for node in nodes:
         status = node.get("Status", {})
         message, refused = status.get("Message"), status.get("State") == "down"
         if message and refused and status.get("Addr") and not node["Description"].get("Hostname"):
-            call.warn(f"WARNING: node {node['ID']}: {message}")
+            warn(f"WARNING: node {node['ID']}: {message}")
 
 
 def _row(node: Node, info: dict[str, Any]) -> Struct:
@@ -110,116 +128,138 @@ def _tls_status(description: dict[str, Any], info: dict[str, Any]) -> str:
     return "Ready" if same else "Needs Rotation"
 
 
-def _fetch(call: Call, reference: str) -> tuple[Struct, str]:
-    raw = call.client.get(node_path(own_node(call.client, reference))).text()
+def _fetch(client: Client, reference: str) -> tuple[Struct, str]:
+    raw = client.get(node_path(own_node(client, reference))).text()
     return typed(json.loads(raw), NODE), raw
 
 
 _Change = Callable[[Node], bool]  # changes a node's spec in place; False: nothing to change
 
 
-def _change_nodes(call: Call, change: _Change, done: Callable[[str], str]) -> None:
-    for reference in call.args:
-        node = call.client.get(node_path(reference)).json()
+def _change_nodes(
+    client: Client, references: Sequence[str], change: _Change, done: Callable[[str], str]
+) -> None:
+    for reference in references:
+        node = client.get(node_path(reference)).json()
         if not change(node):
             continue
         query = {"version": str(node["Version"]["Index"])}
-        call.client.post(f"{node_path(node['ID'])}/update", node["Spec"], query)
-        call.say(done(reference))
+        client.post(f"{node_path(node['ID'])}/update", node["Spec"], query)
+        echo(done(reference))
 
 
-def _update(call: Call) -> None:
-    given = call.given
+@node.command()
+@availability_option()
+@click.option("--label-add", multiple=True, help='Add or update a node label ("key=value").')
+@click.option("--label-rm", multiple=True, help="Remove a node label if exists.")
+@click.option(
+    "--role",
+    default="",
+    shell_complete=complete_words("worker", "manager"),
+    help='Role of the node ("worker", "manager").',
+)
+@click.argument("reference", metavar="NODE", shell_complete=complete_from(node_names))
+@pass_options
+@pass_client
+def update(client: Client, options: Options, reference: str) -> None:
+    """Update a node."""
 
     def change(node: Node) -> bool:
         spec = node["Spec"]
         for flag, field in (("role", "Role"), ("availability", "Availability")):
-            if flag in given.changed:
-                spec[field] = given[flag]
+            if flag in options.changed:
+                spec[field] = options[flag]
         labels = dict(spec.get("Labels") or {})
-        labels.update(pairs(given["label-add"]))
-        for key in given["label-rm"]:
+        labels.update(pairs(options["label-add"]))
+        for key in options["label-rm"]:
             if key not in labels:
                 raise CliError(f"key {key} doesn't exist in node's labels")
             del labels[key]
         spec["Labels"] = dict(sorted(labels.items()))
         return True
 
-    _change_nodes(call, change, lambda reference: reference)
+    _change_nodes(client, [reference], change, str)
 
 
-def _role(role: str, done: str) -> Callable[[Call], None]:
-    def body(call: Call) -> None:
-        def change(node: Node) -> bool:
-            if node["Spec"].get("Role") == role:
-                call.say(f"Node {node['ID']} is already a {role}.")
-                return False
-            node["Spec"]["Role"] = role
-            return True
+def _set_role(client: Client, references: Sequence[str], role: str, done: str) -> None:
+    def change(node: Node) -> bool:
+        if node["Spec"].get("Role") == role:
+            echo(f"Node {node['ID']} is already a {role}.")
+            return False
+        node["Spec"]["Role"] = role
+        return True
 
-        _change_nodes(call, change, done.format)
-
-    return body
+    _change_nodes(client, references, change, done.format)
 
 
-def _rm(call: Call) -> None:
-    remove_each(call, "node", {"force": "1"} if call.given["force"] else None)
-
-
-LS = Command(
-    "ls",
-    "[OPTIONS]",
-    "List nodes in the swarm",
-    _ls,
-    flags=(filtered(), formatted(), quiet("Only display IDs")),
-    aliases=("list",),
+@node.command()
+@click.argument(
+    "references",
+    nargs=-1,
+    required=True,
+    metavar="NODE...",
+    shell_complete=complete_from(node_names),
 )
-INSPECT = inspect_command(
-    "nodes", "self|NODE [NODE...]", _fetch, lambda _, node: pretty_node(node), node_names
+@pass_client
+def promote(client: Client, references: Sequence[str]) -> None:
+    """Promote one or more nodes to manager in the swarm."""
+    _set_role(client, references, "manager", "Node {} promoted to a manager in the swarm.")
+
+
+@node.command()
+@click.argument(
+    "references",
+    nargs=-1,
+    required=True,
+    metavar="NODE...",
+    shell_complete=complete_from(node_names),
 )
-UPDATE = Command(
-    "update",
-    "[OPTIONS] NODE",
-    "Update a node",
-    _update,
-    flags=(
-        availability(""),
-        Flag("label-add", LIST, 'Add or update a node label ("key=value")'),
-        Flag("label-rm", LIST, "Remove a node label if exists"),
-        Flag(
-            "role",
-            STRING,
-            'Role of the node ("worker", "manager")',
-            value="",
-            choices=("worker", "manager"),
-        ),
-    ),
-    arity=ONE,
-    complete=node_names,
+@pass_client
+def demote(client: Client, references: Sequence[str]) -> None:
+    """Demote one or more nodes from manager in the swarm."""
+    _set_role(client, references, "worker", "Manager {} demoted in the swarm.")
+
+
+@node.command(aliases=["remove"])
+@click.option("--force", "-f", is_flag=True, help="Force remove a node from the swarm.")
+@click.argument(
+    "references",
+    nargs=-1,
+    required=True,
+    metavar="NODE...",
+    shell_complete=complete_from(node_names),
 )
-PROMOTE = Command(
-    "promote",
-    "NODE [NODE...]",
-    "Promote one or more nodes to manager in the swarm",
-    _role("manager", "Node {} promoted to a manager in the swarm."),
-    arity=SOME,
-    complete=node_names,
+@pass_client
+def rm(client: Client, references: Sequence[str], force: bool) -> None:
+    """Remove one or more nodes from the swarm."""
+    remove_each(client, "node", references, {"force": "1"} if force else None)
+
+
+@node.command()
+@task_table_options
+@click.argument(
+    "references", nargs=-1, metavar="[NODE]...", shell_complete=complete_from(node_names)
 )
-DEMOTE = Command(
-    "demote",
-    "NODE [NODE...]",
-    "Demote one or more nodes from manager in the swarm",
-    _role("worker", "Manager {} demoted in the swarm."),
-    arity=SOME,
-    complete=node_names,
-)
-RM = Command(
-    "rm",
-    "[OPTIONS] NODE [NODE...]",
-    "Remove one or more nodes from the swarm",
-    _rm,
-    flags=(Flag("force", BOOL, "Force remove a node from the swarm", short="f", value=False),),
-    arity=SOME,
-    aliases=("remove",),
-    complete=node_names,
+@pass_options
+@pass_client
+def ps(client: Client, options: Options, references: Sequence[str]) -> None:
+    """List tasks running on one or more nodes, defaults to current node."""
+    errors: list[CliError] = []
+    tasks: list[Task] = []
+    for reference in references or ["self"]:
+        try:
+            found = client.get(node_path(own_node(client, reference))).json()
+            query = filter_query(options["filter"], node=found["ID"])
+            tasks += client.get("/tasks", query).json()
+        except CliError as error:
+            errors.append(error)
+    if tasks or not errors:
+        print_tasks(client, options, tasks, short=not options["no-trunc"])
+    raise_all(errors)
+
+
+node.add_command(
+    inspect_command(
+        "nodes", "self|NODE...", _fetch, lambda _, found: pretty_node(found), node_names
+    )
 )

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmctl.command import Arity, Call, Command
+import click
+
+from swarmctl.clickext import Command
+from swarmctl.client import Client
 from swarmctl.commands.lookup import network_names, path_of
 from swarmctl.errors import ApiError, CliError
-from swarmctl.human import natural_key
-from swarmctl.options import formatted
+from swarmctl.humanize import natural_key
+from swarmctl.options import complete_from, list_format_option, pass_client
 from swarmctl.output import Listing
 from swarmd.base.go.template import Struct
 
@@ -17,10 +20,17 @@ _RAW = {"hostname": "Hostname", "address": "Addr", "state": "State", "networks":
 _LISTING = Listing(_TITLES, _TITLES, _RAW)
 
 
-def _peers(call: Call) -> None:
-    network = call.client.get(path_of("network", call.args[0])).json()["Id"] if call.args else ""
+@click.command(cls=Command)
+@list_format_option
+@click.argument(
+    "reference", required=False, metavar="[NETWORK]", shell_complete=complete_from(network_names)
+)
+@pass_client
+def peers(client: Client, reference: str | None, output_format: str) -> None:
+    """List the nodes that gossip about overlay networks, or those on one network."""
+    network = client.get(path_of("network", reference)).json()["Id"] if reference else ""
     try:
-        found: list[dict[str, Any]] = call.client.get("/swarmd/gossip").json()
+        found: list[dict[str, Any]] = client.get("/swarmd/gossip").json()
     except ApiError as error:
         if "page not found" not in error.message:
             raise
@@ -29,20 +39,9 @@ def _peers(call: Call) -> None:
         ) from None
     rows = [one for one in found if not network or network in one["Networks"]]
     rows.sort(key=lambda one: (natural_key(one["Hostname"]), natural_key(one["Addr"])))
-    _LISTING.print(map(_row, rows), call.given["format"], False, call.out)
+    _LISTING.print(map(_row, rows), output_format, False)
 
 
 def _row(peer: dict[str, Any]) -> Struct:
     shown = {name: peer[name] for name in ("Hostname", "Addr", "State")}
     return Struct("swarmctl.peer", {**shown, "Networks": str(len(peer["Networks"]))})
-
-
-PEERS = Command(
-    "peers",
-    "[OPTIONS] [NETWORK]",
-    "List the nodes that gossip about overlay networks, or those on one network",
-    _peers,
-    flags=(formatted(),),
-    arity=Arity(0, 1),
-    complete=network_names,
-)

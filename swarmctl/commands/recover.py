@@ -5,27 +5,34 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from swarmctl.command import Call, Command
+import click
+
+from swarmctl.clickext import Command
+from swarmctl.client import Client
 from swarmctl.errors import CliError, only_swarmd
-from swarmctl.flags import Flag
-from swarmctl.kinds import BOOL
-from swarmctl.tabs import align
+from swarmctl.options import pass_client
+from swarmctl.output import echo
+from swarmctl.tabwriter import align
 
 Found = Mapping[str, Any]
 
 _WAY = "swarmctl init --force-new-cluster"
 
 
-def _recover(call: Call) -> None:
-    if not call.given["dry-run"]:
+@click.command(cls=Command)
+@click.option("--dry-run", is_flag=True, help="Only show what would be done.")
+@pass_client
+def recover(client: Client, dry_run: bool) -> None:
+    """Show what is left of a swarm without quorum, and the way back."""
+    if not dry_run:
         raise CliError(
             "this command changes nothing by itself: look first with --dry-run, then use\n"
             f"`{_WAY}` on the manager that is to go on"
         )
     with only_swarmd("tell what a recovery would do"):
-        found = call.client.get("/swarmd/backup/recovery").json()
+        found = client.get("/swarmd/backup/recovery").json()
     for line in (*_known(found), "", *_outcome(found), "", "Nothing was changed."):
-        call.say(line)
+        echo(line)
 
 
 def _known(found: Found) -> Iterator[str]:
@@ -73,12 +80,3 @@ def _outcome(found: Found) -> Iterator[str]:
             yield f"- remove {name} ({one['Addr']}) from the managers"
     yield "A removed swarmd manager that starts again rejoins by itself and counts for the quorum."
     yield "To keep it out, run `swarmctl node rm --force NODE` here before it starts again."
-
-
-RECOVER = Command(
-    "recover",
-    "[OPTIONS]",
-    "Show what is left of a swarm without quorum, and the way back",
-    _recover,
-    flags=(Flag("dry-run", BOOL, "Only show what would be done", value=False),),
-)

@@ -3,18 +3,28 @@
 from __future__ import annotations
 
 import json
+import time
+from collections.abc import Sequence
 from typing import Any
 
-from swarmctl.clock import wall_seconds
-from swarmctl.command import SOME, Call, Command
+import click
+
+from swarmctl.clickext import Group
+from swarmctl.client import Client
 from swarmctl.commands.lookup import node_path, path_of, remove_each
-from swarmctl.connect import Client
 from swarmctl.errors import CliError, only_swarmd
-from swarmctl.flags import Flag
-from swarmctl.human import ago
-from swarmctl.kinds import DURATION, LABELS, NETWORKS, STRING, UINT32, pairs
-from swarmctl.options import INSPECT_FORMAT_HELP, availability, formatted, quiet
-from swarmctl.output import Listing, inspect, parse, print_typed
+from swarmctl.humanize import ago
+from swarmctl.options import (
+    Options,
+    availability_option,
+    complete_from,
+    format_option,
+    list_format_option,
+    pass_client,
+    pass_options,
+)
+from swarmctl.output import Listing, echo, parse, print_objects, print_typed, warn
+from swarmctl.paramtypes import CIDRS, DURATION, LABEL, UINT32, pairs
 from swarmd.base.go.durations import SECOND
 from swarmd.base.go.template import Struct
 from swarmd.base.go.times import ZERO_TIME, parse_time
@@ -23,7 +33,6 @@ from swarmd.base.go.units import age_text
 Token = dict[str, Any]
 
 _KIND = "swarmd/token"  # its path is /swarmd/tokens
-_HOUR = 3600 * SECOND
 _TITLES = {
     "ID": "ID",
     "Role": "ROLE",
@@ -35,41 +44,85 @@ _TITLES = {
 _LISTING = Listing({**_TITLES, "CreatedAt": "CREATED"}, _TITLES, {})
 
 
-def _create(call: Call) -> None:
-    given = call.given
-    if given["role"] not in ("worker", "manager"):
-        raise CliError(f"unknown role {given['role']}")
+@click.group(cls=Group)
+def token() -> None:
+    """Manage join tokens that expire."""
+
+
+def _ids(client: Client) -> list[str]:
+    return sorted(token["ID"] for token in client.get("/swarmd/tokens").json()["Tokens"])
+
+
+@token.command()
+@availability_option()
+@click.option("--description", default="", help="What the token is for.")
+@click.option(
+    "--ephemeral",
+    type=DURATION,
+    default=0,
+    help="Remove a worker that was down for this time (s|m|h).",
+)
+@format_option()
+@click.option(
+    "--from", type=CIDRS, multiple=True, help="Networks that nodes may join from, in CIDR format."
+)
+@click.option("--hostname", default="", help='Pattern for the host names of workers ("web-*").')
+@click.option("--label", "-l", type=LABEL, multiple=True, help="Node labels.")
+@click.option("--quiet", "-q", is_flag=True, help="Only display the token.")
+@click.option(
+    "--role", default="worker", show_default=True, help="Role of the nodes (worker|manager)."
+)
+@click.option(
+    "--ttl",
+    type=DURATION,
+    default="1h0m0s",
+    show_default=True,
+    help="How long nodes may join with it (s|m|h); 0 for ever, for workers only.",
+)
+@click.option(
+    "--uses",
+    type=UINT32,
+    default="1",
+    show_default=True,
+    help="How many nodes may join with it; 0 for any number.",
+)
+@pass_options
+@pass_client
+def create(client: Client, options: Options) -> None:
+    """Make a join token that expires, and print it once."""
+    if options["role"] not in ("worker", "manager"):
+        raise CliError(f"unknown role {options['role']}")
     request = {
-        "Role": given["role"],
-        "TTL": given["ttl"],
-        "Uses": given["uses"],
-        "Labels": pairs(given["label"]),
-        "Availability": given["availability"],
-        "Hostname": given["hostname"],
-        "Networks": given["from"],
-        "Ephemeral": given["ephemeral"],
-        "Description": given["description"],
+        "Role": options["role"],
+        "TTL": options["ttl"],
+        "Uses": options["uses"],
+        "Labels": pairs(options["label"]),
+        "Availability": options["availability"],
+        "Hostname": options["hostname"],
+        "Networks": options["from"],
+        "Ephemeral": options["ephemeral"],
+        "Description": options["description"],
     }
-    form = "{{json .}}" if given["format"] == "json" else given["format"]
+    form = "{{json .}}" if options["format"] == "json" else options["format"]
     template = parse(form) if form else None
     with only_swarmd("make join tokens that expire"):
-        made: Token = call.client.post("/swarmd/tokens", request).json()
-    if given["quiet"]:
-        call.say(made["Token"])
+        made: Token = client.post("/swarmd/tokens", request).json()
+    if options["quiet"]:
+        echo(made["Token"])
     elif template is not None:
-        print_typed(template, Struct("swarm.JoinToken", made, made), call.out)
+        print_typed(template, Struct("swarm.JoinToken", made, made))
     else:
-        _print_commands(call, made)
-    _warn(call, made)
+        _print_commands(client, made)
+    _warn(made)
 
 
-def _print_commands(call: Call, made: Token) -> None:
+def _print_commands(client: Client, made: Token) -> None:
     """Print the commands with which new nodes join. The token is not shown again later."""
     uses, role, text = made["Uses"], made["Role"], made["Token"]
     nodes = {0: f"any number of {role}s", 1: f"one {role}"}.get(uses, f"{uses} {role}s")
     end = "does not expire" if made["ExpiresAt"] == ZERO_TIME else f"expires {_end(made)}"
-    addr = _manager_address(call.client)
-    call.say(
+    addr = _manager_address(client)
+    echo(
         f"Join token {made['ID']} admits {nodes} and {end}.\n"
         "It is not shown again. Run one of these commands on the new node:\n\n"
         f"    swarmctl join --token {text} {addr}\n"
@@ -91,28 +144,32 @@ def _manager_address(client: Client) -> str:
 
 def _end(token: Token) -> str:
     """Return when a token expires or expired: `in 5 minutes`, `2 hours ago`, `never`."""
-    end, now = parse_time(token["ExpiresAt"]), wall_seconds()
+    end, now = parse_time(token["ExpiresAt"]), time.time()
     if end is None or token["ExpiresAt"] == ZERO_TIME:
         return "never"
     left = round(end / SECOND - now)
     return f"in {age_text(left)}".lower() if left > 0 else ago(token["ExpiresAt"], now)
 
 
-def _tokens(call: Call) -> list[Token]:
+def _tokens(client: Client) -> list[Token]:
     with only_swarmd("list join tokens that expire"):
-        answer = call.client.get("/swarmd/tokens").json()
-    _warn(call, answer)
-    found: list[Token] = answer["Tokens"]
+        response = client.get("/swarmd/tokens").json()
+    _warn(response)
+    found: list[Token] = response["Tokens"]
     return sorted(found, key=lambda token: str(token["CreatedAt"]))
 
 
-def _warn(call: Call, answer: dict[str, Any]) -> None:
-    call.out.flush()
-    for warning in answer["Warnings"]:
-        call.warn(f"WARNING: {warning}")
+def _warn(response: dict[str, Any]) -> None:
+    for warning in response["Warnings"]:
+        warn(f"WARNING: {warning}")
 
 
-def _ls(call: Call) -> None:
+@token.command(aliases=["list"])
+@list_format_option
+@click.option("--quiet", "-q", is_flag=True, help="Only display IDs.")
+@pass_client
+def ls(client: Client, output_format: str, quiet: bool) -> None:
+    """List join tokens that expire."""
     rows = [
         Struct(
             "token.tokenContext",
@@ -123,97 +180,47 @@ def _ls(call: Call) -> None:
                 "Expires": _end(token),
                 "Nodes": f"{token['Used']}/{token['Uses'] or '-'}",
                 "Description": token["Description"],
-                "CreatedAt": ago(token["CreatedAt"], wall_seconds()),
+                "CreatedAt": ago(token["CreatedAt"], time.time()),
             },
         )
-        for token in _tokens(call)
+        for token in _tokens(client)
     ]
-    _LISTING.print(rows, call.given["format"], call.given["quiet"], call.out)
+    _LISTING.print(rows, output_format, quiet)
 
 
-def _inspect(call: Call) -> None:
+@token.command()
+@format_option("-f")
+@click.argument(
+    "references", nargs=-1, required=True, metavar="TOKEN_ID...", shell_complete=complete_from(_ids)
+)
+@pass_client
+def inspect(client: Client, references: Sequence[str], output_format: str) -> None:
+    """Display detailed information on one or more join tokens."""
+
     def fetch(reference: str) -> tuple[Struct, str]:
-        raw = call.client.get(path_of(_KIND, reference)).text()
+        raw = client.get(path_of(_KIND, reference)).text()
         found = json.loads(raw)
         return Struct("swarm.JoinToken", found, found), raw
 
     with only_swarmd("show join tokens that expire"):
-        inspect(call.args, call.given["format"], fetch, call.out)
+        print_objects(references, output_format, fetch)
 
 
-def _prune(call: Call) -> None:
-    for token in _tokens(call):
+@token.command(aliases=["rm", "remove"])
+@click.argument(
+    "references", nargs=-1, required=True, metavar="TOKEN_ID...", shell_complete=complete_from(_ids)
+)
+@pass_client
+def revoke(client: Client, references: Sequence[str]) -> None:
+    """Revoke one or more join tokens; nodes that joined stay."""
+    remove_each(client, _KIND, references)
+
+
+@token.command()
+@pass_client
+def prune(client: Client) -> None:
+    """Remove join tokens that admit no node any more."""
+    for token in _tokens(client):
         if token["State"] != "valid":
-            call.client.delete(path_of(_KIND, token["ID"]))
-            call.say(token["ID"])
-
-
-def _ids(client: Client) -> list[str]:
-    return sorted(token["ID"] for token in client.get("/swarmd/tokens").json()["Tokens"])
-
-
-CREATE = Command(
-    "create",
-    "[OPTIONS]",
-    "Make a join token that expires, and print it once",
-    _create,
-    flags=(
-        availability(""),
-        Flag("description", STRING, "What the token is for", value=""),
-        Flag(
-            "ephemeral",
-            DURATION,
-            "Remove a worker that was down for this time (s|m|h)",
-            value=0,
-        ),
-        formatted(INSPECT_FORMAT_HELP),
-        Flag("from", NETWORKS, "Networks that nodes may join from, in CIDR format"),
-        Flag("hostname", STRING, 'Pattern for the host names of workers ("web-*")', value=""),
-        Flag("label", LABELS, "Node labels", short="l"),
-        quiet("Only display the token"),
-        Flag(
-            "role", STRING, "Role of the nodes (worker|manager)", default="worker", value="worker"
-        ),
-        Flag(
-            "ttl",
-            DURATION,
-            "How long nodes may join with it (s|m|h); 0 for ever, for workers only",
-            default="1h0m0s",
-            value=_HOUR,
-        ),
-        Flag(
-            "uses",
-            UINT32,
-            "How many nodes may join with it; 0 for any number",
-            default="1",
-            value=1,
-        ),
-    ),
-)
-LS = Command(
-    "ls",
-    "[OPTIONS]",
-    "List join tokens that expire",
-    _ls,
-    flags=(formatted(), quiet("Only display IDs")),
-    aliases=("list",),
-)
-INSPECT = Command(
-    "inspect",
-    "[OPTIONS] TOKEN_ID [TOKEN_ID...]",
-    "Display detailed information on one or more join tokens",
-    _inspect,
-    flags=(formatted(INSPECT_FORMAT_HELP, "f"),),
-    arity=SOME,
-    complete=_ids,
-)
-REVOKE = Command(
-    "revoke",
-    "TOKEN_ID [TOKEN_ID...]",
-    "Revoke one or more join tokens; nodes that joined stay",
-    lambda call: remove_each(call, _KIND),
-    arity=SOME,
-    aliases=("rm", "remove"),
-    complete=_ids,
-)
-PRUNE = Command("prune", "", "Remove join tokens that admit no node any more", _prune)
+            client.delete(path_of(_KIND, token["ID"]))
+            echo(token["ID"])

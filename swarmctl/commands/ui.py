@@ -2,48 +2,66 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import html
 import os
+import subprocess
 import sys
 import tempfile
+import threading
+import webbrowser
 from collections.abc import Mapping
+from contextlib import closing
 from functools import partial
 from ipaddress import ip_address
 
-from swarmctl.command import Call, Command
-from swarmctl.connect import Client, DaemonAddress, open_socket, tls_context
+import click
+
+from swarmctl import ssh
+from swarmctl.clickext import Command
+from swarmctl.client import Client
+from swarmctl.endpoint import DaemonAddress, open_socket, tls_context
 from swarmctl.errors import CliError
-from swarmctl.flags import Flag
-from swarmctl.kinds import BOOL, STRING
+from swarmctl.options import pass_client
+from swarmctl.output import echo
 
 LISTEN_DEFAULT = "127.0.0.1:0"
 
 
-def _ui(call: Call) -> None:
-    host, port = listen_address(call.given["listen"])
+@click.command(cls=Command)
+@click.option("--allow-changes", is_flag=True, help="Let the page change the swarm.")
+@click.option(
+    "--listen",
+    default=LISTEN_DEFAULT,
+    show_default=True,
+    help="Loopback address to serve the page on.",
+)
+@click.option("--no-open", is_flag=True, help="Only print the address.")
+@pass_client
+def ui(client: Client, allow_changes: bool, listen: str, no_open: bool) -> None:
+    """Show the swarm as a page in the browser."""
+    host, port = listen_address(listen)
     # Imported here, because only this command needs a web server.
+    import asyncio
+
     from swarmd.faces.page.daemon import ShownDaemon
     from swarmd.faces.page.server import serve_locally
 
     with contextlib.ExitStack() as stack:
-        daemon = call.client.endpoint
+        daemon = client.endpoint
         if daemon.scheme == "ssh":
             daemon = _with_one_login(stack, daemon)
-        client = Client(daemon)
-        _ = client.api_version  # fails now if the daemon does not answer
-        client.close()
+        with closing(Client(daemon)) as probe:
+            _ = probe.api_version  # fails now if the daemon does not respond
         tls = tls_context(daemon.tls) if daemon.tls else None
         dial = partial(open_socket, daemon) if daemon.scheme == "ssh" else None
 
         def announce(address: str) -> None:
-            call.say(f"The swarm is shown at {address}\nThis address works once. Stop with Ctrl-C.")
-            call.out.flush()
-            if not call.given["no-open"] and can_browse(os.environ, os.geteuid()):
+            echo(f"The swarm is shown at {address}\nThis address works once. Stop with Ctrl-C.")
+            if not no_open and can_browse(os.environ, os.geteuid()):
                 _open_browser(stack, address)
 
-        shown, changes = ShownDaemon(daemon.url, tls, dial), call.given["allow-changes"]
+        shown, changes = ShownDaemon(daemon.url, tls, dial), allow_changes
         try:
             asyncio.run(serve_locally(shown, host, port, changes=changes, announce=announce))
         except OSError as error:
@@ -55,13 +73,9 @@ def _with_one_login(stack: contextlib.ExitStack, daemon: DaemonAddress) -> Daemo
 
     A login takes a second and may ask for a password. The shared one ends with `stack`.
     """
-    import subprocess
-
-    from swarmctl.ssh import command
-
     folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="swarmctl-"))
     options = ("-oControlMaster=auto", f"-oControlPath={folder}/s", "-oControlPersist=yes")
-    *words, _ = command(daemon.url, ("-O", "exit", *options))
+    *words, _ = ssh.command(daemon.url, ("-O", "exit", *options))
     quiet = subprocess.DEVNULL
     stack.callback(subprocess.run, words, stdout=quiet, stderr=quiet, check=False)
     return daemon._replace(ssh_options=options)
@@ -102,9 +116,6 @@ def _open_browser(stack: contextlib.ExitStack, address: str) -> None:
 
     All users of this machine can read a browser's arguments, and the address contains the key.
     """
-    import threading
-    import webbrowser
-
     target = html.escape(address, quote=True)
     # Browsers from snap see another /tmp, but can read files in the user's folder.
     folder = os.path.expanduser("~") if os.path.isdir("/snap") else None
@@ -115,22 +126,3 @@ def _open_browser(stack: contextlib.ExitStack, address: str) -> None:
     # In a thread, because some browsers do not return until they are closed.
     opened = threading.Thread(target=webbrowser.open, args=(f"file://{path}",), daemon=True)
     opened.start()
-
-
-UI = Command(
-    "ui",
-    "[OPTIONS]",
-    "Show the swarm as a page in the browser",
-    _ui,
-    flags=(
-        Flag("allow-changes", BOOL, "Let the page change the swarm", value=False),
-        Flag(
-            "listen",
-            STRING,
-            "Loopback address to serve the page on",
-            default=LISTEN_DEFAULT,
-            value=LISTEN_DEFAULT,
-        ),
-        Flag("no-open", BOOL, "Only print the address", value=False),
-    ),
-)

@@ -7,13 +7,15 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from swarmctl import COMMIT, __version__, shapes
-from swarmctl.command import Call, Command
-from swarmctl.connect import DEFAULT_API_VERSION, Client
+import click
+
+from swarmctl import COMMIT, __version__, schemas
+from swarmctl.clickext import Command
+from swarmctl.client import DEFAULT_API_VERSION, Client
 from swarmctl.errors import CliError
-from swarmctl.options import INSPECT_FORMAT_HELP, formatted
-from swarmctl.output import format_status, parse, print_typed
-from swarmctl.tabs import align
+from swarmctl.options import format_option, pass_client
+from swarmctl.output import TEMPLATE_EXIT_CODE, echo, parse, print_typed
+from swarmctl.tabwriter import align
 from swarmd.base.go.durations import SECOND
 from swarmd.base.go.times import parse_time
 
@@ -63,31 +65,35 @@ def _server_info(client: Client) -> dict[str, Any]:
     return server
 
 
-def _version(call: Call) -> None:
-    form = call.given["format"]
+@click.command(cls=Command)
+@format_option("-f")
+@pass_client
+def version(client: Client, output_format: str) -> None:
+    """Show the version information."""
+    form = output_format
     template = None
     if form:
         try:
             template = parse("{{json .}}" if form == "json" else form, name="version")
         except CliError as error:
-            raise CliError(error.message, format_status) from None
-    client = _client_info(call.client)
-    server, trouble = None, None
+            raise CliError(error.message, TEMPLATE_EXIT_CODE) from None
+    client_info = _client_info(client)
+    server, server_error = None, None
     try:
-        server = _server_info(call.client)
+        server = _server_info(client)
     except CliError as error:
-        trouble = error
+        server_error = error
     if template is not None:
-        shown = shapes.typed({"Client": client, "Server": server}, shapes.VERSION)
+        shown = schemas.typed({"Client": client_info, "Server": server}, schemas.VERSION)
         try:
-            print_typed(template, shown, call.out)
+            print_typed(template, shown)
         except CliError as error:
-            raise trouble or error from None
+            raise server_error or error from None
     else:
-        lines = _client_lines(client) + (_server_lines(server) if server else [])
-        call.say(align("\n".join(lines), cell_min=20, padding=1))
-    if trouble is not None:
-        raise trouble
+        lines = _client_lines(client_info) + (_server_lines(server) if server else [])
+        echo(align("\n".join(lines), cell_min=20, padding=1))
+    if server_error is not None:
+        raise server_error
 
 
 def _client_lines(client: Mapping[str, Any]) -> list[str]:
@@ -130,12 +136,3 @@ def _built(text: str) -> str:
         return text
     built = datetime.fromtimestamp(moment // SECOND, UTC)
     return f"{built:%a %b} {built.day:2d} {built:%H:%M:%S %Y}"
-
-
-VERSION = Command(
-    "version",
-    "[OPTIONS]",
-    "Show the version information",
-    _version,
-    flags=(formatted(INSPECT_FORMAT_HELP, "f"),),
-)

@@ -13,7 +13,6 @@ from typing import Any
 
 import pytest
 
-from swarmctl import helptext
 from swarmctl.__main__ import main
 from tests.harness.fakedaemon import FakeDaemon, serving
 
@@ -46,7 +45,7 @@ def run(
     capfd: pytest.CaptureFixture[str],
 ) -> Iterator[Run]:
     """Return a function that runs `swarmctl` with the given words against the fake daemon."""
-    monkeypatch.setattr(helptext, "terminal_width", lambda: 80)
+    monkeypatch.setenv("COLUMNS", "80")
     for name in ("SWARMD_HOST", "DOCKER_TLS_VERIFY", "DOCKER_TLS", "DOCKER_CERT_PATH"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.delenv("DOCKER_API_VERSION", raising=False)
@@ -68,11 +67,16 @@ def recorded(name: str) -> Any:
     return json.loads((FIXTURES / name).read_text())
 
 
-_OURS = (
-    (r"docker: '?docker", lambda found: found.group().replace("docker", "swarmctl")),
-    (r"(Usage:  |Run '|See ')docker ", lambda found: found.group().replace("docker", "swarmctl")),
-    (r"docker swarm (join|join-token|unlock)\b", lambda found: f"swarmctl {found[1]}"),
-)
+def check_error(printed: str, docker: str) -> None:
+    """Check that standard error is as recorded from docker.
+
+    Usage errors are worded by click. Of them only the reason why a value is invalid must be equal.
+    """
+    if "Usage:  docker" not in docker:
+        assert printed == ours(docker)
+        return
+    reason = docker.partition("\n\nUsage:")[0].partition('" flag: ')[2]
+    assert "Error: " in printed and printed.endswith(f"{reason}\n")
 
 
 def ours(text: str) -> str:
@@ -80,7 +84,6 @@ def ours(text: str) -> str:
     lines = []
     for line in text.splitlines(keepends=True):
         if "Error response from daemon" not in line:
-            for pattern, change in _OURS:
-                line = re.sub(pattern, change, line)
+            line = re.sub(r"docker swarm (join|join-token|unlock)\b", r"swarmctl \1", line)
         lines.append(line)
     return "".join(lines)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+import time
 from typing import Any
 
 import pytest
 
-from swarmctl.commands import audit, info
+from swarmctl.commands import audit
 from tests.cli.conftest import Run
 from tests.harness.fakedaemon import FakeDaemon, Reply
 
@@ -116,7 +117,7 @@ def test_info_reminds_to_rotate_old_tokens(
     labels: dict[str, str],
     roles: list[str],
 ) -> None:
-    monkeypatch.setattr(info, "wall_seconds", lambda: NOW)
+    monkeypatch.setattr(time, "time", lambda: NOW)
     since = {"worker": "2026-10-21T16:26:30Z", "manager": "2026-01-21T16:26:30Z"}
     daemon.on("GET", "/swarmd/tokens", {"Tokens": [], "PermanentSince": since, "Warnings": []})
     daemon.on("GET", "/version", {"Components": [{"Name": "swarmd"}]})

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import io
 import json
+import time
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
 import pytest
 
+from swarmctl.client import DEFAULT_API_VERSION
 from swarmctl.commands import ca, events
-from swarmctl.connect import DEFAULT_API_VERSION
 from swarmctl.progress import ProgressLines
 from tests.cli.conftest import Run, recorded
 from tests.harness.fakedaemon import FakeDaemon, Reply
@@ -204,9 +205,8 @@ def test_ca_rotate_to_given_certificate_and_key(
 def test_ca_key_file_must_be_pem(run: Run, tmp_path: Path) -> None:
     file = tmp_path / "x.pem"
     file.write_text("hello")
-    first = run("ca", "--rotate", "--ca-key", str(file)).err.splitlines()[0]
-    text = "file contents must be in PEM format"
-    assert first == f'invalid argument "{file}" for "--ca-key" flag: {text}'
+    ran = run("ca", "--rotate", "--ca-key", str(file))
+    assert ran.exit == 125 and "'--ca-key': file contents must be in PEM format" in ran.err
 
 
 def test_no_root_to_show(run: Run, daemon: FakeDaemon) -> None:
@@ -579,7 +579,7 @@ def test_version_without_a_daemon_still_shows_the_client(
 def test_events_as_lines_and_json(
     run: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(events, "wall_seconds", lambda: 1000.0)
+    monkeypatch.setattr(time, "time", lambda: 1000.0)
     happened = recorded("rest/events-swarm-scope.json")
     text = "\n".join(json.dumps(event) for event in happened)
     cut = [text[place : place + 37] for place in range(0, len(text), 37)]
@@ -617,7 +617,7 @@ def test_event_templates_are_tried_before_waiting(run: Run, daemon: FakeDaemon) 
     ],
 )
 def test_since(text: str, sent_as: str) -> None:
-    assert events.timestamp(text, 1000.0) == sent_as
+    assert events.parse_since(text, 1000.0) == sent_as
 
 
 def test_since_nonsense(run: Run) -> None:

@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from swarmctl.cli import endpoint
-from swarmctl.connect import DEFAULT_API_VERSION, choose_host, default_socket
+from swarmctl.client import DEFAULT_API_VERSION
+from swarmctl.endpoint import choose_host, default_socket, resolve_endpoint
 from swarmctl.errors import CliError
 from tests.cli.conftest import Run
 from tests.harness.fakedaemon import FakeDaemon, Reply, serving
@@ -67,14 +67,14 @@ def test_the_users_own_socket_needs_a_runtime_folder() -> None:
 def test_tls_files_by_default_and_by_name(tmp_path: Path) -> None:
     (tmp_path / "ca.pem").write_text("x")
     env = {"DOCKER_HOST": "tcp://h", "DOCKER_CERT_PATH": str(tmp_path), "DOCKER_TLS_VERIFY": "1"}
-    files = endpoint({"tlscert": "/given.pem"}, env).tls
+    files = resolve_endpoint({"tlscert": "/given.pem"}, env).tls
     assert files is not None
     assert (files.ca, files.cert, files.key) == (str(tmp_path / "ca.pem"), "/given.pem", "")
     assert files.verify
-    loose = endpoint({"tls": True}, {"DOCKER_HOST": "tcp://h"}).tls
+    loose = resolve_endpoint({"tls": True}, {"DOCKER_HOST": "tcp://h"}).tls
     assert loose is not None and not loose.verify
-    assert endpoint({"tlsverify": True}, {"DOCKER_HOST": "unix:///x"}).tls is None
-    assert endpoint({}, {"DOCKER_HOST": "tcp://h"}).tls is None
+    assert resolve_endpoint({"tlsverify": True}, {"DOCKER_HOST": "unix:///x"}).tls is None
+    assert resolve_endpoint({}, {"DOCKER_HOST": "tcp://h"}).tls is None
 
 
 # -- version ---------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from swarmctl.cli import endpoint
+from swarmctl.endpoint import resolve_endpoint
 from swarmctl.errors import CliError
 from swarmctl.ssh import command
 from tests.cli.conftest import Run
@@ -45,30 +45,30 @@ def test_the_daemon_is_chosen_in_dockers_order(
     settings: Settings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own = tmp_path / "swarmd.sock"
-    monkeypatch.setattr("swarmctl.cli.default_socket", lambda *_: str(own))
+    monkeypatch.setattr("swarmctl.endpoint.default_socket", lambda *_: str(own))
     env = settings("used", used="unix:///used", named="unix:///named", flag="unix:///flag")
-    assert endpoint({}, env).url == "unix:///used"
+    assert resolve_endpoint({}, env).url == "unix:///used"
     own.touch()
-    assert endpoint({}, env).url == endpoint({"context": "default"}, env).url
+    assert resolve_endpoint({}, env).url == resolve_endpoint({"context": "default"}, env).url
     env["DOCKER_CONTEXT"] = "named"
-    assert endpoint({}, env).url == "unix:///named"
+    assert resolve_endpoint({}, env).url == "unix:///named"
     env["DOCKER_HOST"] = "unix:///host"
-    assert endpoint({}, env).url == "unix:///host"
+    assert resolve_endpoint({}, env).url == "unix:///host"
     env["SWARMD_HOST"] = "unix:///ours"
-    assert endpoint({}, env).url == "unix:///ours"
-    assert endpoint({"context": "flag"}, env).url == "unix:///flag"
-    assert endpoint({"context": "default"}, env).url == "unix:///ours"
-    assert endpoint({"host": ["unix:///given"]}, env).url == "unix:///given"
+    assert resolve_endpoint({}, env).url == "unix:///ours"
+    assert resolve_endpoint({"context": "flag"}, env).url == "unix:///flag"
+    assert resolve_endpoint({"context": "default"}, env).url == "unix:///ours"
+    assert resolve_endpoint({"host": ["unix:///given"]}, env).url == "unix:///given"
 
 
 def test_a_context_has_its_own_certificates(settings: Settings, tmp_path: Path) -> None:
     env = settings(far="tcp://h:2376")
-    assert endpoint({"context": "far"}, env).tls is None
+    assert resolve_endpoint({"context": "far"}, env).tls is None
     folder = tmp_path / "docker/contexts/tls" / sha256(b"far").hexdigest() / "docker"
     folder.mkdir(parents=True)
     for name in ("ca.pem", "cert.pem", "key.pem"):
         (folder / name).write_text("x")
-    files = endpoint({"context": "far"}, env).tls
+    files = resolve_endpoint({"context": "far"}, env).tls
     assert files is not None and files.verify
     assert files[:3] == (f"{folder}/ca.pem", f"{folder}/cert.pem", f"{folder}/key.pem")
 
@@ -78,7 +78,7 @@ def test_info_and_version_name_the_context(
 ) -> None:
     daemon.on("GET", "/info", {"Swarm": {}})
     daemon.on("GET", "/version", {})
-    url = endpoint({}, os.environ).url
+    url = resolve_endpoint({}, os.environ).url
     monkeypatch.setenv("DOCKER_CONFIG", settings(far=url)["DOCKER_CONFIG"])
     for name in ("far", "default"):
         assert f"Context:    {name}\n" in run("-c", name, "info").out
@@ -93,7 +93,7 @@ def test_errors_have_dockers_texts(run: Run, settings: Settings) -> None:
     env = settings()
     path = f"{env['DOCKER_CONFIG']}/contexts/meta/{sha256(b'gone').hexdigest()}/meta.json"
     with pytest.raises(CliError) as caught:
-        endpoint({"context": "gone"}, env)
+        resolve_endpoint({"context": "gone"}, env)
     assert caught.value.message == (
         'Failed to initialize: unable to resolve docker endpoint: context "gone": '
         f"context not found: open {path}: no such file or directory"
@@ -106,7 +106,7 @@ def test_damaged_contexts_are_errors(settings: Settings, tmp_path: Path) -> None
     for text in ("{", "[]", "{}", '{"Endpoints": {"docker": 7}}'):
         file.write_text(text)
         with pytest.raises(CliError, match="unable to resolve docker endpoint"):
-            endpoint({"context": "odd"}, env)
+            resolve_endpoint({"context": "odd"}, env)
 
 
 @pytest.mark.parametrize(

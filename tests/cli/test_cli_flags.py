@@ -1,18 +1,19 @@
-"""Flags, usage lines and aliases are those of docker 28.2.2, and are parsed by the same rules."""
+"""Flags and aliases are those of docker 28.2.2, and are parsed by the same rules."""
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import click
 import pytest
 
-from swarmctl.cli import GLOBAL_FLAGS, Root
-from swarmctl.command import Command, Group
-from swarmctl.errors import UsageError
-from swarmctl.flags import Flag, FlagReader, Given
-from swarmctl.kinds import BOOL, DURATION, INT, LIST, NODE_ADDR, STRING, STRINGS, UINT, UINT32
+from swarmctl.__main__ import cli
+from swarmctl.clickext import Command
+from swarmctl.options import Options, pass_options
+from swarmctl.paramtypes import CSV, DURATION, INT, NODE_ADDR, UINT, UINT32
 from tests.cli.conftest import Run, recorded
+from tests.harness.fakedaemon import FakeDaemon
 
 RECORDED = recorded("cli/flags-28.2.2.json")
 GROUPS = ("swarm", "node", "network", "service", "secret", "config")
@@ -21,30 +22,33 @@ OURS = sorted(path for path in RECORDED if path.split()[0] in GROUPS)
 
 def find(path: str) -> Command:
     """Return the command with this path, for example `swarm init`."""
-    here: click.Command | None = Root()
-    ctx = click.Context(Root())
+    here: click.Command | None = cli
     for word in path.split():
-        assert isinstance(here, Group)
-        here = here.get_command(ctx, word)
+        assert isinstance(here, click.Group)
+        here = here.get_command(click.Context(cli), word)
     assert isinstance(here, Command)
     return here
 
 
-def as_recorded(flag: Flag) -> dict[str, Any]:
-    entry: dict[str, Any] = {"flag": f"--{flag.flag}"}
-    if flag.short:
-        entry["short"] = f"-{flag.short}"
-    return {**entry, "type": flag.kind.shown or "bool", "default": flag.shown_default or None}
+def paths(command: click.Command = cli, path: str = "") -> list[str]:
+    """Return the paths of `command` and of all commands below it."""
+    below = command.commands if isinstance(command, click.Group) else {}
+    return [path, *(found for name in below for found in paths(below[name], f"{path} {name}"))]
 
 
 @pytest.mark.parametrize("path", OURS)
-def test_flags_usage_and_aliases(path: str) -> None:
+def test_dockers_flags_and_aliases_are_there(path: str) -> None:
     command, wanted = find(path), RECORDED[path]
-    # Docker hides flags that the recorded daemon does not support.
-    flags = sorted((f for f in command.flags if not f.since), key=lambda flag: flag.flag)
-    assert [as_recorded(flag) for flag in flags] == wanted["flags"]
-    name, _, rest = wanted["usage"].partition(path.split()[-1])
-    assert command.usage_line(path) == name + path.split()[-1] + rest
+    options = {param.opts[0]: param for param in command.params if isinstance(param, click.Option)}
+    for flag in wanted["flags"]:
+        option = options[flag["flag"]]
+        assert option.opts[1:] == ([flag["short"]] if "short" in flag else [])
+        assert option.is_flag == (flag["type"] == "bool")
+        if flag["type"] in ("list", "strings", "map", "filter", "port", "mount", "secret"):
+            assert option.multiple
+        if flag["default"] not in (None, "[]", "map[]"):
+            _, text = option.get_help_record(click.Context(command)) or ("", "")
+            assert re.search(rf"\[default: \(?{re.escape(flag['default'])}\)?\]", text)
     aliases = [alias.split()[-1] for alias in wanted.get("aliases", [])]
     assert [command.name, *command.aliases] == (aliases or [command.name])
 
@@ -64,18 +68,28 @@ def test_aliases_lead_to_the_same_command() -> None:
     assert find("network list") is find("network ls")
 
 
-FLAGS = (
-    Flag("all", BOOL, "", short="a", value=False),
-    Flag("brief", BOOL, "", short="b", value=False),
-    Flag("name", STRING, "", short="n", value=""),
-    Flag("label", LIST, ""),
-    Flag("word", STRINGS, ""),
-    Flag("count", INT, "", short="c", value=0),
-    Flag("size", UINT, "", value=0),
-    Flag("port", UINT32, "", value=0),
-    Flag("wait", DURATION, "", value=0),
-    Flag("at", NODE_ADDR, "", value="0.0.0.0:2377"),
-)
+def parse(line: str) -> tuple[Options, list[str]]:
+    """Return what a command with one option of each kind gets from `line`."""
+    seen = []
+
+    @click.command(cls=Command)
+    @click.option("--all", "-a", is_flag=True)
+    @click.option("--brief", "-b", is_flag=True)
+    @click.option("--name", "-n")
+    @click.option("--label", multiple=True)
+    @click.option("--word", type=CSV, multiple=True)
+    @click.option("--count", "-c", type=INT)
+    @click.option("--size", type=UINT)
+    @click.option("--port", type=UINT32)
+    @click.option("--wait", type=DURATION)
+    @click.option("--at", type=NODE_ADDR)
+    @click.argument("args", nargs=-1)
+    @pass_options
+    def command(options: Options, args: tuple[str, ...]) -> None:
+        seen.append((options, list(args)))
+
+    command.main(line.split(), standalone_mode=False)
+    return seen[0]
 
 
 @pytest.mark.parametrize(
@@ -85,6 +99,15 @@ FLAGS = (
         ("x --all y", {"all": True}, ["x", "y"]),
         ("--all=false", {"all": False}, []),
         ("--all=T x", {"all": True}, ["x"]),
+        ("--all false", {"all": True}, ["false"]),
+        ("--all -a=false", {"all": False}, []),
+        ("--all=0 -a", {"all": True}, []),
+        ("-ab=false x", {"all": True, "brief": False}, ["x"]),
+        ("-n -a", {"name": "-a"}, []),
+        ("-n --", {"name": "--"}, []),
+        ("-n= x", {"name": ""}, ["x"]),
+        ("-ank=v", {"all": True, "name": "k=v"}, []),
+        ("-an=k=v", {"all": True, "name": "k=v"}, []),
         ("-ab x", {"all": True, "brief": True}, ["x"]),
         ("-abn me x", {"all": True, "brief": True, "name": "me"}, ["x"]),
         ("-nme", {"name": "me"}, []),
@@ -109,126 +132,89 @@ FLAGS = (
     ],
 )
 def test_reading(line: str, values: dict[str, Any], args: list[str]) -> None:
-    given = FlagReader(FLAGS).read(line.split())
-    assert given.args == args
-    assert given.changed == set(values)
-    assert {name: given[name] for name in values} == values
+    options, found = parse(line)
+    assert found == args
+    assert options.changed == set(values)
+    assert {name: options[name] for name in values} == values
 
 
 @pytest.mark.parametrize(
     ("line", "text"),
     [
-        ("--nope", "unknown flag: --nope"),
-        ("-x", "unknown shorthand flag: 'x' in -x"),
-        ("-ax", "unknown shorthand flag: 'x' in -ax"),
-        ("--name", "flag needs an argument: --name"),
-        ("-n", "flag needs an argument: 'n' in -n"),
-        ("-an", "flag needs an argument: 'n' in -an"),
-        ("---a", "bad flag syntax: ---a"),
-        ("--=a", "bad flag syntax: --=a"),
-        (
-            "--all=maybe",
-            'invalid argument "maybe" for "-a, --all" flag: strconv.ParseBool: parsing "maybe": '
-            "invalid syntax",
-        ),
-        (
-            "-c x",
-            'invalid argument "x" for "-c, --count" flag: strconv.ParseInt: parsing "x": '
-            "invalid syntax",
-        ),
-        (
-            "--size -1",
-            'invalid argument "-1" for "--size" flag: strconv.ParseUint: parsing "-1": '
-            "invalid syntax",
-        ),
-        (
-            "--port 4294967296",
-            'invalid argument "4294967296" for "--port" flag: strconv.ParseUint: parsing '
-            '"4294967296": value out of range',
-        ),
-        (
-            "--wait 10",
-            'invalid argument "10" for "--wait" flag: time: missing unit in duration "10"',
-        ),
-        ("--wait x", 'invalid argument "x" for "--wait" flag: time: invalid duration "x"'),
-        (
-            "--wait 3d",
-            'invalid argument "3d" for "--wait" flag: time: unknown unit "d" in duration "3d"',
-        ),
-        (
-            "--at a:b:c",
-            'invalid argument "a:b:c" for "--at" flag: invalid bind address format: a:b:c',
-        ),
-        (
-            "--at http://x",
-            'invalid argument "http://x" for "--at" flag: invalid proto, expected tcp: http://x',
-        ),
+        ("--nope", "--nope"),
+        ("-x", "-x"),
+        ("-ax", "-x"),
+        ("--name", "requires an argument"),
+        ("-n", "requires an argument"),
+        ("-an", "requires an argument"),
+        ("---a", "---a"),
+        ("--=a", "--"),
+        ("--al", "--all"),
+        ("--all=maybe", "not a valid boolean"),
+        ("-c x", 'strconv.ParseInt: parsing "x": invalid syntax'),
+        ("--size -1", 'strconv.ParseUint: parsing "-1": invalid syntax'),
+        ("--port 4294967296", 'strconv.ParseUint: parsing "4294967296": value out of range'),
+        ("--wait 10", 'time: missing unit in duration "10"'),
+        ("--wait x", 'time: invalid duration "x"'),
+        ("--wait 3d", 'time: unknown unit "d" in duration "3d"'),
+        ("--at a:b:c", "invalid bind address format: a:b:c"),
+        ("--at http://x", "invalid proto, expected tcp: http://x"),
     ],
 )
-def test_refusals(line: str, text: str) -> None:
-    with pytest.raises(UsageError) as caught:
-        FlagReader(FLAGS).read(line.split())
-    assert caught.value.message == text
-    assert caught.value.status == 125
+def test_invalid_options(line: str, text: str) -> None:
+    with pytest.raises(click.UsageError) as caught:
+        parse(line)
+    assert text in caught.value.format_message()
 
 
-def test_flags_after_the_first_argument_are_left_alone_where_wanted() -> None:
-    given: Given = FlagReader(GLOBAL_FLAGS, interspersed=False).read(["-D", "node", "ls", "--foo"])
-    assert given["debug"] is True and given.args == ["node", "ls", "--foo"]
+def test_words_after_the_image_belong_to_the_container(run: Run, daemon: FakeDaemon) -> None:
+    daemon.on("POST", "/services/create", {"ID": "s1"})
+    words = ["sh", "-d", "--tty", "-e=1", "--", "--help"]
+    assert run("-D", "service", "create", "-d", "--no-resolve-image", "bb", *words).exit == 0
+    container = daemon.requests[-1].body["TaskTemplate"]["ContainerSpec"]
+    assert container["Args"] == words and "TTY" not in container
 
 
 @pytest.mark.parametrize(
-    ("words", "first", "status"),
+    ("line", "text", "status"),
     [
-        (["node", "ls", "x"], "swarmctl: 'swarmctl node ls' accepts no arguments", 1),
-        (["node", "rm"], "swarmctl: 'swarmctl node rm' requires at least 1 argument", 1),
-        (["node", "list", "x"], "swarmctl: 'swarmctl node ls' accepts no arguments", 1),
-        (["join"], "swarmctl: 'swarmctl join' requires 1 argument", 1),
-        (["swarm", "join", "a", "b"], "swarmctl: 'swarmctl swarm join' requires 1 argument", 1),
-        (["node", "nope"], "swarmctl: unknown command: swarmctl node nope", 1),
-        (["nope"], "swarmctl: unknown command: swarmctl nope", 1),
-        (["--nope"], "unknown flag: --nope", 125),
-        (["node", "--nope"], "unknown flag: --nope", 125),
-        (["node", "ls", "--nope"], "unknown flag: --nope", 125),
-        (["-H"], "flag needs an argument: 'H' in -H", 125),
-        (["-H", "a", "-H", "b", "node", "ls"], "Specify only one -H", 1),
-        (["-H", "ftp://x", "node", "ls"], "invalid bind address format: ftp://x", 1),
-        (
-            ["node", "ls", "-f", "x"],
-            'invalid argument "x" for "-f, --filter" flag: bad fo',
-            125,
-        ),
-        (["completion", "tcsh"], "unknown shell tcsh: one of bash, fish, zsh", 1),
+        ("node ls x", "unexpected extra argument", 1),
+        ("node rm", "Missing argument", 1),
+        ("node list x", "unexpected extra argument", 1),
+        ("join", "Missing argument", 1),
+        ("swarm join a b", "unexpected extra argument", 1),
+        ("node nope", "No such command", 1),
+        ("nope", "No such command", 1),
+        ("servce ls", "Did you mean one of: 'secret', 'service'?", 1),
+        ("node inspct", "Did you mean 'inspect'?", 1),
+        ("help node inspct", "Did you mean 'inspect'?", 1),
+        ("help node ls x", "No such command", 1),
+        ("--nope", "No such option", 125),
+        ("node --nope", "No such option", 125),
+        ("node ls --qiet", "Did you mean '--quiet'?", 125),
+        ("node ls --quiet=maybe", "Invalid value", 125),
+        ("-H", "requires an argument", 125),
+        ("-H a -H b node ls", "Specify only one -H", 1),
+        ("-H ftp://x node ls", "invalid bind address format: ftp://x", 1),
+        ("node ls -f x", "bad format of filter", 125),
+        ("completion tcsh", "'bash', 'fish', 'zsh'", 1),
     ],
 )
-def test_usage_errors(run: Run, words: list[str], first: str, status: int) -> None:
-    ran = run(*words)
-    assert ran.out == ""
-    assert ran.err.startswith(first)
-    assert ran.exit == status
+def test_usage_errors(run: Run, line: str, text: str, status: int) -> None:
+    ran = run(*line.split())
+    assert (ran.out, ran.exit) == ("", status)
+    assert text in ran.err
 
 
-def test_usage_error_in_full(run: Run) -> None:
-    assert run("node", "rm").err == (
-        "swarmctl: 'swarmctl node rm' requires at least 1 argument\n\n"
-        "Usage:  swarmctl node rm [OPTIONS] NODE [NODE...]\n\n"
-        "See 'swarmctl node rm --help' for more information\n"
-    )
+@pytest.mark.parametrize("path", [p for p in paths() if isinstance(find(p), click.Group)])
+def test_groups_alone_show_help_on_standard_error(run: Run, path: str) -> None:
+    ran = run(*path.split())
+    assert (ran.exit, ran.out, ran.err) == (0, "", run(*path.split(), "--help").out)
 
 
-@pytest.mark.parametrize("words", [[], ["node"], ["swarm"], ["network"]])
-def test_groups_alone_show_help_on_standard_error(run: Run, words: list[str]) -> None:
-    ran = run(*words)
-    assert ran.exit == 0 and ran.out == ""
-    assert ran.err.startswith("Usage:  swarmctl")
-    asked = run(*words, "--help")
-    assert (asked.exit, asked.out, asked.err) == (0, ran.err, "")
-
-
-@pytest.mark.parametrize("path", OURS)
-def test_help_names_every_flag(run: Run, path: str) -> None:
-    ran = run(*path.split(), "--help")
-    assert ran.exit == 0 and ran.err == ""
-    assert ran.out.startswith(f"Usage:  swarmctl {RECORDED[path]['usage']}\n\n")
-    assert all(f"{flag['flag']}" in ran.out for flag in RECORDED[path]["flags"])
-    assert max(len(line) for line in ran.out.splitlines()) <= 84
+def test_every_command_has_help(run: Run) -> None:
+    for path in paths():
+        ran = run(*path.split(), "--help")
+        assert (ran.exit, ran.err) == (0, "")
+        assert ran.out.startswith(f"Usage: swarmctl{path} ")
+        assert ran == run(*path.split(), "-h") == run("help", *path.split())

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from swarmctl import human, tabs
+from swarmctl import humanize, tabwriter
 from swarmctl.values import TimeValue
 from tests.cli.conftest import Run
 from tests.harness.fakedaemon import FakeDaemon, Reply
@@ -265,13 +265,13 @@ def test_network_columns(run: Run, daemon: FakeDaemon) -> None:
     ],
 )
 def test_tab_stops(text: str, out: str) -> None:
-    assert tabs.align(text, cell_min=4, padding=1) == out
+    assert tabwriter.align(text, cell_min=4, padding=1) == out
 
 
 def test_natural_order() -> None:
     names = ["node10", "node2", "Node1", "node02", "node", "n0de", "node2a", "", "node.1"]
     ordered = ["", "Node1", "n0de", "node", "node2", "node2a", "node02", "node10", "node.1"]
-    assert sorted(names, key=human.natural_key) == ordered
+    assert sorted(names, key=humanize.natural_key) == ordered
 
 
 def test_times_keep_the_text_that_was_sent() -> None:
@@ -280,6 +280,6 @@ def test_times_keep_the_text_that_was_sent() -> None:
 
 
 def test_ellipsis_counts_columns() -> None:
-    assert human.ellipsis("abc", 3) == "abc"
-    assert human.ellipsis("abcd", 3) == "ab…"
-    assert human.ellipsis("日本語", 5) == "日本…"
+    assert humanize.ellipsis("abc", 3) == "abc"
+    assert humanize.ellipsis("abcd", 3) == "ab…"
+    assert humanize.ellipsis("日本語", 5) == "日本…"

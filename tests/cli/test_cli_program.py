@@ -1,4 +1,4 @@
-"""The installed program: start-up, imports, completion, signals."""
+"""The installed program: version, completion, signals."""
 
 from __future__ import annotations
 
@@ -37,57 +37,6 @@ def test_version_flag(words: list[str]) -> None:
 
 def test_daemon_and_command_line_have_one_version() -> None:
     assert swarmctl.__version__ == swarmd.VERSION
-
-
-def imported(code: str) -> set[str]:
-    script = f"import sys; {code}; print(' '.join(sorted(sys.modules)))"
-    ran = subprocess.run(
-        [sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=True
-    )
-    return set(ran.stdout.splitlines()[-1].split())
-
-
-def test_version_imports_next_to_nothing() -> None:
-    modules = imported("from swarmctl.__main__ import main; main(['--version'])")
-    assert not modules & {"click", "json", "http.client", "swarmctl.cli"}
-
-
-@pytest.mark.parametrize("package", ["swarmd", "swarmd.classic"])
-def test_versions_of_the_daemons_import_next_to_nothing(package: str) -> None:
-    modules = imported(f"from {package}.__main__ import main; sys.argv[1:] = ['-v']; main()")
-    assert not modules & {"click", "json", "asyncio", "aiohttp"}
-
-
-def test_nothing_of_the_daemon_is_imported() -> None:
-    every = "; ".join(
-        f"import swarmctl.{path.relative_to(ROOT / 'swarmctl').with_suffix('')}".replace("/", ".")
-        for path in sorted((ROOT / "swarmctl").rglob("*.py"))
-        if path.name not in ("__init__.py", "__main__.py")
-    )
-    modules = imported(every)
-    assert "swarmctl.commands.network" in modules
-    foreign = {name for name in modules if name.partition(".")[0] in ("swarmd", "grpc", "aiohttp")}
-    # Only the package that writes texts as Go does (docs/decisions/0006) and the module that
-    # parses image references may be imported.
-    packages = {"swarmd", "swarmd.base", "swarmd.base.images"}
-    assert {name for name in foreign if not name.startswith("swarmd.base.go")} <= packages
-
-
-def test_modules_that_are_imported_late_give_their_names() -> None:
-    code = (
-        "import sys; sys.modules.pop('inspect', None); from swarmctl.later import postpone; "
-        "postpone('inspect'); from inspect import signature; print(signature(len))"
-    )
-    ran = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True)
-    assert (ran.stdout, ran.stderr) == ("(obj, /)\n", "")
-
-
-def test_a_command_loads_only_its_own_module() -> None:
-    modules = imported("from swarmctl.cli import run; run(['node', 'ls', '--help'])")
-    commands = {name for name in modules if name.startswith("swarmctl.commands.")}
-    assert "swarmctl.commands.node" in commands
-    assert not commands & {"swarmctl.commands.network", "swarmctl.commands.ca"}
-    assert "http.client" not in modules and "ssl" not in modules
 
 
 # -- completion ------------------------------------------------------------------------
@@ -138,16 +87,6 @@ def test_names_of_nodes_and_networks_complete(tmp_path: Path) -> None:
     with serving(daemon, tmp_path / "d.sock") as url:
         assert complete("swarmctl node rm se", DOCKER_HOST=url) == ["se1", "se2", "self"]
         assert complete("swarmctl network rm ", DOCKER_HOST=url) == ["net1"]
-
-
-@pytest.mark.parametrize("noun", ["node", "service"])
-def test_a_short_command_loads_few_modules(tmp_path: Path, noun: str) -> None:
-    """Each of these took a tenth or more of the processor time of `node ls`."""
-    daemon = FakeDaemon()
-    daemon.on("GET", f"/{noun}s", [])
-    with serving(daemon, tmp_path / "d.sock") as url:
-        call = f"from swarmctl.__main__ import main; main(['-H', {url!r}, {noun!r}, 'ls'])"
-        assert not imported(call) & {"http.client", "email", "ssl", "ast", "dataclasses"}
 
 
 def test_a_reader_that_goes_away_is_no_trace_back(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
-from tests.cli.conftest import Run, ours, recorded
+from tests.cli.conftest import Run, check_error, recorded
 from tests.harness.fakedaemon import FakeDaemon, Reply, sort_query
 
 ROWS = {row["name"]: row for row in recorded("cli/errors.json") if row["args"][1] != "stack"}
@@ -66,7 +66,7 @@ def test_recorded_refusal(
         daemon.on(method, path.removeprefix("/v1.41"), Reply.error(status, message))
     friendly(daemon, row)
     ran = run(*row["args"][1:], stdin="SWMKEY-1-wrong\n")
-    assert ran.err == ours(row["stderr"])
+    check_error(ran.err, row["stderr"])
     assert ran.exit == row["exit"]
     assert ran.out == row.get("stdout", "")
     asked = daemon.asked()

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
+import time
 from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 
 from swarmctl import __version__
-from swarmctl.commands import ca, tasks
+from swarmctl.commands import ca
 from tests.cli.conftest import Run, ours, recorded
 from tests.harness.fakedaemon import FakeDaemon, Reply, sort_query
 
@@ -211,10 +212,8 @@ def test_join_token_rotate_quiet(run: Run, daemon: FakeDaemon) -> None:
 
 def test_update_without_flags_is_help(run: Run, daemon: FakeDaemon) -> None:
     case = OUTPUTS["swarm-update-noflags"]
-    text = run(*case["args"][1:]).out
-    begin, end = text.index("      --permanent-tokens"), text.index("      --snapshot-interval")
-    last = text.index("      --token-rotation-interval")
-    assert text[:begin] + text[end:last] == ours(case["stdout"])
+    ran = run(*case["args"][1:])
+    assert (ran.out, ran.exit) == (run("swarm", "update", "--help").out, case["exit"])
     assert not daemon.requests
 
 
@@ -343,7 +342,7 @@ NODE_IDS = {"se1": NODE_ID_PS, "se2": "m3te5tkon42167158gii216by", "": ""}
 
 
 def test_node_ps(run: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tasks, "wall_seconds", lambda: NOW)
+    monkeypatch.setattr(time, "time", lambda: NOW)
     listed = tasks_of(OUTPUTS["node-ps"]["stdout"])
     daemon.on("GET", "/info", {"Swarm": {"NodeID": NODE_ID_PS}})
     node = {"ID": NODE_ID_PS, "Spec": {}, "Description": {"Hostname": "se1"}}

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from swarmctl.cli import DOCKER_HINT
+from swarmctl.__main__ import DOCKER_HINT
 from swarmctl.commands.info import quorum_margin
 from swarmd.base import archive
 from swarmd.faces.engineapi import texts
@@ -215,7 +215,7 @@ def test_an_address_that_is_refused(run: Run, daemon: FakeDaemon) -> None:
     assert ran.err == "this daemon cannot change the address of a manager: only swarmd can\n"
     ran = run("update-address", "eth0")
     assert (ran.exit, ran.err) == (1, "Error response from daemon: it is taken\n")
-    assert "requires 1 argument" in run("update-address").err
+    assert "Missing argument" in run("update-address").err
 
 
 def test_a_stock_daemon_does_none_of_this(run: Run, daemon: FakeDaemon, tmp_path: Path) -> None:

@@ -16,8 +16,8 @@ from swarmctl.commands.service import converging
 from swarmctl.commands.service.ports import shown
 from swarmctl.commands.service.spec import environment
 from swarmctl.errors import CliError
-from swarmctl.flags import Given
-from tests.cli.conftest import Run, ours, recorded
+from swarmctl.options import Options
+from tests.cli.conftest import Run, check_error, recorded
 from tests.cli.test_cli_recorded_outputs import OUTPUTS, check
 from tests.cli.test_cli_services_recorded import clock, states
 from tests.harness.fakedaemon import FakeDaemon, Reply
@@ -39,7 +39,8 @@ def test_a_flag_means_what_it_means_to_docker(
     assert run(*shlex.split(BASES[words[1]])).exit == 0
     asked = len(daemon.bodies())
     ran = run(*words)
-    assert (ran.err, ran.exit) == (ours(row["stderr"]), row["exit"])
+    check_error(ran.err, row["stderr"])
+    assert ran.exit == row["exit"]
     assert len(daemon.bodies()) - asked == ("changes" in row)
     if "changes" in row:
         assert changes(daemon.bodies()[asked - 1], daemon.bodies()[-1]) == row["changes"]
@@ -61,7 +62,7 @@ def test_variables_come_from_files_and_the_environment(
     monkeypatch.delenv("UNKNOWN", raising=False)
     file = tmp_path / "env"
     file.write_text("\ufeffA=1\n\n  # no\n  B=x y\nKNOWN\nUNKNOWN\n")
-    given = Given({"env-file": [str(file)], "env": ["A=2", "C"]})
+    given = Options({"env-file": [str(file)], "env": ["A=2", "C"]})
     assert environment(given) == ["B=x y", "KNOWN=yes", "A=2", "C"]
     for text, error in (("a b=1", "variable 'a b' contains"), ("=1", "no variable name on line")):
         file.write_text(text)

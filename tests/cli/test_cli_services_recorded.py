@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
+import time
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from swarmctl.commands import stored, tasks
-from swarmctl.commands.service import converging, inspecting
+from swarmctl.commands.service import converging
 from swarmd.base.go.times import parse_time
 from tests.cli.conftest import Run, recorded
 from tests.cli.test_cli_recorded_outputs import (
@@ -74,7 +74,7 @@ def test_stored(run: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch, n
     stamp = "2026-11-21T16:36:45.161035678Z"
     moment = parse_time(stamp)
     assert moment is not None
-    monkeypatch.setattr(stored, "wall_seconds", lambda: moment // 10**9 + 0.5)
+    monkeypatch.setattr(time, "time", lambda: moment // 10**9 + 0.5)
     entry = {"ID": id, "CreatedAt": stamp, "UpdatedAt": stamp, "Spec": {"Name": row}}
     daemon.on("GET", f"/{kind}s", [entry])
     check(run, name)
@@ -146,7 +146,7 @@ PS = [name for name in sorted(NAMES) if OUTPUTS[name]["args"][2] == "ps"]
 def test_service_ps(
     run: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    monkeypatch.setattr(tasks, "wall_seconds", lambda: NOW)
+    monkeypatch.setattr(time, "time", lambda: NOW)
     listed = tasks_of(OUTPUTS[name]["stdout"])
     daemon.on("GET", "/tasks", list(reversed(listed)))
     services = []
@@ -186,7 +186,7 @@ def test_inspect_pretty_while_it_is_updated(
         "StartedAt": stamp,
         "Message": "update in progress",
     }
-    monkeypatch.setattr(inspecting, "wall_seconds", lambda: moment // 10**9 + 9)
+    monkeypatch.setattr(time, "time", lambda: moment // 10**9 + 9)
     daemon.on("GET", "/services/web", service)
     for entry, name in zip(
         service["Spec"]["TaskTemplate"]["Networks"], ("net1", "net0"), strict=True
@@ -231,7 +231,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> None:
         now[0] += seconds + 0.04
 
     monkeypatch.setattr(converging.time, "sleep", sleep)
-    monkeypatch.setattr(converging, "steady_seconds", lambda: now[0])
+    monkeypatch.setattr(time, "monotonic", lambda: now[0])
 
 
 def states(*names: str, wanted: str = "running", first: int = 1) -> list[dict[str, Any]]:

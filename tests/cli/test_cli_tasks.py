@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 import pytest
 
-from swarmctl.commands import task, tasks
 from tests.cli.conftest import Run
 from tests.harness.fakedaemon import FakeDaemon, Reply
 
@@ -28,8 +28,7 @@ def waiting(**more: Any) -> dict[str, Any]:
 
 @pytest.fixture(autouse=True)
 def moment(daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (task, tasks):
-        monkeypatch.setattr(module, "wall_seconds", lambda: NOW)
+    monkeypatch.setattr(time, "time", lambda: NOW)
     daemon.on("GET", "/services/s", {"Spec": {"Name": "web"}})
 
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
+import time
 from typing import Any
 
 import pytest
 
-from swarmctl.commands import token
 from tests.cli.conftest import Run, recorded
 from tests.harness.fakedaemon import FakeDaemon, Reply
 
@@ -32,7 +32,7 @@ def a_token(**more: Any) -> dict[str, Any]:
 
 @pytest.fixture(autouse=True)
 def moment(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(token, "wall_seconds", lambda: NOW)
+    monkeypatch.setattr(time, "time", lambda: NOW)
 
 
 def test_create_prints_the_commands_to_join_with(run: Run, daemon: FakeDaemon) -> None:

@@ -122,18 +122,18 @@ def test_a_wheel_names_its_commit_and_holds_all_files(checkout: Path, tmp_path: 
         names = wheel.namelist()
         for package in ("swarmd", "swarmctl"):
             assert f'COMMIT = "{first}"' in wheel.read(f"{package}/__init__.py").decode()
-    assert "swarmctl/clock.py" in names
+    assert "swarmctl/ssh.py" in names
     page = [str(path.relative_to(ROOT)) for path in tracked() if path.parent.name == "static"]
     assert page and set(page) <= set(names)
     data = {name.partition(".data/data/")[2] for name in names}
     manual = {"share/man/man1/swarm.1", "share/man/man1/swarmctl.1", "share/man/man8/swarmd.8"}
     assert manual | {"lib/systemd/system/swarmd.service"} <= data
 
-    (checkout / "swarmctl/clock.py").unlink()
+    (checkout / "swarmctl/ssh.py").unlink()
     second = commit(checkout)
     with zipfile.ZipFile(build("wheel", checkout, tmp_path)) as wheel:
         assert f'COMMIT = "{second}"' in wheel.read("swarmd/__init__.py").decode()
-        assert "swarmctl/clock.py" not in wheel.namelist()
+        assert "swarmctl/ssh.py" not in wheel.namelist()
 
 
 def test_a_source_archive_can_be_built_and_names_its_commit(checkout: Path, tmp_path: Path) -> None:

@@ -96,13 +96,13 @@ def test_no_unfinished_work_and_no_escape_hatches() -> None:
 
 
 def test_warnings_cannot_control_the_terminal() -> None:
-    """`Call.warn` escapes control characters, which texts of a daemon may contain."""
+    """`output.warn` escapes control characters, which texts of a daemon may contain."""
     found = [
         path.name
         for path in (ROOT / "swarmctl/commands").rglob("*.py")
-        if "file=call.err" in path.read_text()
+        if re.search(r"file=sys\.stderr|err=True", path.read_text())
     ]
-    assert not found, f"use call.warn in {found}"
+    assert not found, f"use output.warn in {found}"
 
 
 def test_no_merge_is_left_half_done() -> None:

@@ -7,15 +7,15 @@ are watched for the monitoring period of updates, since tasks may fail soon afte
 from __future__ import annotations
 
 import math
+import sys
 import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from swarmctl.clock import steady_seconds
-from swarmctl.command import Call
-from swarmctl.commands.service.running import fetch
+from swarmctl.client import Client
+from swarmctl.commands.lookup import fetch_service
 from swarmctl.errors import CliError
-from swarmctl.human import short_id
+from swarmctl.humanize import short_id
 from swarmctl.options import filter_query
 from swarmctl.progress import ProgressLines
 from swarmd.base.go.durations import SECOND
@@ -197,12 +197,12 @@ class _Job(_Lines):
         return done == len(self._nodes)
 
 
-def wait(call: Call, reference: str, quiet: bool) -> None:
+def wait(client: Client, reference: str, quiet: bool) -> None:
     """Wait until the service runs as wanted. Raises CliError if its update was paused."""
-    progress = ProgressLines(call.out, quiet=quiet)
-    watch = _Convergence(call, reference, progress)
+    progress = ProgressLines(sys.stdout, quiet=quiet)
+    watch = _Convergence(client, reference, progress)
     try:
-        while not watch.poll(steady_seconds()):
+        while not watch.poll(time.monotonic()):
             time.sleep(POLL_SECONDS)
     except KeyboardInterrupt:
         if watch.since is None:
@@ -213,8 +213,8 @@ def wait(call: Call, reference: str, quiet: bool) -> None:
 class _Convergence:
     """Follows one service until it runs as wanted, and shows its progress."""
 
-    def __init__(self, call: Call, reference: str, progress: ProgressLines) -> None:
-        self._call, self._reference, self._progress = call, reference, progress
+    def __init__(self, client: Client, reference: str, progress: ProgressLines) -> None:
+        self._client, self._reference, self._progress = client, reference, progress
         self._view: _Running | _Job | None = None
         self._rollback, self._message = False, ""
         self.since: float | None = None
@@ -222,7 +222,7 @@ class _Convergence:
 
     def poll(self, now: float) -> bool:
         """Read the service's state and show it. Returns True when waiting is over."""
-        service = fetch(self._call, self._reference)
+        service = fetch_service(self._client, self._reference)
         job = service.get("JobStatus") is not None
         self._view = self._view or (_Job if job else _Running)(self._progress)
         if self._updated(service.get("UpdateStatus") or {}):
@@ -233,7 +233,7 @@ class _Convergence:
             if self._message:
                 self._progress.note(f"rollback: {self._message}")
             return True
-        client = self._call.client
+        client = self._client
         query = filter_query([("service", service["ID"]), ("_up-to-date", "true")])
         tasks = client.get("/tasks", query).json() or []
         nodes = client.get("/nodes").json() or []

@@ -5,14 +5,26 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+import click
+
 from swarmctl import images
-from swarmctl.command import SOME, Call, Command
+from swarmctl.clickext import Command
+from swarmctl.client import Client
 from swarmctl.commands.lookup import node_path, own_node, service_names
 from swarmctl.commands.service.ports import shown
-from swarmctl.commands.tasks import PS_FLAGS, print_tasks
+from swarmctl.commands.task_table import print_tasks, task_table_options
 from swarmctl.errors import CliError
-from swarmctl.human import natural_key, short_id
-from swarmctl.options import filter_query, filtered, formatted, quiet
+from swarmctl.humanize import natural_key, short_id
+from swarmctl.options import (
+    Filters,
+    Options,
+    complete_from,
+    filter_option,
+    filter_query,
+    list_format_option,
+    pass_client,
+    pass_options,
+)
 from swarmctl.output import Listing
 from swarmd.base.go.template import Struct
 
@@ -31,25 +43,31 @@ _LISTING = Listing(
 )
 
 
-def _ls(call: Call) -> None:
-    query = dict(filter_query(call.given["filter"]) or {})
-    if not call.given["quiet"]:
+@click.command(cls=Command, aliases=["list"])
+@filter_option()
+@list_format_option
+@click.option("--quiet", "-q", is_flag=True, help="Only display IDs.")
+@pass_client
+def ls(client: Client, filters: Filters, output_format: str, quiet: bool) -> None:
+    """List services."""
+    query = dict(filter_query(filters) or {})
+    if not quiet:
         query["status"] = "true"
-    services = call.client.get("/services", query).json() or []
-    if not call.given["quiet"]:
-        _count_tasks(call, services)
+    services = client.get("/services", query).json() or []
+    if not quiet:
+        _count_tasks(client, services)
     services.sort(key=lambda service: natural_key(service["Spec"].get("Name", "")))
     rows = [_row(service) for service in services]
-    _LISTING.print(rows, call.given["format"], call.given["quiet"], call.out)
+    _LISTING.print(rows, output_format, quiet)
 
 
-def _count_tasks(call: Call, services: Sequence[Service]) -> None:
+def _count_tasks(client: Client, services: Sequence[Service]) -> None:
     """Add to each service the number of its tasks, which daemons before API 1.41 do not send."""
     plain = [service for service in services if not service.get("ServiceStatus")]
     if not plain:
         return
-    tasks = call.client.get("/tasks", filter_query([("service", s["ID"]) for s in plain])).json()
-    nodes = call.client.get("/nodes").json() if tasks else []
+    tasks = client.get("/tasks", filter_query([("service", s["ID"]) for s in plain])).json()
+    nodes = client.get("/nodes").json() if tasks else []
     up = {node["ID"] for node in nodes if node.get("Status", {}).get("State") != "down"}
     for service in plain:
         own = [task for task in tasks or [] if task.get("ServiceID") == service["ID"]]
@@ -94,38 +112,50 @@ def _row(service: Service) -> Struct:
     )
 
 
-def _ps(call: Call) -> None:
-    ids, missing = _find(call)
+@click.command(cls=Command)
+@task_table_options
+@click.argument(
+    "references",
+    nargs=-1,
+    required=True,
+    metavar="SERVICE...",
+    shell_complete=complete_from(service_names),
+)
+@pass_options
+@pass_client
+def ps(client: Client, options: Options, references: Sequence[str]) -> None:
+    """List the tasks of one or more services."""
+    ids, missing = _find(client, references)
     if not ids:
         raise CliError("\n".join(missing))
     entries = [
-        (key, _node_id(call, value) if key == "node" else value)
-        for key, value in call.given["filter"]
+        (key, _node_id(client, value) if key == "node" else value)
+        for key, value in filter(None, options["filter"])
     ]
     query = filter_query([*entries, *(("service", id) for id in ids)])
-    short = not call.given["no-trunc"] and not call.given["quiet"]
-    print_tasks(call, call.client.get("/tasks", query).json() or [], short=short)
+    short = not options["no-trunc"] and not options["quiet"]
+    print_tasks(client, options, client.get("/tasks", query).json() or [], short=short)
     if missing:
         raise CliError("\n".join(missing))
 
 
-def _node_id(call: Call, reference: str) -> str:
+def _node_id(client: Client, reference: str) -> str:
     if reference == "self":
-        return own_node(call.client, reference)
-    return str(call.client.get(node_path(reference)).json()["ID"])
+        return own_node(client, reference)
+    return str(client.get(node_path(reference)).json()["ID"])
 
 
-def _find(call: Call) -> tuple[list[str], list[str]]:
-    """Return the ids of the services in the arguments, and an error text for each missing one.
+def _find(client: Client, references: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return the ids of the services in `references`, and an error text for each missing one.
 
-    The arguments are ids, names or id prefixes.
+    References are ids, names or id prefixes.
     """
     by_id, by_name = (
-        call.client.get("/services", filter_query([(key, name) for name in call.args])).json() or []
+        client.get("/services", filter_query([(key, name) for name in references])).json() or []
         for key in ("id", "name")
     )
     ids, missing = [], []
-    for wanted in call.args:
+    for wanted in references:
         found = [service["ID"] for service in by_id if service["ID"] == wanted]
         found = found or [s["ID"] for s in by_name if s["Spec"].get("Name") == wanted]
         found = found or [s["ID"] for s in by_id if s["ID"].startswith(wanted)]
@@ -135,22 +165,3 @@ def _find(call: Call) -> tuple[list[str], list[str]]:
         if not found:
             missing.append(f"no such service: {wanted}")
     return ids, missing
-
-
-LS = Command(
-    "ls",
-    "[OPTIONS]",
-    "List services",
-    _ls,
-    flags=(filtered(), formatted(), quiet("Only display IDs")),
-    aliases=("list",),
-)
-PS = Command(
-    "ps",
-    "[OPTIONS] SERVICE [SERVICE...]",
-    "List the tasks of one or more services",
-    _ps,
-    flags=PS_FLAGS,
-    arity=SOME,
-    complete=service_names,
-)

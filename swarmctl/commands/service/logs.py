@@ -3,24 +3,25 @@
 from __future__ import annotations
 
 import struct
+import sys
+import time
 from collections.abc import Iterable, Iterator
 from typing import BinaryIO, NamedTuple, TextIO
 from urllib.parse import unquote_plus
 
-from swarmctl.clock import wall_seconds
-from swarmctl.command import ONE, Call, Command
-from swarmctl.commands.events import timestamp
-from swarmctl.commands.lookup import path_of, service_names
-from swarmctl.commands.service.running import fetch
-from swarmctl.commands.tasks import Names
-from swarmctl.connect import Client
+import click
+
+from swarmctl.clickext import Command
+from swarmctl.client import Client
+from swarmctl.commands.events import parse_since
+from swarmctl.commands.lookup import fetch_service, path_of, service_names
+from swarmctl.commands.task_table import Names
 from swarmctl.errors import ApiError, CliError
-from swarmctl.flags import Flag, Given
-from swarmctl.human import printable, short_id
-from swarmctl.kinds import BOOL, STRING
+from swarmctl.humanize import printable, short_id
+from swarmctl.options import Options, complete_from, pass_client, pass_options
 
 # Kinds of frames in a log stream.
-_STDERR, _TROUBLE = 2, 3
+_STDERR, _SYSTEM_ERROR = 2, 3
 _CONTEXT = "com.docker.swarm."
 
 
@@ -32,9 +33,9 @@ class _LogSource(NamedTuple):
     number_width: int  # digits of the highest slot, so that the lines are aligned
 
 
-def _source(call: Call, reference: str) -> _LogSource:
+def _source(client: Client, reference: str) -> _LogSource:
     try:
-        spec = fetch(call, reference)["Spec"]
+        spec = fetch_service(client, reference)["Spec"]
     except ApiError as error:
         if error.code != 404:
             raise
@@ -44,7 +45,7 @@ def _source(call: Call, reference: str) -> _LogSource:
         width = 1 if replicas is None else len(str(replicas))
         return _LogSource(path_of("service", reference), tty, width)
     try:
-        task = call.client.get(path_of("task", reference)).json()
+        task = client.get(path_of("task", reference)).json()
     except ApiError as error:
         if error.code != 404:
             raise
@@ -53,39 +54,61 @@ def _source(call: Call, reference: str) -> _LogSource:
     return _LogSource(path_of("task", reference), tty, len(str(task.get("Slot", 0))))
 
 
-def _logs(call: Call) -> None:
-    given = call.given
-    source = _source(call, call.args[0])
-    if source.tty and not given["raw"]:
+@click.command(cls=Command)
+@click.option("--details", is_flag=True, help="Show extra details provided to logs.")
+@click.option("--follow", "-f", is_flag=True, help="Follow log output.")
+@click.option("--no-resolve", is_flag=True, help="Do not map IDs to Names in output.")
+@click.option("--no-task-ids", is_flag=True, help="Do not include task IDs in output.")
+@click.option("--no-trunc", is_flag=True, help="Do not truncate output.")
+@click.option("--raw", is_flag=True, help="Do not neatly format logs.")
+@click.option(
+    "--since",
+    default="",
+    help='Show logs since timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" for '
+    "42 minutes).",
+)
+@click.option(
+    "--tail",
+    "-n",
+    default="all",
+    show_default=True,
+    help="Number of lines to show from the end of the logs.",
+)
+@click.option("--timestamps", "-t", is_flag=True, help="Show timestamps.")
+@click.argument("reference", metavar="SERVICE|TASK", shell_complete=complete_from(service_names))
+@pass_options
+@pass_client
+def logs(client: Client, options: Options, reference: str) -> None:
+    """Fetch the logs of a service or task."""
+    source = _source(client, reference)
+    if source.tty and not options["raw"]:
         raise CliError("tty service logs only supported with --raw")
-    query = {"stdout": "1", "stderr": "1", "tail": given["tail"]}
-    if given["since"]:
-        query["since"] = timestamp(given["since"], wall_seconds())
+    query = {"stdout": "1", "stderr": "1", "tail": options["tail"]}
+    if options["since"]:
+        query["since"] = parse_since(options["since"], time.time())
     for name, wanted in (
-        ("timestamps", given["timestamps"]),
-        ("follow", given["follow"]),
-        ("details", given["details"] or not given["raw"]),  # details name the task of a line
+        ("timestamps", options["timestamps"]),
+        ("follow", options["follow"]),
+        ("details", options["details"] or not options["raw"]),  # details name the task of a line
     ):
         if wanted:
             query[name] = "1"
-    pieces = call.client.get(f"{source.path}/logs", query).pieces()
-    asking = call.client.another()
+    chunks = client.get(f"{source.path}/logs", query).chunks()
+    lookups = client.another()
     try:
         if source.tty:
-            for piece in pieces:
-                _write(call.out, piece)
+            for chunk in chunks:
+                _write(sys.stdout, chunk)
             return
-        prefixes = None if given["raw"] else Prefixes(asking, given, source.number_width)
-        for kind, line in frames(pieces):
-            if kind == _TROUBLE:
+        prefixes = None if options["raw"] else Prefixes(lookups, options, source.number_width)
+        for kind, line in frames(chunks):
+            if kind == _SYSTEM_ERROR:
                 text = line.decode("utf-8", "replace")
                 raise CliError(f"error from daemon in stream: {text}")
-            stream = call.err if kind == _STDERR else call.out
+            stream = sys.stderr if kind == _STDERR else sys.stdout
             _write(stream, line if prefixes is None else prefixes.line(line))
-    except KeyboardInterrupt:
-        raise CliError(status=130) from None
     finally:
-        asking.close()
+        lookups.close()
 
 
 def _write(stream: TextIO, data: bytes) -> None:
@@ -94,14 +117,14 @@ def _write(stream: TextIO, data: bytes) -> None:
     binary.flush()
 
 
-def frames(pieces: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
+def frames(chunks: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
     """Split the daemon's log stream into frames. Yields the number of the stream and the content.
 
     A frame is the number (1: stdout, 2: stderr), three zeros, the length in 4 bytes, the content.
     """
     pending = b""
-    for piece in pieces:
-        pending += piece
+    for chunk in chunks:
+        pending += chunk
         while len(pending) >= 8:
             kind, length = struct.unpack(">B3xI", pending[:8])
             if len(pending) < 8 + length:
@@ -113,14 +136,14 @@ def frames(pieces: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
 class Prefixes:
     """Adds `service.slot.task@node    | ` to log lines. Each name is requested only once."""
 
-    def __init__(self, client: Client, given: Given, number_width: int) -> None:
-        self._client, self._given, self._width = client, given, number_width
-        self._names = Names(client, not given["no-resolve"])
+    def __init__(self, client: Client, options: Options, number_width: int) -> None:
+        self._client, self._options, self._width = client, options, number_width
+        self._names = Names(client, not options["no-resolve"])
         self._known: dict[tuple[str, ...], bytes] = {}
 
     def line(self, line: bytes) -> bytes:
         """Replace the details in `[time] details text` by the names of the task and its node."""
-        stamped = 1 if self._given["timestamps"] else 0
+        stamped = 1 if self._options["timestamps"] else 0
         parts = line.split(b" ", 1 + stamped)
         if len(parts) < 2 + stamped:
             shown = printable(line.decode("utf-8", "replace"), keep="")
@@ -132,7 +155,7 @@ class Prefixes:
                 raise CliError(f"missing {name} id in details: {details}")
             context.append(details.pop(f"{_CONTEXT}{name}.id"))
         out = b"".join(part + b" " for part in parts[:stamped]) + self._prefix(*context)
-        if self._given["details"]:
+        if self._options["details"]:
             pairs = ",".join(f"{key}={details[key]}" for key in sorted(details))
             out += pairs.encode() + b" "
         return out + parts[-1]
@@ -146,43 +169,9 @@ class Prefixes:
         if known is None:
             slot = str(self._client.get(path_of("task", task)).json().get("Slot", 0))
             name = f"{self._names.service(service)}.{slot}"
-            if not self._given["no-task-ids"]:
-                name += f".{task if self._given['no-trunc'] else short_id(task)}"
+            if not self._options["no-task-ids"]:
+                name += f".{task if self._options['no-trunc'] else short_id(task)}"
             padding = " " * (self._width - len(slot))
             name = printable(f"{name}@{self._names.node(node)}", keep="")
             known = self._known[node, service, task] = f"{name}{padding}    | ".encode()
         return known
-
-
-LOGS = Command(
-    "logs",
-    "[OPTIONS] SERVICE|TASK",
-    "Fetch the logs of a service or task",
-    _logs,
-    flags=(
-        Flag("details", BOOL, "Show extra details provided to logs", value=False),
-        Flag("follow", BOOL, "Follow log output", short="f", value=False),
-        Flag("no-resolve", BOOL, "Do not map IDs to Names in output", value=False),
-        Flag("no-task-ids", BOOL, "Do not include task IDs in output", value=False),
-        Flag("no-trunc", BOOL, "Do not truncate output", value=False),
-        Flag("raw", BOOL, "Do not neatly format logs", value=False),
-        Flag(
-            "since",
-            STRING,
-            'Show logs since timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" for '
-            "42 minutes)",
-            value="",
-        ),
-        Flag(
-            "tail",
-            STRING,
-            "Number of lines to show from the end of the logs",
-            short="n",
-            default="all",
-            value="all",
-        ),
-        Flag("timestamps", BOOL, "Show timestamps", short="t", value=False),
-    ),
-    arity=ONE,
-    complete=service_names,
-)

@@ -6,8 +6,8 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from swarmctl.commands.service.kinds import size
-from swarmctl.kinds import BOOL, strings
+from swarmctl.paramtypes import size, strings
+from swarmd.base.go.strconv import parse_bool
 
 Mount = dict[str, Any]
 _RECURSIVE = {
@@ -64,7 +64,7 @@ def _section(mount: Mount, name: str) -> Mount:
 
 def _switch(key: str, value: str) -> bool:
     try:
-        return bool(BOOL.parse(value))
+        return bool(parse_bool(value))
     except ValueError:
         raise ValueError(f"invalid value for {key}: {value}") from None
 

@@ -6,7 +6,7 @@ import re
 from ipaddress import ip_address
 from typing import Any
 
-from swarmctl.kinds import strings
+from swarmctl.paramtypes import strings
 
 _LONG = re.compile(r"\w+=\w+(,\w+=\w+)*")
 PROTOCOLS = ("tcp", "udp", "sctp")

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote
 
+from swarmctl.client import Client
 from swarmctl.commands.lookup import path_of
-from swarmctl.connect import Client
 from swarmctl.errors import CliError
 from swarmctl.options import filter_query
 from swarmd.base import images

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from swarmctl.errors import CliError
-from swarmctl.flags import Given
-from swarmctl.kinds import pairs
+from swarmctl.options import Options
+from swarmctl.paramtypes import pairs
 from swarmd.base.go.durations import SECOND
 
 Spec = dict[str, Any]
@@ -59,7 +59,11 @@ def restart_policy() -> Spec:
 
 
 def changed(
-    given: Given, prefix: str, fields: Mapping[str, str], start: Callable[[], Spec], old: Any = None
+    options: Options,
+    prefix: str,
+    fields: Mapping[str, str],
+    start: Callable[[], Spec],
+    old: Any = None,
 ) -> Spec | None:
     """Return the settings `old` as changed by the flags `--<prefix>-*`.
 
@@ -67,23 +71,23 @@ def changed(
     returned.
     """
     used = {
-        field: given[f"{prefix}-{name}"]
+        field: options[f"{prefix}-{name}"]
         for name, field in fields.items()
-        if f"{prefix}-{name}" in given.changed
+        if f"{prefix}-{name}" in options.changed
     }
     return {**(old or start()), **used} if used else old
 
 
-def mode(given: Given) -> Spec:
+def mode(options: Options) -> Spec:
     """Return the service's mode: replicated, global, or a job, as the flags say."""
-    name, replicas = given["mode"] or "replicated", given["replicas"]
-    concurrent = given["max-concurrent"]
+    name, replicas = options["mode"] or "replicated", options["replicas"]
+    concurrent = options["max-concurrent"]
     if name not in _MODES:
         raise CliError(f"Unknown mode: {name}, only replicated and global supported")
     everywhere = name in ("global", "global-job")
     if everywhere and replicas is not None:
         raise CliError("replicas can only be used with replicated or replicated-job mode")
-    if everywhere and given["replicas-max-per-node"]:
+    if everywhere and options["replicas-max-per-node"]:
         raise CliError(
             "replicas-max-per-node can only be used with replicated or replicated-job mode"
         )
@@ -98,14 +102,14 @@ def mode(given: Given) -> Spec:
     return {"ReplicatedJob": {key: value for key, value in job.items() if value is not None}}
 
 
-def environment(given: Given) -> list[str]:
+def environment(options: Options) -> list[str]:
     """Return the environment variables from --env-file and --env.
 
     A later one replaces an earlier one.
     """
     found: dict[str, str] = {}
-    files = [line for path in given["env-file"] for line in _env_file(path)]
-    for entry in (*files, *given["env"]):
+    files = [line for path in options["env-file"] for line in _env_file(path)]
+    for entry in (*files, *options["env"]):
         name = entry.partition("=")[0]
         if found.get(name) != entry:
             found.pop(name, None)
@@ -135,14 +139,14 @@ def _env_file(path: str) -> Iterable[str]:
             yield f"{name}={os.environ[name]}"
 
 
-def health(given: Given) -> Spec | None:
+def health(options: Options) -> Spec | None:
     """Return the health check from the flags, or None."""
-    checks = {field: given[f"health-{name}"] for name, field in HEALTH_FIELDS.items()}
-    command = given["health-cmd"]
+    checks = {field: options[f"health-{name}"] for name, field in HEALTH_FIELDS.items()}
+    command = options["health-cmd"]
     asked = bool(command or checks["Retries"]) or any(
         value is not None for field, value in checks.items() if field != "Retries"
     )
-    if given["no-healthcheck"]:
+    if options["no-healthcheck"]:
         if asked:
             raise CliError("--no-healthcheck conflicts with --health-* options")
         return {"Test": ["NONE"]}
@@ -192,11 +196,11 @@ def generic_resources(entries: Iterable[str]) -> list[Spec]:
     ]
 
 
-def log_driver(given: Given) -> Spec | None:
+def log_driver(options: Options) -> Spec | None:
     """Return the log driver from the flags, or None."""
-    if not given["log-driver"]:
+    if not options["log-driver"]:
         return None
-    return filled({"Name": given["log-driver"], "Options": pairs(given["log-opt"])})
+    return filled({"Name": options["log-driver"], "Options": pairs(options["log-opt"])})
 
 
 def ulimits(entries: Iterable[Spec]) -> list[Spec]:
@@ -205,90 +209,90 @@ def ulimits(entries: Iterable[Spec]) -> list[Spec]:
     return [found[name] for name in sorted(found)]
 
 
-def _container(given: Given, args: list[str]) -> Spec:
-    added, dropped = capabilities(given["cap-add"], given["cap-drop"])
+def _container(options: Options, args: list[str]) -> Spec:
+    added, dropped = capabilities(options["cap-add"], options["cap-drop"])
     dns = {"Nameservers": "dns", "Search": "dns-search", "Options": "dns-option"}
     container = filled(
         {
             "Image": args[0],
-            "Labels": pairs(given["container-label"]),
-            "Command": (given["entrypoint"] or [None])[-1],
+            "Labels": pairs(options["container-label"]),
+            "Command": options["entrypoint"],
             "Args": args[1:],
-            "Hostname": given["hostname"],
-            "Env": environment(given),
-            "Dir": given["workdir"],
-            "User": given["user"],
-            "Groups": given["group"],
-            "StopSignal": given["stop-signal"],
-            "TTY": given["tty"],
-            "ReadOnly": given["read-only"],
-            "Mounts": given["mount"],
-            "Healthcheck": health(given),
-            "Hosts": given["host"],
-            "Isolation": given["isolation"],
-            "Sysctls": pairs(given["sysctl"]),
+            "Hostname": options["hostname"],
+            "Env": environment(options),
+            "Dir": options["workdir"],
+            "User": options["user"],
+            "Groups": options["group"],
+            "StopSignal": options["stop-signal"],
+            "TTY": options["tty"],
+            "ReadOnly": options["read-only"],
+            "Mounts": options["mount"],
+            "Healthcheck": health(options),
+            "Hosts": options["host"],
+            "Isolation": options["isolation"],
+            "Sysctls": pairs(options["sysctl"]),
             "CapabilityAdd": added,
             "CapabilityDrop": dropped,
-            "Ulimits": ulimits(given["ulimit"]),
-            "OomScoreAdj": given["oom-score-adj"],
+            "Ulimits": ulimits(options["ulimit"]),
+            "OomScoreAdj": options["oom-score-adj"],
         }
     )
-    if given["stop-grace-period"] is not None:
-        container["StopGracePeriod"] = given["stop-grace-period"]
-    if given["credential-spec"]:
-        container["Privileges"] = {"CredentialSpec": given["credential-spec"]}
-    container["DNSConfig"] = filled({field: given[flag] for field, flag in dns.items()})
-    return {**container, "Init": given["init"]}
+    if options["stop-grace-period"] is not None:
+        container["StopGracePeriod"] = options["stop-grace-period"]
+    if options["credential-spec"]:
+        container["Privileges"] = {"CredentialSpec": options["credential-spec"]}
+    container["DNSConfig"] = filled({field: options[flag] for field, flag in dns.items()})
+    return {**container, "Init": options["init"]}
 
 
-def _resources(given: Given) -> Spec:
+def _resources(options: Options) -> Spec:
     limits = {"NanoCPUs": "limit-cpu", "MemoryBytes": "limit-memory", "Pids": "limit-pids"}
     reserved = {
-        "NanoCPUs": given["reserve-cpu"],
-        "MemoryBytes": given["reserve-memory"],
-        "GenericResources": generic_resources(given["generic-resource"]),
+        "NanoCPUs": options["reserve-cpu"],
+        "MemoryBytes": options["reserve-memory"],
+        "GenericResources": generic_resources(options["generic-resource"]),
     }
     return {
-        "Limits": filled({field: given[flag] for field, flag in limits.items()}),
+        "Limits": filled({field: options[flag] for field, flag in limits.items()}),
         "Reservations": filled(reserved),
     }
 
 
-def _task(given: Given, args: list[str], networks: list[Spec]) -> Spec:
+def _task(options: Options, args: list[str], networks: list[Spec]) -> Spec:
     placement = {
-        "Constraints": given["constraint"],
-        "Preferences": given["placement-pref"],
-        "MaxReplicas": given["replicas-max-per-node"],
+        "Constraints": options["constraint"],
+        "Preferences": options["placement-pref"],
+        "MaxReplicas": options["replicas-max-per-node"],
     }
     optional = {
-        "RestartPolicy": changed(given, "restart", RESTART_FIELDS, restart_policy),
+        "RestartPolicy": changed(options, "restart", RESTART_FIELDS, restart_policy),
         "Networks": networks,
-        "LogDriver": log_driver(given),
+        "LogDriver": log_driver(options),
     }
     return filled(optional) | {
-        "ContainerSpec": _container(given, args),
-        "Resources": _resources(given),
+        "ContainerSpec": _container(options, args),
+        "Resources": _resources(options),
         "Placement": filled(placement),
         "ForceUpdate": 0,
     }
 
 
-def new_service(given: Given, args: list[str], resolve: Callable[[str], str]) -> Spec:
+def new_service(options: Options, args: list[str], resolve: Callable[[str], str]) -> Spec:
     """Return the spec of a service that runs `args`. `resolve` returns the id of a network."""
-    service_mode = mode(given)
+    service_mode = mode(options)
     configs = {
-        "UpdateConfig": changed(given, "update", UPDATE_FIELDS, update_config),
-        "RollbackConfig": changed(given, "rollback", UPDATE_FIELDS, update_config),
+        "UpdateConfig": changed(options, "update", UPDATE_FIELDS, update_config),
+        "RollbackConfig": changed(options, "rollback", UPDATE_FIELDS, update_config),
     }
     if any(configs.values()) and not service_mode.keys() & {"Replicated", "Global"}:
         raise CliError("update and rollback configuration is not supported for jobs")
-    networks = [{**network, "Target": resolve(network["Target"])} for network in given["network"]]
+    networks = [{**network, "Target": resolve(network["Target"])} for network in options["network"]]
     networks.sort(key=lambda network: str(network["Target"]))
-    return filled({"Name": given["name"], **configs}) | {
-        "Labels": pairs(given["label"]),
-        "TaskTemplate": _task(given, args, networks),
+    return filled({"Name": options["name"], **configs}) | {
+        "Labels": pairs(options["label"]),
+        "TaskTemplate": _task(options, args, networks),
         "Mode": service_mode,
         "EndpointSpec": filled(
-            {"Mode": (given["endpoint-mode"] or "vip").lower(), "Ports": given["publish"]}
+            {"Mode": (options["endpoint-mode"] or "vip").lower(), "Ports": options["publish"]}
         ),
     }

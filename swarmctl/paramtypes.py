@@ -1,25 +1,36 @@
-"""The types of flags: how the text is parsed, how a default is shown, which errors occur."""
+"""Parameter types that read values as docker's flags do, with its error texts."""
 
 from __future__ import annotations
 
+import csv
 import re
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from ipaddress import ip_network
+from typing import Any
+
+import click
 
 from swarmd.base.go.durations import parse_duration
-from swarmd.base.go.strconv import INT64_MAX, INT64_MIN, UINT64_MAX, parse_bool, parse_int
+from swarmd.base.go.strconv import INT64_MAX, INT64_MIN, UINT64_MAX, parse_float, parse_int
+
+_SIZES = {"k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40, "p": 1 << 50}
 
 
-class FlagType(NamedTuple):
-    """A flag type. `shown` is its word in help texts; `parse` raises ValueError with Go's text.
+class Parsed(click.ParamType[Any]):
+    """A type whose values come from `parse`, which raises ValueError with the reason.
 
-    With `many`, all uses of the flag are collected in a list.
+    `name` is the value's word in the help.
     """
 
-    name: str
-    shown: str
-    parse: Callable[[str], Any]
-    many: bool = False
+    def __init__(self, name: str, parse: Callable[[str], Any]) -> None:
+        self.name, self._parse = name, parse
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        """Parse a text. Other values, such as defaults, are returned unchanged."""
+        try:
+            return self._parse(value) if isinstance(value, str) else value
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
 
 
 def integer(low: int, high: int) -> Callable[[str], int]:
@@ -27,10 +38,24 @@ def integer(low: int, high: int) -> Callable[[str], int]:
     return lambda text: parse_int(text, low, high, literal=True)
 
 
+def size(text: str) -> int:
+    """Return the number of bytes that a text like `64m`, `1.5GiB` or `100` means."""
+    found = re.fullmatch(r"(.*[0-9. ])([^0-9. ]*)", text, re.DOTALL)
+    if found is None:
+        raise ValueError(f"invalid size: '{text}'")
+    number = parse_float(found[1].removesuffix(" "))
+    if number < 0:
+        raise ValueError(f"invalid size: '{text}'")
+    unit = found[2].lower()
+    if unit in ("", "b"):
+        return int(number)
+    if unit[0] not in _SIZES or unit[1:] not in ("", "b", "ib"):
+        raise ValueError(f"invalid suffix: '{unit}'")
+    return int(number * _SIZES[unit[0]])
+
+
 def _network(text: str) -> str:
     """Return a CIDR prefix in canonical form."""
-    from ipaddress import ip_network
-
     if "/" not in text:
         raise ValueError(f"invalid string being converted to CIDR: {text}")
     try:
@@ -45,8 +70,6 @@ def _networks(text: str) -> list[str]:
 
 def strings(text: str) -> list[str]:
     """Split one line of CSV into its fields."""
-    import csv
-
     return next(csv.reader([text]), [])
 
 
@@ -145,21 +168,18 @@ def _node_addr(text: str) -> str:
     return f"{host or default_host}:{port or default_port}"
 
 
-BOOL = FlagType("bool", "", parse_bool)
-STRING = FlagType("string", "string", str)
-STRINGS = FlagType("strings", "strings", strings, many=True)
-LIST = FlagType("list", "list", str, many=True)
-LABELS = FlagType("list", "list", _label, many=True)
-MAP = FlagType("map", "map", str, many=True)
-FILTER = FlagType("filter", "filter", _filter, many=True)
-DURATION = FlagType("duration", "duration", parse_duration)
-INT = FlagType("int", "int", integer(INT64_MIN, INT64_MAX))
-UINT = FlagType("uint", "uint", integer(0, UINT64_MAX))
-UINT32 = FlagType("uint32", "uint32", integer(0, 2**32 - 1))
-NETWORKS = FlagType("ipNetSlice", "ipNetSlice", _networks, many=True)
-NODE_ADDR = FlagType("node-addr", "node-addr", _node_addr)
-EXTERNAL_CA = FlagType("external-ca", "external-ca", _external_ca, many=True)
-PEM_FILE = FlagType("pem-file", "pem-file", _pem_file)
+CSV = Parsed("strings", strings)  # a list for each use
+LABEL = Parsed("label", _label)
+KEY_VALUE = Parsed("key=value", str)
+FILTER = Parsed("filter", _filter)  # (name, value); None for an empty text
+DURATION = Parsed("duration", parse_duration)  # nanoseconds
+INT = Parsed("int", integer(INT64_MIN, INT64_MAX))
+UINT = Parsed("uint", integer(0, UINT64_MAX))
+UINT32 = Parsed("uint32", integer(0, 2**32 - 1))
+CIDRS = Parsed("cidrs", _networks)  # a list for each use
+NODE_ADDR = Parsed("node-addr", _node_addr)
+EXTERNAL_CA = Parsed("external-ca", _external_ca)  # the API's ExternalCA object
+PEM_FILE = Parsed("pem-file", _pem_file)  # the file's text
 
 
 def pairs(entries: Sequence[str]) -> dict[str, str]:

@@ -8,8 +8,8 @@ from typing import Any
 from swarmctl.commands.service import spec as made
 from swarmctl.commands.service.spec import Spec, filled
 from swarmctl.errors import CliError
-from swarmctl.flags import Given
-from swarmctl.kinds import pairs
+from swarmctl.options import Options
+from swarmctl.paramtypes import pairs
 
 Resolve = Callable[[str], str]
 _STRINGS = {
@@ -36,89 +36,91 @@ def put(target: Spec, field: str, value: Any) -> None:
         target.pop(field, None)
 
 
-def change_service(given: Given, service: Spec, resolve: Resolve) -> None:
+def change_service(options: Options, service: Spec, resolve: Resolve) -> None:
     """Change a service's spec by the flags. `resolve` returns the id of a network."""
     task = service["TaskTemplate"]
     container = task["ContainerSpec"]
-    _labels(given, service, "label", "Labels")
+    _labels(options, service, "label", "Labels")
     service.setdefault("Labels", {})
-    _container(given, container)
-    _task(given, task)
-    if given.changed & {"network-add", "network-rm"}:
-        _networks(given, service, resolve)
-    _mode(given, service)
+    _container(options, container)
+    _task(options, task)
+    if options.changed & {"network-add", "network-rm"}:
+        _networks(options, service, resolve)
+    _mode(options, service)
     for prefix, field in (("update", "UpdateConfig"), ("rollback", "RollbackConfig")):
         old = service.get(field)
-        config = made.changed(given, prefix, made.UPDATE_FIELDS, made.update_config, old)
+        config = made.changed(options, prefix, made.UPDATE_FIELDS, made.update_config, old)
         put(service, field, config)
-    if given.changed & {"endpoint-mode", "publish-add", "publish-rm"}:
+    if options.changed & {"endpoint-mode", "publish-add", "publish-rm"}:
         endpoint = service.setdefault("EndpointSpec", {})
-        if "endpoint-mode" in given.changed:
-            endpoint["Mode"] = given["endpoint-mode"]
-        if given.changed & {"publish-add", "publish-rm"}:
-            put(endpoint, "Ports", ports(given, endpoint.get("Ports") or []))
+        if "endpoint-mode" in options.changed:
+            endpoint["Mode"] = options["endpoint-mode"]
+        if options.changed & {"publish-add", "publish-rm"}:
+            put(endpoint, "Ports", ports(options, endpoint.get("Ports") or []))
 
 
-def _container(given: Given, container: Spec) -> None:
+def _container(options: Options, container: Spec) -> None:
     for flag, field in _STRINGS.items():
-        if flag in given.changed:
-            put(container, field, given[flag])
-    if "init" in given.changed:
-        container["Init"] = given["init"]
-    if "stop-grace-period" in given.changed:
-        container["StopGracePeriod"] = given["stop-grace-period"]
+        if flag in options.changed:
+            put(container, field, options[flag])
+    if "init" in options.changed:
+        container["Init"] = options["init"]
+    if "stop-grace-period" in options.changed:
+        container["StopGracePeriod"] = options["stop-grace-period"]
     for flag, field in (("args", "Args"), ("entrypoint", "Command")):
-        if flag in given.changed:
-            put(container, field, given[flag][-1])
-    _labels(given, container, "container-label", "Labels")
-    _labels(given, container, "sysctl", "Sysctls")
-    put(container, "Env", _environment(given, container.get("Env") or []))
-    put(container, "Mounts", _mounts(given, container.get("Mounts") or []))
+        if flag in options.changed:
+            put(container, field, options[flag])
+    _labels(options, container, "container-label", "Labels")
+    _labels(options, container, "sysctl", "Sysctls")
+    put(container, "Env", _environment(options, container.get("Env") or []))
+    put(container, "Mounts", _mounts(options, container.get("Mounts") or []))
     limits = [
         limit
         for limit in container.get("Ulimits") or []
-        if limit["Name"] not in pairs(given["ulimit-rm"])
+        if limit["Name"] not in pairs(options["ulimit-rm"])
     ]
-    put(container, "Ulimits", made.ulimits([*limits, *given["ulimit-add"]]))
-    if given.changed & {"group-add", "group-rm"}:
-        groups = [*(container.get("Groups") or []), *given["group-add"]]
-        put(container, "Groups", sorted(name for name in groups if name not in given["group-rm"]))
-    if any(f"{flag}-{end}" in given.changed for flag in _DNS for end in ("add", "rm")):
-        container["DNSConfig"] = _dns(given, container.get("DNSConfig") or {})
-    if given.changed & {"host-add", "host-rm"}:
-        put(container, "Hosts", hosts(given, container.get("Hosts") or []))
-    _health(given, container)
-    if given.changed & {"cap-add", "cap-drop"}:
-        _capabilities(given, container)
+    put(container, "Ulimits", made.ulimits([*limits, *options["ulimit-add"]]))
+    if options.changed & {"group-add", "group-rm"}:
+        groups = [*(container.get("Groups") or []), *options["group-add"]]
+        put(container, "Groups", sorted(name for name in groups if name not in options["group-rm"]))
+    if any(f"{flag}-{end}" in options.changed for flag in _DNS for end in ("add", "rm")):
+        container["DNSConfig"] = _dns(options, container.get("DNSConfig") or {})
+    if options.changed & {"host-add", "host-rm"}:
+        put(container, "Hosts", hosts(options, container.get("Hosts") or []))
+    _health(options, container)
+    if options.changed & {"cap-add", "cap-drop"}:
+        _capabilities(options, container)
 
 
-def _task(given: Given, task: Spec) -> None:
+def _task(options: Options, task: Spec) -> None:
     for section, flags in (("Limits", _LIMITS), ("Reservations", _RESERVATIONS)):
         for flag, field in flags.items():
-            if flag in given.changed:
-                put(_resources(task, section), field, given[flag])
-    if given.changed & {"generic-resource-add", "generic-resource-rm"}:
+            if flag in options.changed:
+                put(_resources(task, section), field, options[flag])
+    if options.changed & {"generic-resource-add", "generic-resource-rm"}:
         reserved = _resources(task, "Reservations")
-        put(reserved, "GenericResources", _generic(given, reserved.get("GenericResources") or []))
+        put(reserved, "GenericResources", _generic(options, reserved.get("GenericResources") or []))
     policy = task.get("RestartPolicy")
-    policy = made.changed(given, "restart", made.RESTART_FIELDS, made.restart_policy, policy)
+    policy = made.changed(options, "restart", made.RESTART_FIELDS, made.restart_policy, policy)
     put(task, "RestartPolicy", policy)
-    if given.changed & {"constraint-add", "constraint-rm"}:
+    if options.changed & {"constraint-add", "constraint-rm"}:
         placement = task.setdefault("Placement", {})
-        wanted = [*(placement.get("Constraints") or []), *given["constraint-add"]]
-        wanted = sorted(text for text in wanted if text not in given["constraint-rm"])
+        wanted = [*(placement.get("Constraints") or []), *options["constraint-add"]]
+        wanted = sorted(text for text in wanted if text not in options["constraint-rm"])
         put(placement, "Constraints", wanted)
-    if given.changed & {"placement-pref-add", "placement-pref-rm"}:
+    if options.changed & {"placement-pref-add", "placement-pref-rm"}:
         placement = task.setdefault("Placement", {})
         old = placement.get("Preferences") or []
-        wanted = [preference for preference in old if preference not in given["placement-pref-rm"]]
-        put(placement, "Preferences", [*wanted, *given["placement-pref-add"]])
-    if "replicas-max-per-node" in given.changed:
+        wanted = [
+            preference for preference in old if preference not in options["placement-pref-rm"]
+        ]
+        put(placement, "Preferences", [*wanted, *options["placement-pref-add"]])
+    if "replicas-max-per-node" in options.changed:
         placement = task.setdefault("Placement", {})
-        put(placement, "MaxReplicas", given["replicas-max-per-node"])
-    if given["log-driver"]:
-        task["LogDriver"] = made.log_driver(given)
-    if given["force"]:
+        put(placement, "MaxReplicas", options["replicas-max-per-node"])
+    if options["log-driver"]:
+        task["LogDriver"] = made.log_driver(options)
+    if options["force"]:
         task["ForceUpdate"] = task.get("ForceUpdate", 0) + 1
 
 
@@ -130,53 +132,53 @@ def _resources(task: Spec, section: str) -> Spec:
     return found
 
 
-def _labels(given: Given, target: Spec, flag: str, field: str) -> None:
+def _labels(options: Options, target: Spec, flag: str, field: str) -> None:
     """Change the map `field` of `target` by the flags `--<flag>-rm` (names) and `--<flag>-add`."""
-    if not given.changed & {f"{flag}-add", f"{flag}-rm"}:
+    if not options.changed & {f"{flag}-add", f"{flag}-rm"}:
         return
-    removed = given[f"{flag}-rm"] if flag != "sysctl" else pairs(given[f"{flag}-rm"])
+    removed = options[f"{flag}-rm"] if flag != "sysctl" else pairs(options[f"{flag}-rm"])
     labels = {key: value for key, value in (target.get(field) or {}).items() if key not in removed}
-    put(target, field, labels | pairs(given[f"{flag}-add"]))
+    put(target, field, labels | pairs(options[f"{flag}-add"]))
 
 
 def _name(entry: str) -> str:
     return entry.partition("=")[0]
 
 
-def _environment(given: Given, old: list[str]) -> list[str]:
+def _environment(options: Options, old: list[str]) -> list[str]:
     """Return the environment variables `old` as changed by the flags.
 
     Old ones keep their place, new ones come last.
     """
-    found = {_name(entry): entry for entry in old if _name(entry) not in given["env-rm"]}
-    return list((found | {_name(entry): entry for entry in given["env-add"]}).values())
+    found = {_name(entry): entry for entry in old if _name(entry) not in options["env-rm"]}
+    return list((found | {_name(entry): entry for entry in options["env-add"]}).values())
 
 
-def _mounts(given: Given, old: list[Spec]) -> list[Spec]:
-    if not given.changed & {"mount-add", "mount-rm"}:
+def _mounts(options: Options, old: list[Spec]) -> list[Spec]:
+    if not options.changed & {"mount-add", "mount-rm"}:
         return old
-    added = {mount["Target"]: mount for mount in given["mount-add"]}
-    if len(added) < len(given["mount-add"]):
+    added = {mount["Target"]: mount for mount in options["mount-add"]}
+    if len(added) < len(options["mount-add"]):
         raise CliError("duplicate mount target")
     every = {mount["Target"]: mount for mount in old} | added
-    wanted = [mount for target, mount in every.items() if target not in given["mount-rm"]]
+    wanted = [mount for target, mount in every.items() if target not in options["mount-rm"]]
     return sorted(wanted, key=lambda mount: (mount.get("Source", ""), mount["Target"]))
 
 
-def _dns(given: Given, old: Spec) -> Spec:
+def _dns(options: Options, old: Spec) -> Spec:
     found = {}
     for flag, field in _DNS.items():
-        entries = {*(old.get(field) or []), *given[f"{flag}-add"]}
-        found[field] = sorted(entries - set(given[f"{flag}-rm"]))
+        entries = {*(old.get(field) or []), *options[f"{flag}-add"]}
+        found[field] = sorted(entries - set(options[f"{flag}-rm"]))
     return filled(found)
 
 
-def hosts(given: Given, old: Iterable[str]) -> list[str]:
+def hosts(options: Options, old: Iterable[str]) -> list[str]:
     """Return a service's host entries (`ip name [alias ...]`) as changed by the flags.
 
     Names of `--host-rm` are removed from the `old` entries; those of `--host-add` come last.
     """
-    removed = [entry.partition(":") for entry in given["host-rm"]]
+    removed = [entry.partition(":") for entry in options["host-rm"]]
     found = []
     for entry in old:
         address, *names = entry.split() or [""]
@@ -187,16 +189,16 @@ def hosts(given: Given, old: Iterable[str]) -> list[str]:
         ]
         if names:
             found.append(" ".join([address, *names]))
-    return list(dict.fromkeys([*found, *given["host-add"]]))
+    return list(dict.fromkeys([*found, *options["host-add"]]))
 
 
-def _health(given: Given, container: Spec) -> None:
+def _health(options: Options, container: Spec) -> None:
     flags = {f"health-{name}": field for name, field in made.HEALTH_FIELDS.items()}
-    used = [flag for flag in flags if flag in given.changed]
-    if not used and not given.changed & {"health-cmd", "no-healthcheck"}:
+    used = [flag for flag in flags if flag in options.changed]
+    if not used and not options.changed & {"health-cmd", "no-healthcheck"}:
         return
-    if given["no-healthcheck"]:
-        if used or "health-cmd" in given.changed:
+    if options["no-healthcheck"]:
+        if used or "health-cmd" in options.changed:
             raise CliError("--no-healthcheck conflicts with --health-* options")
         container["Healthcheck"] = {"Test": ["NONE"]}
         return
@@ -204,13 +206,13 @@ def _health(given: Given, container: Spec) -> None:
     if (check.get("Test") or [""])[0] == "NONE":
         del check["Test"]
     for flag in used:
-        put(check, flags[flag], given[flag])
-    if "health-cmd" in given.changed:
-        command = given["health-cmd"]
+        put(check, flags[flag], options[flag])
+    if "health-cmd" in options.changed:
+        command = options["health-cmd"]
         put(check, "Test", ["CMD-SHELL", command] if command else [])
 
 
-def _capabilities(given: Given, container: Spec) -> None:
+def _capabilities(options: Options, container: Spec) -> None:
     """Apply `--cap-add` and `--cap-drop`.
 
     If the service drops a capability, `--cap-add` only ends that, and does not add it. The same
@@ -221,8 +223,8 @@ def _capabilities(given: Given, container: Spec) -> None:
         for field in ("CapabilityAdd", "CapabilityDrop")
     }
     added, dropped = lists.values()
-    add = {made.capability(name) for name in given["cap-add"]}
-    drop = {made.capability(name) for name in given["cap-drop"]}
+    add = {made.capability(name) for name in options["cap-add"]}
+    drop = {made.capability(name) for name in options["cap-drop"]}
     for asked, current in ((add, added), (drop, dropped)):
         if "RESET" in asked:
             current.clear()
@@ -236,24 +238,24 @@ def _capabilities(given: Given, container: Spec) -> None:
         put(container, field, ["ALL"] if "ALL" in names else sorted(names))
 
 
-def _generic(given: Given, old: list[Spec]) -> list[Spec]:
+def _generic(options: Options, old: list[Spec]) -> list[Spec]:
     found = {entry["DiscreteResourceSpec"]["Kind"]: entry for entry in old}
-    for entry in made.generic_resources(given["generic-resource-add"]):
+    for entry in made.generic_resources(options["generic-resource-add"]):
         found[entry["DiscreteResourceSpec"]["Kind"]] = entry
-    for kind in given["generic-resource-rm"]:
+    for kind in options["generic-resource-rm"]:
         if kind not in found:
             raise CliError(f"could not find generic-resource `{kind}` to remove it")
         del found[kind]
     return list(found.values())
 
 
-def _networks(given: Given, service: Spec, resolve: Resolve) -> None:
+def _networks(options: Options, service: Spec, resolve: Resolve) -> None:
     task = service["TaskTemplate"]
     old = task.get("Networks") or service.get("Networks") or []
     service.pop("Networks", None)  # of older APIs; networks are in the task template now
-    removed = {resolve(name) for name in given["network-rm"]}
+    removed = {resolve(name) for name in options["network-rm"]}
     found = {entry["Target"]: entry for entry in old if entry["Target"] not in removed}
-    for entry in given["network-add"]:
+    for entry in options["network-add"]:
         id = resolve(entry["Target"])
         if id in found:
             raise CliError(f"service is already attached to network {entry['Target']}")
@@ -261,12 +263,12 @@ def _networks(given: Given, service: Spec, resolve: Resolve) -> None:
     put(task, "Networks", [found[id] for id in sorted(found)])
 
 
-def _mode(given: Given, service: Spec) -> None:
-    if "replicas" not in given.changed:
+def _mode(options: Options, service: Spec) -> None:
+    if "replicas" not in options.changed:
         return
     if "Replicated" not in service.get("Mode", {}):
         raise CliError("replicas can only be used with replicated mode")
-    service["Mode"]["Replicated"] = {"Replicas": given["replicas"]}
+    service["Mode"]["Replicated"] = {"Replicas": options["replicas"]}
 
 
 def _port_key(port: Mapping[str, Any]) -> str:
@@ -276,15 +278,15 @@ def _port_key(port: Mapping[str, Any]) -> str:
     )
 
 
-def ports(given: Given, old: list[Spec]) -> list[Spec]:
+def ports(options: Options, old: list[Spec]) -> list[Spec]:
     """Return the published ports: `old` without those of `--publish-rm`, plus `--publish-add`."""
 
     def target(port: Spec) -> tuple[Any, ...]:
         mode, protocol = port.get("PublishMode") or "ingress", port.get("Protocol") or "tcp"
         return port.get("TargetPort"), protocol, mode
 
-    removed = {target(port) for port in given["publish-rm"]}
+    removed = {target(port) for port in options["publish-rm"]}
     known = {_port_key(port): port for port in old}
     found = [port for port in known.values() if target(port) not in removed]
-    found += [port for port in given["publish-add"] if _port_key(port) not in known]
+    found += [port for port in options["publish-add"] if _port_key(port) not in known]
     return sorted(found, key=_port_key)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from swarmctl.human import ago
+from swarmctl.humanize import ago
 from swarmd.base.go.durations import SECOND, parse_duration
 from swarmd.base.go.times import parse_time
 

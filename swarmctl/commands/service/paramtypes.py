@@ -1,17 +1,20 @@
-"""Flag types that only services have: ports, mounts, secrets, resources, ..."""
+"""Parameter types that only services have: ports, mounts, secrets, resources, ..."""
 
 from __future__ import annotations
 
 import os
 import re
+import shlex
 from collections.abc import Callable
+from fractions import Fraction
+from ipaddress import ip_address
 from typing import Any
 
-from swarmctl.kinds import FlagType, integer, strings
+from swarmctl.commands.service import mounts, ports
+from swarmctl.paramtypes import Parsed, integer, size, strings
 from swarmd.base.go.durations import parse_duration
 from swarmd.base.go.strconv import INT64_MAX, INT64_MIN, parse_float, quote
 
-_SIZES = {"k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40, "p": 1 << 50}
 _LONG = re.compile(r"\w+=\w+(,\w+=\w+)*")
 _LIMITS = frozenset(
     (
@@ -21,26 +24,8 @@ _LIMITS = frozenset(
 )
 
 
-def size(text: str) -> int:
-    """Return the number of bytes that a text like `64m`, `1.5GiB` or `100` means."""
-    found = re.fullmatch(r"(.*[0-9. ])([^0-9. ]*)", text, re.DOTALL)
-    if found is None:
-        raise ValueError(f"invalid size: '{text}'")
-    number = parse_float(found[1].removesuffix(" "))
-    if number < 0:
-        raise ValueError(f"invalid size: '{text}'")
-    unit = found[2].lower()
-    if unit in ("", "b"):
-        return int(number)
-    if unit[0] not in _SIZES or unit[1:] not in ("", "b", "ib"):
-        raise ValueError(f"invalid suffix: '{unit}'")
-    return int(number * _SIZES[unit[0]])
-
-
 def _cpus(text: str) -> int:
     """Return nanoseconds of processor time per second, from a number of processors."""
-    from fractions import Fraction
-
     try:
         nanos = Fraction(text) * 10**9
     except (ValueError, ZeroDivisionError):
@@ -57,11 +42,9 @@ def _positive(text: str) -> int:
     return nanos
 
 
-def _words(text: str) -> list[list[str]]:
-    import shlex
-
+def _words(text: str) -> list[str]:
     try:
-        return [shlex.split(text, comments=True)]
+        return shlex.split(text, comments=True)
     except ValueError:
         raise ValueError("EOF found when expecting closing quote") from None
 
@@ -108,8 +91,6 @@ def _env(text: str) -> str:
 
 
 def _address(text: str) -> str:
-    from ipaddress import ip_address
-
     try:
         return str(ip_address(text.strip()))
     except ValueError:
@@ -230,33 +211,21 @@ def _credentials(text: str) -> dict[str, str]:
     )
 
 
-def _ports(text: str) -> list[dict[str, Any]]:
-    from swarmctl.commands.service.ports import parse
-
-    return parse(text)
-
-
-def _mount(text: str) -> dict[str, Any]:
-    from swarmctl.commands.service.mounts import parse
-
-    return parse(text)
-
-
-CPUS = FlagType("decimal", "decimal", _cpus)
-BYTES = FlagType("bytes", "bytes", size)
-FLOAT = FlagType("float", "float", parse_float)
-POSITIVE = FlagType("duration", "duration", _positive)
-WORDS = FlagType("command", "command", _words, many=True)  # the last use counts
-PREFERENCE = FlagType("pref", "pref", _preference, many=True)
-ULIMIT = FlagType("ulimit", "ulimit", _ulimit, many=True)
-ENV = FlagType("list", "list", _env, many=True)
-ADDRESS = FlagType("list", "list", _address, many=True)
-DOMAIN = FlagType("list", "list", _domain, many=True)
-HOST = FlagType("list", "list", _host, many=True)
-GENERIC = FlagType("list", "list", _generic, many=True)
-SECRET = FlagType("secret", "secret", _reference("secret"), many=True)
-CONFIG = FlagType("config", "config", _reference("config"), many=True)
-NETWORK = FlagType("network", "network", _network, many=True)
-CREDENTIALS = FlagType("credential-spec", "credential-spec", _credentials)
-PORT = FlagType("port", "port", _ports, many=True)
-MOUNT = FlagType("mount", "mount", _mount, many=True)
+CPUS = Parsed("decimal", _cpus)
+BYTES = Parsed("bytes", size)
+FLOAT = Parsed("float", parse_float)
+POSITIVE = Parsed("duration", _positive)
+WORDS = Parsed("command", _words)
+PREFERENCE = Parsed("pref", _preference)
+ULIMIT = Parsed("ulimit", _ulimit)
+ENV = Parsed("env", _env)
+ADDRESS = Parsed("ip", _address)
+DOMAIN = Parsed("domain", _domain)
+HOST = Parsed("host:ip", _host)
+GENERIC = Parsed("name=value", _generic)
+SECRET = Parsed("secret", _reference("secret"))
+CONFIG = Parsed("config", _reference("config"))
+NETWORK = Parsed("network", _network)
+CREDENTIALS = Parsed("credential-spec", _credentials)
+PORT = Parsed("port", ports.parse)
+MOUNT = Parsed("mount", mounts.parse)

@@ -7,16 +7,27 @@ import socket
 import sys
 import threading
 
-from swarmctl.command import Call, Command
-from swarmctl.connect import open_socket
+import click
+
+from swarmctl.clickext import Group
+from swarmctl.client import Client
+from swarmctl.endpoint import open_socket
 from swarmctl.errors import CliError
+from swarmctl.options import pass_client
 
-piece_bytes_max = 1 << 16
+_CHUNK_BYTES = 1 << 16
 
 
-def _dial(call: Call) -> None:
-    """Connect standard input and output with the daemon, until the daemon has finished."""
-    endpoint = call.client.endpoint
+@click.group(cls=Group, hidden=True)
+def system() -> None:
+    """Commands that other programs call."""
+
+
+@system.command()
+@pass_client
+def dial_stdio(client: Client) -> None:
+    """Proxy the stdio stream to the daemon connection. Should not be invoked manually."""
+    endpoint = client.endpoint
     try:
         daemon = open_socket(endpoint)
     except OSError as error:
@@ -25,8 +36,8 @@ def _dial(call: Call) -> None:
     # A daemon thread, because standard input may never end.
     threading.Thread(target=_send, args=(daemon,), daemon=True).start()
     try:
-        while piece := daemon.recv(piece_bytes_max):
-            _write(sys.stdout.fileno(), piece)
+        while chunk := daemon.recv(_CHUNK_BYTES):
+            _write(sys.stdout.fileno(), chunk)
     except OSError:  # either side is gone
         return
 
@@ -35,24 +46,16 @@ def _send(daemon: socket.socket) -> None:
     """Send standard input to the daemon.
 
     At the end of the input only this direction is closed, because the daemon may still be
-    answering.
+    responding.
     """
     try:
-        while piece := os.read(0, piece_bytes_max):
-            daemon.sendall(piece)
+        while chunk := os.read(0, _CHUNK_BYTES):
+            daemon.sendall(chunk)
         daemon.shutdown(socket.SHUT_WR)
     except OSError:
         return
 
 
-def _write(output: int, piece: bytes) -> None:
-    while piece:
-        piece = piece[os.write(output, piece) :]
-
-
-DIAL_STDIO = Command(
-    "dial-stdio",
-    "",
-    "Proxy the stdio stream to the daemon connection. Should not be invoked manually.",
-    _dial,
-)
+def _write(output: int, chunk: bytes) -> None:
+    while chunk:
+        chunk = chunk[os.write(output, chunk) :]

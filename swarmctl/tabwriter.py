@@ -6,7 +6,7 @@ without tabs between two tables separate them.
 
 from __future__ import annotations
 
-from swarmctl.human import width
+from swarmctl.humanize import width
 
 
 def align(text: str, *, cell_min: int = 10, padding: int = 3) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmctl.shapes import DRIVER, DURATION, MAYBE_DURATION, META, Shape
+from swarmctl.schemas import DRIVER, DURATION, MAYBE_DURATION, META, Shape
 from swarmd.base.go.times import ZERO_TIME
 
 

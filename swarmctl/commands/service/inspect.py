@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import json
+import time
 from typing import Any
 
-from swarmctl.clock import wall_seconds
-from swarmctl.command import Call
-from swarmctl.commands.inspecting import inspect_command
+from swarmctl.client import Client
+from swarmctl.commands.inspect import inspect_command
 from swarmctl.commands.lookup import path_of, service_names
-from swarmctl.commands.service.shapes import SERVICE
+from swarmctl.commands.service.schemas import SERVICE
 from swarmctl.errors import ApiError, CliError
-from swarmctl.human import ago
-from swarmctl.shapes import typed
+from swarmctl.humanize import ago
+from swarmctl.schemas import typed
 from swarmd.base.go.durations import show_duration
 from swarmd.base.go.jsontext import escape_html
 from swarmd.base.go.template import Struct
@@ -21,20 +21,20 @@ from swarmd.base.go.units import size_text
 Spec = dict[str, Any]
 
 
-def _fetch(call: Call, reference: str) -> tuple[Struct, str]:
+def _fetch(client: Client, reference: str) -> tuple[Struct, str]:
     try:
-        reply = call.client.get(path_of("service", reference), {"insertDefaults": "true"})
+        response = client.get(path_of("service", reference), {"insertDefaults": "true"})
     except ApiError as error:
         if error.code != 404:
             raise
         raise CliError(f"Error: no such service: {reference}") from None
-    raw = reply.text()
+    raw = response.text()
     return typed(json.loads(raw), SERVICE), escape_html(raw)
 
 
-def _pretty(call: Call, service: Spec) -> str:
-    networks = [_network(call, entry) for entry in _task(service).get("Networks") or []]
-    return pretty_service(service, networks, wall_seconds())
+def _pretty(client: Client, service: Spec) -> str:
+    networks = [_network(client, entry) for entry in _task(service).get("Networks") or []]
+    return pretty_service(service, networks, time.time())
 
 
 def _task(service: Spec) -> Spec:
@@ -42,10 +42,10 @@ def _task(service: Spec) -> Spec:
     return found
 
 
-def _network(call: Call, entry: Spec) -> str:
+def _network(client: Client, entry: Spec) -> str:
     target = str(entry["Target"])
     try:
-        found = call.client.get(path_of("network", target), {"scope": "swarm"}).json()
+        found = client.get(path_of("network", target), {"scope": "swarm"}).json()
     except CliError:
         return target
     return str(found.get("Name", target)) if found.get("Id") == target else target
@@ -219,4 +219,4 @@ def _health(check: Spec | None) -> list[str]:
     return [*lines[:-1], f"{lines[-1]} "] if tests else lines
 
 
-INSPECT = inspect_command("services", "SERVICE [SERVICE...]", _fetch, _pretty, service_names)
+inspect = inspect_command("services", "SERVICE...", _fetch, _pretty, service_names)

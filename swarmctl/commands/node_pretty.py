@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmctl.human import capitalised
+from swarmctl.humanize import capitalised
 from swarmd.base.go.times import show_time_string
 from swarmd.base.go.units import size_text
 

@@ -1,25 +1,24 @@
-"""`node ps`: the tasks on nodes, with the names of services and nodes."""
+"""The table of tasks that `node ps`, `service ps` and `task ls` print, with names for ids."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import Any
 
+import click
+
 from swarmctl import images
-from swarmctl.clock import wall_seconds
-from swarmctl.command import ANY, Call, Command
-from swarmctl.commands.lookup import node_names, node_path, own_node, path_of
-from swarmctl.connect import Client
-from swarmctl.errors import CliError, joined
-from swarmctl.flags import Flag
-from swarmctl.human import ago, capitalised, ellipsis, natural_key, short_id
-from swarmctl.kinds import BOOL
-from swarmctl.options import filter_query, filtered, formatted, quiet
+from swarmctl.client import Client
+from swarmctl.commands.lookup import node_path, path_of
+from swarmctl.errors import CliError
+from swarmctl.humanize import ago, capitalised, ellipsis, natural_key, short_id
+from swarmctl.options import Options, combine, filter_option, list_format_option
 from swarmctl.output import Listing
 from swarmd.base.go.template import Struct
 
 Task = dict[str, Any]
-error_columns_max = 30
+MAX_ERROR_COLUMNS = 30
 
 _TITLES = {
     "ID": "ID",
@@ -73,28 +72,12 @@ class Names:
         return str(node["Spec"].get("Name") or node["Description"].get("Hostname", ""))
 
 
-def _ps(call: Call) -> None:
-    errors: list[CliError] = []
-    tasks: list[Task] = []
-    for reference in call.args or ["self"]:
-        try:
-            node = call.client.get(node_path(own_node(call.client, reference))).json()
-            query = filter_query(call.given["filter"], node=node["ID"])
-            tasks += call.client.get("/tasks", query).json()
-        except CliError as error:
-            errors.append(error)
-    if tasks or not errors:
-        print_tasks(call, tasks, short=not call.given["no-trunc"])
-    joined(errors)
-
-
-def print_tasks(call: Call, tasks: list[Task], *, short: bool) -> None:
+def print_tasks(client: Client, options: Options, tasks: list[Task], *, short: bool) -> None:
     """Print a list of tasks in the format that the user chose. `short` cuts ids and errors."""
-    given = call.given
-    names = Names(call.client, not given["no-resolve"])
-    form = given["format"]
+    names = Names(client, not options["no-resolve"])
+    form = options["format"]
     rows = _rows(tasks, names, short, not form or form[:5] == "table")
-    _LISTING.print(rows, form, given["quiet"], call.out)
+    _LISTING.print(rows, form, options["quiet"])
 
 
 def _rows(tasks: list[Task], names: Names, short: bool, table: bool) -> list[Struct]:
@@ -103,7 +86,7 @@ def _rows(tasks: list[Task], names: Names, short: bool, table: bool) -> list[Str
     named.sort(key=lambda entry: entry[1].get("CreatedAt", ""), reverse=True)
     named.sort(key=lambda entry: natural_key(entry[0]))
     rows, before = [], ""
-    now = wall_seconds()
+    now = time.time()
     for name, task in named:
         shown = rf" \_ {name}" if table and name == before else name
         rows.append(_row(task, shown, names.node(task.get("NodeID", "")), short, now))
@@ -119,7 +102,7 @@ def _task_name(task: Task, names: Names) -> str:
 def _row(task: Task, name: str, node: str, short: bool, now: float) -> Struct:
     status = task.get("Status", {})
     error = status.get("Err", "")
-    error = ellipsis(error, error_columns_max) if short else error
+    error = ellipsis(error, MAX_ERROR_COLUMNS) if short else error
     image = task.get("Spec", {}).get("ContainerSpec", {}).get("Image", "")
     ports = (status.get("PortStatus") or {}).get("Ports") or []
     return Struct(
@@ -142,19 +125,10 @@ def _row(task: Task, name: str, node: str, short: bool, now: float) -> Struct:
     )
 
 
-PS_FLAGS = (
-    filtered(),
-    formatted("Pretty-print tasks using a Go template"),
-    Flag("no-resolve", BOOL, "Do not map IDs to Names", value=False),
-    Flag("no-trunc", BOOL, "Do not truncate output", value=False),
-    quiet("Only display task IDs"),
-)
-PS = Command(
-    "ps",
-    "[OPTIONS] [NODE...]",
-    "List tasks running on one or more nodes, defaults to current node",
-    _ps,
-    flags=PS_FLAGS,
-    arity=ANY,
-    complete=node_names,
+task_table_options = combine(
+    filter_option(),
+    list_format_option,
+    click.option("--no-resolve", is_flag=True, help="Do not map IDs to Names."),
+    click.option("--no-trunc", is_flag=True, help="Do not truncate output."),
+    click.option("--quiet", "-q", is_flag=True, help="Only display task IDs."),
 )

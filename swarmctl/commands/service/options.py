@@ -1,10 +1,15 @@
-"""The flags of `service create` and `service update`: names, types and help texts."""
+"""The options of `service create` and `service update`: names, types and help texts."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Mapping
+from typing import Any
 
-from swarmctl.commands.service.kinds import (
+import click
+from click import BOOL, STRING
+
+from swarmctl.client import Client
+from swarmctl.commands.service.paramtypes import (
     ADDRESS,
     BYTES,
     CONFIG,
@@ -24,10 +29,16 @@ from swarmctl.commands.service.kinds import (
     ULIMIT,
     WORDS,
 )
-from swarmctl.flags import Flag
-from swarmctl.kinds import BOOL, DURATION, INT, LABELS, LIST, STRING, UINT, FlagType
+from swarmctl.options import Decorator, Options, combine, complete_words
+from swarmctl.paramtypes import DURATION, INT, LABEL, UINT, Parsed
 
-Row = tuple[str, FlagType, str]
+Row = tuple[str, click.ParamType[Any], str]  # name, type, help
+LIST = Parsed("list", str)
+# Options of these types can be repeated.
+_REPEATABLE = (
+    *(LIST, LABEL, ENV, ADDRESS, DOMAIN, HOST, GENERIC, PREFERENCE),
+    *(ULIMIT, SECRET, CONFIG, NETWORK, PORT, MOUNT),
+)
 _SHORT = {
     "detach": "d",
     "env": "e",
@@ -38,13 +49,11 @@ _SHORT = {
     "user": "u",
     "workdir": "w",
 }
-# The defaults shown in the help, for flags that both commands have.
+# Defaults that the daemon applies, so they are only shown in the help.
 _DEFAULTS = {
     "limit-pids": "0 = unlimited",
     "max-concurrent": "equal to --replicas",
     "replicas-max-per-node": "0 = unlimited",
-    "ulimit": "[]",
-    "ulimit-add": "[]",
 }
 _CREATE_DEFAULTS = {
     **_DEFAULTS,
@@ -81,7 +90,7 @@ SINCE = {"health-start-interval": (1, 44), "oom-score-adj": (1, 46)}
 DETACH: Row = ("detach", BOOL, "Exit immediately instead of waiting for the service to converge")
 QUIET: Row = ("quiet", BOOL, "Suppress progress output")
 _INIT = "Use an init inside each service container to forward signals and reap processes"
-_OOM: Row = ("oom-score-adj", INT, "Tune host's OOM preferences (-1000 to 1000) ")
+_OOM: Row = ("oom-score-adj", INT, "Tune host's OOM preferences (-1000 to 1000)")
 _COMMON: tuple[Row, ...] = (
     DETACH,
     QUIET,
@@ -172,7 +181,7 @@ _COMMON: tuple[Row, ...] = (
 _CREATE: tuple[Row, ...] = (
     ("config", CONFIG, "Specify configurations to expose to the service"),
     ("constraint", LIST, "Placement constraints"),
-    ("container-label", LABELS, "Container labels"),
+    ("container-label", LABEL, "Container labels"),
     ("dns", ADDRESS, "Set custom DNS servers"),
     ("dns-option", LIST, "Set DNS options"),
     ("dns-search", DOMAIN, "Set custom DNS search domains"),
@@ -181,7 +190,7 @@ _CREATE: tuple[Row, ...] = (
     ("generic-resource", GENERIC, "User defined resources"),
     ("group", LIST, "Set one or more supplementary user groups for the container"),
     ("host", HOST, "Set one or more custom host-to-IP mappings (host:ip)"),
-    ("label", LABELS, "Service labels"),
+    ("label", LABEL, "Service labels"),
     ("mode", STRING, 'Service mode ("replicated", "global", "replicated-job", "global-job")'),
     ("mount", MOUNT, "Attach a filesystem mount to the service"),
     ("name", STRING, "Service name"),
@@ -198,7 +207,7 @@ _UPDATE: tuple[Row, ...] = (
     ("config-rm", LIST, "Remove a configuration file"),
     ("constraint-add", LIST, "Add or update a placement constraint"),
     ("constraint-rm", LIST, "Remove a constraint"),
-    ("container-label-add", LABELS, "Add or update a container label"),
+    ("container-label-add", LABEL, "Add or update a container label"),
     ("container-label-rm", LIST, "Remove a container label by its key"),
     ("dns-add", ADDRESS, "Add or update a custom DNS server"),
     ("dns-option-add", LIST, "Add or update a DNS option"),
@@ -216,7 +225,7 @@ _UPDATE: tuple[Row, ...] = (
     ("host-add", HOST, 'Add a custom host-to-IP mapping ("host:ip")'),
     ("host-rm", LIST, 'Remove a custom host-to-IP mapping ("host:ip")'),
     ("image", STRING, "Service image tag"),
-    ("label-add", LABELS, "Add or update a service label"),
+    ("label-add", LABEL, "Add or update a service label"),
     ("label-rm", LIST, "Remove a label by its key"),
     ("mount-add", MOUNT, "Add or update a mount on a service"),
     ("mount-rm", LIST, "Remove a mount by its target path"),
@@ -236,30 +245,25 @@ _UPDATE: tuple[Row, ...] = (
 )
 
 
-def flags(rows: Iterable[Row], shown: dict[str, str] | None = None) -> tuple[Flag, ...]:
-    """Make a flag from each row (name, type, help text). `shown`: defaults for the help by name."""
-    texts = _DEFAULTS if shown is None else shown
-    found = []
-    for name, kind, text in rows:
-        flag = Flag(
-            name,
-            kind,
-            text,
-            short=_SHORT.get(name, ""),
-            default=texts.get(name, ""),
-            value=False if kind is BOOL else None,
-            choices=_CHOICES.get(name, ()),
-        )
-        flag.since = SINCE.get(name)
-        found.append(flag)
-    return tuple(found)
+def _option(row: Row, defaults: Mapping[str, str]) -> Decorator[Any]:
+    name, kind, text = row
+    names = [f"--{name}", *([f"-{_SHORT[name]}"] if name in _SHORT else [])]
+    text += f".  [default: {defaults[name]}]" if name in defaults else "."
+    if kind is BOOL:
+        return click.option(*names, is_flag=True, help=text)
+    complete = complete_words(*_CHOICES.get(name, ()))
+    multiple = kind in _REPEATABLE
+    return click.option(*names, type=kind, multiple=multiple, shell_complete=complete, help=text)
 
 
-def create_flags() -> tuple[Flag, ...]:
-    """Return the flags of `service create`."""
-    return flags((*_COMMON, *_CREATE), _CREATE_DEFAULTS)
+def require_api_versions(client: Client, options: Options) -> None:
+    """Raise CliError if the daemon's API is too old for an option that was used."""
+    for name, version in SINCE.items():
+        if name in options.changed:
+            client.require(f'"--{name}"', version)
 
 
-def update_flags() -> tuple[Flag, ...]:
-    """Return the flags of `service update`."""
-    return flags((*_COMMON, *_UPDATE))
+detach_option = _option(DETACH, {})
+quiet_option = _option(QUIET, {})
+create_options = combine(*(_option(row, _CREATE_DEFAULTS) for row in sorted((*_COMMON, *_CREATE))))
+update_options = combine(*(_option(row, _DEFAULTS) for row in sorted((*_COMMON, *_UPDATE))))

@@ -1,0 +1,22 @@
+"""The group `swarmctl service`."""
+
+from __future__ import annotations
+
+from swarmctl.clickext import Group
+from swarmctl.commands.service import inspect, listing, logs, manage
+
+service = Group(
+    "service",
+    [
+        inspect.inspect,
+        listing.ls,
+        listing.ps,
+        logs.logs,
+        manage.create,
+        manage.rm,
+        manage.rollback,
+        manage.scale,
+        manage.update,
+    ],
+    help="Manage Swarm services.",
+)
