@@ -139,8 +139,7 @@ def test_bad_availability(run: Run, daemon: FakeDaemon, command: list[str]) -> N
 def test_bad_external_cas(run: Run, spec: str, text: str) -> None:
     ran = run("update", "--external-ca", spec)
     assert ran.exit == 125
-    line = f'invalid argument "{spec}" for "--external-ca" flag: {text}'
-    assert ran.err.splitlines()[0] == line
+    assert ran.err.endswith(f"'--external-ca': {text}\n")
 
 
 def test_update_gives_external_cas_the_present_root(run: Run, daemon: FakeDaemon) -> None:
