@@ -81,15 +81,15 @@ def gossip(ring: Ring | None) -> Iterator[Metric]:
     If `ring` is None or takes no part in the gossip, they are zero.
     """
     # Imported here, because a daemon without a swarm starts faster without it.
-    from swarmd.gossip.members import State
+    from swarmd.gossip.memberlist import State
 
-    core = ring.port.core if ring is not None and ring.port is not None else None
+    core = ring.cluster if ring is not None else None
     states = Counter(int(one.state) for one in core.members) if core is not None else Counter[int]()
     names = [(state.name, int(state)) for state in State]
     yield _by_state("swarmd_gossip_members", "Nodes in the gossip ring by state", names, states)
     waiting = core.queued if core is not None else 0
-    yield _gauge("swarmd_gossip_news_waiting", "Gossip events waiting to be sent", waiting)
-    syncs = core.bulk_syncs if core is not None else 0
+    yield _gauge("swarmd_gossip_broadcasts_queued", "Gossip events waiting to be sent", waiting)
+    syncs = core.networkdb.bulk_syncs if core is not None else 0
     text = "Requests for records of networks that were answered"
     yield CounterMetricFamily("swarmd_gossip_bulk_syncs", text, value=syncs)
 

@@ -1,9 +1,9 @@
-"""The gossip ring on port 7946, through which stock engines connect overlay networks."""
+"""Gossip on port 7946: memberlist and NetworkDB, through which nodes connect overlay networks."""
 
-from swarmd.gossip.core import Core
+from swarmd.gossip.cluster import GossipCluster
 from swarmd.gossip.keys import KeyRing
-from swarmd.gossip.port import GossipPort
-from swarmd.gossip.streams import answers
+from swarmd.gossip.server import GossipServer
+from swarmd.gossip.streams import is_reachable
 from swarmd.gossip.wire import Address
 
-__all__ = ["Address", "Core", "KeyRing", "GossipPort", "answers"]
+__all__ = ["Address", "GossipCluster", "GossipServer", "KeyRing", "is_reachable"]

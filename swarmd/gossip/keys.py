@@ -21,7 +21,7 @@ _NONCE, _TAG = 12, 16
 # Bytes that encryption adds: version, nonce, tag.
 OVERHEAD = 1 + _NONCE + _TAG
 # Maximum keys kept; the oldest ones beyond it are dropped. Stock managers create three.
-keys_max = 8
+KEYS_MAX = 8
 
 
 class KeyRing:
@@ -39,7 +39,7 @@ class KeyRing:
         """Use the gossip keys among `keys` from now on. Returns True when they have changed."""
         found = [one for one in keys if one.subsystem == SUBSYSTEM and len(one.key) in (16, 24, 32)]
         found.sort(key=lambda one: one.lamport_time)
-        chosen = [one.key for one in found[-keys_max:]]
+        chosen = [one.key for one in found[-KEYS_MAX:]]
         if len(chosen) > 1:
             chosen.insert(0, chosen.pop(1))
         if chosen == self._keys:

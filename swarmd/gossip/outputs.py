@@ -1,4 +1,4 @@
-"""The messages that `Core` wants to send, as values. Its caller encrypts and sends them."""
+"""The messages that `GossipCluster` wants to send. Its caller encrypts and sends them."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ class Packet(Struct, frozen=True):
     """One datagram, before encryption."""
 
     to: Address
-    text: bytes
+    data: bytes
 
 
-class GossipCall(Struct, frozen=True):
+class StreamMessage(Struct, frozen=True):
     """A message to encrypt and send on a TCP connection of its own.
 
-    Whoever sends it passes the answer to `Core.answer`, if there is one.
+    Whoever sends it passes the response, if any, to `GossipCluster.receive_response`.
     """
 
     to: Address
-    text: bytes
-    answered: bool = True
+    data: bytes
+    expects_response: bool = True
 
 
-Output: TypeAlias = Packet | GossipCall
+Output: TypeAlias = Packet | StreamMessage
 
 
 class Outputs:

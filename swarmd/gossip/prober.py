@@ -10,8 +10,8 @@ from msgspec import Struct
 
 from swarmd.base.entropy import Entropy, pick
 from swarmd.gossip import limits
-from swarmd.gossip.members import RingMembers
-from swarmd.gossip.outputs import GossipCall, Outputs
+from swarmd.gossip.memberlist import Memberlist
+from swarmd.gossip.outputs import Outputs, StreamMessage
 from swarmd.gossip.wire import Ack, Address, IndirectPing, Nack, Ping, Suspect, write
 
 
@@ -19,10 +19,10 @@ class _Probe(Struct):
     node: str
     sequence: int
     ask_others_at: float
-    answered: bool = False
+    acked: bool = False
 
 
-class _Errand(Struct, frozen=True):
+class _IndirectProbe(Struct, frozen=True):
     """A ping that another member has asked this node to make."""
 
     asked_by: Address
@@ -34,9 +34,7 @@ class _Errand(Struct, frozen=True):
 class Prober:
     """Pings one member every `PROBE_SECONDS`, to find out whether it is alive."""
 
-    def __init__(
-        self, members: RingMembers, outputs: Outputs, entropy: Entropy, now: float
-    ) -> None:
+    def __init__(self, members: Memberlist, outputs: Outputs, entropy: Entropy, now: float) -> None:
         self._members = members
         self._outputs = outputs
         self._entropy = entropy
@@ -44,15 +42,15 @@ class Prober:
         self._sequence = 0
         self._probe: _Probe | None = None
         self._next_at = now + limits.PROBE_SECONDS
-        self._errands: dict[int, _Errand] = {}
+        self._indirect: dict[int, _IndirectProbe] = {}
 
     def wake_at(self) -> float:
         """Return when `tick` must be called next."""
         times = [self._next_at]
-        if self._probe is not None and not self._probe.answered:
+        if self._probe is not None and not self._probe.acked:
             times.append(self._probe.ask_others_at)
-        if self._errands:
-            times.append(next(iter(self._errands.values())).ends_at)
+        if self._indirect:
+            times.append(next(iter(self._indirect.values())).ends_at)
         return min(times)
 
     def tick(self, now: float) -> Suspect | None:
@@ -60,20 +58,20 @@ class Prober:
 
         Returns the message that a member is suspected, if it did not answer.
         """
-        self._end_errands(now)
+        self._expire_indirect(now)
         probe = self._probe
         if now >= self._next_at:
             self._next_at = now + limits.PROBE_SECONDS
             self._begin(now)
             member = self._members.get(probe.node) if probe is not None else None
-            if probe is not None and not probe.answered and member is not None:
+            if probe is not None and not probe.acked and member is not None:
                 return Suspect(member.incarnation, member.name, self._members.own.name)
-        elif probe is not None and not probe.answered and now >= probe.ask_others_at:
+        elif probe is not None and not probe.acked and now >= probe.ask_others_at:
             probe.ask_others_at = float("inf")
             self._ask_others(probe)
         return None
 
-    def excuse(self) -> None:
+    def cancel_probe(self) -> None:
         """Cancel the current probe without a suspicion, because this process was blocked."""
         self._probe = None
 
@@ -90,7 +88,7 @@ class Prober:
             if not self._order:
                 self._order = [one.name for one in pick(self._entropy, others, len(others))]
             member = self._members.get(self._order.pop())
-            if member is not None and member.lives:
+            if member is not None and member.is_live:
                 break
         self._probe = _Probe(member.name, self._next_sequence(), now + limits.ACK_SECONDS)
         self._outputs.send(member.address, Ping(self._probe.sequence, member.name))
@@ -103,32 +101,32 @@ class Prober:
         for helper in pick(self._entropy, others, limits.INDIRECT_NODES):
             request = IndirectPing(probe.sequence, member.name, member.address)
             self._outputs.send(helper.address, request)
-        self._outputs.put(GossipCall(member.address, write(Ping(probe.sequence, member.name))))
+        self._outputs.put(StreamMessage(member.address, write(Ping(probe.sequence, member.name))))
 
     # What comes in
 
-    def heard_ack(self, sequence: int) -> None:
-        """Handle the answer to our probe, or to a ping made for another member."""
+    def receive_ack(self, sequence: int) -> None:
+        """Handle the response to our probe, or to a ping made for another member."""
         if self._probe is not None and self._probe.sequence == sequence:
-            self._probe.answered = True
-        errand = self._errands.pop(sequence, None)
-        if errand is not None:
-            self._outputs.send(errand.asked_by, Ack(errand.sequence))
+            self._probe.acked = True
+        indirect = self._indirect.pop(sequence, None)
+        if indirect is not None:
+            self._outputs.send(indirect.asked_by, Ack(indirect.sequence))
 
     def ping_for(self, now: float, request: IndirectPing, asked_by: Address) -> None:
         """Ping a node because another member has asked for it, and tell that member the result."""
-        if len(self._errands) >= limits.pings_max:
+        if len(self._indirect) >= limits.PINGS_MAX:
             return
         sequence = self._next_sequence()
         ends_at = now + limits.ACK_SECONDS
-        self._errands[sequence] = _Errand(asked_by, request.sequence, request.nack, ends_at)
+        self._indirect[sequence] = _IndirectProbe(asked_by, request.sequence, request.nack, ends_at)
         self._outputs.send(request.target, Ping(sequence, request.node))
 
-    def _end_errands(self, now: float) -> None:
-        while self._errands:
-            sequence, errand = next(iter(self._errands.items()))
-            if errand.ends_at > now:
+    def _expire_indirect(self, now: float) -> None:
+        while self._indirect:
+            sequence, indirect = next(iter(self._indirect.items()))
+            if indirect.ends_at > now:
                 return
-            del self._errands[sequence]
-            if errand.nack:
-                self._outputs.send(errand.asked_by, Nack(errand.sequence))
+            del self._indirect[sequence]
+            if indirect.nack:
+                self._outputs.send(indirect.asked_by, Nack(indirect.sequence))

@@ -1,4 +1,4 @@
-"""Gossip messages over TCP: one encrypted message per connection, and perhaps an answer."""
+"""Gossip messages over TCP: one encrypted message per connection, and perhaps a response."""
 
 from __future__ import annotations
 
@@ -34,15 +34,15 @@ def opened(keys: KeyRing, data: bytes) -> bytes:
 def length(head: bytes) -> int:
     """Return how many bytes follow the first five (`head`) of a message. Raises `BadMessage`."""
     size = int.from_bytes(head[1:_HEAD], "big")
-    if head[0] != ENCRYPTED or not OVERHEAD < size <= limits.stream_bytes_max:
+    if head[0] != ENCRYPTED or not OVERHEAD < size <= limits.STREAM_MAX_BYTES:
         raise BadMessage("no encrypted message, or a too long one")
     return size
 
 
-async def call(to: Address, data: bytes, *, answered: bool) -> bytes:
+async def exchange(to: Address, data: bytes, *, expects_response: bool) -> bytes:
     """Connect to a node and send it an encrypted message.
 
-    Returns its encrypted answer, or b"" if `answered` is False. Raises `OSError`, `TimeoutError`,
+    Returns its encrypted response, or b"" if none is expected. Raises `OSError`, `TimeoutError`,
     `EOFError`, `BadMessage`.
     """
     async with asyncio.timeout(limits.STREAM_SECONDS):
@@ -50,7 +50,7 @@ async def call(to: Address, data: bytes, *, answered: bool) -> bytes:
         try:
             writer.write(data)
             await writer.drain()
-            if not answered:
+            if not expects_response:
                 return b""
             head = await reader.readexactly(_HEAD)
             return head + await reader.readexactly(length(head))
@@ -58,15 +58,17 @@ async def call(to: Address, data: bytes, *, answered: bool) -> bytes:
             writer.close()
 
 
-async def answers(places: Iterable[Address], keys: KeyRing) -> bool:
+async def is_reachable(addresses: Iterable[Address], keys: KeyRing) -> bool:
     """Return whether a node that has these keys answers at one of these addresses."""
-    for place in places:
+    for address in addresses:
         try:
-            answer = await call(place, sealed(keys, write(Ping(1, ""))), answered=True)
-            if isinstance(read_stream(opened(keys, answer)), Ack):
+            response = await exchange(
+                address, sealed(keys, write(Ping(1, ""))), expects_response=True
+            )
+            if isinstance(read_stream(opened(keys, response)), Ack):
                 return True
         except (OSError, TimeoutError, EOFError, BadMessage) as error:
-            log.debug("cannot listen for gossip at %s: %r", place.ip, error)
+            log.debug("no gossip at %s: %r", address.ip, error)
     return False
 
 
@@ -81,7 +83,7 @@ class Streams:
 
     def __init__(self, serve: Callable[[Incoming, bytearray], None]) -> None:
         self.serve = serve
-        self.places = Places[Incoming](limits.streams_max, limits.streams_max // 2)
+        self.places = Places[Incoming](limits.STREAMS_MAX, limits.STREAMS_MAX // 2)
         self.unfinished = 0
         """Bytes of messages that are incomplete or not yet handled."""
 
@@ -92,13 +94,13 @@ class Streams:
     def received(self, size: int) -> None:
         """Count received bytes. At the limit, the connection with the most bytes is closed."""
         self.unfinished += size
-        if self.unfinished > limits.unfinished_bytes_max:
+        if self.unfinished > limits.UNFINISHED_MAX_BYTES:
             log.warning("too many bytes of unfinished gossip messages: the longest is dropped")
             max(self.places, key=lambda stream: stream.size).drop()
 
 
 class Incoming(asyncio.Protocol):
-    """A connection with one incoming message. It is closed after the answer, if there is one."""
+    """A connection with one incoming message. It is closed after the response, if there is one."""
 
     def __init__(self, streams: Streams) -> None:
         self._streams = streams
@@ -154,13 +156,13 @@ class Incoming(asyncio.Protocol):
         if not self._is_served:
             self._release()
 
-    def finish(self, answer: bytes) -> None:
-        """Send the encrypted `answer`, unless it is empty, and close the connection."""
+    def finish(self, response: bytes) -> None:
+        """Send the encrypted `response`, unless it is empty, and close the connection."""
         self._is_served = False
         self._release()
         if self._transport is not None and not self._transport.is_closing():
-            if answer:
-                self._transport.write(answer)
+            if response:
+                self._transport.write(response)
             self._transport.close()
 
     def drop(self) -> None:

@@ -1,8 +1,8 @@
-"""Encodes and decodes the messages of Go's memberlist library, which the gossip ring uses. No I/O.
+"""Encodes and decodes the messages of Go's memberlist library. No I/O.
 
 A message is one byte for its type, then a msgpack map with Go's field names as keys, in the old
 msgpack format that has only one string type. A packet may contain several messages (compound), be
-compressed, or have a checksum. README.md of this package shows how they are nested.
+compressed, or have a checksum. See docs/reference/gossip.md.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from swarmd.gossip.lzw import decompress
 PING, INDIRECT_PING, ACK, SUSPECT, ALIVE, DEAD, PUSH_PULL, COMPOUND, USER = range(9)
 COMPRESSED, ENCRYPTED, NACK, CHECKSUMMED, ERROR = range(9, 14)
 
-# Versions of memberlist's protocol (lowest, highest, current) and of the data in it. A ring refuses
-# a node whose current version is not supported by all members.
+# Versions of memberlist's protocol (lowest, highest, current) and of the data in it. Members refuse
+# a node whose current version is not supported by all of them.
 VERSIONS = bytes((1, 5, 2, 0, 0, 0))
 # Maximum messages in one compound message, because their number is one byte.
 PARTS_MAX = 255
@@ -42,7 +42,7 @@ class Address(NamedTuple):
 class Ping(Struct, frozen=True):
     """Asks whether `node` is there; "" means any node.
 
-    The answer goes to `source` or, if that is not given, to the sender.
+    The response goes to `source` or, if that is not given, to the sender.
     """
 
     sequence: int
@@ -53,7 +53,7 @@ class Ping(Struct, frozen=True):
 class IndirectPing(Struct, frozen=True):
     """Asks another member to ping `node` at `target`.
 
-    With `nack`, it must report a missing answer.
+    With `nack`, it must report a missing response.
     """
 
     sequence: int
@@ -63,19 +63,19 @@ class IndirectPing(Struct, frozen=True):
 
 
 class Ack(Struct, frozen=True):
-    """The answer to a ping."""
+    """The response to a ping."""
 
     sequence: int
 
 
 class Nack(Struct, frozen=True):
-    """The answer to an `IndirectPing` whose node did not answer."""
+    """The response to an `IndirectPing` whose node did not answer."""
 
     sequence: int
 
 
 class Alive(Struct, frozen=True):
-    """News: `node` is alive at `address`. Only the node itself raises its incarnation number."""
+    """`node` is alive at `address`. Only the node itself raises its incarnation number."""
 
     incarnation: int
     node: str
@@ -85,7 +85,7 @@ class Alive(Struct, frozen=True):
 
 
 class Suspect(Struct, frozen=True):
-    """News: `accuser` got no answer from `node`."""
+    """`accuser` got no response from `node`."""
 
     incarnation: int
     node: str
@@ -93,7 +93,7 @@ class Suspect(Struct, frozen=True):
 
 
 class Dead(Struct, frozen=True):
-    """News: `node` failed. If it is its own accuser, it left on purpose."""
+    """`node` failed. If it is its own accuser, it left on purpose."""
 
     incarnation: int
     node: str
@@ -112,9 +112,9 @@ class NodeState(Struct, frozen=True):
 
 
 class PushPull(Struct, frozen=True):
-    """The full state of the ring, as one node knows it. Members exchange it regularly.
+    """The full state of the cluster, as one node knows it. Members exchange it regularly.
 
-    `join`: the sender is new in the ring. `user`: data of its network driver.
+    `join`: the sender is new in the cluster. `user`: data of its network driver.
     """
 
     join: bool
@@ -129,7 +129,7 @@ class User(Struct, frozen=True):
 
 
 class Failure(Struct, frozen=True):
-    """The answer to a request that was refused, with the reason. Only on TCP connections."""
+    """The response to a request that was refused, with the reason. Only on TCP connections."""
 
     text: str
 
@@ -168,7 +168,7 @@ class _Fields:
         return value
 
     def node(self, name: bytes, *, named: bool = True) -> str:
-        value = self.data(name, limits.name_bytes_max).decode(errors="replace")
+        value = self.data(name, limits.NAME_MAX_BYTES).decode(errors="replace")
         if named and not value:
             raise BadMessage(f"{name.decode()} is empty")
         return value
@@ -208,7 +208,7 @@ def _alive(fields: _Fields) -> Alive:
         fields.number(b"Incarnation"),
         fields.node(b"Node"),
         fields.address(b"Addr", b"Port"),
-        fields.data(b"Meta", limits.meta_bytes_max),
+        fields.data(b"Meta", limits.META_MAX_BYTES),
         fields.versions(),
     )
 
@@ -227,7 +227,7 @@ def _node_state(fields: _Fields) -> NodeState:
         fields.address(b"Addr", b"Port"),
         fields.number(b"Incarnation"),
         fields.number(b"State", 8),
-        fields.data(b"Meta", limits.meta_bytes_max),
+        fields.data(b"Meta", limits.META_MAX_BYTES),
         fields.versions(),
     )
 
@@ -258,7 +258,7 @@ class _Maps:
             raw=True,
             max_buffer_size=max(len(data), 1),
             max_array_len=0,
-            max_map_len=limits.fields_max,
+            max_map_len=limits.FIELDS_MAX,
             object_hook=self._finish,
         )
         self._unpacker.feed(data)
@@ -289,30 +289,30 @@ def read_packet(data: bytes) -> list[Message]:
 
     Raises `BadMessage`: if one part is malformed, the whole packet is dropped.
     """
-    unpacked = _unpack(data, [limits.inflated_packet_bytes_max], 0)
-    found = list(islice(unpacked, limits.packet_messages_max + 1))
-    if len(found) > limits.packet_messages_max:
-        raise BadMessage(f"more than {limits.packet_messages_max} messages in a packet")
+    unpacked = _unpack(data, [limits.INFLATED_PACKET_MAX_BYTES], 0)
+    found = list(islice(unpacked, limits.PACKET_MESSAGES_MAX + 1))
+    if len(found) > limits.PACKET_MESSAGES_MAX:
+        raise BadMessage(f"more than {limits.PACKET_MESSAGES_MAX} messages in a packet")
     return found
 
 
-def _unpack(data: bytes, room: list[int], depth: int) -> Iterator[Message]:
-    if depth >= limits.nesting_max:
-        raise BadMessage(f"more than {limits.nesting_max} messages inside each other")
+def _unpack(data: bytes, budget: list[int], depth: int) -> Iterator[Message]:
+    if depth >= limits.NESTING_MAX:
+        raise BadMessage(f"more than {limits.NESTING_MAX} messages inside each other")
     if not data:
         raise BadMessage("an empty message")
     kind, body = data[0], data[1:]
     if kind == COMPOUND:
         for part in _parts(body):
-            yield from _unpack(part, room, depth + 1)
+            yield from _unpack(part, budget, depth + 1)
     elif kind == COMPRESSED:
-        inflated = _inflated(body, room[0])
-        room[0] -= len(inflated)  # one limit for all compressed parts together
-        yield from _unpack(inflated, room, depth + 1)
+        inflated = _inflated(body, budget[0])
+        budget[0] -= len(inflated)  # one limit for all compressed parts together
+        yield from _unpack(inflated, budget, depth + 1)
     elif kind == CHECKSUMMED:
         if len(body) < 4 or zlib.crc32(body[4:]) != int.from_bytes(body[:4], "big"):
             raise BadMessage("wrong checksum")
-        yield from _unpack(body[4:], room, depth + 1)
+        yield from _unpack(body[4:], budget, depth + 1)
     elif kind == USER:
         yield User(body)
     elif kind in _READERS:
@@ -341,7 +341,7 @@ def _parts(body: bytes) -> Iterator[bytes]:
 def read_stream(data: bytes) -> Message:
     """Decode the decrypted message of a TCP connection. Raises `BadMessage`."""
     if data[:1] == bytes((COMPRESSED,)):
-        data = _inflated(data[1:], limits.stream_bytes_max)
+        data = _inflated(data[1:], limits.STREAM_MAX_BYTES)
     kind, maps = data[:1], _Maps(data[1:])
     if kind == bytes((PUSH_PULL,)):
         return _push_pull(maps)
@@ -355,8 +355,8 @@ def read_stream(data: bytes) -> Message:
 def _push_pull(maps: _Maps) -> PushPull:
     head = maps.next()
     count, size = head.number(b"Nodes"), head.number(b"UserStateLen")
-    if count > limits.members_max:
-        raise BadMessage(f"more than {limits.members_max} nodes")
+    if count > limits.MEMBERS_MAX:
+        raise BadMessage(f"more than {limits.MEMBERS_MAX} nodes")
     nodes = tuple(_node_state(maps.next()) for _ in range(count))
     return PushPull(head.flag(b"Join"), nodes, maps.rest(size))
 
@@ -437,7 +437,7 @@ def _write_push_pull(message: PushPull) -> bytes:
 
 
 # Each exchange contains all nodes, and most of them have not changed since the last one.
-@lru_cache(limits.members_max)
+@lru_cache(limits.MEMBERS_MAX)
 def _write_state(node: NodeState) -> bytes:
     fields = {"Incarnation": node.incarnation, "Name": node.node, "State": node.state}
     return _packed({**fields, **_of_node(node)})

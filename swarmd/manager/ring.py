@@ -20,7 +20,8 @@ from swarmd.base.aio import Tasks, first_of
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError
 from swarmd.cluster.store import Batch, Event, Store, View
-from swarmd.gossip import Address, GossipPort, KeyRing, answers
+from swarmd.gossip import Address, GossipCluster, GossipServer, KeyRing, is_reachable
+from swarmd.gossip.cluster import new_name
 from swarmd.manager.ownaddress import OwnAddress
 from swarmd.manager.raftnode import RaftNode
 from swarmd.rpc.address import join, split
@@ -64,7 +65,7 @@ class Ring:
         self._listen = listen
         self._keys = KeyRing(entropy)
         self._changed = asyncio.Event()
-        self.port: GossipPort | None = None
+        self.cluster: GossipCluster | None = None
         """The node in the ring, while there is one."""
         self.trouble = OFF if listen == "none" else ""
         """Why this manager takes no part; empty when it takes part or is about to."""
@@ -105,7 +106,7 @@ class Ring:
             if self.trouble and self._keys:
                 own = self._own()
                 places = [*self._others(), *([own] if own is not None else [])]
-                self._others_answer = await answers(places, self._keys)
+                self._others_answer = await is_reachable(places, self._keys)
                 pause = LOOK_SECONDS
             await asyncio.sleep(pause)
 
@@ -121,8 +122,8 @@ class Ring:
 
     def nodes(self) -> list[RingNode]:
         """Return the nodes in the gossip as this manager sees them, sorted by host name."""
-        core = self.port.core if self.port is not None else None
-        if core is None:
+        cluster = self.cluster
+        if cluster is None:
             return []
         hosts = {
             node.status.addr: node.description.hostname for node in self._store.view().all(api.Node)
@@ -132,9 +133,9 @@ class Ring:
                 hosts.get(one.address.ip, ""),
                 one.address.ip,
                 one.state.name.lower(),
-                tuple(sorted(core.attachments.networks_of(one.name))),
+                tuple(sorted(cluster.networkdb.attachments.networks_of(one.name))),
             )
-            for one in core.members
+            for one in cluster.members
         ]
         return sorted(found, key=lambda one: (one.hostname, one.ip))
 
@@ -175,16 +176,19 @@ class Ring:
 
     async def _take_part(self, own: Address) -> None:
         """Take part in the gossip as `own`, until this manager has another address."""
-        self.port = GossipPort(own, self._keys, self._entropy)
+        now = asyncio.get_running_loop().time()
+        cluster = GossipCluster(new_name(self._entropy), own, self._entropy, now)
+        cluster.reconnect(now, self._workers())
+        server = GossipServer(cluster, self._keys)
         try:
             async with Tasks() as tasks:
                 ready = asyncio.Event()
-                tasks.spawn(self.port.run(ready, self._listen, self._workers()), "gossip-port")
+                tasks.spawn(server.run(ready, self._listen), "gossip-port")
                 await ready.wait()
                 log.info("gossip: this manager is in the ring as %s", own.ip)
-                self.trouble = ""
+                self.cluster, self.trouble = cluster, ""
                 while self._own() == own:
-                    self.port.expect_managers(self._others())
+                    server.expect_managers(self._others())
                     self._changed.clear()
                     await self._changed.wait()
         except* OSError as group:
@@ -195,7 +199,7 @@ class Ring:
             log.exception("gossip failed: restarting it")
             await asyncio.sleep(RETRY_SECONDS)
         finally:
-            self.port = None
+            self.cluster = None
 
     def _stand_back(self, error: BaseException) -> None:
         taken = isinstance(error, OSError) and error.errno == errno.EADDRINUSE

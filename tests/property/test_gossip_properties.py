@@ -1,4 +1,4 @@
-"""Any message from a node with the swarm's keys is accepted or refused by the gossip core."""
+"""Any message from a node with the swarm's keys is accepted or refused by the gossip cluster."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from hypothesis import strategies as st
 
 from swarmd.api import networkdb
 from swarmd.base.entropy import SeededEntropy
-from swarmd.gossip.attachments import wrapped
-from swarmd.gossip.core import Core
+from swarmd.gossip.cluster import GossipCluster
 from swarmd.gossip.errors import BadMessage
+from swarmd.gossip.networkdb import encode_message
 from swarmd.gossip.outputs import Packet
 from swarmd.gossip.wire import (
     Ack,
@@ -34,7 +34,7 @@ NAMES = st.sampled_from(["own", "a", "b", "c"])
 ADDRESSES = st.builds(Address, st.sampled_from(["10.0.0.1", "10.0.0.2", "fd00::1"]), st.just(7946))
 EVENTS = st.one_of(
     st.builds(
-        lambda kind, time, node, net: wrapped(
+        lambda kind, time, node, net: encode_message(
             networkdb.NETWORK_EVENT,
             networkdb.NetworkEvent(type=kind, l_time=time, node_name=node, network_id=net),
         ),
@@ -44,7 +44,7 @@ EVENTS = st.one_of(
         st.sampled_from(["", "n", "m"]),
     ),
     st.builds(
-        lambda kind, time, node: wrapped(
+        lambda kind, time, node: encode_message(
             networkdb.NODE_EVENT, networkdb.NodeEvent(type=kind, l_time=time, node_name=node)
         ),
         st.integers(0, 3),
@@ -52,7 +52,7 @@ EVENTS = st.one_of(
         NAMES,
     ),
     st.builds(
-        lambda time, node, asked: wrapped(
+        lambda time, node, asked: encode_message(
             networkdb.BULK_SYNC,
             networkdb.BulkSyncMessage(l_time=time, node_name=node, unsolicited=asked),
         ),
@@ -83,23 +83,23 @@ STEPS = st.lists(
 @given(STEPS)
 def test_any_messages_in_any_order(steps: list[tuple[str, Message, float]]) -> None:
     now = 0.0
-    core = Core("own", Address("10.0.0.1"), SeededEntropy(1), now)
+    cluster = GossipCluster("own", Address("10.0.0.1"), SeededEntropy(1), now)
     for way, message, pause in steps:
         try:
             if way == "hear":
-                core.hear(now, message, Address("10.0.0.2"))
+                cluster.receive_packet(now, message, Address("10.0.0.2"))
             elif way == "answer":
-                core.answer(now, message)
-            elif (text := core.request(now, message)) is not None:
+                cluster.receive_response(now, message)
+            elif (text := cluster.receive_stream(now, message)) is not None:
                 read_stream(text)
         except BadMessage:
             pass
         end = now + pause
-        while (now := max(now, core.wake_at())) < end:
-            core.tick(now)
+        while (now := max(now, cluster.wake_at())) < end:
+            cluster.tick(now)
         now = end
-        for output in core.take():
+        for output in cluster.take():
             read = read_packet if isinstance(output, Packet) else read_stream
-            read(output.text)
-        assert core.members.own.lives
-        assert len(core.members) == sum(member.lives for member in core.members)
+            read(output.data)
+        assert cluster.members.own.is_live
+        assert len(cluster.members) == sum(member.is_live for member in cluster.members)

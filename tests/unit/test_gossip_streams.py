@@ -42,7 +42,7 @@ async def test_a_waiting_message_is_counted_until_it_is_handled() -> None:
 async def test_too_many_waiting_bytes_free_the_longest_message(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(limits, "unfinished_bytes_max", 1000)
+    monkeypatch.setattr(limits, "UNFINISHED_MAX_BYTES", 1000)
     waiting: list[bytearray] = []
     streams = Streams(lambda _, data: waiting.append(data))
     made = [sent(streams, a_message(size)) for size in (100, 600, 400)]

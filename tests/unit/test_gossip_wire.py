@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 from swarmd.api import networkdb
 from swarmd.gossip import limits
-from swarmd.gossip.attachments import wrapped
 from swarmd.gossip.errors import BadMessage
 from swarmd.gossip.lzw import decompress
+from swarmd.gossip.networkdb import encode_message
 from swarmd.gossip.wire import (
     Ack,
     Address,
@@ -54,7 +54,7 @@ def test_recorded_messages() -> None:
     assert bytes.fromhex("a4506f7274cd1f0a") in alive
     event = networkdb.NodeEvent(type=networkdb.NodeEvent.JOIN, l_time=34, node_name="eb51c34367df")
     expected = "0806121208011022" + "1a0c" + "656235316333343336376466"
-    assert wrapped(networkdb.NODE_EVENT, event).hex() == expected
+    assert encode_message(networkdb.NODE_EVENT, event).hex() == expected
 
 
 def test_compressed_text_of_gos_own_tests() -> None:
@@ -132,7 +132,7 @@ def test_broken_packets_are_refused(text: bytes) -> None:
 
 def test_messages_inside_each_other_have_a_limit() -> None:
     text = write(Ack(1))
-    for _ in range(limits.nesting_max - 1):
+    for _ in range(limits.NESTING_MAX - 1):
         text = compound([text])
     assert read_packet(text) == [Ack(1)]
     with pytest.raises(BadMessage, match="inside each other"):
@@ -184,7 +184,7 @@ def test_junk_is_refused_in_an_orderly_way(text: bytes) -> None:
 
 
 def test_compressed_parts_share_one_limit() -> None:
-    part = compressed(b"\x08" + bytes(limits.inflated_packet_bytes_max // 2))
+    part = compressed(b"\x08" + bytes(limits.INFLATED_PACKET_MAX_BYTES // 2))
     assert len(read_packet(compound([part]))) == 1
     with pytest.raises(BadMessage, match="after decompression"):
         read_packet(compound([part, part, part]))

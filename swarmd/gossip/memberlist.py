@@ -1,7 +1,7 @@
-"""The nodes in the ring, by memberlist's rules. No I/O.
+"""The nodes in the cluster, by memberlist's rules. No I/O.
 
-News of a node count only if their incarnation number is not lower than the last known one. Only the
-node itself raises that number. So a suspected node can object with an `Alive` of a higher number.
+A message about a node counts only if its incarnation number is not lower than the last known one.
+Only the node itself raises that number, so it can refute a suspicion with a higher one.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ class State(enum.IntEnum):
     LEFT = 3
 
 
-class RingMember(Struct):
-    """A node in the ring.
+class ClusterMember(Struct):
+    """A node in the cluster.
 
     `since` is the time of its last change of state, `accusers` are the members that suspect it.
     """
@@ -41,7 +41,7 @@ class RingMember(Struct):
     accusers: set[str] = field(default_factory=set)
 
     @property
-    def lives(self) -> bool:
+    def is_live(self) -> bool:
         """True for alive and suspected nodes."""
         return self.state <= State.SUSPECT
 
@@ -50,11 +50,11 @@ class RingMember(Struct):
         return Alive(self.incarnation, self.name, self.address, self.meta, self.versions)
 
 
-class RingMembers:
-    """All known nodes of the gossip ring by name, this node included."""
+class Memberlist:
+    """All known nodes of the gossip cluster by name, this node included."""
 
     def __init__(self, name: str, address: Address, now: float) -> None:
-        self.own = RingMember(name, address, 1, State.ALIVE, now)
+        self.own = ClusterMember(name, address, 1, State.ALIVE, now)
         self._all = {name: self.own}
         self._living = 1
         self.leaving = False
@@ -64,90 +64,88 @@ class RingMembers:
         """Return the number of living nodes, including this one."""
         return self._living
 
-    def __iter__(self) -> Iterator[RingMember]:
+    def __iter__(self) -> Iterator[ClusterMember]:
         """Iterate over living nodes, and dead ones not yet forgotten, in the order of joining."""
         return iter(self._all.values())
 
-    def get(self, name: str) -> RingMember | None:
+    def get(self, name: str) -> ClusterMember | None:
         """Return the node called `name`, or None."""
         return self._all.get(name)
 
-    def others(self) -> list[RingMember]:
+    def others(self) -> list[ClusterMember]:
         """Return all living nodes except this one."""
-        return [one for one in self._all.values() if one.lives and one is not self.own]
+        return [one for one in self._all.values() if one.is_live and one is not self.own]
 
-    def hear(self, now: float, news: Alive | Suspect | Dead) -> Alive | Suspect | Dead | None:
-        """Handle news of a node, and return the message to pass on to other members, if any.
+    def receive(self, now: float, message: Alive | Suspect | Dead) -> Alive | Suspect | Dead | None:
+        """Apply a message about a node, and return the one to broadcast, if any.
 
-        This is the news itself if it changed something here, or this node's objection if the news
-        says that this node failed.
+        That is the same message if it changed something here, or this node's refutation.
         """
-        if isinstance(news, Alive):
-            return self._alive(now, news)
-        member = self._all.get(news.node)
-        if member is None or news.incarnation < member.incarnation or not member.lives:
+        if isinstance(message, Alive):
+            return self._alive(now, message)
+        member = self._all.get(message.node)
+        if member is None or message.incarnation < member.incarnation or not member.is_live:
             return None
         if member is self.own and not self.leaving:
-            return self._refute(news.incarnation)
-        if isinstance(news, Suspect):
-            return self._suspect(now, member, news)
-        member.incarnation = news.incarnation
-        self._set(now, member, State.LEFT if news.accuser == news.node else State.DEAD)
-        return news
+            return self.refute(message.incarnation)
+        if isinstance(message, Suspect):
+            return self._suspect(now, member, message)
+        member.incarnation = message.incarnation
+        self._set(now, member, State.LEFT if message.accuser == message.node else State.DEAD)
+        return message
 
-    def _alive(self, now: float, news: Alive) -> Alive | None:
-        member = self._all.get(news.node)
+    def _alive(self, now: float, message: Alive) -> Alive | None:
+        member = self._all.get(message.node)
         if member is self.own:
-            return self._heard_of_itself(news)
+            return self._alive_about_self(message)
         if member is None:
-            if len(self._all) >= limits.members_max:
+            if len(self._all) >= limits.MEMBERS_MAX:
                 return None
-            member = RingMember(news.node, news.address, news.incarnation, State.DEAD, now)
-            self._all[news.node] = member
-        elif news.incarnation <= member.incarnation:
+            member = ClusterMember(
+                message.node, message.address, message.incarnation, State.DEAD, now
+            )
+            self._all[message.node] = member
+        elif message.incarnation <= member.incarnation:
             return None
-        elif news.address != member.address and member.state != State.LEFT:
+        elif message.address != member.address and member.state != State.LEFT:
             return None  # two nodes with the same name: the first one keeps it
-        member.address, member.incarnation = news.address, news.incarnation
-        member.meta, member.versions = news.meta, news.versions
+        member.address, member.incarnation = message.address, message.incarnation
+        member.meta, member.versions = message.meta, message.versions
         self._set(now, member, State.ALIVE)
-        return news
+        return message
 
-    def _heard_of_itself(self, news: Alive) -> Alive | None:
-        """Return this node's objection if `news` about itself is wrong; None if it is right or old.
-
-        The news is wrong if it has another address, or an incarnation number that this node never
-        had.
-        """
+    def _alive_about_self(self, message: Alive) -> Alive | None:
+        """Refute a message with another address, or an incarnation that this node never had."""
         own = self.own
-        if self.leaving or news.incarnation < own.incarnation or news == own.alive():
+        if self.leaving or message.incarnation < own.incarnation or message == own.alive():
             return None
-        return self._refute(news.incarnation)
+        return self.refute(message.incarnation)
 
-    def _refute(self, incarnation: int) -> Alive:
+    def refute(self, incarnation: int) -> Alive:
+        """Raise this node's incarnation above `incarnation`, and return the message to say so."""
         highest = (1 << 32) - 1
         self.own.incarnation = min(max(self.own.incarnation, incarnation) + 1, highest)
         return self.own.alive()
 
-    def _suspect(self, now: float, member: RingMember, news: Suspect) -> Suspect | None:
-        if news.accuser in member.accusers or len(member.accusers) > self._confirmations():
+    def _suspect(self, now: float, member: ClusterMember, message: Suspect) -> Suspect | None:
+        if message.accuser in member.accusers or len(member.accusers) > self._confirmations():
             return None
         if member.state == State.ALIVE:
-            member.incarnation = news.incarnation
+            member.incarnation = message.incarnation
             self._set(now, member, State.SUSPECT)
-        member.accusers.add(news.accuser)
-        return news
+        member.accusers.add(message.accuser)
+        return message
 
-    def _set(self, now: float, member: RingMember, state: State) -> None:
-        before = member.lives
+    def _set(self, now: float, member: ClusterMember, state: State) -> None:
+        before = member.is_live
         member.state, member.since = state, now
         member.accusers.clear()
-        self._living += member.lives - before
+        self._living += member.is_live - before
 
     # Time
 
     def overdue(self, now: float) -> list[Dead]:
-        """Return a `Dead` message for each suspect that did not object in time."""
+        """Return a `Dead` message for each suspect that did not refute in time."""
         return [
             Dead(one.incarnation, one.name, self.own.name)
             for one in self._all.values()
@@ -159,7 +157,7 @@ class RingMembers:
         wanted = limits.SUSPICION - 2
         return wanted if self._living - 2 >= wanted else 0
 
-    def _suspicion(self, member: RingMember) -> float:
+    def _suspicion(self, member: ClusterMember) -> float:
         """Return the seconds from the first suspicion until a node counts as dead.
 
         The more members suspect the node, the shorter this time is.
@@ -180,12 +178,12 @@ class RingMembers:
             if member.state == State.SUSPECT:
                 member.since += seconds
 
-    def forget(self, now: float) -> None:
-        """Delete nodes that failed or left so long ago that all members have heard of it."""
+    def reap(self, now: float) -> None:
+        """Delete nodes that failed or left so long ago that all members know of it."""
         old = [
             one.name
             for one in self._all.values()
-            if not one.lives and now >= one.since + limits.DEAD_SECONDS
+            if not one.is_live and now >= one.since + limits.DEAD_SECONDS
         ]
         for name in old:
             del self._all[name]
@@ -199,10 +197,10 @@ class RingMembers:
             for m in self._all.values()
         )
 
-    def news_in(self, state: NodeState) -> Alive | Suspect | Dead:
-        """Convert what another member says about a node to news.
+    def message_for(self, state: NodeState) -> Alive | Suspect | Dead:
+        """Convert what another member says about a node to a message.
 
-        A node that is dead for the other member is only a suspect here: it may have objected since.
+        A node that is dead for the other member is only a suspect here: it may have refuted it.
         """
         if state.state == State.ALIVE:
             return Alive(state.incarnation, state.node, state.address, state.meta, state.versions)

@@ -1,9 +1,9 @@
 """Simulates nodes that gossip, in virtual time. The seed determines the whole run.
 
-    ring = Ring(seed=1)
+    sim = Simulation(seed=1)
     for number in range(5):
-        ring.add(managers=["10.0.0.1"])
-    ring.run(10)
+        sim.add(managers=["10.0.0.1"])
+    sim.run(10)
 
 `run` jumps from one event to the next, so it takes no real time. The faults are `loss`, `cut` and
 `delay_max`.
@@ -13,26 +13,27 @@ from __future__ import annotations
 
 import heapq
 import itertools
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from swarmd.base.entropy import SeededEntropy
-from swarmd.gossip.core import Core
-from swarmd.gossip.outputs import GossipCall, Packet
+from swarmd.gossip.cluster import GossipCluster, SavedCluster, new_name
+from swarmd.gossip.outputs import Packet, StreamMessage
+from swarmd.gossip.tables import EntryKey, EntryValue
 from swarmd.gossip.wire import Address, read_packet, read_stream
 
 
 @dataclass
 class Node:
-    """One node. `core` is its state of the gossip protocol, or None while the node is stopped."""
+    """One node. `cluster` is its state of the protocol, or None while the node is stopped."""
 
     address: Address
     managers: tuple[Address, ...]
-    core: Core | None = None
+    cluster: GossipCluster | None = None
     wakes: int = 0  # number of the latest planned tick; earlier ones are ignored
 
 
-class Ring:
+class Simulation:
     """The simulated network and its nodes, which all have the same clock."""
 
     def __init__(self, seed: int) -> None:
@@ -43,7 +44,7 @@ class Ring:
         self.delay_max = 0.002
         self.cut: Callable[[Address, Address], bool] = lambda one, other: False
         """Whether messages from the first address to the second one are lost."""
-        self.sent: list[tuple[Node, Packet | GossipCall]] = []
+        self.sent: list[tuple[Node, Packet | StreamMessage]] = []
         """All messages so far, for tests in which an attacker replays recorded ones."""
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._count = itertools.count()
@@ -58,33 +59,43 @@ class Ring:
         self.start(node)
         return node
 
-    def start(self, node: Node) -> None:
-        """Start a node, or restart it. It gets a new name each time."""
-        name = self.entropy.token(6).hex()
-        node.core = Core(name, node.address, self.entropy, self.now)
-        node.core.expect_managers(self.now, node.managers)
+    def start(self, node: Node, saved: SavedCluster | None = None) -> None:
+        """Start a node under a new name, or from a state that it has saved."""
+        if saved is None:
+            name = new_name(self.entropy)
+            node.cluster = GossipCluster(name, node.address, self.entropy, self.now)
+        else:
+            node.cluster = GossipCluster.restored(saved, 0.0, self.entropy, self.now)
+        node.cluster.expect_managers(self.now, node.managers)
+        self._flush(node)
+
+    def publish(self, node: Node, wanted: Mapping[str, Mapping[EntryKey, EntryValue]]) -> None:
+        """Set the networks of a running node, and its entries in them."""
+        assert node.cluster is not None
+        node.cluster.networkdb.publish(self.now, wanted)
         self._flush(node)
 
     def kill(self, node: Node) -> None:
         """Stop a node without telling the others."""
-        node.core = None
+        node.cluster = None
 
     def leave(self, node: Node) -> None:
         """Stop a node after it has announced that it leaves."""
-        assert node.core is not None
-        node.core.leave()
+        assert node.cluster is not None
+        node.cluster.leave()
         self._flush(node)
-        node.core = None
+        node.cluster = None
 
-    def cores(self) -> list[Core]:
+    def clusters(self) -> list[GossipCluster]:
         """Return the protocol state of every running node."""
-        return [node.core for node in self.nodes.values() if node.core is not None]
+        return [node.cluster for node in self.nodes.values() if node.cluster is not None]
 
     def agrees(self) -> bool:
         """Whether every running node knows exactly the running nodes."""
-        names = {core.members.own.name for core in self.cores()}
+        names = {cluster.members.own.name for cluster in self.clusters()}
         return all(
-            {one.name for one in core.members if one.lives} == names for core in self.cores()
+            {one.name for one in cluster.members if one.is_live} == names
+            for cluster in self.clusters()
         )
 
     # Time
@@ -116,19 +127,19 @@ class Ring:
     # Messages
 
     def _flush(self, node: Node) -> None:
-        core = node.core
-        assert core is not None
-        for output in core.take():
+        cluster = node.cluster
+        assert cluster is not None
+        for output in cluster.take():
             self._carry(node, output)
         node.wakes += 1
         wakes = node.wakes
 
         def tick() -> None:
-            if node.core is core and node.wakes == wakes:
-                core.tick(self.now)
+            if node.cluster is cluster and node.wakes == wakes:
+                cluster.tick(self.now)
                 self._flush(node)
 
-        self.at(max(core.wake_at(), self.now), tick)
+        self.at(max(cluster.wake_at(), self.now), tick)
 
     def _passes(self, one: Address, other: Address) -> bool:
         return not self.cut(one, other) and self.entropy.uniform(0, 1) >= self.loss
@@ -136,38 +147,38 @@ class Ring:
     def _delay(self) -> float:
         return self.now + self.entropy.uniform(0.0001, self.delay_max)
 
-    def replay(self, sender: Node, output: Packet | GossipCall) -> None:
+    def replay(self, sender: Node, output: Packet | StreamMessage) -> None:
         """Send a message of `sender` again, as if the network had duplicated it."""
         self._carry(sender, output)
 
-    def _carry(self, sender: Node, output: Packet | GossipCall) -> None:
+    def _carry(self, sender: Node, output: Packet | StreamMessage) -> None:
         self.sent.append((sender, output))
         target = self.nodes.get(output.to)
         if target is None or not self._passes(sender.address, output.to):
             return
         if isinstance(output, Packet):
-            self.at(self._delay(), lambda: self._deliver(sender, target, output.text))
+            self.at(self._delay(), lambda: self._deliver(sender, target, output.data))
         else:
             self.at(self._delay(), lambda: self._call(sender, target, output))
 
     def _deliver(self, sender: Node, target: Node, text: bytes) -> None:
-        if target.core is not None:
+        if target.cluster is not None:
             for message in read_packet(text):
-                target.core.hear(self.now, message, sender.address)
+                target.cluster.receive_packet(self.now, message, sender.address)
             self._flush(target)
 
-    def _call(self, sender: Node, target: Node, call: GossipCall) -> None:
-        if target.core is None:
+    def _call(self, sender: Node, target: Node, call: StreamMessage) -> None:
+        if target.cluster is None:
             return
-        answer = target.core.request(self.now, read_stream(call.text))
+        answer = target.cluster.receive_stream(self.now, read_stream(call.data))
         self._flush(target)
         if answer is None or self.cut(target.address, sender.address):
             return
-        core, message = sender.core, read_stream(answer)
+        cluster, message = sender.cluster, read_stream(answer)
 
         def arrive() -> None:
-            if core is not None and sender.core is core:
-                core.answer(self.now, message)
+            if cluster is not None and sender.cluster is cluster:
+                cluster.receive_response(self.now, message)
                 self._flush(sender)
 
         self.at(self._delay(), arrive)

@@ -14,7 +14,8 @@ import pytest
 from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SystemEntropy
-from swarmd.gossip import Address, GossipPort, KeyRing, limits, port
+from swarmd.gossip import Address, GossipCluster, GossipServer, KeyRing, limits, server
+from swarmd.gossip.cluster import new_name
 from swarmd.gossip.streams import sealed
 from swarmd.gossip.wire import Ping
 from tests.harness.daemons import free_port, own_loopback_ip
@@ -36,7 +37,7 @@ def key_ring(*times: int) -> KeyRing:
 
 
 @asynccontextmanager
-async def peers(*rings: KeyRing) -> AsyncIterator[Sequence[GossipPort]]:
+async def peers(*rings: KeyRing) -> AsyncIterator[Sequence[GossipServer]]:
     """Run peers that know the address of the first one."""
     made = []
     async with Tasks() as tasks:
@@ -45,38 +46,41 @@ async def peers(*rings: KeyRing) -> AsyncIterator[Sequence[GossipPort]]:
             ip = own_loopback_ip()
             address = Address(ip, free_port(ip))
             first = first or address
-            made.append(GossipPort(address, ring, SystemEntropy()))
+            now, entropy = asyncio.get_running_loop().time(), SystemEntropy()
+            cluster = GossipCluster(new_name(entropy), address, entropy, now)
+            cluster.reconnect(now, [first])
+            made.append(GossipServer(cluster, ring))
             ready = asyncio.Event()
-            tasks.spawn(made[-1].run(ready, address.ip, [first]), "peer")
+            tasks.spawn(made[-1].run(ready, address.ip), "peer")
             await ready.wait()
         yield made
 
 
-async def until_known(seen: Sequence[GossipPort], count: int) -> None:
-    await eventually(lambda: all(peer.core and len(peer.core.members) == count for peer in seen))
+async def until_known(seen: Sequence[GossipServer], count: int) -> None:
+    await eventually(lambda: all(len(peer.cluster.members) == count for peer in seen))
 
 
 async def test_peers_find_each_other_and_say_goodbye() -> None:
     async with peers(key_ring(1, 2, 3), key_ring(1, 2, 3)) as (one, two):
         await until_known([one, two], 2)
         async with peers(key_ring(2, 3, 4)) as (three,):
-            three.expect_managers([one.core.members.own.address])
+            three.expect_managers([one.cluster.members.own.address])
             await until_known([one, two, three], 3)
         await until_known([one, two], 2)
-        states = {one.state for one in one.core.members}
+        states = {one.state for one in one.cluster.members}
         assert states == {0, 3}, "it left, it did not fail"
 
 
 async def test_another_swarm_stays_outside(caplog: pytest.LogCaptureFixture) -> None:
     async with peers(key_ring(1, 2, 3), key_ring(7, 8, 9)) as (one, two):
         await eventually(lambda: "no key of this swarm opens it" in caplog.text)
-        assert len(one.core.members) == len(two.core.members) == 1
+        assert len(one.cluster.members) == len(two.cluster.members) == 1
 
 
 async def test_a_flood_of_garbage_is_bounded(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     async with peers(key_ring(1, 2, 3), key_ring(1, 2, 3)) as (one, two):
-        target = one.core.members.own.address
+        target = one.cluster.members.own.address
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
             for number in range(20_000):
                 sock.sendto(b"\x01" + number.to_bytes(4, "big") * 300, target)
@@ -89,12 +93,12 @@ async def test_a_flood_of_garbage_is_bounded(caplog: pytest.LogCaptureFixture) -
 
 async def test_long_promises_and_idle_connections_are_closed() -> None:
     async with peers(key_ring(1, 2, 3)) as (one,):
-        target = one.core.members.own.address
+        target = one.cluster.members.own.address
         reader, writer = await asyncio.open_connection(*target)
-        writer.write(b"\x0a" + (limits.stream_bytes_max + 1).to_bytes(4, "big"))
+        writer.write(b"\x0a" + (limits.STREAM_MAX_BYTES + 1).to_bytes(4, "big"))
         assert await reader.read() == b""
         writer.close()
-        many = [await asyncio.open_connection(*target) for _ in range(limits.streams_max)]
+        many = [await asyncio.open_connection(*target) for _ in range(limits.STREAMS_MAX)]
         first_reader, _ = many[0]
         async with asyncio.timeout(10):
             assert await first_reader.read() == b"", "the oldest makes room"
@@ -113,14 +117,14 @@ async def test_a_message_of_a_dropped_connection_is_not_decoded(
         released.wait(10)
         return Ping(1, "")
 
-    monkeypatch.setattr(port, "read_stream", read)
+    monkeypatch.setattr(server, "read_stream", read)
     keys = key_ring(1, 2, 3)
     async with peers(keys) as (one,):
 
         async def send(text: bytes) -> bytes:
             """Send a message that is decoded in the thread; b"" if the connection is dropped."""
-            reader, writer = await asyncio.open_connection(*one.core.members.own.address)
-            writer.write(sealed(keys, text + bytes(limits.thread_bytes_max)))
+            reader, writer = await asyncio.open_connection(*one.cluster.members.own.address)
+            writer.write(sealed(keys, text + bytes(limits.INLINE_DECODE_MAX_BYTES)))
             try:
                 return await reader.read()
             except ConnectionResetError:
