@@ -7,16 +7,19 @@ import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.aio import ChannelClosed
 from swarmd.base.errors import InvalidArgument, SwarmError, Unavailable
+from swarmd.cluster.audit import Kept
 from swarmd.cluster.ca.errors import CAError
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.outlook import Outlook
+from swarmd.cluster.scheduler.why import verdicts
+from swarmd.cluster.store import Event, Store
 from swarmd.faces.engineapi import texts
 from swarmd.faces.engineapi.addresses import Resolved, Surroundings, resolve_update
 from swarmd.faces.engineapi.backend import (
@@ -32,18 +35,16 @@ from swarmd.faces.engineapi.backend import (
     TaskChange,
 )
 from swarmd.faces.engineapi.interfaces import Interfaces
+from swarmd.manager.manager import Manager
+from swarmd.manager.services.watchapi import message
+from swarmd.manager.watch import StoreWatch
+from swarmd.node.locker import unlock_key_of
 from swarmd.node.statedir import NodeSettings, StateError
 from swarmd.node.swarm import CannotBegin, JoinGoesOn, LocalNodeState, NotHere, SwarmNode
 from swarmd.node.wishes import JoinWish, Wishes
 from swarmd.rpc import address
 from swarmd.rpc.peer import Caller
-
-if TYPE_CHECKING:
-    from swarmd.cluster.audit import Kept
-    from swarmd.cluster.store import Event, Store
-    from swarmd.manager.manager import Manager
-    from swarmd.manager.watch import StoreWatch
-    from swarmd.worker.agent import LocalEngine
+from swarmd.worker.agent import LocalEngine
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -138,9 +139,6 @@ class NodeBackend:
 
     def known_unlock_key(self) -> bytes:
         """Return the unlock key in the state of this node's manager; empty without autolock."""
-        # Imported here, because a daemon without a swarm starts faster without it.
-        from swarmd.node.locker import unlock_key_of
-
         membership = self._node.membership
         manager = membership.manager if membership is not None else None
         cluster = manager.store.view().cluster() if manager is not None else None
@@ -198,9 +196,6 @@ class NodeBackend:
 
     def explain(self, reference: str) -> Explained:
         """Return a task and the reasons why it waits, from this manager's own copy of the store."""
-        # Imported here, like all that only managers need: the daemon starts faster without it.
-        from swarmd.cluster.scheduler.why import verdicts
-
         view = self._manager().store.view()
         task = view.get(api.Task, reference)
         if task is None:
@@ -295,8 +290,6 @@ class NodeBackend:
 
         Ends when this manager stops, or when the reader is too slow.
         """
-        from swarmd.manager.services.watchapi import message
-
         with self._manager().changes(_makes_events) as changes:
             while True:
                 try:

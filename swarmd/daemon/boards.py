@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
 
 from prometheus_client import generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -20,11 +19,10 @@ from swarmd.cluster.model.states import is_wanted
 from swarmd.cluster.model.statuses import service_status
 from swarmd.cluster.store import Store, View
 from swarmd.cluster.store.kinds import number
+from swarmd.gossip.memberlist import State
+from swarmd.manager.manager import Manager
+from swarmd.manager.ring import Ring
 from swarmd.node.swarm import SwarmNode
-
-if TYPE_CHECKING:
-    from swarmd.manager.manager import Manager
-    from swarmd.manager.ring import Ring
 
 _NUMBER = re.compile(r"\b[0-9]+ nodes?\b|\b[0-9]+\b")
 _TOTALS = (
@@ -80,9 +78,6 @@ def gossip(ring: Ring | None) -> Iterator[Metric]:
 
     If `ring` is None or takes no part in the gossip, they are zero.
     """
-    # Imported here, because a daemon without a swarm starts faster without it.
-    from swarmd.gossip.memberlist import State
-
     core = ring.cluster if ring is not None else None
     states = Counter(int(one.state) for one in core.members) if core is not None else Counter[int]()
     names = [(state.name, int(state)) for state in State]

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-from importlib import import_module
+import tomllib
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
@@ -18,6 +18,7 @@ import click
 from swarmd import COMMIT, VERSION
 from swarmd.base import logs
 from swarmd.base.errors import SwarmError
+from swarmd.classic.discovery.server import parse_listen
 from swarmd.daemon.config import (
     DaemonConfig,
     Discovery,
@@ -26,6 +27,7 @@ from swarmd.daemon.config import (
     default_run_dir,
     default_state_dir,
 )
+from swarmd.daemon.run import main
 from swarmd.rpc.address import split
 
 
@@ -33,8 +35,6 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
     """Use the values in the TOML file `path` as defaults. Unknown keys are an error."""
     if path is None:
         return None
-    import tomllib  # only here: most daemons have no such file
-
     try:
         with open(path, "rb") as stream:
             values = tomllib.load(stream)
@@ -112,33 +112,14 @@ def command(config: str | None, **given: Any) -> None:
     """Swarm manager and worker daemon."""
     settings = resolve(given)
     logs.setup(settings.log_level, settings.log_format)
-    import_aiohttp()
-    from swarmd.daemon.run import main
-
     try:
-        main(settings)
+        main(settings, read_again)
     except SwarmError as error:
         logging.getLogger("swarmd").critical("%s", error)
         raise SystemExit(1) from error
     except (OSError, asyncio.CancelledError) as error:
         logging.getLogger("swarmd").critical("cannot run: %s", error)
         raise SystemExit(1) from error
-
-
-def import_aiohttp() -> None:
-    """Import aiohttp without the system's root certificates.
-
-    During its import it reads them twice, which takes a tenth of the start. Our clients pass TLS
-    contexts of their own.
-    """
-    from ssl import SSLContext
-
-    name = "set_default_verify_paths"
-    setattr(SSLContext, name, lambda context: None)
-    try:
-        import_module("aiohttp")
-    finally:
-        delattr(SSLContext, name)  # the inherited method is visible again
 
 
 def read_again() -> DaemonConfig:
@@ -220,9 +201,6 @@ def resolve_discovery(given: dict[str, Any]) -> Discovery | None:
         if cert or key:
             raise click.UsageError("--discovery-tlscert and -tlskey need --discovery-listen")
         return None
-    # Imported here, because most daemons do not use it.
-    from swarmd.classic.discovery.server import parse_listen
-
     found = Discovery(listen, cert, key, given["discovery_insecure"])
     try:
         parse_listen(listen, str(cert or ""), str(key or ""), insecure=found.insecure)

@@ -12,9 +12,7 @@ import signal
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import uvloop
 
@@ -24,13 +22,15 @@ from swarmd.base.clock import Clock, SystemClock
 from swarmd.base.descriptors import raise_limit
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import SwarmError
+from swarmd.classic.discovery.server import DiscoveryServer, parse_listen
 from swarmd.daemon.backend import NodeBackend, at_start
+from swarmd.daemon.boards import all_metrics
 from swarmd.daemon.config import DaemonConfig, Discovery
 from swarmd.daemon.engine import DockerEngine, find_engine
 from swarmd.daemon.metrics import MetricsPage
 from swarmd.daemon.notify import is_host_stopping, notify
-from swarmd.daemon.options import read_again
 from swarmd.daemon.ownfiles import daemon_id, pidfile
+from swarmd.daemon.page import serve_page
 from swarmd.daemon.reload import Reloader
 from swarmd.daemon.stacks import write_stacks
 from swarmd.faces.engineapi.app import EngineAPI
@@ -42,9 +42,8 @@ from swarmd.node.statedir import StateDir
 from swarmd.node.swarm import LocalNodeState, SwarmNode
 from swarmd.rpc.address import split
 from swarmd.rpc.client import dial
-
-if TYPE_CHECKING:
-    from swarmd.worker.executor import Executor
+from swarmd.worker.agent.describe import host_description
+from swarmd.worker.executor import EngineExecutor, Executor, MemoryFiles
 
 log = logging.getLogger("swarmd")
 
@@ -52,8 +51,11 @@ log = logging.getLogger("swarmd")
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
-def main(config: DaemonConfig) -> None:
-    """Run the daemon; returns after a clean stop. Raises `SwarmError` or `OSError`."""
+def main(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) -> None:
+    """Run the daemon; returns after a clean stop. Raises `SwarmError` or `OSError`.
+
+    `read_again` returns the settings that hold after a SIGHUP.
+    """
     raise_limit()
     with contextlib.ExitStack() as stack:
         prepare_directories(config)
@@ -62,18 +64,18 @@ def main(config: DaemonConfig) -> None:
             stack.enter_context(pidfile(config.pidfile))
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             try:
-                runner.run(serve(config))
+                runner.run(serve(config, read_again))
             except BaseExceptionGroup as group:
                 raise first_of(group) from group
 
 
-async def serve(config: DaemonConfig) -> None:
+async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) -> None:
     """Run the node, the REST API and the metrics page until a signal arrives."""
     stop, hangup = asyncio.Event(), asyncio.Event()
     handle_signals(config, stop, hangup)
     node, face, engine = build(config)
     node_ready, face_ready, hub_ready, page_ready = (asyncio.Event() for _ in range(4))
-    metrics = MetricsPage(partial(read_metrics, node))
+    metrics = MetricsPage(partial(all_metrics, node))
     # Nested, so that requests in progress are answered before the node stops.
     async with Tasks() as below, contextlib.aclosing(metrics), Tasks() as above:
         below.spawn(node.run(node_ready), "node")
@@ -84,9 +86,6 @@ async def serve(config: DaemonConfig) -> None:
             above.spawn(serve_discovery(config, config.discovery, hub_ready), "discovery")
             await hub_ready.wait()
         if config.ui is not None and config.tls is not None:
-            # Imported here, because most daemons do not use it.
-            from swarmd.daemon.page import serve_page
-
             above.spawn(serve_page(config.ui, config.tls, face.api, page_ready), "page")
             await page_ready.wait()
         # The REST API starts last: scripts take its first answer as a sign that the whole daemon is
@@ -101,9 +100,6 @@ async def serve(config: DaemonConfig) -> None:
             # Warns of an engine that is in a swarm too. The agent would do so, but it does not
             # start if that engine has taken the manager's port.
             above.spawn(engine.describe(), "engine-check")
-        # Managers and workers need half of all modules. In a daemon that is in no swarm they are
-        # loaded now, so that neither the first answer nor `swarm init` waits for them.
-        await asyncio.to_thread(import_module, "swarmd.node.membership")
         calm_collector()
         await stop.wait()
         log.info("stopping")
@@ -138,12 +134,10 @@ def calm_collector() -> None:
     """Let Python's garbage collector check long-lived objects less often.
 
     Modules and stored objects live as long as the process. Checking them again and again takes a
-    tenth of a busy manager's time, and causes pauses that other managers could notice. The few
-    unused objects from the start are kept, because collecting them takes a tenth of the start time.
+    tenth of a busy manager's time, and causes pauses that other managers could notice.
     """
     gc.freeze()
     gc.set_threshold(20_000, 20, 50)
-    gc.enable()
 
 
 def build(config: DaemonConfig) -> tuple[SwarmNode, APIServer, DockerEngine]:
@@ -189,27 +183,12 @@ def new_executor(
 
     Files for containers are in the first of `file_places` that is on a tmpfs.
     """
-    # Imported here, because a daemon without a swarm starts faster without it.
-    from swarmd.worker.agent.describe import host_description
-    from swarmd.worker.executor import EngineExecutor, MemoryFiles
-
     node = partial(host_description, config.hostname)
     return EngineExecutor(find, node, MemoryFiles(file_places), config.state_dir / "tasks", clock)
 
 
-def read_metrics(node: SwarmNode) -> bytes:
-    """Return the text of the metrics page."""
-    # Imported here, because the Prometheus library is not needed for the first answer.
-    from swarmd.daemon.boards import all_metrics
-
-    return all_metrics(node)
-
-
 async def serve_discovery(config: DaemonConfig, wish: Discovery, ready: asyncio.Event) -> None:
     """Run Swarm v1's discovery service, with its file in the state directory."""
-    # Imported here, because most daemons do not use it.
-    from swarmd.classic.discovery.server import DiscoveryServer, parse_listen
-
     listen = parse_listen(
         wish.listen, str(wish.cert or ""), str(wish.key or ""), insecure=wish.insecure
     )

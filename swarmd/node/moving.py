@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 from swarmd import api
 from swarmd.base.aio import changes
 from swarmd.base.errors import FailedPrecondition, SwarmError
-
-if TYPE_CHECKING:
-    from swarmd.manager.manager import Manager
+from swarmd.manager.manager import Manager
 
 log = logging.getLogger(__name__)
 

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
-
-if TYPE_CHECKING:
-    from swarmd.node.identity import Dial
-    from swarmd.worker.agent import LocalEngine
-    from swarmd.worker.executor import Executor
+from swarmd.node.identity import Dial
+from swarmd.worker.agent import LocalEngine
+from swarmd.worker.executor import Executor
 
 
 class Outfit(Struct, frozen=True):

@@ -14,7 +14,7 @@ import errno
 import logging
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -27,17 +27,21 @@ from swarmd.cluster.ca.errors import InvalidKEK
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.outlook import Outlook
+from swarmd.manager.manager import Manager
+from swarmd.manager.raftlog import RaftDisk
+from swarmd.manager.raftnode import NodeStopped
+from swarmd.node.backup import Source, put_back, read, take_away
+from swarmd.node.founding import found
+from swarmd.node.identity import Granted, IdentityClient, Request
+from swarmd.node.keystore import KeyStore
+from swarmd.node.membership import Membership
 from swarmd.node.moving import demand_found
 from swarmd.node.outfit import Outfit
+from swarmd.node.recovery import look_out
 from swarmd.node.remotes import Remotes
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.node.wishes import JoinWish, Wishes
-
-if TYPE_CHECKING:
-    from swarmd.manager.manager import Manager
-    from swarmd.node.identity import Granted
-    from swarmd.node.keystore import KeyStore
-    from swarmd.node.membership import Membership
+from swarmd.worker.executor import clear
 
 log = logging.getLogger(__name__)
 
@@ -211,8 +215,6 @@ class SwarmNode:
         """Whether this node is a manager: by its certificate or, if it cannot run, by its log."""
         if self.membership is not None:
             return self.membership.identity.is_manager
-        from swarmd.manager.raftlog import RaftDisk
-
         return RaftDisk.exists(self._state.raft)
 
     # Commands
@@ -232,8 +234,6 @@ class SwarmNode:
                 raise
 
     async def _found(self, wishes: Wishes) -> str:
-        from swarmd.node.founding import found
-
         settings, keys = self.settings, self._new_keys()
         # Until this node is registered, its log may not contain a cluster. After a crash, the next
         # start then deletes the state.
@@ -288,9 +288,6 @@ class SwarmNode:
 
         Raises `Unavailable` when none runs here.
         """
-        from swarmd.manager.raftnode import NodeStopped
-        from swarmd.node.backup import Source, take_away
-
         manager, keys = self._own_manager()
         source = Source(self._state, keys, self.settings, self._outfit.hostname)
         try:
@@ -305,8 +302,6 @@ class SwarmNode:
 
         Raises `InvalidArgument` if the backup is incomplete; then nothing was changed.
         """
-        from swarmd.node.backup import put_back, read
-
         async with self._command:
             self._demand(LocalNodeState.INACTIVE)
             found = await self._blocking(partial(read, data, self._outfit.clock))
@@ -358,9 +353,6 @@ class SwarmNode:
 
         Raises `Unavailable` when no manager runs here.
         """
-        from swarmd.manager.raftnode import NodeStopped
-        from swarmd.node.recovery import look_out
-
         manager, keys = self._own_manager()
         try:
             return await look_out(manager, keys.identity().node_id)
@@ -404,8 +396,6 @@ class SwarmNode:
         return None
 
     async def _certify(self, wish: JoinWish) -> KeyStore:
-        from swarmd.node.identity import IdentityClient, Request
-
         remotes = Remotes([Remote("", wish.settings.remote_addr)])
         outfit = self._outfit
         client = IdentityClient(outfit.dial, remotes, outfit.clock, outfit.entropy)
@@ -441,8 +431,6 @@ class SwarmNode:
         """Remove the containers that this node has run for the swarm it has left."""
         if self._outfit.executor is None or not node_id:
             return
-        from swarmd.worker.executor import clear
-
         try:
             await clear(self._outfit.executor(), node_id)
         except SwarmError as error:
@@ -483,8 +471,6 @@ class SwarmNode:
             raise StateError(f"the swarm's state on disk cannot be used: {error}") from error
 
     def _new_keys(self) -> KeyStore:
-        from swarmd.node.keystore import KeyStore
-
         return KeyStore(self._state, self._outfit.entropy)
 
     async def _open_keys(self, kek: bytes) -> KeyStore:
@@ -533,8 +519,6 @@ class SwarmNode:
             attempt += 1
 
     async def _once(self, keys: KeyStore, start: Start, settled: asyncio.Event) -> None:
-        from swarmd.node.membership import Membership
-
         membership = Membership(
             self._state,
             keys,

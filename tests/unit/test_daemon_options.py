@@ -18,20 +18,17 @@ from swarmd.base.errors import SwarmError
 from swarmd.daemon import config as daemon_config
 from swarmd.daemon import options
 from swarmd.daemon.config import DaemonConfig
-from tests.harness.tlsfiles import Authority
 
 
 def resolved(args: list[str], env: dict[str, str] | None = None) -> DaemonConfig | str:
     """Return the configuration for `args`, or the error that was printed."""
     found: list[DaemonConfig] = []
 
-    def keep(settings: DaemonConfig) -> None:
+    def keep(settings: DaemonConfig, _read_again: object) -> None:
         found.append(settings)
 
     with pytest.MonkeyPatch.context() as patch:
-        import swarmd.daemon.run
-
-        patch.setattr(swarmd.daemon.run, "main", keep)
+        patch.setattr(options, "main", keep)
         patch.setattr(options.logs, "setup", lambda level, style: None)
         for name in list(os.environ):
             if name.startswith("SWARMD_"):
@@ -172,34 +169,3 @@ sys.argv = ["swarmd"]
 main()
 """
     assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 0
-
-
-def test_the_start_reads_no_root_certificates(tmp_path: Path) -> None:
-    """They take a tenth of the start. Later readers get them as usual."""
-    authority = Authority(tmp_path / "ca")
-    script = """
-import ssl, sys
-from swarmd.daemon.options import import_aiohttp
-import_aiohttp()
-assert "aiohttp" in sys.modules
-from aiohttp import connector
-contexts = (connector._SSL_CONTEXT_VERIFIED, ssl.create_default_context())
-print([len(context.get_ca_certs()) for context in contexts])
-"""
-    ran = subprocess.run(
-        [sys.executable, "-c", script],
-        env={"SSL_CERT_FILE": str(authority.ca), "SSL_CERT_DIR": str(tmp_path)},
-        capture_output=True,
-        text=True,
-    )
-    assert ran.stdout == "[0, 1]\n", ran.stderr
-
-
-def test_the_daemon_answers_before_the_code_of_members_is_loaded() -> None:
-    """Loading it takes half of the start, and a daemon without a swarm does not need it."""
-    script = "import sys, swarmd.daemon.run; print(*sorted(sys.modules))"
-    ran = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
-    heavy = {"swarmd.manager", "swarmd.gossip", "swarmd.worker"}
-    heavy |= {"swarmd.cluster.raft", "swarmd.cluster.scheduler", "swarmd.cluster.store"}
-    heavy |= {"cryptography", "grpc", "nacl", "prometheus_client", "aiohttp.web"}
-    assert heavy.isdisjoint(ran.stdout.split())

@@ -4,21 +4,19 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.confidential import Confidential
+from swarmd.cluster.audit import Kept
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.outlook import Outlook
+from swarmd.cluster.scheduler.why import Verdict
 from swarmd.faces.engineapi.addresses import Resolved
 from swarmd.faces.engineapi.errors import Refusal
 from swarmd.rpc.peer import Caller
-
-if TYPE_CHECKING:
-    from swarmd.cluster.audit import Kept
-    from swarmd.cluster.scheduler.why import Verdict
 
 T = TypeVar("T")
 

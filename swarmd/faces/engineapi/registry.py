@@ -85,8 +85,7 @@ async def describe_apart(image: ImageReference, auth: Mapping[str, str]) -> Json
 async def describe(image: ImageReference, auth: Mapping[str, str]) -> Json:
     """Return an image's descriptor and platforms, as engines answer `GET /distribution/NAME/json`.
 
-    Raises a `Refusal` if the registry refuses or cannot be reached. Sets no time limit. Do not
-    call it in the daemon's process: aiohttp has no root certificates there (`daemon.options`).
+    Raises a `Refusal` if the registry refuses or cannot be reached. Sets no time limit.
     """
     host = _HUB_HOST if image.domain == HUB else image.domain
     limit = aiohttp.ClientTimeout(total=None)

@@ -14,8 +14,9 @@ import contextlib
 import logging
 import ssl
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
+
+import aiohttp
 
 from swarmd import api
 from swarmd.cluster.ca import external
@@ -32,9 +33,6 @@ from swarmd.cluster.housekeeping.signer import (
 from swarmd.cluster.store import Transaction
 from swarmd.manager.ports import StoreWriter
 from swarmd.rpc.tls import load_pair
-
-if TYPE_CHECKING:
-    import aiohttp
 
 log = logging.getLogger(__name__)
 
@@ -88,8 +86,6 @@ class CfsslClient:
         raise trouble
 
     async def _post(self, url: str, request: bytes, roots_pem: bytes) -> bytes:
-        import aiohttp  # not needed at start, and heavy
-
         try:
             _address(url)
             limit = aiohttp.ClientTimeout(total=external.timeout_seconds)

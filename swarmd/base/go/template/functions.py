@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import html
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypeAlias
+from urllib.parse import quote_plus
 
 from swarmd.base.go.strconv import quote
 
@@ -184,8 +186,6 @@ _JS |= {"&": "\\u0026", "=": "\\u003D", "\n": "\\u000A", "\r": "\\u000D", "\t": 
 
 
 def _html(*values: Value) -> str:
-    import html
-
     return html.escape(_print(*values)).replace("&#x27;", "&#39;").replace("&quot;", "&#34;")
 
 
@@ -194,9 +194,7 @@ def _js(*values: Value) -> str:
 
 
 def _urlquery(*values: Value) -> str:
-    from urllib.parse import quote
-
-    return quote(_print(*values), safe="-_.~").replace("%20", "+")
+    return quote_plus(_print(*values))
 
 
 def _call(*values: Value) -> Value:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from inspect import signature
 from typing import NoReturn
 
 from swarmd.base.go.strconv import quote
@@ -260,8 +261,6 @@ class _Execution:
         return final[0] if final else value
 
     def _count(self, node: Operand, name: str, function: TemplateFunction, got: int) -> None:
-        from inspect import signature
-
         names = signature(function).parameters.values()
         fixed = sum(p.kind is not p.VAR_POSITIONAL and p.default is p.empty for p in names)
         variadic = any(p.kind is p.VAR_POSITIONAL for p in names)
