@@ -150,7 +150,7 @@ async def test_a_lane_tells_what_went_wrong_and_goes_on() -> None:
         await lane.run(lambda: 1 // 0)
     assert await lane.run(lambda: 7) == 7
     lane.close()
-    with pytest.raises(RuntimeError, match="closed"):
+    with pytest.raises(RuntimeError, match="after shutdown"):
         await lane.run(lambda: 7)
 
 
