@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 from swarmd import api
 from swarmd.cluster.model.defaults import INGRESS_NAME, PREDEFINED_LABEL
 
 # Marks the network in clusters that are older than `NetworkSpec.ingress`.
 _INTERNAL_LABEL = "com.docker.swarm.internal"
+_COPY = re.compile(r"(.+)\.swarmd-([0-9a-z]{25})(-[0-9]+)?")
 
 
 def is_ingress(network: api.Network) -> bool:
@@ -25,3 +28,24 @@ def needs_ingress(spec: api.ServiceSpec) -> bool:
     """True when a service publishes a port through the routing mesh."""
     ingress = api.PortConfig.PublishMode.INGRESS
     return any(port.publish_mode == ingress for port in spec.endpoint.ports)
+
+
+def is_overlay(network: api.Network) -> bool:
+    """True for a network that spans the nodes, the routing mesh's included."""
+    return network.driver_state.name == "overlay"
+
+
+def copy_name(name: str, network_id: str, subnet: int = 0) -> str:
+    """Return what the engine of a swarmd node calls its copy of a swarm network.
+
+    An overlay network has a copy for each subnet. The name marks a copy, because an engine refuses
+    labels together with `--config-from`. It also keeps the copy apart from a local network, and
+    from an earlier swarm network, of the same name.
+    """
+    return f"{name}.swarmd-{network_id}" + (f"-{subnet}" if subnet else "")
+
+
+def original_of(local_name: str) -> tuple[str, str] | None:
+    """Return name and id of the swarm network that `local_name` is a copy of; None for no copy."""
+    match = _COPY.fullmatch(local_name)
+    return (match[1], match[2]) if match else None
