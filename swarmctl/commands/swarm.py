@@ -116,6 +116,14 @@ def init(client: Client, options: Options) -> None:
     )
     if options["autolock"]:
         _print_unlock(client)
+    _warn_of_networks(client.get("/info").json())
+
+
+def _warn_of_networks(info: Mapping[str, Any]) -> None:
+    """Print what this node lacks for overlay networks, if the daemon's /info says so."""
+    for warning in (info.get("Swarm") or {}).get("Warnings") or ():
+        if warning.startswith("WARNING: overlay networks"):
+            warn(warning)
 
 
 def _print_join(client: Client, node_id: str, role: str) -> None:
@@ -176,6 +184,7 @@ def join(client: Client, options: Options, address: str) -> None:
     info = client.get("/info").json()
     role = "manager" if info["Swarm"]["ControlAvailable"] else "worker"
     echo(f"This node joined a swarm as a {role}.")
+    _warn_of_networks(info)
 
 
 @click.command(cls=Command)

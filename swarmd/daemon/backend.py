@@ -39,6 +39,7 @@ from swarmd.manager.manager import Manager
 from swarmd.manager.services.watchapi import message
 from swarmd.manager.watch import StoreWatch
 from swarmd.node.locker import unlock_key_of
+from swarmd.node.network import NodeNetwork
 from swarmd.node.statedir import NodeSettings, StateError
 from swarmd.node.swarm import CannotBegin, JoinGoesOn, LocalNodeState, NotHere, SwarmNode
 from swarmd.node.wishes import JoinWish, Wishes
@@ -66,10 +67,13 @@ def _availability(text: str) -> api.NodeSpec.Availability:
 class NodeBackend:
     """Implements `faces.engineapi.Backend` over a `SwarmNode`."""
 
-    def __init__(self, node: SwarmNode, engine: LocalEngine | None = None) -> None:
+    def __init__(
+        self, node: SwarmNode, engine: LocalEngine | None = None, network: NodeNetwork | None = None
+    ) -> None:
         """`engine`: the container engine that runs this node's tasks; None without one."""
         self._node = node
         self._engine = engine
+        self._network = network
 
     async def init(self, request: InitRequest) -> str:
         """Start a new cluster, or continue the existing one as its only manager.
@@ -208,18 +212,15 @@ class NodeBackend:
             task = found[0]
         return Explained(task, verdicts(view, task))
 
-    def gossip_peers(self) -> list[GossipPeer]:
+    async def gossip_peers(self) -> list[GossipPeer]:
         """Return the nodes that exchange the state of overlay networks by gossip."""
-        ring = self._manager().ring
-        if ring.trouble:
-            raise Unavailable(f"this manager does not gossip: {ring.trouble}")
-        return [GossipPeer(one.hostname, one.ip, one.state, one.networks) for one in ring.nodes()]
+        view = self._manager().store.view()
+        found = await self._network.members(view) if self._network is not None else []
+        return [GossipPeer(one.hostname, one.ip, one.state, one.networks) for one in found]
 
     def gossip_warning(self) -> str:
-        """Return the manager's warning about the gossip of overlay networks; "" without one."""
-        membership = self._node.membership
-        manager = membership.manager if membership is not None else None
-        return manager.ring.warning() if manager is not None else ""
+        """Return what keeps overlay networks from working on this node; "" if nothing does."""
+        return "; ".join(self._network.warnings()) if self._network is not None else ""
 
     def local(self) -> LocalState:
         """Return the current state of this node, without waiting or calls."""

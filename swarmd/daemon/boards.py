@@ -21,7 +21,7 @@ from swarmd.cluster.store import Store, View
 from swarmd.cluster.store.kinds import number
 from swarmd.gossip.memberlist import State
 from swarmd.manager.manager import Manager
-from swarmd.manager.ring import Ring
+from swarmd.node.gossip import Ring
 from swarmd.node.swarm import SwarmNode
 
 _NUMBER = re.compile(r"\b[0-9]+ nodes?\b|\b[0-9]+\b")
@@ -56,6 +56,7 @@ class SwarmMetrics(Collector):
         manager = membership.manager if membership is not None else None
         yield _gauge("swarm_node_manager", "1 if this node is a manager", manager is not None)
         yield from _of_manager(manager)
+        yield from gossip(self._node.network.relay if self._node.network else None)
 
 
 def _of_manager(manager: Manager | None) -> Iterator[Metric]:
@@ -68,7 +69,6 @@ def _of_manager(manager: Manager | None) -> Iterator[Metric]:
     yield _by_state("swarm_manager_tasks_total", "Tasks by state", api.TaskState.items(), tasks)
     for name, kind in _TOTALS:
         yield _gauge(f"swarm_manager_{name}_total", f"{name} in the store", view.count(kind))
-    yield from gossip(manager.ring if manager is not None else None)
     yield replicas(view)
     yield waiting(view)
 

@@ -49,6 +49,7 @@ class DaemonConfig(Struct, frozen=True):
     tls: TLSFiles | None = None
     advertise_addr: str = ""
     gossip_listen: str = "auto"
+    network_service: str = "auto"
     discovery: Discovery | None = None
     ui: PageWish | None = None
 

@@ -20,8 +20,7 @@ USUAL_SOCKET = "/var/run/docker.sock"
 # The engine has one list of plugins per type; managers expect one list of (type, name).
 _TYPES = ("Log", "Network", "Volume", "Authorization")
 # The network drivers that the executor supports. Schedulers, including stock ones, place a task
-# only on nodes with the drivers of its networks; overlay networks need an engine that is in the
-# swarm.
+# only on nodes with the drivers of its networks. `NodeNetwork` adds overlay where it works.
 NETWORKS = ("bridge", "host", "null")
 # Maximum bytes of the engine's labels that are sent to managers; further labels are left out.
 labels_bytes_max = 64 << 10
@@ -54,6 +53,8 @@ class DockerEngine:
         self._find = find
         self._trouble = ""
         self._in_swarm = False
+        self.overlay_obstacle = ""
+        """What about the engine rules out overlay networks, as of the last `describe`; or ""."""
 
     async def describe(self) -> api.NodeDescription | None:
         """Return the engine's part of the node's description; None while no engine answers.
@@ -66,6 +67,7 @@ class DockerEngine:
         try:
             info = await EngineLink(path).get_object("/info")
             found = description_of(info)
+            self.overlay_obstacle = _overlay_obstacle(info)
         except Refusal as error:
             trouble = error.message
         except (LookupError, TypeError, AttributeError, ValueError) as error:
@@ -80,6 +82,14 @@ class DockerEngine:
         log.log(level, "the engine is not used: %s", trouble)
         self._trouble = trouble
         return None
+
+
+def _overlay_obstacle(info: dict[str, Any]) -> str:
+    if engine_in_swarm(info):  # it has the ports of gossip and VXLAN
+        return "need an engine that is in no swarm of its own"
+    if "name=rootless" in (info.get("SecurityOptions") or ()):
+        return "need an engine that runs as root"
+    return ""
 
 
 def description_of(info: dict[str, Any]) -> api.NodeDescription:

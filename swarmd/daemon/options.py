@@ -84,7 +84,14 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
     default="auto",
     show_default=True,
     metavar="auto|none|IP",
-    help="Where a manager listens for the gossip of overlay networks, on port 7946.",
+    help="Where this node listens for the gossip of overlay networks, on port 7946.",
+)
+@click.option(
+    "--network-service",
+    type=click.Choice(["auto", "none"]),
+    default="auto",
+    show_default=True,
+    help="Whether to start and use the process for overlay networks and published ports.",
 )
 @click.option("--log-level", type=click.Choice(logs.LEVELS), default="info", show_default=True)
 @click.option("--log-format", type=click.Choice(["text", "json"]), default="text")
@@ -163,6 +170,7 @@ def resolve(given: dict[str, Any]) -> DaemonConfig:
         tls=TLSFiles(*files) if all(files) else None,
         advertise_addr=given["advertise_addr"],
         gossip_listen=check_gossip(given["gossip_listen"]),
+        network_service=given["network_service"],
         discovery=resolve_discovery(given),
         ui=resolve_page(given, has_tls=all(files)),
     )

@@ -33,10 +33,13 @@ from swarmd.daemon.ownfiles import daemon_id, pidfile
 from swarmd.daemon.page import serve_page
 from swarmd.daemon.reload import Reloader
 from swarmd.daemon.stacks import write_stacks
+from swarmd.daemon.tasksocket import TaskSocket
 from swarmd.faces.engineapi.app import EngineAPI
 from swarmd.faces.engineapi.host import read_host_facts
 from swarmd.faces.engineapi.interfaces import system_interfaces
 from swarmd.faces.engineapi.server import APIServer, TcpListen
+from swarmd.node.netservice import ServiceProcess
+from swarmd.node.network import SUBJECT, TURNED_OFF, NodeNetwork
 from swarmd.node.outfit import Outfit
 from swarmd.node.statedir import StateDir
 from swarmd.node.swarm import LocalNodeState, SwarmNode
@@ -44,6 +47,7 @@ from swarmd.rpc.address import split
 from swarmd.rpc.client import dial
 from swarmd.worker.agent.describe import host_description
 from swarmd.worker.executor import EngineExecutor, Executor, MemoryFiles
+from swarmd.worker.executor.engine import engine_calls
 
 log = logging.getLogger("swarmd")
 
@@ -73,11 +77,17 @@ async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) ->
     """Run the node, the REST API and the metrics page until a signal arrives."""
     stop, hangup = asyncio.Event(), asyncio.Event()
     handle_signals(config, stop, hangup)
-    node, face, engine = build(config)
+    task_socket = TaskSocket(
+        config.run_dir / "api", partial(find_engine, config.engine), unix_paths(config)
+    )
+    if config.engine != "none":
+        task_socket.open()
+    node, face, engine = build(config, task_socket)
     node_ready, face_ready, hub_ready, page_ready = (asyncio.Event() for _ in range(4))
     metrics = MetricsPage(partial(all_metrics, node))
     # Nested, so that requests in progress are answered before the node stops.
     async with Tasks() as below, contextlib.aclosing(metrics), Tasks() as above:
+        below.spawn(task_socket.run(), "task-socket")
         below.spawn(node.run(node_ready), "node")
         await node_ready.wait()
         await metrics.listen(config.metrics_addr)
@@ -140,21 +150,28 @@ def calm_collector() -> None:
     gc.set_threshold(20_000, 20, 50)
 
 
-def build(config: DaemonConfig) -> tuple[SwarmNode, APIServer, DockerEngine]:
+def build(
+    config: DaemonConfig, task_socket: TaskSocket
+) -> tuple[SwarmNode, APIServer, DockerEngine]:
     """Create the node, the REST API and the local engine's describer, with all that they need."""
     clock, entropy = SystemClock(), SystemEntropy()
     find = partial(find_engine, config.engine)
     engine, own_id = DockerEngine(find), daemon_id(config.state_dir)
     hostname = config.hostname or os.uname().nodename
     file_places = [config.run_dir / "tasks", Path("/dev/shm", f"swarmd-{own_id}")]
+    obstacle = partial(network_obstacle, config, engine)
+    process, calls = ServiceProcess(config.run_dir), partial(engine_calls, find)
+    network = NodeNetwork(
+        process, calls, obstacle, config.gossip_listen, on_leave=task_socket.release
+    )
     outfit = Outfit(
         clock,
         entropy,
         dial,
         hostname,
         engine,
-        partial(new_executor, find, config, file_places, clock),
-        gossip=config.gossip_listen,
+        partial(new_executor, find, config, file_places, clock, network, task_socket),
+        network=network,
     )
     readdress = partial(at_start, config.advertise_addr, system_interfaces)
     node = SwarmNode(StateDir(config.state_dir / "swarm"), outfit, readdress)
@@ -166,25 +183,53 @@ def build(config: DaemonConfig) -> tuple[SwarmNode, APIServer, DockerEngine]:
         root_dir=str(config.state_dir),
     )
     app = EngineAPI(
-        NodeBackend(node, engine),
+        NodeBackend(node, engine, network),
         facts,
         clock,
         find_engine=find,
         default_advertise=config.advertise_addr,
     )
-    paths = [host.removeprefix("unix://") for host in config.hosts if host.startswith("unix://")]
-    return node, APIServer(app, unix_paths=paths, tcp=tcp_listeners(config)), engine
+    listeners = [task_socket.listener] if task_socket.listener else []
+    paths, tcp = unix_paths(config), tcp_listeners(config)
+    return node, APIServer(app, unix_paths=paths, listeners=listeners, tcp=tcp), engine
+
+
+def network_obstacle(config: DaemonConfig, engine: DockerEngine) -> str:
+    """Return which option, or what about the engine, rules out the network service; or ""."""
+    if config.network_service == "none":
+        return f"{TURNED_OFF}--network-service none"
+    if config.gossip_listen == "none":
+        return f"{TURNED_OFF}--gossip-listen none"
+    return engine.overlay_obstacle and f"{SUBJECT} {engine.overlay_obstacle}"
+
+
+def unix_paths(config: DaemonConfig) -> list[str]:
+    """Return the paths of the unix sockets on which the REST API listens."""
+    return [host.removeprefix("unix://") for host in config.hosts if host.startswith("unix://")]
 
 
 def new_executor(
-    find: Callable[[], str | None], config: DaemonConfig, file_places: Sequence[Path], clock: Clock
+    find: Callable[[], str | None],
+    config: DaemonConfig,
+    file_places: Sequence[Path],
+    clock: Clock,
+    network: NodeNetwork,
+    task_socket: TaskSocket,
 ) -> Executor:
     """Return what runs this node's tasks in the engine that `find` finds.
 
     Files for containers are in the first of `file_places` that is on a tmpfs.
     """
     node = partial(host_description, config.hostname)
-    return EngineExecutor(find, node, MemoryFiles(file_places), config.state_dir / "tasks", clock)
+    return EngineExecutor(
+        find,
+        node,
+        MemoryFiles(file_places),
+        config.state_dir / "tasks",
+        clock,
+        networks=network.tasks,
+        api_socket=task_socket,
+    )
 
 
 async def serve_discovery(config: DaemonConfig, wish: Discovery, ready: asyncio.Event) -> None:

@@ -47,7 +47,6 @@ from swarmd.manager.raftlog import RaftDisk
 from swarmd.manager.raftnet import Peers, RaftMembershipService, RaftService, check_health
 from swarmd.manager.raftnode import MemberChanges, MemberFiles, NotMember, RaftNode
 from swarmd.manager.removals import Removals
-from swarmd.manager.ring import Ring
 from swarmd.manager.services.health import HealthService
 from swarmd.manager.services.resource import ResourceAllocator
 from swarmd.manager.services.watchapi import Watch
@@ -74,9 +73,8 @@ class ManagerConfig(Struct, frozen=True):
     `listen`: the "ip:port" addresses to serve. `start`: the first objects of a new cluster,
     otherwise None. `joiner` knows the managers to ask when this one is not a member yet; None for
     one that starts alone. `wanted_addr`: the "host:port" by which the others should know this
-    manager; empty if the one in the member list may stay. `gossip`: the IP address on which to
-    listen for gossip; "" for all addresses, "none" for no gossip. `audit`: the directory of the
-    audit log; None for no log.
+    manager; empty if the one in the member list may stay. `audit`: the directory of the audit log;
+    None for no log.
     """
 
     member_files: MemberFiles
@@ -86,7 +84,6 @@ class ManagerConfig(Struct, frozen=True):
     tick_seconds: float = 1.0
     joiner: Joiner | None = None
     wanted_addr: str = ""
-    gossip: str = "none"
     audit: Path | None = None
 
 
@@ -152,8 +149,6 @@ class Manager:
         self._services = self._make_services()
         self.address = self._make_address()
         """The address in the member list, and the way to change it."""
-        self.ring = Ring(self.store, self.raft, self.address, entropy, config.gossip)
-        """This manager's part in the gossip of overlay networks."""
         self._caller = self._own_caller("")
         self._watched: dict[int, StoreWatch] = {}
         self._caller_addr = ""
@@ -344,7 +339,6 @@ class Manager:
                 tasks.spawn(self._lead_when_elected(), "leadership")
                 tasks.spawn(self._refresh_connections(), "manager-connections")
                 tasks.spawn(self.address.run(), "manager-address")
-                tasks.spawn(self.ring.run(), "gossip")
                 tasks.spawn(
                     remove_demoted(self.raft, self.leadership.leader_caller), "demoted-members"
                 )

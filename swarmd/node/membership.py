@@ -35,7 +35,6 @@ from swarmd.node.outfit import Outfit
 from swarmd.node.remotes import OBSERVATION, NoRemotes, Remotes
 from swarmd.node.renewer import Renewed, Renewer
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
-from swarmd.rpc.address import split
 from swarmd.rpc.authorize import BAD_FORWARDER, REMOVED
 from swarmd.rpc.peer import Caller
 from swarmd.rpc.tls import Credentials
@@ -162,6 +161,8 @@ class Membership:
         """
         async with Tasks() as tasks:
             tasks.spawn(self._save_remotes(), "node-remotes")
+            if network := self._outfit.network:
+                tasks.spawn(network.run(lambda: self._settings, self._agent), "node-network")
             manager_ready = asyncio.Event()
             if self._identity.is_manager:
                 if self._start is None and not self._log.exists:
@@ -319,6 +320,8 @@ class Membership:
                 tasks.spawn(manager.run(serving), "manager")
                 await serving.wait()
                 tasks.spawn(locker.run(), "locker")
+                if network := self._outfit.network:
+                    tasks.spawn(network.run_relay(manager, self._outfit.entropy), "gossip-relay")
                 following = follow_address(manager, self._agent.reopen, self._keep_settings)
                 tasks.spawn(following, "manager-address")
                 tasks.spawn(self._come_home(manager.raft), "agent-home")
@@ -421,14 +424,8 @@ class Membership:
             tick_seconds=self._outfit.tick_seconds,
             joiner=self._log if self._start is None else None,
             wanted_addr=self._settings.advertise_addr,
-            gossip=self._gossip_host(),
             audit=self._state.audit,
         )
-
-    def _gossip_host(self) -> str:
-        if self._outfit.gossip != "auto":
-            return self._outfit.gossip
-        return split(self._settings.listen_addr)[0]
 
     def _own_manager(self) -> Caller | None:
         """Return the way to this node's manager, if it serves. A removed one finds no leader."""
@@ -462,11 +459,16 @@ class Membership:
             allow_expired=True,
         )
         info = chains.tls_info(self._root_pem, verified.issuer)
-        return await describe(info, self._outfit.engine, self._outfit.hostname)
+        description = await describe(info, self._outfit.engine, self._outfit.hostname)
+        if network := self._outfit.network:
+            network.describe(description)
+        return description
 
     def on_managers(self, managers: Sequence[api.WeightedPeer]) -> None:
         """Remember the list of managers that a session has sent."""
         self.remotes.replace((Remote(m.peer.node_id, m.peer.addr), m.weight) for m in managers)
+        if network := self._outfit.network:
+            network.on_managers(m.peer.addr for m in managers)
 
     def on_node(self, node: api.Node) -> None:
         """Request a new certificate if `node`, which is this node's object, demands one.
@@ -474,6 +476,8 @@ class Membership:
         It does so if the node has another role, or if its certificate is to be renewed.
         """
         before, self._node = self._node, node
+        if network := self._outfit.network:
+            network.on_node(node)
         if node.role == node.spec.desired_role == api.NodeRole.MANAGER:
             self._promoted.set()
             if self._dialled_leaving:
@@ -494,7 +498,9 @@ class Membership:
             self._renewer.renew_now()
 
     def on_network_keys(self, keys: Sequence[api.EncryptionKey]) -> None:
-        """Ignore the gossip keys: they are for a network driver on this host; swarmd has none."""
+        """Pass the keys for gossip and IPsec on to the network service."""
+        if network := self._outfit.network:
+            network.on_keys(keys)
 
     def on_root_ca(self, pem: bytes) -> None:
         """Trust the cluster's new root, if it also verifies our own certificate."""

@@ -9,6 +9,7 @@ from msgspec import Struct
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.node.identity import Dial
+from swarmd.node.network import NodeNetwork
 from swarmd.worker.agent import LocalEngine
 from swarmd.worker.executor import Executor
 
@@ -24,5 +25,4 @@ class Outfit(Struct, frozen=True):
     # Makes what runs the tasks of this node. Only called in a swarm.
     executor: Callable[[], Executor] | None = None
     tick_seconds: float = 1.0
-    # "none", an IP address to listen on, or "auto" for the one that the manager listens on.
-    gossip: str = "none"
+    network: NodeNetwork | None = None

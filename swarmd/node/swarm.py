@@ -109,6 +109,7 @@ class SwarmNode:
         """
         self._state = state
         self._outfit = outfit
+        self.network = outfit.network
         self._readdress = readdress
         self._lane = Lane("node-state")
         self._tasks: Tasks | None = None
@@ -138,6 +139,8 @@ class SwarmNode:
         try:
             async with Tasks() as self._tasks:
                 await self._resume()
+                if self.place is LocalNodeState.INACTIVE:  # a leave may have been interrupted
+                    await self._leave_networks()
                 ready.set()
                 await asyncio.Event().wait()
         finally:
@@ -426,6 +429,11 @@ class SwarmNode:
             node_id = self._keys.identity().node_id if self._keys is not None else ""
             await self._end()
             await self._clear_tasks(node_id)
+            await self._leave_networks()
+
+    async def _leave_networks(self) -> None:
+        if self.network is not None:
+            await self.network.leave()
 
     async def _clear_tasks(self, node_id: str) -> None:
         """Remove the containers that this node has run for the swarm it has left."""
@@ -552,6 +560,7 @@ class SwarmNode:
         except StateError as second:
             log.error("%s; its state could not be deleted: %s", error, second)
             self._reset()
+        await self._leave_networks()
 
     async def _end(self) -> None:
         await self._end_life()

@@ -115,11 +115,11 @@ class Host:
         Their descendants are killed too: a container whose parent died first could not be found any
         more.
         """
-        for pid in self._alive(marked):
+        for pid in self.processes(marked):
             with contextlib.suppress(OSError):
                 os.kill(pid, signal.SIGKILL)
 
-    def _alive(self, marked: str) -> list[int]:
+    def processes(self, marked: str) -> list[int]:
         """Return the ids of this host's processes with `marked` in their command line.
 
         Their descendants are included. The test run is not, nor is the process that keeps the

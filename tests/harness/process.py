@@ -127,6 +127,8 @@ class DaemonProcess(abc.ABC):
             "HOME": str(self.root),
             "PYTHONPATH": str(ROOT),
             "DOCKER_CONFIG": str(self.root / "cli"),
+            # The devices and rules of this machine itself are never touched.
+            "SWARMD_NETWORK_SERVICE": "none" if self.host is None else "auto",
         }
 
     def launch(self) -> None:

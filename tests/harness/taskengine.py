@@ -68,7 +68,7 @@ class TaskEngine(FakeEngine):
             network = json.loads(body)
             if any(one["Name"] == network["Name"] for one in self.networks):
                 return web.json_response({"message": "network exists"}, status=409)
-            self.networks.append(network)
+            self.networks.append(network | {"Id": network["Name"]})
             return web.json_response({"Id": network["Name"]}, status=201)
         if path.startswith("/networks/") and request.method == "DELETE":
             self.networks = [one for one in self.networks if path != f"/networks/{one['Name']}"]
@@ -89,7 +89,10 @@ class TaskEngine(FakeEngine):
             response = await super()._container(request, parts, body)
             if response.status == 201:
                 state = {"Status": "created", "ExitCode": 0, "Pid": 0}
-                self.container(name)["State"] = state
+                made = self.container(name)
+                made["State"] = state
+                mode = made["HostConfig"].get("NetworkMode") or "bridge"
+                made["NetworkSettings"] = {"Networks": {mode: {}}}
             return response
         try:
             found = self.container(parts[0])

@@ -30,7 +30,8 @@ def engine(lan: Lan) -> Iterator[Engine]:
 
 @pytest.fixture
 def worker(lan: Lan, engine: Engine) -> Iterator[Swarmd]:
-    with Swarmd("w", lan=lan, args=("--engine", f"unix://{engine.socket}")) as made:
+    args = ("--engine", f"unix://{engine.socket}", "--network-service", "none")
+    with Swarmd("w", lan=lan, args=args) as made:
         yield made
         made.kill()
         # A daemon that was killed leaves its secrets in a file system in memory.
@@ -229,7 +230,8 @@ def test_tasks_that_end_are_told_with_their_reasons(boss: Node, engine: Engine) 
             wait_until(f"{name} ended", told, 40)
         except TimeoutError:
             raise TimeoutError(f"{name}: {rows(boss, name)}") from None
-    assert "missing plugin on 1 node" in rows(boss, "far")[0]
+    reason = "missing plugin" if isinstance(boss, Engine) else "no overlay networks"
+    assert f"{reason} on 1 node" in rows(boss, "far")[0]
 
 
 def test_containers_outlive_a_restart_and_leave_a_drained_node(

@@ -9,7 +9,7 @@ import pytest
 from swarmd import api
 from swarmd.cluster.store import Action, Event
 from swarmd.manager.removals import _changes_trust
-from swarmd.manager.ring import _changes_keys
+from swarmd.node.gossip import _changes_keys
 
 
 @pytest.mark.parametrize(

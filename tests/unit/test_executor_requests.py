@@ -54,7 +54,7 @@ def test_a_spec_becomes_a_request() -> None:
         "80/tcp": [{"HostPort": "8080"}],
         "53/udp": [{"HostPort": ""}],
     }
-    assert (config["NetworkMode"], config["NanoCpus"]) == ("host", 500_000_000)
+    assert config["NanoCpus"] == 500_000_000
     assert config["ExtraHosts"] == ["peer:1.2.3.4"]
     assert config["LogConfig"] == {"Type": "journald", "Config": {}}
     bind, tmpfs, volume = config["Mounts"]

@@ -421,18 +421,6 @@ async def test_a_renamed_container_stays_the_container_of_its_task(tmp_path: Pat
         assert [one["State"]["Status"] for one in place.engine.containers.values()] == ["exited"]
 
 
-async def test_a_task_with_two_networks_is_rejected(tmp_path: Path) -> None:
-    async with a_place(tmp_path) as place:
-        task = a_task()
-        for name in ("bridge", "host"):
-            network = task.networks.add().network
-            network.spec.annotations.name = name
-            network.spec.annotations.labels["com.docker.swarm.predefined"] = "true"
-        place.assign(task)
-        status = await place.reaches(S.REJECTED)
-        assert status.err.endswith("one network only, and the task has: bridge, host")
-
-
 async def test_a_bridge_network_of_the_swarm_comes_and_goes_with_its_tasks(tmp_path: Path) -> None:
     network = api.Network(id="n" * 25, driver_state=api.Driver(name="bridge", options={"a": "b"}))
     network.spec.annotations.name, network.spec.network, network.spec.internal = "sb", "conf", True

@@ -189,7 +189,7 @@ class FakeBackend:
         self._do("explain", reference)
         return self.explained
 
-    def gossip_peers(self) -> Sequence[GossipPeer]:
+    async def gossip_peers(self) -> Sequence[GossipPeer]:
         """Return the nodes set by the test."""
         self._do("gossip_peers", None)
         return self.peers

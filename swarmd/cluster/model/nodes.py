@@ -9,6 +9,8 @@ from __future__ import annotations
 from swarmd import api
 
 VERSION_LABEL = "swarmd.version"
+# On a node that has an engine but not the driver `overlay`: why not, and what to do.
+NO_OVERLAY_LABEL = "swarmd.no-overlay"
 # In the last description before an orderly stop of swarmd. The node's containers go on.
 STOPPING_LABEL = "swarmd.stopping"
 # No node has this id. A swarmd leader answers a request for the status of its certificate, and a

@@ -12,7 +12,8 @@ from msgspec import Struct
 
 from swarmd import api
 from swarmd.cluster.model import constraints
-from swarmd.cluster.model.nodes import lacks_engine
+from swarmd.cluster.model.networks import is_overlay
+from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, lacks_engine
 from swarmd.cluster.model.resources import Port
 from swarmd.cluster.scheduler.nodes import NodeInfo, host_ports
 from swarmd.cluster.scheduler.volumes import Volumes, cluster_mounts
@@ -74,7 +75,17 @@ def demands_of(task: api.Task) -> Demands:
 
 def filters_for(task: api.Task, volumes: Volumes) -> list[Filter]:
     """The filters that apply to a task, in the order in which they are checked."""
-    made = (_ready, _engine, _resources, _plugins, _constraints, _platforms, _ports, _replicas)
+    made = (
+        _ready,
+        _engine,
+        _resources,
+        _overlay,
+        _plugins,
+        _constraints,
+        _platforms,
+        _ports,
+        _replicas,
+    )
     filters = [found for make in made if (found := make(task)) is not None]
     if mounts := cluster_mounts(task):
         filters.append(_volumes(mounts, volumes))
@@ -117,6 +128,20 @@ def _resources(task: api.Task) -> Filter | None:
     if not (wanted.nano_cpus or wanted.memory_bytes or wanted.generic):
         return None
     return _on_nodes("resources", lambda info: info.free.fits(wanted), "insufficient resources")
+
+
+def _overlay(task: api.Task) -> Filter | None:
+    """Refuse the nodes of swarmd that say why they have no overlay networks."""
+    if not any(is_overlay(each.network) for each in task.networks):
+        return None
+
+    def accepts(info: NodeInfo) -> bool:
+        return NO_OVERLAY_LABEL not in info.node.description.engine.labels
+
+    text = "no overlay networks"
+    advice = "(they need root, iproute2, nftables and conntrack: see `swarmctl task why`)"
+    one, many = f"{text} on 1 node {advice}", f"{text} on {{}} nodes {advice}"
+    return Filter("overlay", accepts, text, one, many)
 
 
 def _plugins(task: api.Task) -> Filter | None:

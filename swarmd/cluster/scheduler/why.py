@@ -9,6 +9,7 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.base.go.units import size_text
 from swarmd.cluster.model import constraints
+from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL
 from swarmd.cluster.scheduler.filters import (
     Filter,
     filters_for,
@@ -89,6 +90,10 @@ def _unmet(task: api.Task, info: NodeInfo) -> str:
     )
 
 
+def _no_overlay(task: api.Task, info: NodeInfo) -> str:
+    return info.node.description.engine.labels.get(NO_OVERLAY_LABEL, "")
+
+
 def _plugins(task: api.Task, info: NodeInfo) -> str:
     missing = missing_plugins(wanted_plugins(task), info)
     return ", ".join(f"{kind.lower()} {name}" for kind, name in missing)
@@ -98,5 +103,6 @@ _DETAILS = {
     "ready": _readiness,
     "resources": _missing,
     "constraints": _unmet,
+    "overlay": _no_overlay,
     "plugins": _plugins,
 }

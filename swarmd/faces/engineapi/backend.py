@@ -256,7 +256,7 @@ class Backend(Protocol):
         """
         ...
 
-    def gossip_peers(self) -> Sequence[GossipPeer]:
+    async def gossip_peers(self) -> Sequence[GossipPeer]:
         """Return the nodes that exchange the state of overlay networks by gossip.
 
         Raises `Unavailable` if the local manager takes no part in it.

@@ -6,6 +6,7 @@ import asyncio
 import grp
 import logging
 import os
+import socket
 import ssl
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
@@ -53,10 +54,13 @@ class APIServer:
         api: EngineAPI,
         *,
         unix_paths: Sequence[str] = (),
+        listeners: Sequence[socket.socket] = (),
         group: str = "docker",
         tcp: Sequence[TcpListen] = (),
     ) -> None:
+        """`listeners` are unix sockets that listen already; their files are left alone."""
         self.api = api
+        self._listeners = list(listeners)
         self._unix_paths = list(unix_paths)
         self._group = group
         self._tcp = list(tcp)
@@ -80,6 +84,16 @@ class APIServer:
             for path in self._unix_paths:
                 await listen_unix(stack, limited(web_server, most, most), path, backlog_max)
                 _give_to_group(path, self._group)
+            for listener in self._listeners:
+                # A limit of their own: tasks must not crowd out the operator.
+                factory, loop = (
+                    limited(web_server, most // 2, most // 2),
+                    asyncio.get_running_loop(),
+                )
+                served = await loop.create_unix_server(
+                    factory, sock=listener.dup(), backlog=backlog_max
+                )
+                stack.callback(served.close)
             for listen in self._tcp:
                 context, each = tls_context(listen), max(1, most // 2)
                 where = {"host": listen.host, "port": listen.port, "backlog": backlog_max}

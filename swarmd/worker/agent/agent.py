@@ -9,13 +9,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol
+from typing import Any, Protocol
+
+from google.protobuf.message import Message
 
 from swarmd import api
 from swarmd.base.aio import Tasks, first_of, until
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
-from swarmd.base.errors import SwarmError
+from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.model.nodes import STOPPING_LABEL, is_stopping
 from swarmd.cluster.model.states import has_ended
 from swarmd.rpc.peer import Caller
@@ -113,6 +115,7 @@ class Agent:
             self._report_due.set,
             self._recheck.set,  # managers give a node no tasks until they know of its engine
         )
+        self._caller: Caller | None = None
         self._reopen = False
         self._stopping = False
         self._announced = asyncio.Event()
@@ -132,6 +135,16 @@ class Agent:
         """
         self._root = trusted_root
         self._recheck.set()
+
+    def redescribe(self) -> None:
+        """Describe the node again, and open a new session if the description has changed."""
+        self._recheck.set()
+
+    async def call(self, method: str, request: Message) -> Any:
+        """Call the manager of the current session. Raises `SwarmError`, also if there is none."""
+        if self._caller is None:
+            raise Unavailable("this node is not connected to a manager")
+        return await self._caller.unary(method, request, timeout=call_seconds)
 
     def reopen(self) -> None:
         """Open a new session, for example because this node's address has changed.
@@ -188,11 +201,12 @@ class Agent:
         self._recheck.clear()
         self._reopen = False
         description = await self._description()
-        caller = await self._connect()
+        caller = self._caller = await self._connect()
         try:
             session = Session(caller, self, self._session_id)
             await self._serve(session, description, ready)
         finally:
+            self._caller = None
             try:
                 async with asyncio.timeout(call_seconds):
                     await caller.close()

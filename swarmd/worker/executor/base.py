@@ -68,6 +68,22 @@ class Payloads(Confidential, frozen=True):
     configs: Mapping[str, api.Config] = field(default_factory=dict)
 
 
+class ApiSocket(Protocol):
+    """The socket of swarmd's API that a task gets in the place of the engine's."""
+
+    def stands_for(self, source: str) -> bool:
+        """True if a bind mount of the host's path `source` is to get this socket instead."""
+        ...
+
+    def share(self) -> str:
+        """Return the path to mount, which works over restarts of swarmd. Raises `TaskFailed`."""
+        ...
+
+    def is_lost(self, source: str) -> bool:
+        """True if `source` is a path that `share` once gave, and nobody listens there any more."""
+        ...
+
+
 class Executor(Protocol):
     """Runs the containers of tasks. Calls may be repeated: what is done already is not done again.
 

@@ -14,8 +14,7 @@ from swarmd import api
 from swarmd.base import images
 from swarmd.base.timestamps import nanoseconds
 from swarmd.cluster.model.names import task_name
-from swarmd.cluster.model.networks import is_predefined
-from swarmd.worker.executor.networks import local_name, needs_copy
+from swarmd.worker.executor.networks import is_supported
 
 Json = dict[str, Any]
 LABEL = "com.docker.swarm"
@@ -124,8 +123,6 @@ def host_config(
     if task.HasField("log_driver"):
         driver = task.log_driver
         config["LogConfig"] = {"Type": driver.name, "Config": dict(driver.options)}
-    if task.networks:
-        config["NetworkMode"] = local_name(task.networks[0].network)
     return config
 
 
@@ -266,12 +263,9 @@ def unsupported(task: api.Task) -> str:
         return "this node runs containers only"
     for attachment in task.networks:
         network = attachment.network
-        if not is_predefined(network) and not needs_copy(network):
+        if not is_supported(network):
             name = network.spec.annotations.name
             return f"this node cannot connect containers to the swarm's network {name}"
-    if len(task.networks) > 1:
-        names = ", ".join(one.network.spec.annotations.name for one in task.networks)
-        return f"this node connects a container to one network only, and the task has: {names}"
     if task.volumes or any(
         mount.type == api.Mount.Type.CLUSTER for mount in task.spec.container.mounts
     ):

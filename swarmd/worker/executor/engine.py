@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import aclosing, contextmanager, nullcontext, suppress
+from contextlib import aclosing, contextmanager
+from functools import partial
 from pathlib import Path
 
 from swarmd import api
@@ -20,6 +20,7 @@ from swarmd.http.link import Link
 from swarmd.http.refusal import Refusal, Unreachable
 from swarmd.worker.executor.base import (
     NO_EXECUTOR,
+    ApiSocket,
     Container,
     NoEngine,
     Payloads,
@@ -34,16 +35,19 @@ from swarmd.worker.executor.container import (
     unsupported,
     volume_requests,
 )
+from swarmd.worker.executor.endpoints import Endpoints
 from swarmd.worker.executor.logs import LogReader, query_of
 from swarmd.worker.executor.memory import MemoryFiles
-from swarmd.worker.executor.networks import is_copy, needs_copy, network_request
+from swarmd.worker.executor.networks import with_networks
 from swarmd.worker.executor.ownership import Record, Records, task_by_name
 from swarmd.worker.executor.payloads import files_of
 from swarmd.worker.executor.status import container_of
+from swarmd.worker.executor.tasknetworks import TaskNetworks
 
 log = logging.getLogger(__name__)
 
 NOUN = "the container engine of this node"
+SOCKET_LOST = "the Docker socket of this task was lost while swarmd was away"
 # Maximum seconds to wait for an engine's answer that a container has stopped. Then it is asked
 # again.
 stop_seconds_max = 3600.0
@@ -62,19 +66,23 @@ class EngineExecutor:
         files: MemoryFiles,
         records: Path,
         clock: Clock,
+        *,
+        networks: TaskNetworks | None = None,
+        api_socket: ApiSocket | None = None,
     ) -> None:
         """`find` returns the path of the engine's socket, or None while there is no engine.
 
         `node` describes this host: specs may contain templates such as `{{.Node.Hostname}}`.
-        `records` is the directory in which the executor notes what it has made.
+        `records` is the directory in which the executor notes what it has made. Without
+        `networks` tasks cannot have overlay networks; without `api_socket` they get the engine's.
         """
         self._find = find
         self._node = node
         self._files = files
         self._records = Records(records)
         self._clock = clock
-        # Held from the creation of a network to that of its container, when it looks unused.
-        self._networks = asyncio.Lock()
+        self._networks = networks or TaskNetworks(self._calls, Endpoints.without_service())
+        self._api_socket = api_socket
 
     async def follow(self, changed: Callable[[str], None]) -> None:
         """Call `changed` with a task's id when its container changes, and first with "" for all.
@@ -111,9 +119,14 @@ class EngineExecutor:
 
     async def look(self, task: api.Task) -> Container | None:
         """Return the state of the task's container; None without one."""
+        if task.status.state > api.TaskState.RUNNING:  # also while the engine does not respond
+            await self._networks.endpoints.withdraw(task.id)
         info = await self._inspect(task)
         with translated():
-            return None if info is None else container_of(info)
+            seen = None if info is None else container_of(info)
+            if info is not None and seen is not None and seen.phase is not Phase.ENDED:
+                self._check_api_socket(task, info)
+            return await self._networks.observe(task, lambda: self._spec(task), seen)
 
     async def prepare(self, task: api.Task, payloads: Payloads) -> None:
         """Pull the image, write secrets and configs to memory, create volumes and the container."""
@@ -130,11 +143,14 @@ class EngineExecutor:
             for source, target in pairs
         ]
         body = create_request(task, spec, mounts)
+        self._give_api_socket(body)
         try:
             with translated():
                 for volume in volume_requests(spec):
                     await self._calls().post("/volumes/create", volume)
-            await uninterrupted(self._create(task, body), CREATE_GRACE_SECONDS)
+                async with self._networks.prepared(task, spec) as endpoints:
+                    creation = self._create(task, with_networks(body, endpoints))
+                    await uninterrupted(creation, CREATE_GRACE_SECONDS)
         except Taken:
             if await self._inspect(task) is None:
                 raise  # the name belongs to another container
@@ -147,13 +163,15 @@ class EngineExecutor:
         """Start the container."""
         if info := await self._inspect(task):
             with translated("starting container failed: "):
-                await self._calls().post(f"{_path(info)}/start")
+                start = partial(self._calls().post, f"{_path(info)}/start")
+                await self._networks.start(task, self._spec(task), info, start)
 
     async def stop(self, task: api.Task) -> None:
         """Send the stop signal, and SIGKILL after the grace period.
 
         The container's settings contain both.
         """
+        await self._networks.endpoints.drain(task.id)
         if info := await self._inspect(task):
             await self._stop(info)
 
@@ -165,13 +183,18 @@ class EngineExecutor:
         """
         record = self._records.get(task_id)
         if record is None:
+            with translated():
+                await self._networks.release(task_id)
             return
+        await self._networks.endpoints.drain(task_id)
         if info := await self._inspect_as(task_id, record.container_id or record.name):
             await self._stop(info)
             with translated(gone_is_fine=True):
                 await self._calls().delete(_path(info), v=1, force=1)
         self._files.remove(task_id)
-        await self._remove_unused_networks()
+        with translated():
+            await self._networks.endpoints.delete(task_id)
+            await self._networks.copies.remove_unused()
         self._records.delete(task_id)
 
     async def tasks(self, node_id: str) -> list[str]:
@@ -182,7 +205,7 @@ class EngineExecutor:
                 task_id = task_by_name(listed, node_id)
                 if task_id and self._records.get(task_id) is None:
                     self._records.put(task_id, Record(node_id, listed["Names"][0], listed["Id"]))
-        return self._records.tasks(node_id)
+        return sorted({*self._records.tasks(node_id), *await self._networks.endpoints.task_ids()})
 
     async def logs(
         self, task: api.Task, options: api.LogSubscriptionOptions
@@ -210,33 +233,23 @@ class EngineExecutor:
     # Parts
 
     async def _create(self, task: api.Task, body: Json) -> None:
-        """Create the container, and before it the networks that the engine lacks."""
-        networks = [one.network for one in task.networks if needs_copy(one.network)]
-        async with self._networks if networks else nullcontext():
-            for network in networks:
-                prefix = f"creating network {network.spec.annotations.name} failed: "
-                with suppress(Taken), translated(prefix):
-                    await self._calls().post("/networks/create", network_request(network))
-            with translated():
-                made = await self._calls().post("/containers/create", body, name=task_name(task))
-                self._records.put(task.id, Record(task.node_id, task_name(task), made["Id"]))
+        with translated():
+            made = await self._calls().post("/containers/create", body, name=task_name(task))
+            self._records.put(task.id, Record(task.node_id, task_name(task), made["Id"]))
 
-    async def _remove_unused_networks(self) -> None:
-        """Remove the copies of swarm networks that no container has.
+    def _give_api_socket(self, body: Json) -> None:
+        """Let a task that mounts the engine's socket talk to swarmd, which knows the swarm."""
+        socket = self._api_socket
+        for mount in body["HostConfig"]["Mounts"]:
+            if socket and mount["Type"] == "bind" and socket.stands_for(mount["Source"]):
+                mount["Source"] = socket.share()
 
-        The engine itself would also remove one whose containers are yet to start.
-        """
-        try:
-            with translated():
-                names = [one["Name"] for one in await self._calls().get("/networks") or []]
-                copies = [name for name in names if is_copy(name)]
-            for name in copies:
-                async with self._networks:
-                    if not await self._list(name, by="network"):
-                        with translated(gone_is_fine=True):
-                            await self._calls().delete(f"/networks/{segment(name)}")
-        except TaskFailed as error:  # the removal of the next task tries again
-            log.warning("unused networks cannot be removed: %s", error)
+    def _check_api_socket(self, task: api.Task, info: Json) -> None:
+        """Fail a task whose socket is dead, so that managers replace it."""
+        if self._api_socket and max(task.status.state, task.desired_state) <= api.TaskState.RUNNING:
+            sources = (one.get("Source") or "" for one in info.get("Mounts") or [])
+            if any(map(self._api_socket.is_lost, sources)):
+                raise TaskFailed(SOCKET_LOST)
 
     async def _stop(self, container: Json) -> None:
         with translated(gone_is_fine=True):
@@ -245,10 +258,7 @@ class EngineExecutor:
             link.decode(head, data)
 
     def _calls(self) -> Calls:
-        path = self._find()
-        if path is None:
-            raise NoEngine(NO_EXECUTOR)
-        return Calls(Link(path, NOUN))
+        return engine_calls(self._find)
 
     def _spec(self, task: api.Task) -> api.ContainerSpec:
         try:
@@ -318,6 +328,14 @@ class EngineExecutor:
                 return False
             raise
         return True
+
+
+def engine_calls(find: Callable[[], str | None]) -> Calls:
+    """Return a client of the engine whose socket `find` finds. Raises `NoEngine`."""
+    path = find()
+    if path is None:
+        raise NoEngine(NO_EXECUTOR)
+    return Calls(Link(path, NOUN))
 
 
 class Gone(TaskFailed):

@@ -1,43 +1,104 @@
-"""Describes the engine's copy of a swarm network that each node has by itself. Pure functions."""
+"""Describes the engine's copies of swarm networks, and a container's place in them. Pure."""
 
 from __future__ import annotations
 
-import re
+from collections.abc import Iterable, Sequence
 from typing import Any
 
+from msgspec import Struct
+
 from swarmd import api
-from swarmd.cluster.model.networks import is_predefined
+from swarmd.cluster.model.networks import copy_name, is_overlay, is_predefined
+from swarmd.worker.network.protocol import ContainerInterface, TaskConfig, TaskResult
 
-# The name marks a copy, because an engine refuses labels together with `--config-from`. It also
-# keeps the copy apart from the swarm's network, and from a local one of the same name.
-_COPY = re.compile(r".+\.swarmd-[0-9a-z]{25}")
-
-
-def needs_copy(network: api.Network) -> bool:
-    """True for a network made with `--driver bridge --scope swarm`."""
-    return network.driver_state.name == "bridge" and not is_predefined(network)
+Json = dict[str, Any]
 
 
-def local_name(network: api.Network) -> str:
-    """Return the name that a network of the swarm has on the engine."""
-    name = network.spec.annotations.name
-    return f"{name}.swarmd-{network.id}" if needs_copy(network) else name
+class LocalEndpoint(Struct, frozen=True):
+    """A container in one network of the engine."""
+
+    name: str
+    create: Json | None = None  # the body of POST /networks/create; None if every engine has it
+    settings: Json = {}  # the container's EndpointSettings
+    interface: ContainerInterface | None = None  # for an overlay network
 
 
-def is_copy(name: str) -> bool:
-    """True if the engine's network of this name was created for tasks."""
-    return _COPY.fullmatch(name) is not None
+def is_supported(network: api.Network) -> bool:
+    """True for a network that an engine outside the swarm can connect containers to."""
+    return is_predefined(network) or is_overlay(network) or network.driver_state.name == "bridge"
 
 
-def network_request(network: api.Network) -> dict[str, Any]:
+def node_endpoints(networks: Iterable[api.Network]) -> list[LocalEndpoint]:
+    """Return the endpoints in those of `networks` that each node has by itself."""
+    found = []
+    for network in networks:
+        if is_predefined(network):
+            found.append(LocalEndpoint(network.spec.annotations.name))
+        elif not is_overlay(network):
+            request = network_request(network)
+            found.append(LocalEndpoint(request["Name"], request))
+    return found
+
+
+def overlay_endpoints(
+    config: TaskConfig, result: TaskResult, *, podman: bool
+) -> list[LocalEndpoint]:
+    """Return the endpoints in macvlan networks on the devices that the network service made.
+
+    They are not `Internal`, whatever the overlay network is: some engines would forward no names.
+    """
+    found = []
+    for attachment, interface in zip(config.connected, result.interfaces, strict=True):
+        network = attachment.network
+        cidrs = [subnet.cidr for subnet in network.subnets]
+        number = cidrs.index(interface.subnet) if interface.subnet in cidrs else 0
+        pool = {"Subnet": str(interface.subnet), "Gateway": str(interface.gateway)}
+        if not podman:  # a container that is started on the engine by hand gets no address
+            pool["IPRange"] = f"{interface.gateway}/32"
+        mode = "mode" if podman else "macvlan_mode"
+        request: Json = {
+            "Name": copy_name(network.name, network.id, number),
+            "CheckDuplicate": True,
+            "Driver": "macvlan",
+            "Options": {"parent": interface.parent, mode: interface.macvlan_mode},
+            "IPAM": {"Config": [pool]},
+        }
+        # Always with a MAC: since version 28 the engine would draw one that no peer knows.
+        address = {"IPv4Address": str(interface.address)}
+        endpoint = {"IPAMConfig": address, "MacAddress": interface.mac}
+        found.append(LocalEndpoint(request["Name"], request, endpoint, interface))
+    return found
+
+
+def with_networks(body: Json, endpoints: Sequence[LocalEndpoint]) -> Json:
+    """Return the body of POST /containers/create for a container in the first of `endpoints`.
+
+    Older engines take no more; the others are connected before the start. With an overlay network
+    the network service resolves names and publishes ports.
+    """
+    if not endpoints:
+        return body
+    first = endpoints[0]
+    host = (body.get("HostConfig") or {}) | {"NetworkMode": first.name}
+    body = body | {"HostConfig": host}
+    if first.settings:
+        body["NetworkingConfig"] = {"EndpointsConfig": {first.name: first.settings}}
+    if gateways := [one.interface.gateway for one in endpoints if one.interface]:
+        host |= {"Dns": [str(gateways[0])], "PortBindings": {}}
+        if len(endpoints) > 1:  # a reply may leave by another interface than the request came in
+            host["Sysctls"] = {"net.ipv4.conf.all.rp_filter": "2"} | (host.get("Sysctls") or {})
+    return body
+
+
+def network_request(network: api.Network) -> Json:
     """Return the body of POST /networks/create.
 
     As on a stock worker, options and addresses are those that the manager allocated, not the
     spec's.
     """
     spec, ipam = network.spec, network.ipam
-    body: dict[str, Any] = {
-        "Name": local_name(network),
+    body: Json = {
+        "Name": copy_name(spec.annotations.name, network.id),
         "CheckDuplicate": True,  # engines before 25 allow two networks of one name
         "Driver": network.driver_state.name,
         "Options": dict(network.driver_state.options),

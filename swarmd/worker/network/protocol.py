@@ -24,10 +24,13 @@ from typing import Annotated, Any, Literal, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
+from swarmd import COMMIT, VERSION
 from swarmd.base.errors import InvalidArgument
 
 T = TypeVar("T")
 
+# `DataplaneStatus.version`. swarmd replaces a service that has another.
+SERVICE_VERSION = f"{VERSION}+{COMMIT}"
 DEFAULT_VXLAN_PORT = 4789
 DEFAULT_GOSSIP_PORT = 7946
 # With the value "false", a service's tasks see a node's address in place of the client's.

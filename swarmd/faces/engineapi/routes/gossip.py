@@ -16,7 +16,7 @@ async def peers(context: Context, call: RestCall) -> web.StreamResponse:
     if not local.control_available:
         raise why_no_manager(local)
     try:
-        found = context.backend.gossip_peers()
+        found = await context.backend.gossip_peers()
     except SwarmError as error:
         raise plain(error) from error
     return call.replies.json(

@@ -13,7 +13,7 @@ from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.store import Store
-from swarmd.manager.ring import LOOK_SECONDS, Ring
+from swarmd.node.gossip import LOOK_SECONDS, Ring
 from tests.harness.localstore import LocalCommitter
 from tests.harness.virtual import run_virtual
 

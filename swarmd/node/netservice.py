@@ -1,0 +1,101 @@
+"""The process of the network service: found again, or started if this process may start it."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import signal
+import stat
+import subprocess
+from contextlib import closing, suppress
+from pathlib import Path
+
+from swarmd.base.errors import Unavailable
+from swarmd.worker.network import protocol, requirements
+from swarmd.worker.network.client import NetworkClient
+from swarmd.worker.network.protocol import DataplaneStatus
+
+log = logging.getLogger(__name__)
+
+START_TIMEOUT_SECONDS = 30.0
+POLL_SECONDS = 0.05
+OTHER_VERSION = "the network service is of version {}, not {}: run `systemctl restart swarmd-net`"
+
+
+class ServiceProcess:
+    """The network service of one run directory. It is no child that ends with swarmd."""
+
+    def __init__(self, run_dir: Path) -> None:
+        self._run_dir = run_dir.absolute()
+        self.client = NetworkClient(self._run_dir)
+        self._child: subprocess.Popen[bytes] | None = None
+
+    @property
+    def was_there(self) -> bool:
+        """True if a service has run since the host booted, or its unit is about to start one."""
+        return protocol.service_directory(self._run_dir).exists()
+
+    async def find_or_start(self) -> DataplaneStatus:
+        """Return the status of the service, which is started or upgraded first if need be.
+
+        Raises `Unavailable` with a text that says what to do.
+        """
+        missing = requirements.missing_requirements()
+        try:
+            status = await self.client.status()
+        except Unavailable:
+            if missing:
+                raise Unavailable("; ".join(missing)) from None
+            return await self._start()
+        if status.version == protocol.SERVICE_VERSION or missing:
+            return status
+        log.info("replacing the network service of version %s", status.version)
+        with suppress(ProcessLookupError):
+            os.kill(status.pid, signal.SIGTERM)  # the kernel goes on forwarding
+        with suppress(TimeoutError):
+            async with asyncio.timeout(START_TIMEOUT_SECONDS):
+                await self.ended()
+        return await self._start()
+
+    async def ended(self) -> None:
+        """Return when the service's process has ended, or at once if there is none."""
+        with suppress(OSError):
+            path = protocol.socket_path(self._run_dir)
+            reader, writer = await asyncio.open_unix_connection(path)
+            with closing(writer):
+                await reader.read()
+
+    async def _start(self) -> DataplaneStatus:
+        deadline = asyncio.get_running_loop().time() + START_TIMEOUT_SECONDS
+        if self._child is None or self._child.poll() is not None:
+            self._child = self._spawn()
+        while True:
+            await asyncio.sleep(POLL_SECONDS)
+            with suppress(Unavailable):
+                return await self.client.status()
+            code = self._child.poll()
+            if code == 0:  # another one has the lock, and may be about to end
+                self._child = self._spawn()
+            elif code is not None:
+                raise Unavailable(f"the network service ended with status {code}: see the log")
+            if asyncio.get_running_loop().time() > deadline:
+                self._child.kill()
+                raise Unavailable("the network service does not start: see the log")
+
+    def _spawn(self) -> subprocess.Popen[bytes]:
+        log.info("starting the network service")
+        try:
+            # It shares our log, unless that is a pipe, whose reader would wait for it for ever.
+            piped = stat.S_ISFIFO(os.fstat(2).st_mode)
+            with open(self._run_dir / "net.log" if piped else os.devnull, "wb") as file:
+                return subprocess.Popen(
+                    requirements.command_line(self._run_dir),
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.DEVNULL,
+                    stderr=file if piped else None,
+                    env={k: v for k, v in os.environ.items() if k != "NOTIFY_SOCKET"},
+                    start_new_session=True,
+                )
+        except OSError as error:
+            raise Unavailable(f"the network service cannot be started: {error}") from error

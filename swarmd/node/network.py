@@ -1,0 +1,296 @@
+"""This node's part in overlay networks: keeps the network service running and informed.
+
+A manager on which no service runs relays the gossip in its place, since port 7946 has one owner.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from ipaddress import IPv4Address
+
+from swarmd import api
+from swarmd.base.aio import Tasks, race, until
+from swarmd.base.entropy import Entropy
+from swarmd.base.errors import SwarmError, Unavailable
+from swarmd.cluster.model.networks import is_overlay
+from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL
+from swarmd.cluster.store import View
+from swarmd.http.calls import Calls
+from swarmd.manager.manager import Manager
+from swarmd.node.gossip import Ring, RingNode
+from swarmd.node.netservice import OTHER_VERSION, ServiceProcess
+from swarmd.node.statedir import NodeSettings
+from swarmd.rpc.address import split
+from swarmd.worker.agent import Agent
+from swarmd.worker.executor.endpoints import Endpoints
+from swarmd.worker.executor.overlay import node_attachment
+from swarmd.worker.executor.tasknetworks import TaskNetworks
+from swarmd.worker.network import protocol, requirements
+from swarmd.worker.network.protocol import DataplaneStatus, NetworkKey, NodeConfig
+
+log = logging.getLogger(__name__)
+
+# Every reason begins so, by which `swarmctl init` and `join` find it among the warnings.
+SUBJECT = "overlay networks and published ports"
+TURNED_OFF = f"{SUBJECT} are turned off by swarmd's option "
+NEEDS_IPV4 = f"{SUBJECT} need an IPv4 address to advertise"
+# A service that is away for less than this is restarting, and the node keeps its driver.
+GRACE_SECONDS = 30.0
+RETRY_SECONDS = 1.0
+STATUS_INTERVAL_SECONDS = 5.0
+
+
+class NodeNetwork:
+    """Lives as long as the daemon. `run` it during each membership, and call `leave` after one."""
+
+    def __init__(
+        self,
+        process: ServiceProcess,
+        calls: Callable[[], Calls],
+        obstacle: Callable[[], str],
+        listen: str = "auto",
+        *,
+        on_leave: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`calls` gives the engine's client. `listen` is the option `--gossip-listen`.
+
+        `obstacle` says why no service may be used, or "". `on_leave` is called by `leave`.
+        """
+        self._process = process
+        self._obstacle = obstacle
+        self._listen = listen
+        self._on_leave = on_leave
+        self.client = process.client
+        self.endpoints = Endpoints(self.client, self.why_unusable)
+        self.tasks = TaskNetworks(calls, self.endpoints)
+        self.relay: Ring | None = None
+        """This manager's part in the gossip, while the service does not have the port."""
+        self._reset()
+
+    def _reset(self) -> None:
+        self.node = api.Node()
+        self.status: DataplaneStatus | None = None
+        """What the service said last; None while it is away."""
+        self._keys: Sequence[api.EncryptionKey] = ()
+        self._managers: tuple[IPv4Address, ...] = ()
+        self._settings: Callable[[], NodeSettings] = NodeSettings
+        self._has_engine: bool | None = None  # None until the node has described itself
+        self._failure = ""
+        self._patient_until = 0.0
+        self._sent: NodeConfig | None = None
+        self._changed = asyncio.Event()
+        self._decided = asyncio.Event()  # whether the service is used may have changed
+
+    def why_unusable(self) -> str:
+        """Return why this node cannot run tasks with overlay networks, and what to do; or ""."""
+        if obstacle := self._obstacle():
+            return obstacle
+        host = _host(self._settings().advertise_addr or self._settings().local_addr)
+        if ":" in host:
+            return NEEDS_IPV4
+        return self._failure if asyncio.get_running_loop().time() >= self._patient_until else ""
+
+    @property
+    def uses_service(self) -> bool:
+        """True if the service runs or is about to."""
+        return bool(self._has_engine) and not self.why_unusable()
+
+    def warnings(self) -> list[str]:
+        """Return what an operator should know, such as a program to install."""
+        why = self.why_unusable() if self._has_engine else ""
+        found = ["" if why.startswith(TURNED_OFF) else why]
+        if self.relay is not None:
+            found.append(self.relay.warning())
+        if self.status is not None:
+            found += self.status.problems
+            if self.status.version != protocol.SERVICE_VERSION:
+                found.append(OTHER_VERSION.format(self.status.version, protocol.SERVICE_VERSION))
+        return list(filter(None, found))
+
+    async def members(self, view: View) -> list[RingNode]:
+        """Return the nodes in the gossip, with host names from `view`. Raises `Unavailable`."""
+        if self.relay is not None and self.relay.trouble:
+            raise Unavailable(f"this manager does not gossip: {self.relay.trouble}")
+        if not self.uses_service:
+            return self.relay.nodes() if self.relay is not None else []
+        status = await self.client.status()
+        hosts = {node.status.addr: node.description.hostname for node in view.all(api.Node)}
+        networks = sorted(status.networks.items())
+        found = [
+            RingNode(
+                hosts.get(one.address, ""),
+                one.address,
+                "alive",
+                tuple(id for id, network in networks if one in network.peers),
+            )
+            for one in status.members
+        ]
+        return sorted(found, key=lambda one: (one.hostname, one.ip))
+
+    def describe(self, description: api.NodeDescription) -> None:
+        """Add the driver `overlay` to a node's description, or a label that says why not.
+
+        Schedulers, stock ones too, place a task only on nodes with the drivers of its networks.
+        """
+        engine = description.engine
+        present = bool(engine.engine_version or engine.plugins)
+        if not self._has_engine:  # an engine that restarts does not end the service
+            self._has_engine = present
+            self._changed.set()
+        if present and (why := self.why_unusable()):
+            engine.labels[NO_OVERLAY_LABEL] = why
+        elif present:
+            engine.plugins.add(type="Network", name="overlay")
+            engine.plugins.sort(key=lambda plugin: (plugin.type, plugin.name))
+
+    def on_node(self, node: api.Node) -> None:
+        """Take this node's addresses in the networks, and the VXLAN port, from its object."""
+        self.node = node
+        self._changed.set()
+
+    def on_keys(self, keys: Sequence[api.EncryptionKey]) -> None:
+        """Take the cluster's keys for gossip and IPsec."""
+        self._keys = tuple(keys)
+        self._changed.set()
+
+    def on_managers(self, addresses: Iterable[str]) -> None:
+        """Take the managers' addresses, "host:port", through which the gossip is joined."""
+        found = {_ipv4(address) for address in addresses}
+        self._managers = tuple(sorted(one for one in found if one and not one.is_loopback))
+        self._changed.set()
+
+    async def run(self, settings: Callable[[], NodeSettings], agent: Agent) -> None:
+        """Supervise the service until cancelled; it goes on afterwards."""
+        self._settings, self._sent = settings, None
+        self._failure = "; ".join(requirements.missing_requirements())
+        if not self._failure or self._process.was_there:
+            self._be_patient()
+        described = self.why_unusable()
+        while True:
+            self._changed.clear()
+            usable = self._has_engine and self.why_unusable() in ("", self._failure)
+            if usable:
+                await self._supervise()
+            if (why := self.why_unusable()) != described:
+                described = why
+                agent.redescribe()
+            self._decided.set()
+            if usable and self.status is not None:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(STATUS_INTERVAL_SECONDS):
+                        await race(self._process.ended(), self._changed)
+                self._be_patient()
+            else:
+                await until(self._changed, RETRY_SECONDS if usable else STATUS_INTERVAL_SECONDS)
+
+    async def _supervise(self) -> None:
+        before = self.status
+        try:
+            status = await self._process.find_or_start()
+            if self.node.id and status.node_id not in ("", self.node.id):
+                await self.client.leave()  # left over from another swarm
+                await self._process.ended()
+                status = await self._process.find_or_start()
+            restarted = before is None or before.pid != status.pid
+            self.status, self._failure = status, ""
+            self._decided.set()
+            config = self._config()
+            if config is not None and (restarted or config != self._sent):
+                self._sent = None
+                await self.client.put_node(config)
+                self._sent = config
+            await self.endpoints.sync(restarted=restarted)
+        except SwarmError as error:
+            failure = error.message
+            if not failure.startswith(SUBJECT):
+                failure = f"{SUBJECT} do not work: {failure}"
+            if failure != self._failure:
+                log.warning("%s", failure)
+            self.status, self._failure = None, failure
+
+    def _be_patient(self) -> None:
+        self._patient_until = asyncio.get_running_loop().time() + GRACE_SECONDS
+
+    def _config(self) -> NodeConfig | None:
+        """Return what the service must know; None until a manager has told all of it."""
+        settings, node = self._settings(), self.node
+        known = (settings.advertise_addr, settings.local_addr, node.status.addr)
+        advertise = next(filter(None, map(_ipv4, known)), None)
+        if not node.id or not self._keys or advertise is None:
+            return None
+        attachments = []
+        for one in node.attachments:
+            with suppress(ValueError):  # its tasks are rejected with the reason
+                attachments += [node_attachment(one)] if is_overlay(one.network) else []
+        return NodeConfig(
+            node_id=node.id,
+            advertise_address=advertise,
+            data_path_address=_ipv4(settings.data_path_addr) or advertise,
+            listen_address=_ipv4(self._listen_host()) or IPv4Address(0),
+            vxlan_port=node.VXLANUDPPort or protocol.DEFAULT_VXLAN_PORT,
+            gossip_keys=self._keys_of("networking:gossip"),
+            ipsec_keys=self._keys_of("networking:ipsec"),
+            managers=tuple(one for one in self._managers if one != advertise),
+            attachments=tuple(attachments),
+        )
+
+    def _keys_of(self, subsystem: str) -> tuple[NetworkKey, ...]:
+        keys = (key for key in self._keys if key.subsystem == subsystem)
+        return tuple(NetworkKey(key.lamport_time, key.key) for key in keys)
+
+    def _listen_host(self) -> str:
+        return _host(self._settings().listen_addr) if self._listen == "auto" else self._listen
+
+    async def run_relay(self, manager: Manager, entropy: Entropy) -> None:
+        """Relay the gossip for this node's manager whenever no service runs, until cancelled."""
+        while True:
+            await self._until(lambda: self._has_engine is not None and not self.uses_service)
+            listen = self._listen_host()
+            self.relay = Ring(manager.store, manager.raft, manager.address, entropy, listen)
+            try:
+                async with Tasks() as tasks:
+                    tasks.spawn(self.relay.run(), "gossip")
+                    await self._until(lambda: self.uses_service)
+            finally:
+                self.relay = None
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            self._decided.clear()
+            await self._decided.wait()
+
+    async def leave(self) -> None:
+        """Have the service remove all that it made, if it has served a swarm. Only logs errors."""
+        try:
+            if self.status is not None or self._sent is not None:
+                await self._process.find_or_start()
+            elif not self._process.was_there or not (await self.client.status()).node_id:
+                return
+            await self.client.leave()
+            await self._process.ended()
+        except Unavailable as error:
+            level = logging.ERROR if self._sent is not None else logging.DEBUG
+            log.log(level, "devices and rules of the swarm may be left behind: %s", error)
+        finally:
+            self.endpoints.forget()
+            self._on_leave()
+            self._reset()
+
+
+def _host(address: str) -> str:
+    try:
+        return split(address)[0]
+    except SwarmError:
+        return address
+
+
+def _ipv4(address: str) -> IPv4Address | None:
+    """Return the address in "host" or "host:port"; None unless it is one host's IPv4 address."""
+    try:
+        found = IPv4Address(_host(address))
+    except ValueError:
+        return None
+    return None if found.is_unspecified else found

@@ -1,0 +1,202 @@
+"""Creates and removes the engine's copies of swarm networks, and connects containers to them.
+
+All calls may be repeated, and raise the engine's errors as `Refusal`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from http import HTTPStatus
+
+from swarmd.cluster.model.networks import original_of
+from swarmd.http.calls import Calls, segment
+from swarmd.http.refusal import Refusal, Unreachable
+from swarmd.worker.executor.container import task_of
+from swarmd.worker.executor.endpoints import Endpoints
+from swarmd.worker.executor.networks import Json, LocalEndpoint
+
+log = logging.getLogger(__name__)
+
+# Managers may give out an address again while its last container still stops.
+ADDRESS_TIMEOUT_SECONDS = 60.0
+ADDRESS_RETRY_SECONDS = 0.5
+
+
+class NetworkCopies:
+    """The networks that swarmd has made on this node's engine."""
+
+    def __init__(self, calls: Callable[[], Calls], endpoints: Endpoints) -> None:
+        self._calls = calls
+        self._endpoints = endpoints
+        self._lock = asyncio.Lock()  # held while a network is created or removed
+        self._pinned: Counter[str] = Counter()
+
+    async def is_podman(self) -> bool:
+        """True if the engine is Podman, whose macvlan networks have other options."""
+        head, _ = await self._calls().link.call("GET", "/_ping")
+        return head.header("Libpod-API-Version") is not None
+
+    @contextmanager
+    def pinned(self, endpoints: Sequence[LocalEndpoint]) -> Iterator[None]:
+        """Keep these networks within a `with` block, although they have no container yet."""
+        names = Counter(one.name for one in endpoints)
+        self._pinned += names
+        try:
+            yield
+        finally:
+            self._pinned -= names
+
+    async def ensure(self, endpoints: Sequence[LocalEndpoint]) -> dict[str, str]:
+        """Create those of the networks that the engine lacks. Returns the copies' ids by name."""
+        requests = {one.name: one.create for one in endpoints if one.create is not None}
+        if not requests:
+            return {}
+        async with self._lock:
+            known = {one["Name"]: one["Id"] for one in await self._copies()}
+            if requests.keys() - known.keys():
+                await self._remove_unused()  # a removed network's subnet may be given out again
+            for name, request in requests.items():
+                if name not in known:
+                    known[name] = await self._create(request)
+        return {name: known[name] for name in requests}
+
+    async def connect(self, info: Json, endpoints: Sequence[LocalEndpoint]) -> None:
+        """Put the container, whose inspection is `info`, in these networks at these addresses."""
+        ids = await self.ensure(endpoints)
+        present = (info.get("NetworkSettings") or {}).get("Networks") or {}
+        for one in endpoints:
+            found = present.get(one.name)
+            if one.name in present:
+                if _is_current(found or {}, one, ids.get(one.name, "")):
+                    continue
+                await self.disconnect(info["Id"], one.name)
+            elif one.create is None and one.name == info["HostConfig"].get("NetworkMode"):
+                continue  # Podman lists `bridge` and `host` under other names, or not at all
+            await self.add(info["Id"], one)
+
+    async def add(self, container_id: str, endpoint: LocalEndpoint) -> None:
+        """Connect a container to one more network, which exists."""
+        body = {"Container": container_id, "EndpointConfig": endpoint.settings}
+        await self._calls().post(f"/networks/{segment(endpoint.name)}/connect", body)
+
+    async def disconnect(self, container_id: str, name: str) -> None:
+        """Take a container out of a network, even if that is gone."""
+        body = {"Container": container_id, "Force": True}
+        await self._calls().post(f"/networks/{segment(name)}/disconnect", body)
+
+    async def start(
+        self, info: Json, endpoints: Sequence[LocalEndpoint], start: Callable[[], Awaitable[object]]
+    ) -> None:
+        """Connect a container and call `start`, again if the cause of its failure passes."""
+        deadline = asyncio.get_running_loop().time() + ADDRESS_TIMEOUT_SECONDS
+        overlays = [one for one in endpoints if one.interface is not None]
+        renewed = False
+        with self.pinned(endpoints):
+            while True:
+                await self.connect(info, endpoints)
+                try:
+                    await start()
+                except Refusal as error:
+                    late = asyncio.get_running_loop().time() > deadline
+                    if overlays and not renewed and _is_stale(error):
+                        renewed = await self._remove_stale(overlays, error)
+                    elif overlays and not late and error.message == "Address already in use":
+                        await asyncio.sleep(ADDRESS_RETRY_SECONDS)
+                    else:
+                        raise
+                    info = await self._calls().get(f"/containers/{segment(info['Id'])}/json")
+                else:
+                    return
+
+    async def remove_unused(self) -> None:
+        """Remove the copies that no container needs. A failure is logged; the next call retries."""
+        async with self._lock:
+            await self._remove_unused()
+
+    async def _remove_unused(self) -> None:
+        for network in await self._copies():
+            name = network["Name"]
+            if self._is_wanted(name):
+                continue
+            users = await self._calls().get(
+                "/containers/json", all=True, filters={"network": [name]}
+            )
+            # Ended containers do not hold an overlay network, whose subnet another one may get.
+            if network.get("Driver") == "macvlan":
+                holders = [one for one in users or [] if one["State"] not in ("exited", "created")]
+            else:
+                holders = users
+            if not holders and not self._is_wanted(name):
+                await self._remove(name, users or [])
+
+    def _is_wanted(self, name: str) -> bool:
+        _, network_id = original_of(name) or ("", "")
+        return name in self._pinned or any(
+            one.network.id == network_id
+            for config in self._endpoints.wanted.values()
+            for one in config.connected
+        )
+
+    async def _remove(self, name: str, users: Sequence[Json]) -> None:
+        try:
+            if users and await self.is_podman():  # it keeps a network for ended containers, too
+                for one in users:
+                    if task_of(one.get("Labels") or {}):
+                        await self.disconnect(one["Id"], name)
+            await self._calls().delete(f"/networks/{segment(name)}")
+        except Unreachable:
+            raise
+        except Refusal as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                log.warning("the unused network %s cannot be removed: %s", name, error.message)
+
+    async def _remove_stale(self, overlays: Sequence[LocalEndpoint], error: Refusal) -> bool:
+        """Remove copies that the engine lists but cannot use: it started before their devices."""
+        log.info("creating the engine's networks anew: %s", error.message)
+        async with self._lock:
+            for one in overlays:
+                path = f"/networks/{segment(one.name)}"
+                try:
+                    if not (await self._calls().get(path)).get("Containers"):
+                        await self._calls().delete(path)
+                except Refusal as failure:  # another task was quicker
+                    log.debug("%s: %s", one.name, failure.message)
+        return True
+
+    async def _copies(self) -> list[Json]:
+        return [
+            one for one in await self._calls().get("/networks") or [] if original_of(one["Name"])
+        ]
+
+    async def _create(self, request: Json) -> str:
+        try:
+            return str((await self._calls().post("/networks/create", request))["Id"])
+        except Unreachable:
+            raise
+        except Refusal as error:
+            name, _ = original_of(request["Name"]) or (request["Name"], "")
+            text = f"creating network {name} failed: {error.message}"
+            if request["Driver"] == "macvlan" and any(
+                w in text for w in ("overlap", "already used")
+            ):
+                subnet = request["IPAM"]["Config"][0]["Subnet"]
+                text += f": another network of this node's engine uses {subnet}; remove one of them"
+            status = HTTPStatus.BAD_REQUEST if error.status < 500 else error.status
+            raise Refusal(status, text) from error
+
+
+def _is_current(found: Json, wanted: LocalEndpoint, network_id: str) -> bool:
+    """True if a container's endpoint is as wanted, and not in a former network of this name."""
+    if wanted.interface is None:
+        return True
+    address = (found.get("IPAMConfig") or {}).get("IPv4Address") or found.get("IPAddress")
+    same_network = (found.get("NetworkID") or "") in ("", network_id, wanted.name)
+    return same_network and (not address or address == str(wanted.interface.address))
+
+
+def _is_stale(error: Refusal) -> bool:
+    return "network" in error.message and "not found" in error.message

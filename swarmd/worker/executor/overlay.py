@@ -1,0 +1,144 @@
+"""Converts the swarm's networks and tasks to what the network service is told. Pure functions.
+
+All raise `ValueError`, with a text for the user, for an object that describes no usable network.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from ipaddress import IPv4Address, IPv4Network, ip_interface, ip_network
+from typing import Literal
+
+from swarmd import api
+from swarmd.cluster.model.names import task_name
+from swarmd.cluster.model.networks import is_ingress, is_overlay
+from swarmd.worker.network import protocol
+from swarmd.worker.network.protocol import (
+    Attachment,
+    Network,
+    NodeAttachment,
+    Port,
+    Subnet,
+    TaskConfig,
+    TaskState,
+)
+
+VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
+MTU_OPTION = "com.docker.network.driver.mtu"
+SHORT_ID_LENGTH = 12
+_HOST = api.PortConfig.PublishMode.HOST
+_TRANSPORTS: dict[int, protocol.Transport] = {
+    api.PortConfig.Protocol.TCP: "tcp",
+    api.PortConfig.Protocol.UDP: "udp",
+    api.PortConfig.Protocol.SCTP: "sctp",
+}
+
+
+def has_overlay(task: api.Task) -> bool:
+    """True if the task is in an overlay network, the ingress network included."""
+    return any(is_overlay(one.network) for one in task.networks)
+
+
+def network_of(network: api.Network) -> Network:
+    """Return an overlay network with its IPv4 subnets, each with the VXLAN id allocated for it."""
+    name, options = network.spec.annotations.name, network.driver_state.options
+    configs = [one for one in network.ipam.configs if ip_network(one.subnet, False).version == 4]
+    vnis = [int(vni) for vni in options.get(VNI_OPTION, "").split(",") if vni.isdecimal()]
+    if not configs or len(vnis) < len(configs):
+        raise ValueError(f"the network {name} has no IPv4 subnet with a VXLAN id")
+    mtu = options.get(MTU_OPTION, "0")
+    if not mtu.isdecimal():
+        raise ValueError(f"the network {name} has the MTU {mtu!r}, which is not a number")
+    return Network(
+        id=network.id,
+        name=name,
+        subnets=tuple(
+            Subnet(IPv4Network(one.subnet, False), IPv4Address(one.gateway), vni)
+            for one, vni in zip(configs, vnis, strict=False)
+        ),
+        ingress=is_ingress(network),
+        internal=network.spec.internal,
+        encrypted="encrypted" in options,  # as in Docker, whatever its value is
+        dsr="dsr" in options,
+        underlay_mtu=int(mtu) or 1500,
+    )
+
+
+def node_attachment(attachment: api.NetworkAttachment) -> NodeAttachment:
+    """Return the node's own address in a network."""
+    return NodeAttachment(network_of(attachment.network), _address(attachment))
+
+
+def task_attachment(
+    attachment: api.NetworkAttachment, virtual_ips: Iterable[api.Endpoint.VirtualIP] = ()
+) -> Attachment:
+    """Return a task's address in an overlay network, with its service's virtual IP there."""
+    network = attachment.network
+    virtual_ip = _ipv4(one.addr for one in virtual_ips if one.network_id == network.id)
+    return Attachment(
+        network_of(network), _address(attachment), tuple(attachment.aliases), virtual_ip
+    )
+
+
+def task_config(
+    task: api.Task, spec: api.ContainerSpec, state: TaskState, container_id: str = ""
+) -> TaskConfig:
+    """Return a task that has an overlay network; `spec` is its spec with expanded templates.
+
+    Host-mode ports are left out until the task starts: its predecessor may still have them.
+    """
+    overlays = [one for one in task.networks if is_overlay(one.network)]
+    started = task.status.state >= api.TaskState.STARTING
+    label = task.service_annotations.labels.get(protocol.CLIENT_ADDRESS_LABEL, "")
+    return TaskConfig(
+        id=task.id,
+        state=state,
+        container_name=task_name(task),
+        attachments=tuple(task_attachment(one, task.endpoint.virtual_ips) for one in overlays),
+        service_id=task.service_id,
+        service_name=task.service_annotations.name,
+        task_aliases=tuple(filter(None, (container_id[:SHORT_ID_LENGTH], spec.hostname))),
+        ports=tuple(
+            _port(port, task.status.port_status.ports)
+            for port in task.endpoint.ports
+            if started or port.publish_mode != _HOST
+        ),
+        dns_servers=tuple(spec.dns_config.nameservers),
+        client_address=label.lower() not in ("false", "0") and len(overlays) == len(task.networks),
+    )
+
+
+def port_status(ports: Iterable[Port]) -> tuple[api.PortConfig, ...]:
+    """Return the host-mode ports among `ports`, as a task's status lists them."""
+    return tuple(
+        api.PortConfig(
+            protocol=port.protocol.upper(),
+            target_port=port.target,
+            published_port=port.published,
+            publish_mode=_HOST,
+        )
+        for port in ports
+        if port.mode == "host"
+    )
+
+
+def _port(port: api.PortConfig, reported: Sequence[api.PortConfig]) -> Port:
+    """Convert a port. One that this node chose keeps the number that the task has reported."""
+    key = (port.protocol, port.target_port)
+    chosen = [one.published_port for one in reported if (one.protocol, one.target_port) == key]
+    published = port.published_port or (chosen[0] if len(chosen) == 1 else 0)
+    mode: Literal["host", "ingress"] = "host" if port.publish_mode == _HOST else "ingress"
+    return Port(_TRANSPORTS.get(port.protocol, "tcp"), port.target_port, published, mode, port.name)
+
+
+def _address(attachment: api.NetworkAttachment) -> IPv4Address:
+    address = _ipv4(attachment.addresses)
+    if address is None:
+        name = attachment.network.spec.annotations.name
+        raise ValueError(f"no IPv4 address was allocated in the network {name}")
+    return address
+
+
+def _ipv4(texts: Iterable[str]) -> IPv4Address | None:
+    found = (ip_interface(text).ip for text in texts if text)
+    return next((address for address in found if isinstance(address, IPv4Address)), None)
