@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -11,9 +12,8 @@ import pytest
 
 from swarmctl.__main__ import DOCKER_HINT
 from swarmctl.commands.info import quorum_margin
-from swarmd.base import archive
 from swarmd.faces.engineapi import texts
-from tests.cli.conftest import Run, recorded
+from tests.cli.conftest import FIXTURES, Run, recorded
 from tests.harness.fakedaemon import FakeDaemon, Reply
 
 OURS = {"Components": [{"Name": "Engine"}, {"Name": "swarmd", "Version": "1"}]}
@@ -234,15 +234,32 @@ def test_a_stock_daemon_does_none_of_this(run: Run, daemon: FakeDaemon, tmp_path
     assert not new.exists()
 
 
-def bundle() -> bytes:
-    return archive.pack({"ClusterID": "c1", "Objects": {"nodes": 1}}, {"raft/snapshot": b"x"})
+# A bundle with one node, encrypted by the program age 1.1.1 with the passphrase "open sesame".
+STOCK_AGE_FILE = FIXTURES / "cli/backup.age"
+
+
+@pytest.mark.parametrize(
+    ("change", "passphrase", "text"),
+    [
+        (lambda data: data, "wrong", "the passphrase does not fit this backup"),
+        (lambda data: data[:-1], "open sesame", "damaged: it is cut off or was changed"),
+        (lambda data: data[:60], "open sesame", "damaged: it is cut off or was changed"),
+        (lambda data: data.replace(b" 18\n", b" 50\n", 1), "open sesame", "try `age --decrypt`"),
+    ],
+    ids=["wrong passphrase", "cut body", "cut header", "absurd work factor"],
+)
+def test_a_backup_that_cannot_be_decrypted(
+    run: Run, tmp_path: Path, change: Callable[[bytes], bytes], passphrase: str, text: str
+) -> None:
+    path = tmp_path / "b"
+    path.write_bytes(change(STOCK_AGE_FILE.read_bytes()))
+    ran = run("backup", "verify", "--passphrase-file", "-", str(path), stdin=passphrase)
+    assert (ran.out, ran.exit) == ("", 1) and text in ran.err
 
 
 def test_verify_needs_no_daemon(run: Run, tmp_path: Path) -> None:
-    path, secret = tmp_path / "b", tmp_path / "secret"
+    path, secret = STOCK_AGE_FILE, tmp_path / "secret"
     secret.write_text("open sesame\nsecond line\n")
-    sealed = archive.seal(bundle(), archive.from_passphrase("open sesame", n=2))
-    path.write_bytes(b"".join(sealed))
     nowhere = ("-H", "unix:///nonexistent", "backup", "verify")
     ran = run(*nowhere, "--passphrase-file", str(secret), str(path))
     assert ran.exit == 0 and ran.out.endswith("The backup is whole.\n")

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 from swarmd import api
-from swarmd.base.archive import from_unlock_key
+from swarmd.cluster.ca.unlock import parse_unlock_key
 from swarmd.cluster.model.defaults import ingress_network
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_KEYS
@@ -113,7 +113,7 @@ class Replay:
         shown = {e["request"]["path"]: e["response"].get("body") for e in self.exchanges}
         if key := shown.get("/v1.41/swarm/unlockkey"):
             draft.spec.encryption_config.auto_lock_managers = True
-            secret = from_unlock_key(key["UnlockKey"]).secret
+            secret = parse_unlock_key(key["UnlockKey"])
             draft.unlock_keys.add(subsystem=MANAGER_KEYS, key=secret)
         info = shown.get("/v1.41/info", {"Swarm": {}})
         if cluster := shown.get("/v1.41/swarm", info["Swarm"].get("Cluster")):

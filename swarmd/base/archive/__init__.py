@@ -1,36 +1,19 @@
-"""The file format of backups: files with a manifest, packed together, encrypted or not.
+"""The content format of backups: files with a manifest, packed into a tar file.
 
-Imports nothing of swarmd, because the command line reads backups without a daemon
+Imports nothing of the daemon, because the command line reads backups without one
 (docs/decisions/0009).
 """
 
 from swarmd.base.archive.bundle import FORMAT, Bundle, pack, unpack
-from swarmd.base.archive.envelope import (
-    Lock,
-    Protection,
-    from_passphrase,
-    from_unlock_key,
-    kind_of,
-    open_sealed,
-    seal,
-)
-from swarmd.base.archive.errors import ArchiveError, Damaged, NewerFormat, NotAnArchive, WrongKey
+from swarmd.base.archive.errors import ArchiveError, Damaged, NewerFormat, NotAnArchive
 
 __all__ = [
     "FORMAT",
     "ArchiveError",
     "Bundle",
     "Damaged",
-    "Protection",
-    "Lock",
     "NewerFormat",
     "NotAnArchive",
-    "WrongKey",
-    "from_passphrase",
-    "from_unlock_key",
-    "kind_of",
-    "open_sealed",
     "pack",
-    "seal",
     "unpack",
 ]

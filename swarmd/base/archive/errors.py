@@ -3,7 +3,6 @@
 ArchiveError
 ├── NotAnArchive   another kind of file
 ├── NewerFormat    made by a later release
-├── WrongKey       the passphrase or unlock key does not fit, or none was given
 └── Damaged        changed or cut off after it was made
 """
 
@@ -33,10 +32,6 @@ class NewerFormat(ArchiveError):
             f"the backup has format {found}, made by a later release; "
             f"this one reads formats up to {known}"
         )
-
-
-class WrongKey(ArchiveError):
-    """The passphrase or unlock key does not open the file, or none was given."""
 
 
 class Damaged(ArchiveError):
