@@ -13,6 +13,7 @@ import pytest
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition, NotFound
 from swarmd.cluster.scheduler.why import Verdict
+from swarmd.faces.engineapi import loglines
 from swarmd.faces.engineapi.backend import Explained
 from swarmd.faces.engineapi.engine import EngineLink
 from swarmd.faces.engineapi.routes import logs
@@ -450,6 +451,65 @@ async def test_other_tasks_run_during_a_large_batch_of_lines(
     async with serving(tmp_path, FakeBackend(MANAGER, control)) as rest:
         await rest.call("GET", "/services/a/logs?stdout=1")
     assert sum(in_a_row) == 3000 and max(in_a_row) <= 256
+
+
+def written(task: str, second: int, data: bytes, stream: int = 1) -> api.LogMessage:
+    message = api.LogMessage(context=api.LogContext(task_id=task), stream=stream, data=data)
+    message.timestamp.seconds = second
+    return message
+
+
+async def service_log(tmp_path: Path, query: str, *messages: api.LogMessage) -> bytes:
+    """Return the log of a service with a terminal whose nodes send `messages`."""
+    service = api.Service(spec=a_service_spec("a"))
+    service.spec.task.container.tty = True
+    control = FakeControl()
+    control.answers |= {
+        "Control/GetService": api.GetServiceResponse(service=service),
+        "Logs/SubscribeLogs": [api.SubscribeLogsMessage(messages=[one]) for one in messages],
+    }
+    async with serving(tmp_path, FakeBackend(MANAGER, control)) as rest:
+        return (await rest.call("GET", f"/services/a/logs?stdout=1&{query}")).body
+
+
+@pytest.mark.parametrize("memory", [1, 3000, 1 << 20], ids=["on disk", "mixed", "in memory"])
+@pytest.mark.parametrize("tail", [0, 2, 150, 1000, "all"])
+async def test_the_log_of_a_service_is_one_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, memory: int, tail: int | str
+) -> None:
+    monkeypatch.setattr(loglines, "MEMORY_MAX_BYTES", memory)
+    lines = [b"%d" % second * (1 if second % 50 else 9000) + b"\n" for second in range(200)]
+    sent = [written(f"t{n}", at, lines[at]) for n in (2, 0, 1) for at in range(n, 200, 3)]
+    first = max(0, len(lines) - tail) if isinstance(tail, int) else 0
+    assert await service_log(tmp_path, f"tail={tail}", *sent) == b"".join(lines[first:])
+
+
+async def test_a_log_that_is_too_large_to_sort_is_complete_and_says_so(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(loglines, "MEMORY_MAX_BYTES", 1000)
+    monkeypatch.setattr(loglines, "DISK_MAX_BYTES", 500)
+    sent = [written(f"t{at}", 100 - at, b"%d\n" % at) for at in range(100)]
+    *lines, last = (await service_log(tmp_path, "", *sent)).splitlines()
+    assert sorted(map(int, lines)) == list(range(100))
+    assert b"too large to be sorted" in last
+
+
+@pytest.mark.parametrize("follow", [0, 1])
+async def test_pieces_of_a_long_line_are_joined(tmp_path: Path, follow: int) -> None:
+    piece = b"#" * loglines.PIECE_BYTES
+    sent = [written("a", 1, piece), written("b", 0, b"other\n"), written("a", 1, piece)]
+    sent += [written("a", 1, b"end\n"), written("b", 2, piece)]
+    log = await service_log(tmp_path, f"details=1&follow={follow}", *sent)
+    texts = [line.partition(b" ")[2] for line in log.split(b"\n")]
+    assert texts == [b"other", piece * 2 + b"end", piece]
+
+
+def test_an_unfinished_line_is_not_kept_for_ever() -> None:
+    joiner, piece = loglines.LineJoiner(), written("a", 1, b"#" * loglines.PIECE_BYTES)
+    pieces = loglines.LINE_MAX_BYTES // loglines.PIECE_BYTES
+    assert [joiner.add(piece) is None for _ in range(pieces + 1)].count(False) == 1
+    assert (joiner.take_idle(), joiner.take_idle()) == ([], [piece])
 
 
 async def test_logs_of_one_task(tmp_path: Path) -> None:

@@ -1,11 +1,15 @@
-"""GET /services/{id}/logs and /tasks/{id}/logs: lines of many tasks in one stream."""
+"""GET /services/{id}/logs and /tasks/{id}/logs: lines of many tasks in one stream.
+
+Without `follow`, all lines are collected first and sent in the order of time, and `tail` counts
+the lines of all tasks together.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import struct
 from collections.abc import AsyncIterator, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, closing, suppress
 from typing import Any
 from urllib.parse import quote_plus
 
@@ -20,6 +24,7 @@ from swarmd.faces.engineapi.call import RestCall
 from swarmd.faces.engineapi.context import Context
 from swarmd.faces.engineapi.convert.common import time_text
 from swarmd.faces.engineapi.errors import Refusal
+from swarmd.faces.engineapi.loglines import LineJoiner, LineSorter
 from swarmd.faces.engineapi.lookups import SERVICE, TASK, find
 from swarmd.faces.engineapi.routes import Table
 from swarmd.faces.engineapi.timestamps import go_unix_nanos
@@ -34,6 +39,8 @@ details_bytes_max = 16 * 1024
 # After lines of this many bytes other tasks have a turn. Each line, and each of its details,
 # counts `_LINE_WORK` more.
 _TURN_WORK, _LINE_WORK = 32 * 1024, 128
+# A client that follows gets an unfinished line when it has not grown for so long, or twice that.
+UNFINISHED_LINE_SECONDS = 1.0
 _FRAME = struct.Struct(">BxxxI")
 
 
@@ -129,7 +136,8 @@ async def _stream(
     try:
         with when_lost(call.request, lost.set):
             async with Tasks() as tasks:
-                work = tasks.spawn(_copy(call, response, messages, tty), "logs")
+                writer = _LogWriter(call, response, tty)
+                work = tasks.spawn(writer.copy(messages, options, selector), "logs")
                 over = tasks.spawn(lost.wait(), "logs-lost")
                 await asyncio.wait({work, over}, return_when=asyncio.FIRST_COMPLETED)
         await response.write_eof()
@@ -138,35 +146,88 @@ async def _stream(
     return response
 
 
-async def _copy(
-    call: RestCall, response: web.StreamResponse, messages: AsyncIterator[Any], tty: bool
-) -> None:
-    details, timestamps = call.flag("details"), call.flag("timestamps")
-    work = 0
-    try:
-        async with aclosing(_as_generator(messages)) as stream:
-            async for batch in stream:
-                for message in batch.messages:
-                    line = log_line(message, details=details, timestamps=timestamps)
-                    await response.write(line if tty else _framed(message.stream, line))
-                    work += _LINE_WORK * (1 + len(message.attrs)) + len(line)
-                    if work >= _TURN_WORK:  # `write` only waits for a slow client
-                        work = 0
-                        await asyncio.sleep(0)
-    except SwarmError as error:
-        # The response has begun, so the error can only be written into the stream.
-        line = f"Error grabbing logs: {error.status_text}\n".encode()
-        await _last_words(response, line if tty else _framed(_SYSTEM_ERROR, line))
-    except OSError:
-        # The client has disconnected.
-        return
+class _LogWriter:
+    """Sends the lines of one subscription to the client."""
 
+    def __init__(self, call: RestCall, response: web.StreamResponse, tty: bool) -> None:
+        self._details, self._timestamps = call.flag("details"), call.flag("timestamps")
+        self._response = response
+        self._tty = tty
+        self._joiner = LineJoiner()
+        self._sorter: LineSorter | None = None
+        self._errors: list[str] = []
+        self._work = 0
 
-async def _last_words(response: web.StreamResponse, line: bytes) -> None:
-    try:
-        await response.write(line)
-    except OSError:
-        return
+    async def copy(
+        self,
+        messages: AsyncIterator[Any],
+        options: api.LogSubscriptionOptions,
+        selector: api.LogSelector,
+    ) -> None:
+        """Send all lines, and then what went wrong. Returns early if the client disconnects."""
+        tail = -options.tail - 1 if options.tail else None
+        async with Tasks() as tasks:
+            with closing(LineSorter(tail)) as sorter, suppress(OSError):
+                if options.follow:
+                    tasks.spawn(self._send_idle_lines(), "logs-idle")
+                elif selector.service_ids:
+                    self._sorter = sorter
+                await self._receive(messages)
+                await self._send_sorted()
+                if self._errors:
+                    # The response has begun, so an error can only be written into the stream.
+                    line = f"Error grabbing logs: {'; '.join(self._errors)}\n".encode()
+                    await self._response.write(line if self._tty else _framed(_SYSTEM_ERROR, line))
+
+    async def _receive(self, messages: AsyncIterator[Any]) -> None:
+        try:
+            async with aclosing(_as_generator(messages)) as stream:
+                async for batch in stream:
+                    for message in batch.messages:
+                        if (line := self._joiner.add(message)) is not None:
+                            await self._take(line)
+        except SwarmError as error:
+            self._errors.append(error.status_text)
+        for line in self._joiner.take_all():
+            await self._take(line)
+
+    async def _send_idle_lines(self) -> None:
+        with suppress(OSError):
+            while True:
+                await asyncio.sleep(UNFINISHED_LINE_SECONDS)
+                for line in self._joiner.take_idle():
+                    await self._take(line)
+
+    async def _take(self, message: api.LogMessage) -> None:
+        line = log_line(message, details=self._details, timestamps=self._timestamps)
+        text = line if self._tty else _framed(message.stream, line)
+        if self._sorter is None:
+            await self._response.write(text)
+        else:
+            self._sorter.add(message, text)
+            try:
+                if self._sorter.is_full:
+                    self._sorter.make_room()
+            except OSError as error:
+                await self._send_sorted()
+                self._errors.append(
+                    f"the log is too large to be sorted ({error}), so its lines are not all in the "
+                    "order of time; ask for fewer with --since or --tail"
+                )
+        await self._count(_LINE_WORK * len(message.attrs) + len(line))
+
+    async def _send_sorted(self) -> None:
+        sorter, self._sorter = self._sorter, None
+        for text in sorter.texts() if sorter is not None else ():
+            if text:
+                await self._response.write(text)
+            await self._count(len(text))
+
+    async def _count(self, work: int) -> None:
+        self._work += _LINE_WORK + work
+        if self._work >= _TURN_WORK:  # `write` only waits for a slow client
+            self._work = 0
+            await asyncio.sleep(0)
 
 
 async def _as_generator(messages: AsyncIterator[Any]) -> Any:
