@@ -170,6 +170,21 @@ async def test_the_exact_id_wins() -> None:
     assert [method for method, _ in control.calls] == ["Control/GetNode"]
 
 
+async def test_a_host_name_means_the_node_that_is_not_down() -> None:
+    control = FakeControl()
+    nodes = [api.Node(id=id) for id in ("left", "joined", "twin")]
+    nodes[0].status.state = api.NodeStatus.State.DOWN
+    control.answers["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes[:1])
+    assert (await find(control, NODE, "host")).id == "left"
+    control.answers["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes[:2])
+    assert (await find(control, NODE, "host")).id == "joined"
+    with pytest.raises(Refusal, match="ambiguous"):
+        await find(control, NODE, "host", strict=True)
+    control.answers["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes)
+    with pytest.raises(Refusal, match="ambiguous"):
+        await find(control, NODE, "host")
+
+
 async def test_then_the_name_then_the_prefix() -> None:
     control = FakeControl()
 

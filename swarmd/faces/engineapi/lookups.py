@@ -2,6 +2,9 @@
 
 The exact id is tried first, then the exact name, then the id prefix. Several matches are refused as
 ambiguous, none as not found; both errors have no gRPC prefix.
+
+Unlike in stock engines, a host name means the node of that name that is not down: a host that has
+left and joined again is listed twice.
 """
 
 from __future__ import annotations
@@ -44,22 +47,29 @@ NETWORK: ObjectKind[api.Network] = ObjectKind("network")
 RESOURCE: ObjectKind[api.Resource] = ObjectKind("resource")
 
 
-async def find(control: Caller, kind: ObjectKind[Obj], text: str) -> Obj:
-    """Return the object that `text` names. Raises `Refusal` 404 or 400, or the manager's error."""
+async def find(control: Caller, kind: ObjectKind[Obj], text: str, *, strict: bool = False) -> Obj:
+    """Return the object that `text` names. Raises `Refusal` 404 or 400, or the manager's error.
+
+    `strict`: a host name that several nodes have is ambiguous, even if all but one are down.
+    """
     try:
         reply = await kind.ask(control, "Get", **{f"{kind.noun}_id": text})
     except SwarmError:
         # Any error is ignored here: the list calls that follow report it again if it persists.
-        return await _by_name_or_prefix(control, kind, text)
+        return await _by_name_or_prefix(control, kind, text, strict)
     found: Obj = getattr(reply, kind.noun)
     return found
 
 
-async def _by_name_or_prefix(control: Caller, kind: ObjectKind[Obj], text: str) -> Obj:
+async def _by_name_or_prefix(
+    control: Caller, kind: ObjectKind[Obj], text: str, strict: bool
+) -> Obj:
     try:
         found = await _listed(control, kind, names=[text])
     except SwarmError:
         found = []
+    if not strict:
+        found = [one for one in found if not _is_down(one)] or found
     if not found:
         found = await _listed(control, kind, id_prefixes=[text])
     if not found:
@@ -67,6 +77,10 @@ async def _by_name_or_prefix(control: Caller, kind: ObjectKind[Obj], text: str) 
     if len(found) > 1:
         raise bad_request(f"{kind.noun} {text} is ambiguous ({len(found)} matches found)")
     return found[0]
+
+
+def _is_down(found: Message) -> bool:
+    return isinstance(found, api.Node) and found.status.state == api.NodeStatus.State.DOWN
 
 
 async def _listed(control: Caller, kind: ObjectKind[Obj], **filters: list[str]) -> Sequence[Obj]:

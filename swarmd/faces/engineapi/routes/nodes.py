@@ -42,7 +42,8 @@ async def certificates(context: Context, call: RestCall) -> web.StreamResponse:
 async def remove_node(context: Context, call: RestCall) -> web.StreamResponse:
     """Remove a node that has left, or with `force` one that is still connected."""
     control = context.control()
-    node = await find(control, NODE, call.ident)
+    # Whoever removes a node that is listed twice most likely means the one that is down.
+    node = await find(control, NODE, call.ident, strict=True)
     request = api.RemoveNodeRequest(node_id=node.id, force=call.flag("force"))
     await control.unary("Control/RemoveNode", request, timeout=CALL_SECONDS)
     return call.replies.empty()
