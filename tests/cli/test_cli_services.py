@@ -175,7 +175,7 @@ def test_an_update_that_pauses_fails(run: Run, daemon: FakeDaemon, state: str) -
 
 
 @pytest.mark.usefixtures("clock")
-def test_a_rollback_is_shown_and_is_no_failure(run: Run, daemon: FakeDaemon) -> None:
+def test_an_update_that_is_rolled_back_fails(run: Run, daemon: FakeDaemon) -> None:
     started = {"State": "rollback_started", "Message": "update rolled back"}
     done = {"State": "rollback_completed", "Message": "rollback completed"}
     update(daemon, {"State": "updating"}, started, done)
@@ -183,7 +183,7 @@ def test_a_rollback_is_shown_and_is_no_failure(run: Run, daemon: FakeDaemon) -> 
     failed[1]["Status"]["Err"] = "exit\n" + "x" * 80
     daemon.on("GET", "/tasks", failed, failed, states("running", "running"))
     ran = run("service", "update", "--force", "web")
-    assert ran.exit == 0
+    assert (ran.err, ran.exit) == ("service update failed: update rolled back\n", 1)
     lines = ran.out.splitlines()
     assert lines[4:9] == [
         f"2/2: exit {'x' * 69}…",
@@ -192,7 +192,94 @@ def test_a_rollback_is_shown_and_is_no_failure(run: Run, daemon: FakeDaemon) -> 
         f"2/2: exit {'x' * 69}…",
         "overall progress: rolling back update: 1 out of 2 tasks",
     ]
-    assert lines[-2:] == ["verify: Service web converged", "rollback: rollback completed"]
+
+
+@pytest.mark.usefixtures("clock")
+@pytest.mark.parametrize("words", [["rollback"], ["update", "--rollback"]])
+def test_a_rollback_by_hand_succeeds(run: Run, daemon: FakeDaemon, words: list[str]) -> None:
+    done = {"State": "rollback_completed", "Message": "rollback completed"}
+    update(daemon, {"State": "rollback_started"}, done)
+    daemon.on("GET", "/tasks", states("running", "starting"), states("running", "running"))
+    ran = run("service", *words, "web")
+    assert ran.exit == 0
+    assert ran.out.endswith("verify: Service web converged\nrollback: rollback completed\n")
+
+
+@pytest.mark.usefixtures("clock")
+def test_running_tasks_are_no_success_while_the_update_goes_on(
+    run: Run, daemon: FakeDaemon
+) -> None:
+    waits = {"State": "updating", "Message": "update in progress; waiting for task t: no node"}
+    update(daemon, *[waits] * 60, {"State": "rollback_completed"})
+    daemon.on("GET", "/tasks", states("running", "running"))
+    ran = run("service", "update", "--force", "web")
+    assert ran.exit == 1
+    assert ran.out.count("waiting for: task t: no node\n") == 1
+
+
+MODES: dict[str, dict[str, int]] = {
+    "Replicated": {"Replicas": 2},
+    "Global": {},
+    "ReplicatedJob": {"MaxConcurrent": 2, "TotalCompletions": 2},
+    "GlobalJob": {},
+}
+
+
+def with_one_ended(daemon: FakeDaemon, mode: str, state: str) -> list[dict[str, Any]]:
+    """Return two tasks of a service: one is as it should be, the other one has ended."""
+    update(daemon, {}, **{mode: MODES[mode]})
+    good = "complete" if "Job" in mode else "running"
+    for reply in daemon.script["GET", "/services/web"] if "Job" in mode else ():
+        reply.body["JobStatus"] = {"JobIteration": {"Index": 7}}
+    first, second = states(good, state, wanted=good)
+    second |= {"ID": "t2", "NodeID": "m", "DesiredState": "shutdown"}
+    second["Status"]["Err"] = "exit 4" if state == "failed" else ""
+    return [first, second]
+
+
+@pytest.mark.usefixtures("clock")
+@pytest.mark.parametrize("mode", MODES)
+def test_waiting_fails_when_the_restart_policy_has_given_up(
+    run: Run, daemon: FakeDaemon, mode: str
+) -> None:
+    tasks = with_one_ended(daemon, mode, "failed")
+    daemon.on("GET", "/tasks", tasks)
+    ran = run("service", "update", "--force", "web")
+    assert ran.exit == 1
+    assert ran.err.endswith("failed, and is not restarted: task t2: exit 4\n")
+
+
+@pytest.mark.usefixtures("clock")
+@pytest.mark.parametrize("mode", MODES)
+def test_waiting_goes_on_while_a_task_is_restarted(run: Run, daemon: FakeDaemon, mode: str) -> None:
+    good, failed = with_one_ended(daemon, mode, "failed")
+    again = failed | {"ID": "t3", "DesiredState": "ready", "Status": {"State": "ready"}}
+    done = again | {"DesiredState": good["DesiredState"], "Status": good["Status"]}
+    daemon.on("GET", "/tasks", *[[good, failed, again]] * 40, [good, failed, done])
+    assert run("service", "update", "--force", "web").exit == 0
+
+
+@pytest.mark.usefixtures("clock")
+@pytest.mark.parametrize(
+    ("mode", "state"), [("Replicated", "complete"), ("Global", "complete"), ("Global", "shutdown")]
+)
+def test_waiting_ends_without_tasks_that_completed_or_lost_their_node(
+    run: Run, daemon: FakeDaemon, mode: str, state: str
+) -> None:
+    tasks = with_one_ended(daemon, mode, state)
+    daemon.on("GET", "/tasks", tasks)
+    assert run("service", "update", "--force", "web").exit == 0
+
+
+@pytest.mark.parametrize(("other", "status"), [("running", 0), ("failed", 1)])
+def test_an_update_that_ignores_failures_needs_one_running_task(
+    run: Run, daemon: FakeDaemon, other: str, status: int
+) -> None:
+    update(daemon, {"State": "completed"})
+    for reply in daemon.script["GET", "/services/web"]:
+        reply.body["Spec"]["UpdateConfig"] = {"FailureAction": "continue"}
+    daemon.on("GET", "/tasks", states("failed", other))
+    assert run("service", "update", "--force", "web").exit == status
 
 
 @pytest.mark.usefixtures("clock")

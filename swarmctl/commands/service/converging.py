@@ -2,6 +2,8 @@
 
 Each poll reads the service, its tasks of the newest spec, and the nodes. When all tasks run, they
 are watched for the monitoring period of updates, since tasks may fail soon after their start.
+
+Waiting ends with `CliError` as soon as it is certain that the service will not run as wanted.
 """
 
 from __future__ import annotations
@@ -15,14 +17,18 @@ from typing import Any
 from swarmctl.client import Client
 from swarmctl.commands.lookup import fetch_service
 from swarmctl.errors import CliError
-from swarmctl.humanize import short_id
+from swarmctl.humanize import printable, short_id
 from swarmctl.options import filter_query
 from swarmctl.progress import ProgressLines
 from swarmd.base.go.durations import SECOND
+from swarmd.base.go.times import parse_time
 
 Task = dict[str, Any]
 POLL_SECONDS = 0.2
 MONITOR = 5 * SECOND  # monitoring period of a service without its own
+# A slot counts as given up when it has had no successor for so long. A manager may need a moment to
+# begin an update, or to fill a slot again.
+GIVEN_UP_SECONDS = 2.0
 bars_max = 20  # maximum tasks with a progress line each; above it only their number is shown
 error_length_max = 75
 _ORDER = {
@@ -57,6 +63,45 @@ def _one_each(
         if wanted and state and (key(task) not in found or place < found[key(task)][0]):
             found[key(task)] = place, task
     return {name: found[name][1] for name in sorted(found)}
+
+
+def _place(task: Task, service: Task) -> Any:
+    """Return a task's slot, or its node if the service has one task on each."""
+    everywhere = not {"Global", "GlobalJob"}.isdisjoint(service["Spec"]["Mode"])
+    return task.get("NodeID", "") if everywhere else task.get("Slot", 0)
+
+
+def _is_wanted(task: Task) -> bool:
+    return task.get("DesiredState") not in ("shutdown", "remove")
+
+
+def _last_tasks(service: Task, tasks: Iterable[Task]) -> list[Task]:
+    """Return the newest task of each slot or node in which no task is meant to run any more.
+
+    Managers stop a task and create its replacement in one step, so none will follow.
+    """
+    places: dict[Any, list[Task]] = {}
+    for task in tasks:
+        places.setdefault(_place(task, service), []).append(task)
+    last = (
+        max(held, key=lambda task: parse_time(task.get("CreatedAt", "")) or 0)
+        for held in places.values()
+        if not any(map(_is_wanted, held))
+    )
+    return [task for task in last if task["DesiredState"] != "remove"]
+
+
+def _of_this_run(service: Task, tasks: list[Task]) -> list[Task]:
+    """Return a job's tasks without those of its former runs; all tasks of any other service."""
+    if service.get("JobStatus") is None:
+        return tasks
+    iteration = service["JobStatus"]["JobIteration"].get("Index", 0)
+    return [task for task in tasks if (task.get("JobIteration") or {}).get("Index", 0) == iteration]
+
+
+def _fate(task: Task) -> str:
+    reason = task["Status"].get("Err") or f"it was stopped in the state {_state(task)}"
+    return printable(f"task {short_id(task.get('ID', ''))}: {reason}", keep="")
 
 
 class _Lines:
@@ -97,8 +142,13 @@ class _Running(_Lines):
         replicated = service["Spec"]["Mode"].get("Replicated")
         if replicated is None:
             current = _one_each(tasks, lambda task: task.get("NodeID", ""))
+            # Nodes that are down, drained or no longer fit have only old tasks.
+            current = {
+                node: task
+                for node, task in current.items()
+                if node in up and (_is_wanted(task) or _state(task) != "shutdown")
+            }
             wanted = len(current)
-            current = {node: task for node, task in current.items() if node in up}
         else:
             here = (task for task in tasks if task.get("NodeID", "") in up | {""})
             current = _one_each(here, lambda task: task.get("Slot", 0))
@@ -149,10 +199,7 @@ class _Job(_Lines):
 
         `up` has the ids of nodes that are not down. `rollback`: the update is being undone.
         """
-        iteration = service["JobStatus"]["JobIteration"].get("Index", 0)
-        own = [
-            task for task in tasks if (task.get("JobIteration") or {}).get("Index", 0) == iteration
-        ]
+        own = _of_this_run(service, tasks)
         job = service["Spec"]["Mode"].get("ReplicatedJob")
         return self._global(own, up) if job is None else self._replicated(own, job)
 
@@ -197,10 +244,13 @@ class _Job(_Lines):
         return done == len(self._nodes)
 
 
-def wait(client: Client, reference: str, quiet: bool) -> None:
-    """Wait until the service runs as wanted. Raises CliError if its update was paused."""
+def wait(client: Client, reference: str, quiet: bool, *, rollback: bool = False) -> None:
+    """Wait until the service runs as wanted. `rollback`: the user has asked for a rollback.
+
+    Raises `CliError` if the update was paused or undone, or if the restart policy has given up.
+    """
     progress = ProgressLines(sys.stdout, quiet=quiet)
-    watch = _Convergence(client, reference, progress)
+    watch = _Convergence(client, reference, progress, rollback)
     try:
         while not watch.poll(time.monotonic()):
             time.sleep(POLL_SECONDS)
@@ -213,8 +263,14 @@ def wait(client: Client, reference: str, quiet: bool) -> None:
 class _Convergence:
     """Follows one service until it runs as wanted, and shows its progress."""
 
-    def __init__(self, client: Client, reference: str, progress: ProgressLines) -> None:
+    def __init__(
+        self, client: Client, reference: str, progress: ProgressLines, rollback_wanted: bool
+    ) -> None:
         self._client, self._reference, self._progress = client, reference, progress
+        self._rollback_wanted = rollback_wanted
+        self._cause = ""  # of a rollback that the manager began
+        self._waits_for = ""
+        self._idle_since: float | None = None
         self._view: _Running | _Job | None = None
         self._rollback, self._message = False, ""
         self.since: float | None = None
@@ -225,25 +281,68 @@ class _Convergence:
         service = fetch_service(self._client, self._reference)
         job = service.get("JobStatus") is not None
         self._view = self._view or (_Job if job else _Running)(self._progress)
-        if self._updated(service.get("UpdateStatus") or {}):
+        status = service.get("UpdateStatus") or {}
+        if self._updated(status):
+            self._check_tolerated_failures(service)
             return True
+        # Stock managers never call the rollback of a job complete.
+        updating = not job and status.get("State") in ("updating", "rollback_started")
         monitor = (service["Spec"].get("UpdateConfig") or {}).get("Monitor") or MONITOR
-        if self.since is not None and now - self.since >= monitor / SECOND:
+        if self.since is not None and now - self.since >= monitor / SECOND and not updating:
             self._progress.line("verify", f"Service {self._reference} converged")
             if self._message:
                 self._progress.note(f"rollback: {self._message}")
             return True
-        client = self._client
-        query = filter_query([("service", service["ID"]), ("_up-to-date", "true")])
-        tasks = client.get("/tasks", query).json() or []
-        nodes = client.get("/nodes").json() or []
+        tasks = self._tasks(service, ("_up-to-date", "true"))
+        nodes = self._client.get("/nodes").json() or []
         up = {node["ID"] for node in nodes if node.get("Status", {}).get("State") != "down"}
         converged = self._view.update(service, tasks, up, self._rollback)
         if converged and job:
             self._progress.note("job complete")
             return True
         self._verify(converged, now, monitor / SECOND)
-        return False
+        if converged or updating or not _last_tasks(service, _of_this_run(service, tasks)):
+            self._idle_since = None
+            return False
+        self._idle_since = now if self._idle_since is None else self._idle_since
+        return now - self._idle_since >= GIVEN_UP_SECONDS and self._has_ended(service, tasks)
+
+    def _tasks(self, service: Task, *filters: tuple[str, str]) -> list[Task]:
+        query = filter_query([("service", service["ID"]), *filters])
+        return self._client.get("/tasks", query).json() or []
+
+    def _has_ended(self, service: Task, up_to_date: list[Task]) -> bool:
+        """Raise `CliError` if a slot or node was given up after a failure.
+
+        Returns True for a service whose tasks all run, or have finished well and stay so.
+        """
+        ids = {task.get("ID") for task in up_to_date}
+        tasks = _of_this_run(service, self._tasks(service))
+        last = [task for task in _last_tasks(service, tasks) if task.get("ID") in ids]
+        job, mode = service.get("JobStatus") is not None, service["Spec"]["Mode"]
+        wanted = [task for task in tasks if _is_wanted(task)]
+        replicas = (mode.get("Replicated") or {}).get("Replicas")
+        if replicas is not None and len(wanted) >= replicas:
+            return False  # stock managers keep the history of slots that are gone
+        if "Global" in mode:
+            last = [task for task in last if _state(task) in ("complete", "failed", "rejected")]
+        if failed := [task for task in last if _state(task) != "complete"]:
+            what = "job" if job else "service"
+            raise CliError(f"{what} failed, and is not restarted: {_fate(failed[0])}")
+        if job or not last or any(_state(task) != "running" for task in wanted):
+            return False
+        self._progress.note(f"{len(last)} of the tasks have completed, and are not restarted")
+        return True
+
+    def _check_tolerated_failures(self, service: Task) -> None:
+        """Raise `CliError` if a complete update has ignored failures, and no new task runs."""
+        config = service["Spec"].get("UpdateConfig") or {}
+        if config.get("FailureAction") != "continue" and not config.get("MaxFailureRatio"):
+            return
+        tasks = self._tasks(service, ("_up-to-date", "true"))
+        failed = [task for task in tasks if _state(task) in ("failed", "rejected")]
+        if failed and not any(_state(task) == "running" for task in tasks):
+            raise CliError(f"service update completed, but no new task runs: {_fate(failed[0])}")
 
     def _verify(self, converged: bool, now: float, monitor: float) -> None:
         if not converged:
@@ -257,11 +356,15 @@ class _Convergence:
         self._progress.line("verify", text)
 
     def _updated(self, status: Task) -> bool:
-        """Read the state of the service's update. Raises CliError if the update was paused.
+        """Read the state of the service's update. Raises CliError if it was paused or undone.
 
         Returns True if the update ended before `poll` saw all tasks running.
         """
         state, message = status.get("State", ""), status.get("Message", "")
+        waits_for = message.partition("; waiting for ")[2]
+        if waits_for != self._waits_for:
+            self._waits_for = waits_for
+            self._progress.line("waiting for", waits_for or "nothing")
         if state == "updating":
             self._rollback = False
         elif state == "completed":
@@ -273,8 +376,12 @@ class _Convergence:
         elif state == "rollback_started":
             if not self._rollback and message:
                 self._progress.line("rollback", message)
-            self._rollback = True
+            self._rollback, self._cause = True, message
+            if waits_for and not self._rollback_wanted:  # that may take for ever
+                raise CliError(f"service update failed: {message}")
         elif state == "rollback_completed":
+            if not self._rollback_wanted:
+                raise CliError(f"service update failed: {self._cause or 'update rolled back'}")
             if self.since is None:
                 self._message = message
             self._rollback = True

@@ -46,9 +46,11 @@ def _warn(warnings: Sequence[str] | None) -> None:
         warn(warning)
 
 
-def _wait(client: Client, options: Options, reference: str, quiet: bool = False) -> None:
+def _wait(
+    client: Client, options: Options, reference: str, quiet: bool = False, *, rollback: bool = False
+) -> None:
     if not options["detach"]:
-        converging.wait(client, reference, quiet)
+        converging.wait(client, reference, quiet, rollback=rollback)
 
 
 def _headers(options: Options, image: str) -> dict[str, str]:
@@ -116,7 +118,7 @@ def update(client: Client, options: Options, reference: str) -> None:
     _send(client, service, headers, **query)
     _warn([warning] if warning else ())
     echo(reference)
-    _wait(client, options, reference, options["quiet"])
+    _wait(client, options, reference, options["quiet"], rollback=options["rollback"])
 
 
 def _change_references(client: Client, options: Options, container: Service) -> None:
@@ -159,7 +161,7 @@ def rollback(client: Client, options: Options, reference: str) -> None:
     """Revert changes to a service's configuration."""
     _send(client, fetch_service(client, reference), {}, rollback="previous")
     echo(reference)
-    _wait(client, options, reference, options["quiet"])
+    _wait(client, options, reference, options["quiet"], rollback=True)
 
 
 @click.command(cls=Command)
