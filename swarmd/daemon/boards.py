@@ -16,7 +16,7 @@ from prometheus_client.registry import Collector
 from swarmd import api
 from swarmd.base.metrics import exposition
 from swarmd.cluster.model.states import is_wanted
-from swarmd.cluster.model.statuses import service_status
+from swarmd.cluster.model.statuses import live_node_ids, service_status
 from swarmd.cluster.store import Store, View
 from swarmd.cluster.store.kinds import number
 from swarmd.gossip.memberlist import State
@@ -94,9 +94,10 @@ def replicas(view: View) -> GaugeMetricFamily:
     family = GaugeMetricFamily(
         "swarmd_service_replicas", "Tasks of a service", labels=["service", "count"]
     )
+    live = live_node_ids(view.all(api.Node))
     for service in view.all(api.Service):
         name = service.spec.annotations.name
-        status = service_status(service.id, service, view.by(api.Task, "service", service.id))
+        status = service_status(service.id, service, view.by(api.Task, "service", service.id), live)
         family.add_metric([name, "desired"], status.desired_tasks)
         family.add_metric([name, "running"], status.running_tasks)
     return family

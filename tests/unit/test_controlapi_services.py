@@ -52,16 +52,16 @@ async def test_rollback_swaps_both_ways() -> None:
     message = update_of(room, made.id)
     message.spec.replicated.replicas = 7
     second = await update(room, message)
-    versions = second.spec_version, second.previous_spec_version
+    service = second
     for expected in (1, 7, 1):
         message = update_of(room, made.id)
         message.rollback = api.UpdateServiceRequest.Rollback.PREVIOUS
         message.spec.replicated.replicas = 99  # valid, but not used in another way
-        service = await update(room, message)
+        before, service = service, await update(room, message)
         assert service.spec.replicated.replicas == expected
         assert service.previous_spec.replicated.replicas == 8 - expected
-        here, there = (versions[1], versions[0]) if expected == 1 else versions
-        assert (service.spec_version, service.previous_spec_version) == (here, there)
+        assert service.spec_version == before.previous_spec_version
+        assert service.previous_spec_version == before.meta.version
         status = service.update_status
         assert status.state == api.UpdateStatus.UpdateState.ROLLBACK_STARTED
         assert status.message == "manually requested rollback"

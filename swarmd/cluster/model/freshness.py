@@ -5,6 +5,9 @@ See docs/reference/behaviour.md#out-of-date-tasks.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import Any
+
 from swarmd import api
 from swarmd.cluster.model import constraints
 
@@ -38,6 +41,21 @@ def keep_placement(spec: api.ServiceSpec, former: api.ServiceSpec) -> None:
     """
     if former.task.HasField("placement"):
         spec.task.placement.SetInParent()
+
+
+def missing_dependencies(spec: api.ServiceSpec, get: Callable[[Any, str], object]) -> str:
+    """Name the secrets, configs and networks of a former spec that were removed; "" if none was.
+
+    `get` looks up an object by its type and id, like `View.get`.
+    """
+    container = spec.task.container
+    needed = [
+        *((api.Secret, each.secret_id, each.secret_name) for each in container.secrets),
+        *((api.Config, each.config_id, each.config_name) for each in container.configs),
+        *((api.Network, each.target, each.target) for each in spec.task.networks or spec.networks),
+    ]
+    names = {f"{kind.__name__.lower()} {name}": 0 for kind, id, name in needed if not get(kind, id)}
+    return f"the previous spec uses what was removed: {', '.join(names)}" if names else ""
 
 
 def _only_placement_differs(wanted: api.TaskSpec, spec: api.TaskSpec) -> bool:

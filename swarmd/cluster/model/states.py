@@ -8,6 +8,10 @@ from __future__ import annotations
 from swarmd import api
 from swarmd.cluster.model.nodes import lacks_engine
 
+# The status message of a waiting task that gets its node once the task that it replaces has
+# stopped. The scheduler writes it, and the orchestrator then stops that task.
+WAITS_FOR_PREDECESSOR = "waiting for the task that it replaces to stop"
+
 
 def has_ended(task: api.Task) -> bool:
     """True when the task has reached a final state: everything after RUNNING.

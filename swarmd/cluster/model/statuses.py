@@ -6,19 +6,25 @@ See docs/reference/behaviour.md#running-and-desired-tasks.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 
 from swarmd import api
 
 ServiceStatus = api.ListServiceStatusesResponse.ServiceStatus
 
 
+def live_node_ids(nodes: Iterable[api.Node]) -> set[str]:
+    """Return the ids of those nodes that are not down."""
+    return {node.id for node in nodes if node.status.state != api.NodeStatus.State.DOWN}
+
+
 def service_status(
-    id: str, service: api.Service | None, tasks: Iterable[api.Task]
+    id: str, service: api.Service | None, tasks: Iterable[api.Task], live_nodes: Set[str]
 ) -> ServiceStatus:
     """Count the tasks of a service.
 
     `service` is None if it was deleted. It then wants no tasks, but may still have some.
+    Only tasks on `live_nodes` count as running: the last report of any other node is out of date.
     """
     status = ServiceStatus(service_id=id)
     spec = service.spec if service is not None else api.ServiceSpec()
@@ -29,10 +35,13 @@ def service_status(
     state = api.TaskState
     if job and service is not None:
         tasks = [task for task in tasks if _same_iteration(service, task)]
-    counts = Counter((task.status.state, task.desired_state) for task in tasks)
-    for (present, desired), count in counts.items():
+    counts = Counter(
+        (task.status.state, task.desired_state, not task.node_id or task.node_id in live_nodes)
+        for task in tasks
+    )
+    for (present, desired, live), count in counts.items():
         status.completed_tasks += count * (job and present == state.COMPLETE)
-        status.running_tasks += count * (present == state.RUNNING)
+        status.running_tasks += count * (live and present == state.RUNNING)
         if count_desired:
             unfinished = present != state.COMPLETE
             wanted = desired == state.RUNNING or (unfinished and desired == state.COMPLETE)

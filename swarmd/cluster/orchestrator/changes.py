@@ -6,11 +6,11 @@ still made. Only a task and its replacement are changed together.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import cached_property
 
 from swarmd import api
-from swarmd.cluster.orchestrator.tasks import is_lost, task_template
+from swarmd.cluster.orchestrator.tasks import is_global, is_lost, task_template
 from swarmd.cluster.planning import (
     Change,
     Create,
@@ -20,7 +20,7 @@ from swarmd.cluster.planning import (
     Update,
     changes_per_plan_max,
 )
-from swarmd.cluster.store import View, edit
+from swarmd.cluster.store import View, edit, slot_key
 
 SHUTDOWN = api.TaskState.SHUTDOWN
 
@@ -84,6 +84,13 @@ class ServiceChanges:
         A task of an older version may still be up to date, if the contents are equal.
         """
         return task.HasField("spec_version") and task.spec_version.index == self._version
+
+    def tasks_there(self, task: api.Task) -> Sequence[api.Task]:
+        """Return all tasks in the same slot as `task`; for a global service, those on its node."""
+        if is_global(self.service):
+            on_node = self.view.by(api.Task, "node", task.node_id)
+            return [other for other in on_node if other.service_id == task.service_id]
+        return self.view.by(api.Task, "slot", slot_key(task.service_id, task.slot))
 
     def wake(self, at: float) -> None:
         """Plan the service again at `at` (seconds since the epoch) or earlier."""

@@ -62,14 +62,14 @@ def _replace_at_once(
     if not rollout.is_past(changes.service, run):
         return
     for node_id, tasks in list(places.items()):
-        if rollout.is_planned(run, node_id) or not rollout.is_dirty(changes, tasks):
+        if rollout.is_planned(run, node_id) or any(rollout.is_clean(changes, t) for t in tasks):
             continue
-        tried = any(map(changes.is_of_present_spec, held[node_id]))
-        if tried and rollout.Config.of(changes.service).start_first:
+        start_first = rollout.Config.of(changes.service).start_first
+        if start_first and any(map(changes.is_of_present_spec, held[node_id])):
             continue  # the update was here, and kept the old task because the new one failed
         if not changes.has_room():
             return
-        changes.create(node_id=node_id, instead_of=tasks)
+        rollout.replace_tasks(changes, node_id, tasks, start_first=start_first)
         del places[node_id]
 
 

@@ -29,7 +29,8 @@ def reconcile_replicated(changes: ServiceChanges, tasks: Sequence[api.Task]) -> 
     # A stock manager may have stored any number.
     total = min(job.total_completions, limits.tasks_per_service_max)
     present, former = _iterations(changes.service, tasks)
-    changes.desire((task for task in former if not has_ended(task)), _State.REMOVE)
+    needless = (task for task in former if not has_ended(task) or task.slot >= total)
+    changes.desire(needless, _State.REMOVE)
     complete = sum(task.status.state == _State.COMPLETE for task in present)
     at_work = sum(is_wanted(task) and task.status.state != _State.COMPLETE for task in present)
     at_work += _given_up_lately(present)

@@ -9,14 +9,13 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.cluster.model import constraints
 from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted, takes_tasks
-from swarmd.cluster.orchestrator import global_, jobs, replicated, rollout
+from swarmd.cluster.orchestrator import attempts, global_, jobs, replicated, rollout
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import release_at, should_restart
 from swarmd.cluster.orchestrator.rollout import Run
-from swarmd.cluster.orchestrator.tasks import is_global, is_job, is_lost, running_state
+from swarmd.cluster.orchestrator.tasks import created_at, is_global, is_job, is_lost, running_state
 from swarmd.cluster.planning import Key, Moment, Plan, Planner
 from swarmd.cluster.store import Action, Event, View
-from swarmd.cluster.store.kinds import slot_key
 
 _State = api.TaskState
 _DOWN = api.NodeStatus.State.DOWN
@@ -102,6 +101,8 @@ def _reconcile(
     changes: ServiceChanges, tasks: Sequence[api.Task], run: Run | None, *, purge: bool
 ) -> Run | None:
     mode = changes.service.spec.WhichOneof("mode")
+    if is_job(changes.service):
+        rollout.complete_if_under_way(changes)  # a rollback only starts the next run
     if mode == "replicated_job":
         jobs.reconcile_replicated(changes, tasks)
     elif mode == "global_job":
@@ -155,14 +156,6 @@ def _is_complete(task: api.Task) -> bool:
     return task.status.state == _State.COMPLETE
 
 
-def _tasks_there(changes: ServiceChanges, task: api.Task) -> Sequence[api.Task]:
-    """Return all tasks in the same slot as `task`; for a global service, those on its node."""
-    if is_global(changes.service):
-        on_node = changes.view.by(api.Task, "node", task.node_id)
-        return [other for other in on_node if other.service_id == task.service_id]
-    return changes.view.by(api.Task, "slot", slot_key(task.service_id, task.slot))
-
-
 def _release(changes: ServiceChanges, task: api.Task) -> None:
     """Start the waiting replacement `task` if its restart delay is over.
 
@@ -170,7 +163,9 @@ def _release(changes: ServiceChanges, task: api.Task) -> None:
     """
     if _is_global_on_removed_node(changes, task):
         return
-    there = _tasks_there(changes, task)
+    there = changes.tasks_there(task)
+    if rollout.may_need_stop_first(task, there):
+        return
     at = release_at(changes.service, task, there, changes.view, changes.now)
     if at <= changes.now:
         changes.desire([task], running_state(changes.service))
@@ -183,12 +178,38 @@ def _restart(changes: ServiceChanges, task: api.Task) -> None:
     refused = is_global(changes.service) and not (
         _is_global_on_removed_node(changes, task) or _node_takes_another(changes, task.node_id)
     )
-    if refused or not should_restart(changes.service, task, _tasks_there(changes, task)):
+    there = changes.tasks_there(task)
+    needless = refused or _is_superseded(changes, task, there)
+    if needless or not should_restart(changes.service, task, there):
         changes.desire([task], _State.SHUTDOWN)
-    elif is_global(changes.service):
-        changes.create(node_id=task.node_id, desired=_State.READY, instead_of=[task])
     else:
-        changes.create(slot=task.slot, desired=_State.READY, instead_of=[task])
+        node_id = task.node_id if is_global(changes.service) else ""
+        new = changes.create(
+            slot=task.slot, node_id=node_id, desired=_State.READY, instead_of=[task]
+        )
+        if task.spec.restart.max_attempts and attempts.is_same_series(task, new):
+            new.annotations.indices.append(attempts.record(task, there, changes.now))
+
+
+def _is_superseded(changes: ServiceChanges, task: api.Task, there: Sequence[api.Task]) -> bool:
+    """True if an ended task needs no replacement, because another one takes care of its place.
+
+    That is a job's next run, or the other task of a start-first update: the newer one, or the older
+    one if the update is paused or has returned to its spec.
+    """
+    service = changes.service
+    if is_job(service):
+        return task.job_iteration.index != service.job_status.job_iteration.index
+    paused = service.update_status.state in rollout.PAUSED
+    for other in there:
+        if other.id == task.id or not is_wanted(other):
+            continue
+        if (created_at(other), other.id) > (created_at(task), task.id):
+            return True
+        alive = not has_ended(other) and not changes.lost[other.node_id]
+        if alive and (paused or rollout.is_clean(changes, other)):
+            return True
+    return False
 
 
 def _is_global_on_removed_node(changes: ServiceChanges, task: api.Task) -> bool:
@@ -221,12 +242,17 @@ def _matters(event: Event, task: api.Task, view: View) -> bool:
         return task.desired_state < _State.RUNNING
     if old.desired_state != task.desired_state:
         return True
-    if old.status.state == task.status.state or task.status.state < _State.RUNNING:
-        return False
     if has_ended(task):
-        return True
+        return old.status.state != task.status.state
+    if old.status.state == task.status.state:
+        # An update acts on the scheduler's verdict.
+        told = (old.status.err, old.status.message) != (task.status.err, task.status.message)
+        if not told or task.status.state != _State.PENDING:
+            return False
+    elif task.status.state < _State.RUNNING:
+        return task.desired_state < _State.RUNNING and task.status.state == _State.ASSIGNED
     service = view.get(api.Service, task.service_id)
-    return service is not None and service.update_status.state in rollout.UNDER_WAY
+    return service is not None and service.HasField("update_status")
 
 
 def _concerned_by_node(event: Event, node: api.Node, view: View) -> Iterable[Key]:

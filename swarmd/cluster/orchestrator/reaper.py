@@ -8,6 +8,7 @@ from operator import attrgetter
 
 from swarmd import api
 from swarmd.cluster.model.states import has_ended
+from swarmd.cluster.orchestrator import attempts
 from swarmd.cluster.orchestrator.tasks import created_at, is_global, is_job
 from swarmd.cluster.planning import Delete, Key, Moment, Plan, Planner, changes_per_plan_max
 from swarmd.cluster.store import Action, Event, View
@@ -37,9 +38,14 @@ class TaskReaper(Planner):
         """Return the service id of a task that is new, or that ended and is to be removed.
 
         For any other change, return the key of tasks without a service. It is cheap to plan, and
-        starts the pause that all keys share.
+        starts the pause that all keys share. A new history limit concerns all services, and a
+        removed node those that had tasks on it.
         """
-        task = event.object
+        task, old = event.object, event.old
+        if isinstance(task, api.Cluster) and isinstance(old, api.Cluster):
+            return self.all_keys(view) if task.spec.orchestration != old.spec.orchestration else []
+        if isinstance(task, api.Node) and event.action is Action.DELETE:
+            return sorted({left.service_id for left in view.by(api.Task, "node", task.id)})
         if not isinstance(task, api.Task) or event.action is Action.DELETE:
             return []
         return [task.service_id if event.action is Action.CREATE or _may_go(task) else NO_SERVICE]
@@ -52,10 +58,10 @@ class TaskReaper(Planner):
         tasks = view.by(api.Task, "service", key)
         service = view.get(api.Service, key) if key else None
         found = [task for task in tasks if _may_go(task)]
-        if service is not None and not is_job(service):
-            limit = _history_max(service, view.cluster())
-            if limit >= 0:
-                found += _surplus(service, tasks, limit)
+        if service is not None and (limit := _history_max(service, view.cluster())) >= 0:
+            found += _surplus(service, tasks, limit)
+        if service is not None and is_job(service) and is_global(service):
+            found += (t for t in tasks if has_ended(t) and view.get(api.Node, t.node_id) is None)
         gone = {task.id: task for task in found}
         portion = list(gone.values())[:changes_per_plan_max]
         return Plan(
@@ -79,13 +85,13 @@ def _may_go(task: api.Task) -> bool:
 def _history_max(service: api.Service, cluster: api.Cluster | None) -> int:
     """Maximum tasks kept per slot, including the current one; negative means no limit.
 
-    Restarts are counted from the kept tasks. So if the spec limits the restart attempts, as many
-    tasks are kept, whatever the cluster's setting is.
+    As in stock swarms, a service that may be restarted N times keeps at most N + 1.
     """
-    attempts = service.spec.task.restart.max_attempts
-    if attempts:
-        return attempts + 1
-    return cluster.spec.orchestration.task_history_retention_limit if cluster else -1
+    limit = cluster.spec.orchestration.task_history_retention_limit if cluster else -1
+    restarts = service.spec.task.restart.max_attempts
+    if not restarts or is_job(service) or 0 <= limit <= restarts:
+        return limit
+    return restarts + 1
 
 
 def _surplus(service: api.Service, tasks: Iterable[api.Task], limit: int) -> list[api.Task]:
@@ -105,7 +111,11 @@ def _surplus(service: api.Service, tasks: Iterable[api.Task], limit: int) -> lis
 
 
 def _oldest_ended(held: Sequence[api.Task], count: int) -> list[api.Task]:
-    by_age = sorted(held, key=created_at)[:-1]
+    *by_age, newest = sorted(held, key=created_at)
+    if newest.spec.restart.max_attempts:
+        # A stock manager's restarts can only be counted from its tasks.
+        needed = {task.id for task in attempts.evidence(newest, held)}
+        by_age = [task for task in by_age if task.id not in needed]
     return [task for task in by_age if has_ended(task) or _never_ran(task)][:count]
 
 

@@ -8,10 +8,12 @@ from typing import TypeAlias
 
 from swarmd import api
 from swarmd.base import limits
+from swarmd.cluster.model.states import has_ended
 from swarmd.cluster.orchestrator import rollout
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import filling
 from swarmd.cluster.orchestrator.rollout import Run
+from swarmd.cluster.orchestrator.tasks import created_at
 
 # While so many tasks of a service have no node, no more are created: if there is no room for these,
 # there is none for others, and each costs memory on every manager.
@@ -41,12 +43,16 @@ def reconcile(
                 return run
             changes.create(slot=slot)
             dead.pop(slot, None)
+        history = (task for held in dead.values() for task in held)
         if purge:
-            changes.delete(task for held in dead.values() for task in held)
+            changes.delete(history)
+        else:
+            changes.desire(history, _State.REMOVE)
         kept = live
     else:
         kept = _keep(live, wanted)
-        surplus = [task for slot, held in live.items() if slot not in kept for task in held]
+        # Newest first: once that one is to be removed, its slot is free, whatever older tasks say.
+        surplus = sorted((t for t in tasks if t.slot not in kept), key=created_at, reverse=True)
         changes.desire(surplus, _State.REMOVE)
         if not changes.has_room():
             return run
@@ -104,19 +110,22 @@ def _free_numbers(live: Mapping[int, object], count: int) -> Iterable[int]:
 def _keep(live: Slots, wanted: int) -> Slots:
     """Choose `wanted` of the live slots to keep, after the service was scaled down.
 
-    Each slot is ranked among those on the same node, running ones first, and the lowest ranks stay.
-    So running tasks are preferred, and the nodes keep about equal numbers.
+    Slots that run are kept first, then those that are starting, waiting for a node, or given up.
+    Among equals, the nodes keep about equal numbers.
     """
-    slots = sorted(live.items(), key=lambda item: (not _runs(item[1]), item[0]))
+    best = {slot: min(held, key=_distance) for slot, held in live.items()}
     on_node: Counter[str] = Counter()
     ranked = []
-    for slot, held in slots:
-        node_id = held[0].node_id if len(held) == 1 else ""
-        on_node[node_id] += 1
-        ranked.append((on_node[node_id] if node_id else float("inf"), slot, held))
-    ranked.sort(key=lambda item: item[0])
-    return {slot: held for _, slot, held in sorted(ranked[:wanted], key=lambda item: item[1])}
+    for distance, slot in sorted((_distance(task), slot) for slot, task in best.items()):
+        on_node[best[slot].node_id] += 1
+        ranked.append((distance, on_node[best[slot].node_id], slot))
+    return {slot: live[slot] for slot in sorted(slot for *_, slot in sorted(ranked)[:wanted])}
 
 
-def _runs(held: Sequence[api.Task]) -> bool:
-    return any(task.status.state == _State.RUNNING for task in held)
+def _distance(task: api.Task) -> int:
+    """Return how far a task is from running, from 0 to 3."""
+    if task.status.state == _State.RUNNING:
+        return 0
+    if has_ended(task):
+        return 3
+    return 1 if task.node_id else 2

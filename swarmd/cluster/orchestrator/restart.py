@@ -15,20 +15,16 @@ from collections.abc import Sequence
 from swarmd import api
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.model.states import has_ended, is_wanted
-from swarmd.cluster.orchestrator.tasks import (
-    created_at,
-    is_global,
-    is_job,
-    is_on_lost_node,
-    reported_at,
-)
+from swarmd.cluster.orchestrator import attempts
+from swarmd.cluster.orchestrator.tasks import created_at, is_job, is_on_lost_node
 from swarmd.cluster.store import View
 
 # Restart delay, in seconds, of services without a restart policy.
 DELAY_SECONDS = 5.0
-# Maximum seconds, from its creation, that a replacement waits for the old task to stop. Then it
-# starts anyway.
-STOP_SECONDS_MAX = 60.0
+# A replacement waits for the old task to stop: for its grace period and this margin, but at least
+# as long as under a stock manager. Then it starts anyway.
+STOP_MARGIN_SECONDS = 50.0
+STOP_WAIT_MIN_SECONDS = 60.0
 # Seconds that a replacement's creation time may be in the future. Beyond that, it was written by a
 # former leader whose clock was ahead. The replacement then starts immediately, because the time it
 # has waited is unknown.
@@ -52,9 +48,7 @@ def should_restart(service: api.Service, task: api.Task, tasks_there: Sequence[a
         return False
     if completed and (condition == _Condition.ON_FAILURE or is_job(service)):
         return False
-    if not policy.max_attempts or (is_job(service) and is_global(service)):
-        return True  # as stock managers, which do not count the attempts of global jobs
-    return _attempts(policy, task, tasks_there) < policy.max_attempts
+    return not policy.max_attempts or attempts.count(task, tasks_there) < policy.max_attempts
 
 
 def filling(service: api.Service, tasks_there: Sequence[api.Task]) -> Sequence[api.Task]:
@@ -73,21 +67,6 @@ def filling(service: api.Service, tasks_there: Sequence[api.Task]) -> Sequence[a
     return [] if told_to_go or should_restart(service, newest, tasks_there) else [newest]
 
 
-def _attempts(policy: api.RestartPolicy, task: api.Task, tasks_there: Sequence[api.Task]) -> int:
-    """Return how often a slot or node was restarted with the spec of `task`.
-
-    If the policy has a window, only restarts within it count.
-    """
-    version = task.spec_version.index
-    starts = sorted(created_at(one) for one in tasks_there if one.spec_version.index == version)
-    restarts = starts[1:]
-    window = seconds(policy.window)
-    if not window:
-        return len(restarts)
-    failed_at = reported_at(task)
-    return sum(failed_at - window < start < failed_at for start in restarts)
-
-
 def release_at(
     service: api.Service, task: api.Task, tasks_there: Sequence[api.Task], view: View, now: float
 ) -> float:
@@ -97,8 +76,9 @@ def release_at(
     """
     others = [other for other in tasks_there if other.id != task.id]
     delay = _delay(service, task, others, view)
-    if any(_still_stopping(other, view) for other in others):
-        delay = max(STOP_SECONDS_MAX, delay)
+    if stopping := [other for other in others if _still_stopping(other, view)]:
+        grace = max(seconds(other.spec.container.stop_grace_period) for other in stopping)
+        delay = max(STOP_WAIT_MIN_SECONDS, grace + STOP_MARGIN_SECONDS, delay)
     elif created_at(task) > now + AHEAD_SECONDS:
         return now
     return created_at(task) + delay

@@ -17,19 +17,24 @@ from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.timestamps import seconds, timestamp
-from swarmd.cluster.model.freshness import is_up_to_date, keep_placement
-from swarmd.cluster.model.states import has_ended, is_wanted
+from swarmd.cluster.model.freshness import is_up_to_date, keep_placement, missing_dependencies
+from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, has_ended, is_wanted
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.tasks import created_at, is_global, reported_at
+from swarmd.cluster.scheduler.successors import fits_instead_of, needs_room, uses_node
 from swarmd.cluster.store import View
 
 SlotOrNode: TypeAlias = int | str  # a slot, or a node id
 TasksByPlace: TypeAlias = dict[Any, Sequence[api.Task]]
 
 MONITOR_SECONDS = 5.0
-# Seconds between checks of the new tasks when the service's status does not say that an update
-# runs.
-QUIET_UPDATE_SECONDS = 1.0
+# With start-first, a new task without a health check must run for the monitoring period before the
+# old one is stopped, but within these limits: all that time, both run.
+PROBATION_MIN_SECONDS = 2.0
+PROBATION_MAX_SECONDS = 5.0
+# When an update has waited so long for a task, its status says so, behind `WAITING`.
+SLOW_TASK_SECONDS = 10.0
+WAITING = "; waiting for task "
 # Seconds between checks whether a new leader has heard from the nodes of the new tasks.
 UNHEARD_SECONDS = 1.0
 DEFAULT_CONFIG = api.UpdateConfig(parallelism=1)
@@ -56,11 +61,13 @@ class Work(Struct, frozen=True):
 class Run(Struct, frozen=True):
     """The progress of one update of a service.
 
-    `total` is the number of slots or nodes whose tasks were out of date at its start.
+    `total` is the number of slots or nodes whose tasks were out of date at its start, and
+    `capacity` the number of those that had a running task, out of date or not.
     """
 
     spec: api.ServiceSpec
     total: int
+    capacity: int
     queue: tuple[SlotOrNode, ...]
     work: Mapping[SlotOrNode, Work] = field(default_factory=lambda: MappingProxyType({}))
     made: Mapping[str, float | None] = field(default_factory=lambda: MappingProxyType({}))
@@ -105,13 +112,19 @@ def advance(changes: ServiceChanges, run: Run | None, places: TasksByPlace) -> R
     node.
     """
     service = changes.service
+    config = Config.of(service)
+    places = {
+        place: tasks if len(tasks) == 1 else _end_overlap(changes, tasks, config)
+        for place, tasks in places.items()
+    }
     if service.update_status.state in PAUSED:
         return None
     if run is None or run.spec != service.spec:
         run = _begin(changes, places)
         if run is None:
             return None
-    config = Config.of(service)
+    if not service.HasField("update_status"):  # an equal spec was sent, which clears the status
+        _report(changes, _Update.UPDATING, "update in progress")
     made = _Made(run, changes.view)
     run = _take_note(run, config, made, changes.now)
     if run.failed and _as_float32(len(run.failed) / run.total) > config.ratio:
@@ -122,10 +135,74 @@ def advance(changes: ServiceChanges, run: Run | None, places: TasksByPlace) -> R
         changes.wake(changes.now + UNHEARD_SECONDS)
         return run
     run = _take_up(changes, run, config, places)
-    if run.work and service.update_status.state not in UNDER_WAY:
-        # Without that status, a task that reaches RUNNING does not cause a new plan.
-        changes.wake(changes.now + QUIET_UPDATE_SECONDS)
+    if service.update_status.state in UNDER_WAY:
+        _report_wait(changes, run)
     return _finish(changes, run, config)
+
+
+def _end_overlap(
+    changes: ServiceChanges, tasks: Sequence[api.Task], config: Config
+) -> Sequence[api.Task]:
+    """Stop those of a place's several tasks that are no longer needed, and return the others.
+
+    The oldest running task with the wanted spec stays: at once if it was there first, as after a
+    rollback, or else when it has proved itself. A new task that cannot be placed beside the old one
+    gets its room, which makes this place stop-first.
+    """
+    clean = sorted((task for task in tasks if is_clean(changes, task)), key=created_at)
+    if not clean or changes.room < len(tasks):
+        return tasks
+    kept = next((task for task in clean if _runs(task)), clean[-1])
+    if _runs(kept):
+        older = (task for task in tasks if created_at(task) < created_at(kept))
+        if any(map(_runs, older)) and not _has_proved_itself(changes, kept, config):
+            return tasks
+    elif not (_is_unplaced(kept) and kept.status.message == WAITS_FOR_PREDECESSOR):
+        return tasks
+    elif changes.service.update_status.state in PAUSED:
+        changes.desire([kept], _State.SHUTDOWN)  # the new spec has failed elsewhere
+        return [task for task in tasks if task is not kept]
+    _stop_others(changes, tasks, kept.id)
+    return [kept]
+
+
+def _has_proved_itself(changes: ServiceChanges, task: api.Task, config: Config) -> bool:
+    """True if a running task is healthy or has lived some seconds. If not, plan again later.
+
+    A task with a health check only runs once it is healthy. A manager cannot know of a health check
+    that is in the image.
+    """
+    node = changes.view.get(api.Node, task.node_id)
+    if node is None or node.status.state != api.NodeStatus.State.READY:
+        changes.wake(changes.now + UNHEARD_SECONDS)  # it may have failed meanwhile
+        return False
+    if task.spec.container.healthcheck.test[:1] in (["CMD"], ["CMD-SHELL"]):
+        return True
+    since = reported_at(task)
+    until = since + min(max(config.monitor, PROBATION_MIN_SECONDS), PROBATION_MAX_SECONDS)
+    if until <= changes.now or since > changes.now + PROBATION_MAX_SECONDS:  # a clock was set back
+        return True
+    changes.wake(until)
+    return False
+
+
+def may_need_stop_first(task: api.Task, tasks_there: Sequence[api.Task]) -> bool:
+    """True for a task that is to run beside another one, but has no node for that yet.
+
+    It is not started until it has: it may have to wait for the end of the other one after all.
+    """
+    if task.status.state >= _State.ASSIGNED or not needs_room(task):
+        return False
+    return any(uses_node(other) and is_wanted(other) for other in tasks_there)
+
+
+def _runs(task: api.Task) -> bool:
+    return task.status.state == _State.RUNNING and is_wanted(task)
+
+
+def _is_unplaced(task: api.Task) -> bool:
+    """True if the scheduler has looked at a task and found no node."""
+    return task.status.state == _State.PENDING and bool(task.status.err)
 
 
 def observe(changes: ServiceChanges, run: Run | None) -> Run | None:
@@ -164,18 +241,44 @@ def _begin(changes: ServiceChanges, places: TasksByPlace) -> Run | None:
         for place, tasks in places.items()
         if place in done and (start_first or len(tasks) == 1)
     }
-    dirty = tuple(
-        place for place, tasks in places.items() if place not in work and is_dirty(changes, tasks)
-    )
+    dirty = [
+        place for place, tasks in places.items() if place not in work and _is_dirty(changes, tasks)
+    ]
     if not dirty and not done:
-        if service.update_status.state in UNDER_WAY:
-            _complete(changes)
+        complete_if_under_way(changes)
         return None
     if not service.HasField("update_status"):
         _report(changes, _Update.UPDATING, "update in progress")
         return None  # the run starts after the status is stored
-    total, made = len({*dirty, *done}), dict(done.values())
-    return Run(service.spec, total, dirty, MappingProxyType(work), MappingProxyType(made))
+    # Slots without a node go first, or their old tasks would take the room that others give up.
+    dirty.sort(key=lambda place: not all(map(_is_unplaced, places[place])))
+    return Run(
+        spec=service.spec,
+        total=len({*dirty, *done}),
+        capacity=_capacity(changes, places),
+        queue=tuple(dirty),
+        work=MappingProxyType(work),
+        made=MappingProxyType(dict(done.values())),
+    )
+
+
+def _capacity(changes: ServiceChanges, places: TasksByPlace) -> int:
+    """Return how many places had a running task when the update began.
+
+    After a change of leader that is not known, so all count but those known to have had no node.
+    """
+    if not is_taken_over(changes):
+        return _count_running(places)
+    count = 0
+    for tasks in places.values():
+        old = (t for t in changes.tasks_there(tasks[0]) if not changes.is_of_present_spec(t))
+        last = max(old, key=created_at, default=None)
+        count += last is None or (bool(last.node_id) and last.status.state >= _State.ASSIGNED)
+    return count
+
+
+def _count_running(places: TasksByPlace) -> int:
+    return sum(any(map(_runs, tasks)) for tasks in places.values())
 
 
 def is_taken_over(changes: ServiceChanges) -> bool:
@@ -242,15 +345,21 @@ def is_planned(run: Run | None, place: SlotOrNode) -> bool:
     return run is not None and (place in run.work or place in run.queue)
 
 
-def is_dirty(changes: ServiceChanges, tasks: Sequence[api.Task]) -> bool:
-    """True if the tasks of a slot or node need an update.
+def _is_dirty(changes: ServiceChanges, tasks: Sequence[api.Task]) -> bool:
+    """True if a slot or node has a task that is out of date, or several tasks.
 
-    That is so if one of them is out of date, or if there are several.
+    Once the update has ended, it does not return to places where it has tolerated a failure. There
+    the restart policy decides whether the new spec is tried again.
     """
-    return len(tasks) > 1 or not _is_clean(changes, tasks[0])
+    if len(tasks) == 1 and is_clean(changes, tasks[0]):
+        return False
+    if changes.service.update_status.state not in DONE:
+        return True
+    return not changes.is_of_present_spec(max(changes.tasks_there(tasks[0]), key=created_at))
 
 
-def _is_clean(changes: ServiceChanges, task: api.Task) -> bool:
+def is_clean(changes: ServiceChanges, task: api.Task) -> bool:
+    """True if a task has the spec that its service wants."""
     if changes.is_of_present_spec(task):
         return True
     node = changes.view.get(api.Node, task.node_id) if task.node_id else None
@@ -282,8 +391,11 @@ def _count_failures(run: Run, config: Config, made: _Made) -> Run:
     for id, state in made.states.items():
         if state <= _State.RUNNING or id in failed:
             continue
-        since = run.made[id]
-        if since is not None and reported_at(made.tasks[id]) - since > config.monitor:
+        task, since = made.tasks[id], run.made[id]
+        if state == _State.SHUTDOWN and not is_wanted(task):
+            continue  # it did as it was told
+        awaited = any(item.task == id for item in run.work.values())
+        if since is not None and reported_at(task) - since > config.monitor and not awaited:
             continue
         failed = (*failed, id)
     return replace(run, failed=failed) if failed != run.failed else run
@@ -317,11 +429,11 @@ def _go_on(changes: ServiceChanges, run: Run, config: Config, places: TasksByPla
                 if not is_wanted(task):  # its node was lost: put the place back into the queue
                     again.append(place)
                     del work[place]
+                elif _may_stay_unplaced(changes, run, task, places):
+                    del work[place]
                 continue
-            if config.start_first and (task is None or not has_ended(task)):
-                if not changes.has_room():
-                    continue
-                _stop_others(changes, places.get(place, ()), item.task)
+            if task is not None and _runs(task) and len(places.get(place, ())) > 1:
+                continue  # until `_end_overlap` has stopped the old task
             since = changes.now if task is None else min(changes.now, reported_at(task))
             item = Work(rest_until=since + config.delay)
         assert item.rest_until is not None
@@ -335,6 +447,56 @@ def _go_on(changes: ServiceChanges, run: Run, config: Config, places: TasksByPla
     return replace(run, work=MappingProxyType(work), queue=(*again, *run.queue))
 
 
+def _may_stay_unplaced(
+    changes: ServiceChanges, run: Run, task: api.Task, places: TasksByPlace
+) -> bool:
+    """True if the update may go on although its new `task` has no node.
+
+    That is so if as many tasks run as before the update, so that the service lacked room anyway,
+    and if the new spec is not one that fits nowhere.
+    """
+    if not _is_unplaced(task) or task.status.message == WAITS_FOR_PREDECESSOR:
+        return False
+    if any(_runs(other) for other in changes.tasks_there(task)):
+        return False
+    if _count_running(places) < min(run.capacity, len(places)):
+        return False
+    running = [other for tasks in places.values() for other in tasks if _runs(other)]
+    if any(is_clean(changes, other) for other in running):
+        return True
+    if not running:
+        return bool(run.queue)  # there is nothing to lose
+    one_per_node = {other.node_id: other for other in running}
+    return any(fits_instead_of(changes.view, task, other) for other in one_per_node.values())
+
+
+def _report_wait(changes: ServiceChanges, run: Run) -> None:
+    """Let the update's status say which task it has been waiting for, and why."""
+    status = changes.service.update_status
+    message = status.message.partition(WAITING)[0]
+    tasks = (changes.view.get(api.Task, item.task) for item in run.work.values() if item.task)
+    awaited = [task for task in tasks if task is not None and task.status.state < _State.RUNNING]
+    if awaited:
+        task = min(awaited, key=created_at)
+        if (slow_at := created_at(task) + SLOW_TASK_SECONDS) > changes.now:
+            changes.wake(slow_at)
+        else:
+            message += f"{WAITING}{task.id}: {_hindrance(changes, task)}"
+            changes.wake(changes.now + SLOW_TASK_SECONDS)  # not every step of a task causes a plan
+    if message != status.message:
+        changes.edit_service().update_status.message = message
+
+
+def _hindrance(changes: ServiceChanges, task: api.Task) -> str:
+    if task.desired_state < _State.RUNNING:
+        for other in changes.tasks_there(task):
+            if uses_node(other) and not is_wanted(other) and not changes.lost[other.node_id]:
+                return f"task {other.id} has not stopped yet"
+    if task.status.state == _State.STARTING:
+        return "it is starting, or not healthy yet"
+    return task.status.err or f"its state is {_State.Name(task.status.state).lower()}"
+
+
 def _take_up(changes: ServiceChanges, run: Run, config: Config, places: TasksByPlace) -> Run:
     """Start to update further slots or nodes, up to the configured parallelism."""
     work, made, queue = dict(run.work), dict(run.made), list(run.queue)
@@ -346,15 +508,17 @@ def _take_up(changes: ServiceChanges, run: Run, config: Config, places: TasksByP
         if place not in places:
             continue  # its node was lost
         tasks = places[place]
-        clean = [task for task in tasks if _is_clean(changes, task)]
+        clean = [task for task in tasks if is_clean(changes, task)]
         if clean:
             kept = max(clean, key=lambda task: (task.desired_state, task.status.state))
-            waits = len(tasks) > 1 and kept.status.state < _State.RUNNING
-            if kept.status.state == _State.RUNNING or not config.start_first:
+            if not config.start_first:
                 _stop_others(changes, tasks, kept.id)
-            item = Work(kept.id if waits else "")
+            starting = kept.status.state < _State.RUNNING
+            if starting:
+                made.setdefault(kept.id, None)
+            item = Work(kept.id if starting or len(tasks) > 1 else "")
         else:
-            item = Work(_replace_task(changes, place, tasks, config))
+            item = Work(replace_tasks(changes, place, tasks, start_first=config.start_first))
             made[item.task] = None
         if not item.task:
             item = Work(rest_until=changes.now + config.delay)
@@ -365,15 +529,16 @@ def _take_up(changes: ServiceChanges, run: Run, config: Config, places: TasksByP
     )
 
 
-def _replace_task(
-    changes: ServiceChanges, place: SlotOrNode, tasks: Sequence[api.Task], config: Config
+def replace_tasks(
+    changes: ServiceChanges, place: SlotOrNode, tasks: Sequence[api.Task], *, start_first: bool
 ) -> str:
     """Create a new task for the slot or node `place`, and return its id.
 
-    The old tasks stop now or, with the update order start-first, when the new task runs.
+    The old `tasks` stop now. With `start_first`, the oldest one that runs stays for the time being.
     """
     slot, node_id = (place, "") if isinstance(place, int) else (0, place)
-    old = () if config.start_first else tasks
+    stays = min(filter(_runs, tasks), key=created_at, default=None) if start_first else None
+    old = [task for task in tasks if task is not stays]
     return changes.create(slot=slot, node_id=node_id, desired=_State.READY, instead_of=old).id
 
 
@@ -396,6 +561,12 @@ def _finish(changes: ServiceChanges, run: Run, config: Config) -> Run | None:
         return replace(run, watch_until=until)
     _complete(changes)
     return None
+
+
+def complete_if_under_way(changes: ServiceChanges) -> None:
+    """Mark the service's update or rollback as complete, if it has one."""
+    if changes.service.update_status.state in UNDER_WAY:
+        _complete(changes)
 
 
 def _complete(changes: ServiceChanges) -> None:
@@ -426,8 +597,11 @@ def _act_on_failure(changes: ServiceChanges, config: Config, task_id: str) -> No
         what = "rollback" if config.action == _Action.ROLLBACK else "update"
         _report(changes, _Update.ROLLBACK_PAUSED, f"{what} paused {cause}")
     elif config.action == _Action.ROLLBACK and changes.service.HasField("previous_spec"):
-        _roll_back(changes)
-        _report(changes, _Update.ROLLBACK_STARTED, f"update rolled back {cause}")
+        if missing := missing_dependencies(changes.service.previous_spec, changes.view.get):
+            _report(changes, _Update.PAUSED, f"update paused {cause}; cannot roll back: {missing}")
+        else:
+            _roll_back(changes)
+            _report(changes, _Update.ROLLBACK_STARTED, f"update rolled back {cause}")
     else:
         _report(changes, _Update.PAUSED, f"update paused {cause}")
 
@@ -441,4 +615,5 @@ def _roll_back(changes: ServiceChanges) -> None:
     else:
         service.ClearField("spec_version")
     service.ClearField("previous_spec")
-    service.ClearField("previous_spec_version")
+    # There is no previous spec now. Its version tells the control API when the spec changed.
+    service.previous_spec_version.CopyFrom(service.meta.version)

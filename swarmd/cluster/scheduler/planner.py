@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
 from typing import TypeAlias
 
 from swarmd import api
 from swarmd.base.timestamps import timestamp
-from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted
+from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, fits_same_tasks, has_ended, is_wanted
 from swarmd.cluster.planning import Change, Key, Moment, Plan, Planner, Update, changes_per_plan_max
 from swarmd.cluster.scheduler.filters import (
     Demands,
@@ -22,6 +22,7 @@ from swarmd.cluster.scheduler.filters import (
 )
 from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy, Order, version_of
 from swarmd.cluster.scheduler.spread import Rank, Spread, levels_of
+from swarmd.cluster.scheduler.successors import fits_instead_of, outgoing, predecessor_of, uses_node
 from swarmd.cluster.scheduler.volumes import Volumes, cluster_mounts
 from swarmd.cluster.store import Action, Event, View, edit
 from swarmd.cluster.store.kinds import number
@@ -30,6 +31,7 @@ KEY = "cluster"
 ASSIGNED = "scheduler assigned task to node"
 CONFIRMED = "scheduler confirmed task can run on preassigned node"
 NO_NODE = "no suitable node"
+PENDING = "pending task scheduling"
 # Maximum checks of a node for a group of tasks in one plan; the other groups are left for the next
 # plan, so that the manager can do other work meanwhile. Each check takes about 10 microseconds.
 checks_per_plan_max = 20_000
@@ -136,6 +138,8 @@ def _asks_for_a_look(event: Event, task: api.Task, old: api.Task | None) -> bool
         return bool(task.node_id)
     if state == _State.PENDING:
         return old is None or old.status.state != state or old.desired_state != task.desired_state
+    if task.spec.placement.max_replicas and old is not None and is_wanted(old) != is_wanted(task):
+        return True
     return has_ended(task) and (old is None or not has_ended(old))
 
 
@@ -197,16 +201,23 @@ class _Work:
         refusal = first_refusal(filters_for(task, self._volumes), info)
         if refusal is None:
             self._assign_one(task, info, CONFIRMED)
-        else:
-            self._explain([task], refusal.explain(1))
+            return
+        old = predecessor_of(self._view, task) if task.service_id else None
+        ask = old is not None and is_wanted(old) and fits_instead_of(self._view, task, old)
+        self._explain([task], refusal.explain(1), for_predecessor=ask)
 
     def assign(self, group: Sequence[api.Task]) -> None:
         """Assign nodes to equal tasks, and write the reason into those that get none."""
         service_id = group[0].service_id
-        if service_id and self._view.get(api.Service, service_id) is None:
+        service = self._view.get(api.Service, service_id)
+        if service_id and service is None:
             return  # the tasks will be removed, too
         if not self._has_room():
             return
+        if service is not None and service.HasField("update_status"):
+            group = self._assign_successors(group)
+            if not group:
+                return
         demands = demands_of(group[0])
         state, reason = self._reasons.get(demands, (None, ""))
         if state in (self._occupancy.nodes_state, self._occupancy.state, self._state):
@@ -218,6 +229,21 @@ class _Work:
             group = self._assign_first(group, filters)
             if not group:
                 return
+        fitting, refusals = self._check_nodes(filters)
+        left = self._spread(group, fitting, filters)
+        if left:
+            if len(left) < count:
+                # As in stock swarms, the first text only names nodes that became full in this plan.
+                # The next plan, 50 ms later, names all.
+                refusals = self._filled
+                self.again = True
+            reason = _no_node(filters, refusals)
+            if not fitting and len(left) == count:
+                self._reasons[demands] = (self._valid_for(demands), reason)
+            self._explain(left, reason)
+
+    def _check_nodes(self, filters: Sequence[Filter]) -> tuple[list[NodeInfo], Counter[Filter]]:
+        """Return the nodes that pass all filters, and how many others each filter has refused."""
         refusals: Counter[Filter] = Counter()
         fitting = []
         self.checks += len(self._occupancy.nodes)
@@ -227,18 +253,79 @@ class _Work:
                 fitting.append(info)
             else:
                 refusals[refusal] += 1
-        left = self._spread(group, fitting, filters)
-        if left:
-            if len(left) < count:
-                # As in stock swarms, the first text only names nodes that became full in this plan.
-                # The next plan, 50 ms later, names all.
-                refusals = self._filled
-                self.again = True
-            reasons = explanation((each, refusals[each]) for each in filters if refusals[each])
-            reason = f"{NO_NODE} ({reasons})" if reasons else NO_NODE
-            if not fitting and len(left) == count:
-                self._reasons[demands] = (self._valid_for(demands), reason)
-            self._explain(left, reason)
+        return fitting, refusals
+
+    def _assign_successors(self, group: Sequence[api.Task]) -> Sequence[api.Task]:
+        """Place those tasks of an update whose predecessors still use a node; return the others.
+
+        Nodes are ranked without the outgoing tasks. If the best node has no room as long as a
+        task's predecessor is there, the task waits for that node.
+        """
+        pairs = [(task, old) for task in group if (old := predecessor_of(self._view, task))]
+        if not pairs:
+            return group
+        filters = filters_for(group[0], self._volumes)
+        fitting, refusals = self._check_nodes(filters)
+        tasks = self._view.by(api.Task, "service", group[0].service_id)
+        discount = Counter(task.node_id for task in outgoing(tasks))
+        waiting = {task.id: task for task, _ in pairs}
+        others = [task for task in group if task.id not in waiting]
+        by_node: defaultdict[str, list[tuple[api.Task, api.Task]]] = defaultdict(list)
+        for task, old in sorted(pairs, key=lambda pair: not is_wanted(pair[1])):
+            by_node[old.node_id].append((task, old))
+        nodes = {info.node.id: info for info in fitting}
+        nodes |= {id: self._occupancy.nodes[id] for id in by_node if id in self._occupancy.nodes}
+        # While another task is stopping, it is too early to say that there is no room beside one.
+        settled = not any(self._is_stopping(task) for task in tasks)
+        spread = self._spread_over(list(nodes.values()), group[0], discount, filters)
+        while waiting and self._has_room() and (info := spread.pick()) is not None:
+            own = by_node[info.node.id]
+            while own and own[-1][0].id not in waiting:
+                own.pop()
+            refusal = first_refusal(filters, info)
+            if refusal is None:
+                task = own.pop()[0] if own else next(iter(waiting.values()))
+                self._assign_one(waiting.pop(task.id), info, ASSIGNED)
+            elif own and fits_instead_of(self._view, *own[-1]):
+                task, old = own.pop()
+                ask = settled and is_wanted(old)
+                reason = _no_node(filters, refusals or Counter([refusal]))
+                self._explain([waiting.pop(task.id)], reason, for_predecessor=ask)
+                discount[info.node.id] -= 1
+            else:
+                continue
+            spread.put_back(info, levels_of(group[0].spec.placement))
+        if waiting:
+            self._explain(waiting.values(), _no_node(filters, self._check_nodes(filters)[1]))
+        return others
+
+    def _is_stopping(self, task: api.Task) -> bool:
+        info = self._occupancy.nodes.get(task.node_id)
+        ready = info is not None and info.node.status.state == api.NodeStatus.State.READY
+        return ready and uses_node(task) and not is_wanted(task)
+
+    def _spread_over(
+        self,
+        nodes: Sequence[NodeInfo],
+        task: api.Task,
+        discount: Mapping[str, int],
+        filters: Sequence[Filter] = (),
+    ) -> Spread:
+        """Rank nodes for tasks like `task`. `discount`: by node id, tasks that do not count.
+
+        Among nodes with equally many tasks of the service, those that pass `filters` come first.
+        """
+        version, service_id, now = version_of(task), task.service_id, self._now
+
+        def count(info: NodeInfo) -> int:
+            return info.by_service[service_id] - discount.get(info.node.id, 0)
+
+        def rank(info: NodeInfo) -> Rank:
+            full = first_refusal(filters, info) is not None
+            active = info.active - discount.get(info.node.id, 0)
+            return info.failures(version, now), count(info), full, active, info.joined
+
+        return Spread(nodes, levels_of(task.spec.placement), rank, count)
 
     def _valid_for(self, demands: Demands) -> object:
         """Return the state for which it is true that no node meets these demands."""
@@ -291,14 +378,8 @@ class _Work:
 
         Returns the tasks without a node.
         """
-        version, service_id, now = version_of(group[0]), group[0].service_id, self._now
-
-        def rank(info: NodeInfo) -> Rank:
-            failures = info.failures(version, now)
-            return failures, info.by_service[service_id], info.active, info.joined
-
         levels = levels_of(group[0].spec.placement)
-        spread = Spread(fitting, levels, rank, lambda info: info.by_service[service_id])
+        spread = self._spread_over(fitting, group[0], {})
         # A task that takes a volume can make other nodes unfit, too.
         check_again = bool(cluster_mounts(group[0]))
         for at, task in enumerate(group):
@@ -328,18 +409,22 @@ class _Work:
             self._order.move(info, before)
         self._assigned.append((info, draft))
 
-    def _explain(self, tasks: Iterable[api.Task], reason: str) -> None:
+    def _explain(
+        self, tasks: Iterable[api.Task], reason: str, *, for_predecessor: bool = False
+    ) -> None:
         """Write the reason why tasks wait, unless it is already written.
 
+        `for_predecessor` asks the orchestrator to stop the tasks that they replace.
         A task that was told to stop does not wait any longer: it ends without a node.
         """
+        message = WAITS_FOR_PREDECESSOR if for_predecessor else PENDING
         for task in tasks:
             if not self._has_room():
                 return
             if not is_wanted(task):
                 self._write(edit(task), _State.SHUTDOWN, task.status.message, "")
-            elif task.status.err != reason:
-                self._write(edit(task), task.status.state, task.status.message, reason)
+            elif (task.status.err, task.status.message) != (reason, message):
+                self._write(edit(task), task.status.state, message, reason)
 
     def _write(
         self,
@@ -359,6 +444,11 @@ class _Work:
 
     def _has_room(self) -> bool:
         return len(self.changes) < changes_per_plan_max
+
+
+def _no_node(filters: Sequence[Filter], refusals: Counter[Filter]) -> str:
+    reasons = explanation((each, refusals[each]) for each in filters if refusals[each])
+    return f"{NO_NODE} ({reasons})" if reasons else NO_NODE
 
 
 def _is_as_before(node: api.Node, volumes: dict[str, api.Volume | None], view: View) -> bool:

@@ -15,7 +15,7 @@ from typing import TypeAlias
 from swarmd import api
 from swarmd.cluster.scheduler.nodes import Joined, NodeInfo
 
-Rank: TypeAlias = tuple[int, int, int, Joined]
+Rank: TypeAlias = tuple[int, int, bool, int, Joined]
 Ranker: TypeAlias = Callable[[NodeInfo], Rank]
 
 _PREFIXES = ("node.labels.", "engine.labels.")

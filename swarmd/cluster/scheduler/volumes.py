@@ -52,7 +52,9 @@ class _Use(Struct, frozen=True):
 class Volumes:
     """The cluster volumes of one view and their use. Reads nothing until a mount asks for one."""
 
-    def __init__(self, view: View) -> None:
+    def __init__(self, view: View, without: str = "") -> None:
+        """The task with the id `without` does not count as a user."""
+        self._without = without
         self._view = view
 
     def choose(self, mounts: Sequence[api.Mount], node: api.Node) -> Choice:
@@ -102,7 +104,7 @@ class Volumes:
         for id in sorted({status.node_id for each in volumes for status in each.publish_status}):
             if self._view.get(api.Node, id) is not None:
                 for task in self._view.by(api.Task, "node", id):
-                    if task.volumes and not has_ended(task):
+                    if task.volumes and not has_ended(task) and task.id != self._without:
                         _count(uses, task)
         return uses
 

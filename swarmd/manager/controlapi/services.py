@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from swarmd import api
-from swarmd.base.errors import AlreadyExists, FailedPrecondition
+from swarmd.base.errors import AlreadyExists, Conflict, FailedPrecondition
 from swarmd.base.timestamps import timestamp
-from swarmd.cluster.model.freshness import keep_placement
-from swarmd.cluster.model.statuses import service_status
+from swarmd.cluster.model.freshness import keep_placement, missing_dependencies
+from swarmd.cluster.model.statuses import live_node_ids, service_status
 from swarmd.cluster.store import Transaction, View, edit
 from swarmd.manager.controlapi import validate_service as validate
 from swarmd.manager.controlapi.defaults import with_defaults
@@ -38,6 +38,7 @@ class ServiceCalls(ObjectCalls):
             validate.check_ports(tx, spec)
             validate.check_ingress_present(tx, spec)
             validate.check_payloads_exist(tx, spec)
+            wanted.previous_spec_version.index = tx.version or 0  # see `_has_seen_spec`
 
         name = spec.annotations.name
         taken = AlreadyExists(f"{NAME_CONFLICT}: service {name} already exists")
@@ -73,9 +74,12 @@ class ServiceCalls(ObjectCalls):
         A service that does not exist is listed, too.
         """
         view = self.needs.store.view()
+        live = live_node_ids(view.all(api.Node))
         return api.ListServiceStatusesResponse(
             statuses=[
-                service_status(id, view.get(api.Service, id), view.by(api.Task, "service", id))
+                service_status(
+                    id, view.get(api.Service, id), view.by(api.Task, "service", id), live
+                )
                 for id in request.services
             ]
         )
@@ -85,7 +89,8 @@ class ServiceCalls(ObjectCalls):
     ) -> api.UpdateServiceResponse:
         """Replace a service's spec and keep the old one, or roll back to the previous spec.
 
-        The spec in a request for a rollback must be valid, too, but is not used.
+        The spec in a request for a rollback must be valid, too, but is not used. Raises `Conflict`
+        if the spec has changed since the caller read the service.
         """
         demand(request, "service_id", "service_version", "spec")
         validate.check_service_spec(request.spec)
@@ -95,29 +100,35 @@ class ServiceCalls(ObjectCalls):
             stored = find(tx, api.Service, request.service_id)
             _check_update(tx, stored, request.spec)
             service = edit(stored)
-            service.meta.version.CopyFrom(request.service_version)
             if service.HasField("job_status"):
                 service.job_status.job_iteration.index += 1
                 service.job_status.last_execution.CopyFrom(timestamp(self.needs.clock.now()))
             if request.rollback == _PREVIOUS:
-                self._roll_back(service)
+                self._roll_back(tx, service)
             else:
                 _roll_forward(service, request)
             keep_placement(service.spec, stored.spec)
             validate.check_ingress_present(tx, service.spec)
+            if not _has_seen_spec(stored, request.service_version.index):
+                raise Conflict
             return tx.update(service)
 
         return api.UpdateServiceResponse(service=await self.needs.committer.update(change))
 
-    def _roll_back(self, service: api.Service) -> None:
+    def _roll_back(self, view: View, service: api.Service) -> None:
         """Exchange current and previous spec, so that a second rollback undoes the first."""
         if not service.HasField("previous_spec"):
             raise FailedPrecondition(f"service {service.id} does not have a previous spec")
+        if missing := missing_dependencies(service.previous_spec, view.get):
+            name = service.spec.annotations.name
+            raise FailedPrecondition(f"cannot roll back service {name}: {missing}")
+        if service.previous_spec.endpoint != service.spec.endpoint:
+            validate.check_ports(view, service.previous_spec, service.id)
         before = edit(service)
         service.spec.CopyFrom(before.previous_spec)
         service.previous_spec.CopyFrom(before.spec)
         _copy_version(before, "previous_spec_version", service, "spec_version")
-        _copy_version(before, "spec_version", service, "previous_spec_version")
+        service.previous_spec_version.CopyFrom(before.meta.version)  # see `_has_seen_spec`
         service.update_status.CopyFrom(
             api.UpdateStatus(
                 state=api.UpdateStatus.UpdateState.ROLLBACK_STARTED,
@@ -135,6 +146,21 @@ class ServiceCalls(ObjectCalls):
         return api.RemoveServiceResponse()
 
 
+def _has_seen_spec(service: api.Service, version: int) -> bool:
+    """True if a caller who read the service at `version` got the spec that it has now.
+
+    Managers write into a service, too, which is no reason to refuse a caller. An update stores the
+    last version before it as `spec_version`. Creation and rollbacks give that field an older
+    number, so they store it as `previous_spec_version`. Stock managers do not: without that field,
+    only the latest version is certain.
+    """
+    latest = service.meta.version.index
+    if not service.HasField("previous_spec_version"):
+        return version == latest
+    changed_after = max(service.spec_version.index, service.previous_spec_version.index)
+    return version == latest or changed_after < version < latest
+
+
 def _check_update(view: View, stored: api.Service, spec: api.ServiceSpec) -> None:
     present = stored.spec
     same = present.HasField("endpoint") and spec.endpoint == present.endpoint
@@ -148,12 +174,12 @@ def _check_update(view: View, stored: api.Service, spec: api.ServiceSpec) -> Non
 def _roll_forward(service: api.Service, request: api.UpdateServiceRequest) -> None:
     """Make the requested spec the current one, and the current one the previous one.
 
-    The new spec gets the version that the service had when the caller read it.
+    The new spec gets the version that the service had until now.
     """
     service.previous_spec.CopyFrom(service.spec)
     _copy_version(service, "spec_version", service, "previous_spec_version")
     service.spec.CopyFrom(request.spec)
-    service.spec_version.CopyFrom(request.service_version)
+    service.spec_version.CopyFrom(service.meta.version)
     service.ClearField("update_status")
 
 
