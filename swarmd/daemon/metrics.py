@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from swarmd.http import web
+from aiohttp import web
+
 from swarmd.http.guests import limited
 from swarmd.http.pages import PageGuard, is_loopback
 from swarmd.http.refusal import Refusal
@@ -14,8 +15,6 @@ from swarmd.rpc.address import split
 
 # Maximum connections at the same time. At the limit, the oldest one without a request is closed.
 readers_max = 16
-# Maximum bytes of a request's body; larger ones are refused. No valid request here has a body.
-_body_bytes_max = 1024
 
 
 class MetricsPage:
@@ -24,7 +23,7 @@ class MetricsPage:
     def __init__(self, metrics: Callable[[], bytes]) -> None:
         """`metrics` returns the page's text. It is called at each request."""
         self._metrics = metrics
-        self._server = RawServer(self._page, _body_bytes_max)
+        self._server = RawServer(self._page)
         self._listener: asyncio.Server | None = None
         self._guard = PageGuard(None)
 

@@ -15,29 +15,31 @@ from swarmd import VERSION
 from swarmd.base.errors import SwarmError
 from swarmd.daemon.config import PageWish, TLSFiles
 from swarmd.faces.engineapi.app import EngineAPI
-from swarmd.faces.engineapi.call import body_bytes_max
 from swarmd.faces.engineapi.server import TcpListen, tls_context
 from swarmd.faces.page.app import PageFacts
 from swarmd.faces.page.server import PagePlace, serving
-from swarmd.http.link import Link, head_bytes_max
+from swarmd.http.link import Dialer, head_bytes_max
 from swarmd.http.server import RawServer
 from swarmd.rpc.address import split
 
 log = logging.getLogger("swarmd")
 
 
-class OwnLink(Link):
+class OwnLink(Dialer):
     """Connects the page with the REST API in this process, through a pair of sockets."""
 
     def __init__(self, api: EngineAPI) -> None:
         super().__init__("this daemon", "the REST API")
-        self._server = RawServer(api.handle, body_bytes_max)
+        self._api = api
+        self._server: RawServer | None = None
 
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Make a pair of sockets, give one to the API, and return streams for the other.
 
         Raises `OSError`.
         """
+        if self._server is None:
+            self._server = await RawServer.of(self._api.application())
         ours, theirs = socket.socketpair()
         await asyncio.get_running_loop().connect_accepted_socket(self._server, theirs)
         return await asyncio.open_unix_connection(sock=ours, limit=head_bytes_max)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import json
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
@@ -68,13 +69,11 @@ class Calls:
 
         Raises `Unreachable` if the engine does not answer or the connection breaks.
         """
-        connection = await self.link.open()
-        try:
-            self._send(connection, method, target, headers or {})
-            async for piece in self._answer(connection):
+        async with self.link.request(method, target, headers=headers) as response:
+            if response.status >= 400:
+                self.link.decode(*await self.link.read(response))
+            async for piece in response.content.iter_any():
                 yield piece
-        finally:
-            await connection.close()
 
     async def answer_lines(self, connection: Connection) -> AsyncGenerator[dict[str, Any], None]:
         """Iterate over the JSON objects of an answer; its request was already sent on `connection`.
@@ -95,14 +94,6 @@ class Calls:
         except (OSError, EOFError) as error:
             raise self.link.gone(str(error)) from error
 
-    def _send(
-        self, connection: Connection, method: str, target: str, headers: dict[str, str]
-    ) -> None:
-        fields = [("Host", self.link.host), ("User-Agent", "swarmd"), *headers.items()]
-        if method == "POST":
-            fields.append(("Content-Length", "0"))
-        connection.send_head(method, target, fields)
-
 
 async def _split(pieces: AsyncIterator[bytes]) -> AsyncIterator[dict[str, Any]]:
     """Yield the JSON objects in a body that arrives in pieces.
@@ -110,13 +101,9 @@ async def _split(pieces: AsyncIterator[bytes]) -> AsyncIterator[dict[str, Any]]:
     They need no line ends between them.
     """
     decoder = json.JSONDecoder()
-    text, pending = "", b""
+    text, utf8 = "", codecs.getincrementaldecoder("utf-8")("replace")
     async for piece in pieces:
-        pending += piece
-        # A piece may end in the middle of a character. The incomplete part waits for the next
-        # piece.
-        whole = _whole(pending)
-        text, pending = text + pending[:whole].decode("utf-8", "replace"), pending[whole:]
+        text += utf8.decode(piece)
         while text := text.lstrip():
             try:
                 value, end = decoder.raw_decode(text)
@@ -129,16 +116,6 @@ async def _split(pieces: AsyncIterator[bytes]) -> AsyncIterator[dict[str, Any]]:
                 yield value
         if len(text) > _line_bytes_max:
             raise Refusal(502, "an engine's stream is no JSON")
-
-
-def _whole(data: bytes) -> int:
-    """Return the length of `data` without an incomplete UTF-8 character at its end."""
-    for back in range(1, min(4, len(data)) + 1):
-        byte = data[-back]
-        if byte & 0xC0 != 0x80:
-            needed = 1 if byte < 0x80 else 2 if byte < 0xE0 else 3 if byte < 0xF0 else 4
-            return len(data) - back if needed > back else len(data)
-    return len(data)
 
 
 def segment(text: str) -> str:

@@ -13,10 +13,10 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 
 from swarmd.base.aio import Tasks
-from swarmd.http import web
 from swarmd.http.link import Connection, Head
 
 # Maximum bytes read from one side that the other side has not taken yet. At the limit, reading

@@ -1,19 +1,24 @@
-"""A small HTTP/1.1 client for container engines.
+"""Clients of container engines.
 
-It makes one connection per request, because every connection may become a raw stream. `relay` and
-`hijack` use it to pass on requests of clients; the REST API also makes requests of its own.
+`Link` makes requests with aiohttp. `Dialer` opens raw connections, for `relay` and `hijack`: they
+pass on requests of clients byte by byte, and aiohttp cannot end one direction of a stream.
 """
 
 from __future__ import annotations
 
+import abc
 import asyncio
+import io
 import json
 import re
 import ssl
 from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from typing import Any
 
+import aiohttp
 from msgspec import Struct
+from yarl import URL
 
 from swarmd.http.refusal import Refusal, Unreachable
 from swarmd.http.tls import open_secured
@@ -41,7 +46,7 @@ class Head(Struct, frozen=True):
     status: int
     reason: str
     headers: tuple[tuple[str, str], ...]
-    raw: bytes
+    raw: bytes = b""
 
     def header(self, name: str) -> str | None:
         """Return the value of the first header called `name`, or None."""
@@ -81,6 +86,16 @@ def parse_head(raw: bytes, noun: str = "the container engine of this node") -> H
             headers.append((name.strip(), value.strip()))
     reason = parts[2] if len(parts) > 2 else ""
     return Head(int(parts[1]), reason, tuple(headers), raw)
+
+
+async def _joined(pieces: AsyncIterator[bytes], head: Head, noun: str) -> bytes:
+    most = _body_bytes_max if head.status < 400 else _refusal_bytes_max
+    data = bytearray()
+    async for piece in pieces:
+        data += piece
+        if len(data) > most:
+            raise Refusal(502, f"{noun}: the answer is too large")
+    return bytes(data)
 
 
 class Connection:
@@ -142,13 +157,7 @@ class Connection:
 
         `empty`: there is no body, whatever the headers say, as in answers to HEAD.
         """
-        most = _body_bytes_max if head.status < 400 else _refusal_bytes_max
-        data = bytearray()
-        async for piece in self.body(head, empty=empty):
-            data += piece
-            if len(data) > most:
-                raise Refusal(502, f"{self.noun}: the answer is too large")
-        return bytes(data)
+        return await _joined(self.body(head, empty=empty), head, self.noun)
 
     async def _chunks(self) -> AsyncIterator[bytes]:
         while True:
@@ -188,21 +197,18 @@ class Connection:
             pass
 
 
-class Link:
-    """Connects to one container engine, through the unix socket `address`.
-
-    Subclasses may connect in another way.
-    """
+class Dialer(abc.ABC):
+    """Opens raw connections to one HTTP server."""
 
     def __init__(self, address: str, noun: str, host: str = "docker") -> None:
-        """`noun` is what error messages call the engine, `host` the Host header of requests."""
+        """`noun` is what error messages call the server, `host` the Host header of requests."""
         self.address = address
         self.host = host
         self.noun = noun
 
+    @abc.abstractmethod
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Connect to the engine. Raises `OSError`."""
-        return await asyncio.open_unix_connection(self.address, limit=head_bytes_max)
+        """Connect to the server. Raises `OSError`."""
 
     async def open(self) -> Connection:
         """Connect to the engine within `CONNECT_SECONDS`.
@@ -220,6 +226,60 @@ class Link:
         """Return the error to raise when the engine does not answer, with the reason `why`."""
         return Unreachable(f"{self.noun} cannot be reached at {self.address}: {why}")
 
+
+class Link(Dialer):
+    """The client of the container engine at the unix socket `address`."""
+
+    async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Connect to the engine. Raises `OSError`."""
+        return await asyncio.open_unix_connection(self.address, limit=head_bytes_max)
+
+    def _connector(self) -> tuple[aiohttp.BaseConnector, str]:
+        """Return aiohttp's way to the engine, and the URL before each path."""
+        return aiohttp.UnixConnector(self.address, force_close=True), "http://docker"
+
+    @asynccontextmanager
+    async def request(
+        self, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] | None = None
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Send a request on a new connection, and yield the response before its body is read.
+
+        `target` is the encoded path and query. Only connecting has a time limit. Raises
+        `Unreachable`, also if the body breaks off, and a 502 `Refusal` if the reply is no HTTP.
+        """
+        connector, base = self._connector()
+        try:
+            async with (
+                aiohttp.ClientSession(
+                    connector=connector,
+                    headers={"Host": self.host, "User-Agent": "swarmd"},
+                    skip_auto_headers=("Accept-Encoding", "Content-Type"),
+                    timeout=aiohttp.ClientTimeout(connect=CONNECT_SECONDS),
+                    auto_decompress=False,
+                ) as session,
+                session.request(
+                    method,
+                    URL(base + target, encoded=True),
+                    data=io.BytesIO(body) if body else None,
+                    headers=headers,
+                    allow_redirects=False,
+                ) as response,
+            ):
+                yield response
+        except aiohttp.ClientResponseError:
+            raise Refusal(502, f"{self.noun} sent no HTTP response") from None
+        except aiohttp.ServerDisconnectedError:
+            raise Refusal(502, f"{self.noun} closed the connection without an answer") from None
+        except aiohttp.ClientConnectorError as error:
+            raise self.gone(reason(error.os_error)) from error
+        except aiohttp.ClientError as error:
+            raise self.gone(str(error)) from error
+
+    async def read(self, response: aiohttp.ClientResponse) -> tuple[Head, bytes]:
+        """Return head and body of `response`. Raises a 502 `Refusal` if the body is too large."""
+        head = Head(response.status, response.reason or "", tuple(response.headers.items()))
+        return head, await _joined(response.content.iter_any(), head, self.noun)
+
     async def call(
         self,
         method: str,
@@ -234,24 +294,15 @@ class Link:
 
         Raises `Unreachable` if the engine does not answer within `reply_seconds`.
         """
-        fields = [("Host", self.host), ("User-Agent", "swarmd"), ("Connection", "close")]
-        fields.extend((headers or {}).items())
-        if content_type:
-            fields.append(("Content-Type", content_type))
-        if body or method == "POST":
-            fields.append(("Content-Length", str(len(body))))
-        connection = await self.open()
+        fields = {**(headers or {}), **({"Content-Type": content_type} if content_type else {})}
         try:
-            async with asyncio.timeout(reply_seconds):
-                connection.send_head(method, target, fields)
-                connection.writer.write(body)
-                head = await connection.head()
-                data = await connection.whole(head, empty=method == "HEAD")
-        except (OSError, TimeoutError, asyncio.IncompleteReadError) as error:
-            raise self.gone(str(error) or "no answer in time") from error
-        finally:
-            await connection.close()
-        return head, data
+            async with (
+                asyncio.timeout(reply_seconds),
+                self.request(method, target, body, fields) as response,
+            ):
+                return await self.read(response)
+        except TimeoutError as error:
+            raise self.gone("no answer in time") from error
 
     async def get_json(self, target: str) -> Any:
         """Send GET and return the decoded answer. An error answer is raised as a `Refusal`."""
@@ -294,3 +345,9 @@ class TcpLink(Link):
         if not 0 <= self._port <= 65535:
             raise OSError("invalid port")
         return await open_secured(self._host, self._port, self._context, head_bytes_max)
+
+    def _connector(self) -> tuple[aiohttp.BaseConnector, str]:
+        if not 0 <= self._port <= 65535:
+            raise self.gone("invalid port")
+        connector = aiohttp.TCPConnector(ssl=self._context or True, force_close=True)
+        return connector, f"{'https' if self._context else 'http'}://{self.address}"

@@ -11,9 +11,9 @@ from __future__ import annotations
 import os
 from ipaddress import ip_address
 
+from aiohttp import web
 from msgspec import Struct
 
-from swarmd.http import web
 from swarmd.http.refusal import Refusal, bad_request
 
 

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from aiohttp import web
 from multidict import CIMultiDict
 
 from swarmd.base.aio import Tasks
-from swarmd.http import hijack, web
+from swarmd.http import hijack
 from swarmd.http.link import Connection, Head, Link
 from swarmd.http.refusal import Refusal
 
@@ -21,14 +22,6 @@ _HOP_HEADERS = frozenset(
     {"connection", "keep-alive", "transfer-encoding", "upgrade", "proxy-connection", "te"}
 )
 _REQUEST_DROPPED = _HOP_HEADERS | {"content-length", "expect"}
-
-
-async def say_continue(request: web.BaseRequest) -> None:
-    """Answer `Expect: 100-continue`, because the client waits for that before it sends its body."""
-    if request.headers.get("Expect", "").lower() == "100-continue":
-        await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
-        # The interim answer does not count towards the size of the real one.
-        request.writer.output_size = 0
 
 
 OnHead = Callable[[Head], Awaitable[None]]
@@ -143,7 +136,6 @@ async def _send_body(request: web.BaseRequest, engine: Connection) -> None:
     if not request.can_read_body:
         return
     framed = request.content_length is None
-    await say_continue(request)
     try:
         async for piece in request.content.iter_any():
             if framed:

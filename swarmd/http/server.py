@@ -1,41 +1,41 @@
-"""aiohttp's low-level server, with connections that can become raw streams.
-
-It has no access log and no router.
-"""
+"""aiohttp's server, with connections that can become raw streams, and without an access log."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
-from swarmd.http import web
+from aiohttp import typedefs, web
+
 from swarmd.http.hijack import Handler
 
 # Maximum seconds for requests in progress when the server stops. Endless streams are cut off then.
 SHUTDOWN_SECONDS = 1.0
+# Maximum seconds for a client to read each MiB of a complete response. Then it is disconnected.
+WRITE_TIMEOUT_SECONDS = 30.0
+
+RequestHandler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 
 class RawServer(web.Server):
-    """Answers HTTP requests with the function `handle`.
+    """Serves HTTP requests with the function `handle`.
 
     A listener calls this object to create the protocol of each connection.
     """
 
-    def __init__(
-        self,
-        handle: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]],
-        body_bytes_max: int,
-        **settings: Any,
-    ) -> None:
-        """`settings`: further arguments of aiohttp's connections."""
-        super().__init__(
-            partial(_answer, handle),
-            request_factory=partial(_make_request, body_bytes_max),
-            access_log=None,
-            **settings,
-        )
+    def __init__(self, handle: RequestHandler, **settings: Any) -> None:
+        """`settings`: further arguments of `aiohttp.web.Server`."""
+        super().__init__(partial(_respond, handle), access_log=None, **settings)
+
+    @classmethod
+    async def of(cls, application: web.Application) -> Self:
+        """Return a server for `application`, whose routes cannot be changed afterwards."""
+        runner = web.AppRunner(application)
+        await runner.setup()
+        assert runner.server is not None
+        return cls(runner.server.request_handler, request_factory=runner.server.request_factory)
 
     def __call__(self) -> Handler:
         return Handler(self, loop=self._loop, **self._kwargs)
@@ -56,24 +56,34 @@ class RawServer(web.Server):
         hang_up.cancel()
 
 
-async def _answer(
-    handle: Callable[[web.BaseRequest], Awaitable[web.StreamResponse]], request: web.BaseRequest
-) -> web.StreamResponse:
+def add_versioned_route(
+    application: web.Application, method: str, path: str, handler: typedefs.Handler
+) -> None:
+    """Route `path` and, as Docker's APIs do, the same path behind a version such as `/v1.41`."""
+    application.router.add_route(method, path, handler)
+    application.router.add_route(method, "/v{version:[0-9.]+}" + path, handler)
+
+
+async def _respond(handle: RequestHandler, request: web.BaseRequest) -> web.StreamResponse:
     connection = request.protocol
-    if not isinstance(connection, Handler):
-        return await handle(request)
+    assert isinstance(connection, Handler)
     connection.asked, connection.request = True, request
     try:
-        return await handle(request)
+        response = await handle(request)
     finally:
         connection.request = None
         connection.release()
+    if isinstance(response, web.Response) and (size := response.content_length):
+        await _write_in_time(request, response, WRITE_TIMEOUT_SECONDS * (1 + (size >> 20)))
+    return response
 
 
-def _make_request(
-    body_bytes_max: int, message: Any, payload: Any, protocol: Any, writer: Any, task: Any
-) -> web.BaseRequest:
-    loop = asyncio.get_running_loop()
-    return web.BaseRequest(
-        message, payload, protocol, writer, task, loop, client_max_size=body_bytes_max
-    )
+async def _write_in_time(request: web.BaseRequest, response: web.Response, seconds: float) -> None:
+    """Send `response`. aiohttp alone would keep it in memory for a client that never reads."""
+    try:
+        async with asyncio.timeout(seconds):
+            await response.prepare(request)
+            await response.write_eof()
+    except (TimeoutError, ConnectionError):
+        if request.transport is not None:
+            request.transport.abort()

@@ -4,22 +4,11 @@ from __future__ import annotations
 
 import socket
 from ipaddress import IPv4Address, IPv6Address
-from typing import Any
-from urllib.parse import parse_qsl
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmd.faces.engineapi.call import RestCall
 from swarmd.rpc import address
-
-UNUSED: Any = None
-
-
-@given(st.lists(st.sampled_from([*"ab&=+%;ä", "%26", "%3D", "%c3%a4", "%ff"])).map("".join))
-def test_the_first_value_of_each_name_in_a_query_counts(text: str) -> None:
-    pairs = parse_qsl(text, keep_blank_values=True)
-    assert RestCall(UNUSED, "/", text, (1, 41), UNUSED).query == dict(reversed(pairs))
 
 
 @given(

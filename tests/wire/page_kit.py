@@ -87,9 +87,18 @@ class Browser:
         host = fields.pop("Host", self.host)
         if self.token:
             fields.setdefault("Authorization", f"Bearer {self.token}")
-        kind = fields.pop("Content-Type", "application/json") if body else ""
-        link = TcpLink(self.host, "page", None, host=host)
-        head, data = await link.call(method, target, body, kind, headers=fields)
+        if body:
+            fields.setdefault("Content-Type", "application/json")
+        fields |= {"Host": host, "Content-Length": str(len(body))}
+        # Not through an HTTP library, which would tidy up odd targets.
+        connection = await TcpLink(self.host, "page", None).open()
+        try:
+            connection.send_head(method, target, list(fields.items()))
+            connection.writer.write(body)
+            head = await connection.head()
+            data = await connection.whole(head, empty=method == "HEAD")
+        finally:
+            await connection.close()
         return PageReply(head.status, {key.lower(): value for key, value in head.headers}, data)
 
     async def open(self, key: str, **headers: str) -> PageReply:
@@ -123,7 +132,7 @@ class Browser:
 async def listening(daemon: RecordingDaemon, path: str) -> AsyncIterator[None]:
     """Let the daemon listen on a unix socket."""
     async with AsyncExitStack() as stack:
-        server = RawServer(daemon.handle, 1 << 20)
+        server = RawServer(daemon.handle)
         stack.push_async_callback(server.shut_down)
         await listen_unix(stack, server, path, 8)
         yield

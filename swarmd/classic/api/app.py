@@ -7,6 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from swarmd.base.errors import (
     AlreadyExists,
@@ -15,17 +19,16 @@ from swarmd.base.errors import (
     NotFound,
     SwarmError,
 )
-from swarmd.classic.api.call import ClassicCall, as_error, empty
+from swarmd.classic.api.call import Answer, ClassicCall, Route, as_error, body_bytes_max, empty
 from swarmd.classic.api.containers import Containers
 from swarmd.classic.api.images import Images
 from swarmd.classic.api.networks import Networks, Volumes
-from swarmd.classic.api.routing import Route
 from swarmd.classic.api.system import System
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.creation import ContainerCreator
-from swarmd.http import web
 from swarmd.http.pages import PageGuard
 from swarmd.http.refusal import Refusal
+from swarmd.http.server import add_versioned_route
 
 log = logging.getLogger("classic")
 
@@ -54,18 +57,29 @@ class ClassicAPI:
             *Volumes().routes(),
         ]
 
-    async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Answer one request. Errors become a status and a line of text."""
-        answer = await self._answer(request)
-        if self.cors and not answer.prepared:
-            answer.headers.update(_CORS)
-        return answer
+    def application(self) -> web.Application:
+        """Return a new aiohttp application with the routes of Swarm v1."""
+        application = web.Application(middlewares=[self._with_cors], client_max_size=body_bytes_max)
+        for method, path, handler in self._routes:
+            pattern = path.replace("{name}", "{name:.+}")
+            add_versioned_route(application, method, pattern, partial(self._handle, handler))
+        return application
 
-    async def _answer(self, request: web.BaseRequest) -> web.StreamResponse:
+    @web.middleware
+    async def _with_cors(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        if request.match_info.http_exception is not None:
+            handler = partial(self._handle, self._unrouted)
+        response = await handler(request)
+        if self.cors and not response.prepared:
+            response.headers.update(_CORS)
+        return response
+
+    async def _handle(self, handler: Answer, request: web.Request) -> web.StreamResponse:
+        """Call `handler`. Errors become a status and a line of text."""
         try:
             if self.guard is not None:
                 self.guard.check(request)
-            return await self._dispatch(ClassicCall(request, self._cluster, self.guard))
+            return await handler(ClassicCall(request, self._cluster, self.guard))
         except Refusal as error:
             return as_error(error.status, error.message)
         except SwarmError as error:
@@ -80,12 +94,7 @@ class ClassicAPI:
             log.exception("%s request failed", request.method)
             return as_error(500, "internal error")
 
-    async def _dispatch(self, call: ClassicCall) -> web.StreamResponse:
-        method = call.request.method
-        if method == "OPTIONS" and self.cors:
+    async def _unrouted(self, call: ClassicCall) -> web.StreamResponse:
+        if call.request.method == "OPTIONS" and self.cors:
             return empty(200)
-        for route in self._routes:
-            if route.method == method and (found := route.pattern.fullmatch(call.path)):
-                call.names = found.groupdict()
-                return await route.answer(call)
         raise Refusal(404, "404 page not found")

@@ -6,26 +6,27 @@ import json
 import logging
 import re
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
-from urllib.parse import parse_qsl, quote, urlencode
+from typing import Any, NamedTuple
+from urllib.parse import quote, urlencode
+
+from aiohttp import web
 
 from swarmd.base.errors import SwarmError
 from swarmd.classic.api.information import API_VERSION
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.node import EngineContainer
-from swarmd.http import web
 from swarmd.http.filters import Filters
 from swarmd.http.link import Head
 from swarmd.http.pages import PageGuard
 from swarmd.http.refusal import Refusal, bad_request, not_found
-from swarmd.http.relay import relay, say_continue
+from swarmd.http.relay import relay
 
 log = logging.getLogger("classic")
 
 body_bytes_max = 4 << 20
 _FALSE = ("", "0", "no", "false", "none")
-_VERSION = re.compile(r"/v([0-9]+)\.([0-9]+)(/.*)")
+_VERSION = re.compile(r"([0-9]+)\.([0-9]+)")
 Refresh = Callable[[Engine], Awaitable[None]]
 
 
@@ -33,20 +34,16 @@ class ClassicCall:
     """A request to the cluster. `names` are the variable parts of its path."""
 
     def __init__(
-        self, request: web.BaseRequest, cluster: Cluster, guard: PageGuard | None = None
+        self, request: web.Request, cluster: Cluster, guard: PageGuard | None = None
     ) -> None:
         self.request = request
         self._guard = guard
         self.cluster = cluster
-        self.names: Mapping[str, str] = {}
-        path = request.path
-        found = _VERSION.fullmatch(path)
+        self.names: Mapping[str, str] = request.match_info
+        found = _VERSION.fullmatch(request.match_info.get("version", ""))
         self.version = (int(found[1]), int(found[2])) if found else None
-        self.path = found[3] if found else path
-        self.pairs = parse_qsl(request.rel_url.raw_query_string, keep_blank_values=True)
-        self.query: dict[str, str] = {}
-        for key, value in self.pairs:
-            self.query.setdefault(key, value)
+        self.query = request.query
+        self.pairs = list(request.query.items())
 
     def flag(self, name: str) -> bool:
         """Return the query value `name` as a boolean; False when it is missing."""
@@ -66,7 +63,6 @@ class ClassicCall:
 
     async def body(self) -> dict[str, Any]:
         """Return the request's JSON object; empty without a body. Raises a 400 `Refusal`."""
-        await say_continue(self.request)
         try:
             data = await self.request.read()
             if data and self._guard is not None:
@@ -131,6 +127,17 @@ class ClassicCall:
                 self.target(engine, path, pairs),
                 on_head if refresh is not None else None,
             )
+
+
+Answer = Callable[[ClassicCall], Awaitable[web.StreamResponse]]
+
+
+class Route(NamedTuple):
+    """A handler with its method and path. A `{name}` in the path may contain slashes: NODE/NAME."""
+
+    method: str
+    path: str
+    handler: Answer
 
 
 async def quietly(refresh: Refresh, engine: Engine) -> None:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 from collections import OrderedDict
 
+from aiohttp import web
+
 from swarmd.base.errors import AlreadyExists
-from swarmd.classic.api.call import ClassicCall, Refresh, as_json
+from swarmd.classic.api.call import Answer, ClassicCall, Refresh, Route, as_json
 from swarmd.classic.api.listing import container_line, is_shown, newest_first, place_ports
-from swarmd.classic.api.routing import Answer, Route, route
 from swarmd.classic.engines.creation import ContainerCreator, name_conflict
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.wish import ContainerConfig
-from swarmd.http import web
 from swarmd.http.refusal import bad_request, not_found
 
 execs_max = 10_000
@@ -33,22 +33,22 @@ class Containers:
         changing = ("kill", "pause", "unpause", "restart", "start", "stop", "update")
         there = "/containers/{name}"
         return [
-            route("GET", "/containers/json", self.list),
-            route("GET", "/containers/ps", self.list),
-            route("POST", "/containers/create", self.create),
-            *(route("GET", f"{there}/{verb}", self._relay(verb)) for verb in plain),
-            *(route("POST", f"{there}/{v}", self._relay(v)) for v in ("attach", "resize", "wait")),
-            *(route("POST", f"{there}/{v}", self._relay(v, changes=True)) for v in changing),
-            route("HEAD", f"{there}/archive", self._relay("archive")),
-            route("PUT", f"{there}/archive", self._relay("archive")),
-            route("POST", f"{there}/copy", self._relay("copy")),
-            route("GET", f"{there}/json", self.inspect),
-            route("POST", f"{there}/rename", self.rename),
-            route("POST", f"{there}/exec", self.exec_create),
-            route("POST", "/exec/{name}/start", self._exec("start")),
-            route("POST", "/exec/{name}/resize", self._exec("resize")),
-            route("GET", "/exec/{name}/json", self._exec("json")),
-            route("DELETE", there, self.remove),
+            Route("GET", "/containers/json", self.list),
+            Route("GET", "/containers/ps", self.list),
+            Route("POST", "/containers/create", self.create),
+            *(Route("GET", f"{there}/{verb}", self._relay(verb)) for verb in plain),
+            *(Route("POST", f"{there}/{v}", self._relay(v)) for v in ("attach", "resize", "wait")),
+            *(Route("POST", f"{there}/{v}", self._relay(v, changes=True)) for v in changing),
+            Route("HEAD", f"{there}/archive", self._relay("archive")),
+            Route("PUT", f"{there}/archive", self._relay("archive")),
+            Route("POST", f"{there}/copy", self._relay("copy")),
+            Route("GET", f"{there}/json", self.inspect),
+            Route("POST", f"{there}/rename", self.rename),
+            Route("POST", f"{there}/exec", self.exec_create),
+            Route("POST", "/exec/{name}/start", self._exec("start")),
+            Route("POST", "/exec/{name}/resize", self._exec("resize")),
+            Route("GET", "/exec/{name}/json", self._exec("json")),
+            Route("DELETE", there, self.remove),
         ]
 
     async def list(self, call: ClassicCall) -> web.StreamResponse:

@@ -11,13 +11,13 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from typing import Any
 
+from aiohttp import web
+
 from swarmd.base.aio import Channel, Tasks
 from swarmd.classic.api.call import ClassicCall, quietly, streaming
 from swarmd.classic.engines.engine import Engine
-from swarmd.http import web
 from swarmd.http.link import Connection
 from swarmd.http.refusal import Refusal
-from swarmd.http.relay import say_continue
 
 Line = dict[str, Any]
 Lines = Callable[[Engine], AsyncGenerator[Line, None]]
@@ -152,7 +152,6 @@ async def _pour(call: ClassicCall, feeds: dict[str, Connection], refused: dict[s
 
     If an engine fails, its error is added to `refused`, and the others continue.
     """
-    await say_continue(call.request)
 
     async def write(data: bytes) -> None:
         for address, connection in feeds.items():

@@ -6,16 +6,16 @@ import json
 from typing import Any
 from urllib.parse import urlencode
 
+from aiohttp import web
+
 from swarmd.base.errors import NotFound
-from swarmd.classic.api.call import ClassicCall, as_json, empty
+from swarmd.classic.api.call import Answer, ClassicCall, Route, as_json, empty
 from swarmd.classic.api.fanout import everywhere, feed_everywhere
 from swarmd.classic.api.listing import image_lines
-from swarmd.classic.api.routing import Answer, Route, route
 from swarmd.classic.engines.creation import pull_lines
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.names import image_matches
 from swarmd.classic.scheduler.wish import ContainerConfig
-from swarmd.http import web
 from swarmd.http.filters import Filters
 from swarmd.http.refusal import Refusal, not_found
 
@@ -27,19 +27,19 @@ class Images:
         """Return the routes in the order in which they are tried: fixed paths come first."""
         there = "/images/{name}"
         return [
-            route("GET", "/images/json", self.list),
-            route("GET", "/images/search", self._any("/images/search")),
-            route("GET", "/images/get", self.save),
-            route("POST", "/images/create", self.create),
-            route("POST", "/images/load", self.load),
-            route("POST", "/build", self.build),
-            route("POST", "/auth", self._any("/auth")),
-            route("POST", "/commit", self.commit),
-            *(route("GET", f"{there}/{v}", self._one(v)) for v in ("get", "history", "json")),
-            route("GET", "/distribution/{name}/json", self._distribution),
-            route("POST", f"{there}/push", self.push),
-            route("POST", f"{there}/tag", self.tag),
-            route("DELETE", there, self.remove),
+            Route("GET", "/images/json", self.list),
+            Route("GET", "/images/search", self._any("/images/search")),
+            Route("GET", "/images/get", self.save),
+            Route("POST", "/images/create", self.create),
+            Route("POST", "/images/load", self.load),
+            Route("POST", "/build", self.build),
+            Route("POST", "/auth", self._any("/auth")),
+            Route("POST", "/commit", self.commit),
+            *(Route("GET", f"{there}/{v}", self._one(v)) for v in ("get", "history", "json")),
+            Route("GET", "/distribution/{name}/json", self._distribution),
+            Route("POST", f"{there}/push", self.push),
+            Route("POST", f"{there}/tag", self.tag),
+            Route("DELETE", there, self.remove),
         ]
 
     async def list(self, call: ClassicCall) -> web.StreamResponse:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from swarmd.classic.api.call import ClassicCall, as_json, empty, quietly
+from aiohttp import web
+
+from swarmd.classic.api.call import Answer, ClassicCall, Route, as_json, empty, quietly
 from swarmd.classic.api.listing import network_lines, volume_lines
-from swarmd.classic.api.routing import Answer, Route, route
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.engines.finding import (
     FoundNetwork,
@@ -17,7 +18,6 @@ from swarmd.classic.engines.finding import (
     volumes,
 )
 from swarmd.classic.scheduler.wish import ContainerConfig
-from swarmd.http import web
 from swarmd.http.calls import segment
 from swarmd.http.refusal import Refusal, not_found
 
@@ -29,12 +29,12 @@ class Networks:
         """Return the routes in the order in which they are tried."""
         there = "/networks/{name}"
         return [
-            route("GET", "/networks", self.list),
-            route("POST", "/networks/create", self.create),
-            route("POST", f"{there}/connect", self._membership("connect")),
-            route("POST", f"{there}/disconnect", self._membership("disconnect")),
-            route("GET", there, self.inspect),
-            route("DELETE", there, self.remove),
+            Route("GET", "/networks", self.list),
+            Route("POST", "/networks/create", self.create),
+            Route("POST", f"{there}/connect", self._membership("connect")),
+            Route("POST", f"{there}/disconnect", self._membership("disconnect")),
+            Route("GET", there, self.inspect),
+            Route("DELETE", there, self.remove),
         ]
 
     async def list(self, call: ClassicCall) -> web.StreamResponse:
@@ -92,10 +92,10 @@ class Volumes:
     def routes(self) -> list[Route]:
         """Return the routes in the order in which they are tried."""
         return [
-            route("GET", "/volumes", self.list),
-            route("POST", "/volumes/create", self.create),
-            route("GET", "/volumes/{name}", self.inspect),
-            route("DELETE", "/volumes/{name}", self.remove),
+            Route("GET", "/volumes", self.list),
+            Route("POST", "/volumes/create", self.create),
+            Route("GET", "/volumes/{name}", self.inspect),
+            Route("DELETE", "/volumes/{name}", self.remove),
         ]
 
     async def list(self, call: ClassicCall) -> web.StreamResponse:

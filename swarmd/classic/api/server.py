@@ -13,7 +13,6 @@ from swarmd.base.descriptors import share
 from swarmd.base.errors import InvalidArgument
 from swarmd.base.go.hostport import split_address
 from swarmd.classic.api.app import ClassicAPI
-from swarmd.classic.api.call import body_bytes_max
 from swarmd.http.guests import limited
 from swarmd.http.pages import PageGuard, is_loopback
 from swarmd.http.server import RawServer
@@ -59,7 +58,7 @@ class ClassicServer:
         Raises `InvariantViolation` if a request met a bug, which ends the program.
         """
         self._api.broken = asyncio.get_running_loop().create_future()
-        web_server = RawServer(self._api.handle, body_bytes_max)
+        web_server = await RawServer.of(self._api.application())
         most = share(descriptors.MANAGE / 2, clients_max)
         unix = limited(web_server, most, most)
         tcp = limited(secured(web_server, self._context), most, max(1, most // 2))

@@ -6,12 +6,12 @@ import asyncio
 import contextlib
 import json
 
+from aiohttp import web
+
 from swarmd.base.aio import ChannelClosed
 from swarmd.classic.api import information
-from swarmd.classic.api.call import ClassicCall, as_json, streaming
-from swarmd.classic.api.routing import Route, route
+from swarmd.classic.api.call import ClassicCall, Route, as_json, streaming
 from swarmd.classic.engines.cluster import ClusterEvent
-from swarmd.http import web
 from swarmd.http.hijack import when_lost
 from swarmd.http.refusal import Refusal, bad_request
 
@@ -22,12 +22,12 @@ class System:
     def routes(self) -> list[Route]:
         """Return the routes in the order in which they are tried."""
         return [
-            route("GET", "/_ping", self.ping),
-            route("HEAD", "/_ping", self.ping),
-            route("GET", "/info", self.info),
-            route("GET", "/version", self.version),
-            route("GET", "/events", self.events),
-            route("GET", "/images/viz", self.not_offered),
+            Route("GET", "/_ping", self.ping),
+            Route("HEAD", "/_ping", self.ping),
+            Route("GET", "/info", self.info),
+            Route("GET", "/version", self.version),
+            Route("GET", "/events", self.events),
+            Route("GET", "/images/viz", self.not_offered),
         ]
 
     async def ping(self, call: ClassicCall) -> web.StreamResponse:

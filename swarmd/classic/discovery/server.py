@@ -21,7 +21,7 @@ from swarmd.base.places import Places
 from swarmd.base.tls import new_context
 from swarmd.classic.discovery.door import DoorLimits, Visit, granted
 from swarmd.classic.discovery.registry import TokenRegistry
-from swarmd.classic.discovery.service import DiscoveryService, body_bytes_max
+from swarmd.classic.discovery.service import DiscoveryService
 from swarmd.http.guests import Guest
 from swarmd.http.pages import is_loopback
 from swarmd.http.server import RawServer
@@ -103,7 +103,6 @@ class DiscoveryServer:
             service = DiscoveryService(self._registry, lane, self._clock, body_seconds)
             server = RawServer(
                 service.handle,
-                body_bytes_max,
                 keepalive_timeout=KEEPALIVE_SECONDS,
                 lingering_time=LINGER_SECONDS,
                 max_line_size=line_bytes_max,

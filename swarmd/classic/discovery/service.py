@@ -11,13 +11,14 @@ import json
 import logging
 from urllib.parse import parse_qsl
 
+from aiohttp import web
+
 from swarmd.base.aio import Lane
 from swarmd.base.clock import Clock
 from swarmd.base.errors import InvalidArgument, NotFound, ResourceExhausted, SwarmError
 from swarmd.base.places import network_of
 from swarmd.base.ratelimit import LogThrottle, TokenBucket
 from swarmd.classic.discovery.registry import DEFAULT_TTL_SECONDS, TokenRegistry, is_token
-from swarmd.http import web
 
 # Clients can cause one of these lines per request, so most are left out.
 log = logging.getLogger("discovery.requests")
@@ -111,7 +112,7 @@ class DiscoveryService:
 
 async def _entry(request: web.BaseRequest) -> str:
     try:
-        body = await request.read()
+        body = await request.clone(client_max_size=body_bytes_max).read()
     except web.HTTPRequestEntityTooLarge:
         raise InvalidArgument("the body must be ip:port") from None
     try:

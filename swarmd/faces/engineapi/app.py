@@ -1,28 +1,29 @@
-"""The REST application: API version, routing, errors. One dictionary look-up finds a route.
-
-aiohttp's own router and middlewares are not used: they cost more than a node update itself. Start
-reading at `EngineAPI.handle`.
-"""
+"""The REST application: API version, routes, errors. Start at `EngineAPI.application`."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections.abc import Callable
-from urllib.parse import unquote
+from functools import partial
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import InvariantViolation, SwarmError
 from swarmd.faces.engineapi import registry, texts
 from swarmd.faces.engineapi.backend import Backend, HostFacts
-from swarmd.faces.engineapi.call import Replies, RestCall
+from swarmd.faces.engineapi.call import Replies, RestCall, body_bytes_max
 from swarmd.faces.engineapi.context import NEWEST, OLDEST, Context, DescribeImage
 from swarmd.faces.engineapi.engine import EngineFacts, parse_version
 from swarmd.faces.engineapi.errors import Refusal, answer, bad_request, unavailable
 from swarmd.faces.engineapi.eventlog import EventLog
 from swarmd.faces.engineapi.interfaces import Interfaces, system_interfaces
 from swarmd.faces.engineapi.routes import (
+    Route,
     Table,
     address,
     audit,
@@ -41,12 +42,12 @@ from swarmd.faces.engineapi.routes import (
     tokens,
 )
 from swarmd.faces.engineapi.routes.engine import is_engine_path, missing_text
-from swarmd.http import web
 from swarmd.http.relay import relay
+from swarmd.http.server import add_versioned_route
 
 logger = logging.getLogger("engineapi")
 
-_JSON_ERRORS_SINCE = (1, 24)
+_VERSIONED = re.compile(r"(?:/v([0-9.]+)(?=/))?(.*)", re.DOTALL)
 _TABLES: tuple[Table, ...] = (
     nodes.ROUTES,
     swarm.ROUTES,
@@ -62,6 +63,7 @@ _TABLES: tuple[Table, ...] = (
     tokens.ROUTES,
     audit.ROUTES,
     taskchanges.ROUTES,
+    distribution.ROUTES,
 )
 
 
@@ -98,9 +100,7 @@ class EngineAPI:
         )
         # Receives an `InvariantViolation`. The server raises it, which ends the process.
         self.broken: asyncio.Future[None] | None = None
-        self._routes = {key: route for table in _TABLES for key, route in table.items()}
         self._newest = NEWEST
-        self._versions: dict[str, tuple[int, int]] = {}
         self._replies = self._make_replies(None)
 
     def _make_replies(self, facts: EngineFacts | None) -> Replies:
@@ -124,13 +124,24 @@ class EngineAPI:
         if facts != self.context.engine_facts:
             self.context.engine_facts = facts
             self._newest = max(OLDEST, min(NEWEST, facts.api_version))
-            self._versions.clear()
             self._replies = self._make_replies(facts)
 
-    async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Answer one request. Every error becomes a status and a JSON message."""
+    def application(self) -> web.Application:
+        """Return a new aiohttp application with all routes; other paths go to the engine."""
+        application = web.Application(middlewares=[self._errors], client_max_size=body_bytes_max)
+        for table in _TABLES:
+            for (method, path), route in table.items():
+                pattern = path.replace("*", "{id:[^/]+}")
+                add_versioned_route(application, method, pattern, partial(self._call, route))
+        return application
+
+    @web.middleware
+    async def _errors(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Turn every error into a status and a JSON message."""
+        if request.match_info.http_exception is not None:
+            handler = partial(self._call, _unrouted)
         try:
-            return await self._dispatch(request)
+            return await handler(request)
         except (Refusal, SwarmError) as error:
             status, message = answer(error)
             return self._replies.error(status, message)
@@ -146,32 +157,25 @@ class EngineAPI:
             logger.exception("%s request failed", request.method)
             return self._replies.error(500, "internal error")
 
-    async def _dispatch(self, request: web.BaseRequest) -> web.StreamResponse:
-        path, _, query_text = request.raw_path.partition("?")
-        prefix, path = _split_version(path)
+    async def _call(self, route: Route, request: web.Request) -> web.StreamResponse:
+        found = _VERSIONED.fullmatch(request.rel_url.raw_path)
+        assert found is not None
+        prefix, path = found.groups()
         if path == "/_ping" or (self.context.engine and not self.context.engine_facts):
             await self._try_probe()
-        try:
-            version = self._version(prefix)
-        except _TooOld as error:
-            return self._replies.text((error.message + "\n").encode(), 400)
-        call = RestCall(request, path, query_text, version, self._replies)
-        method = request.method
-        shape = path
-        route = self._routes.get((method, shape))
-        if route is None:
-            # The id is the second segment, or the third one below /swarmd. Longer paths contain
-            # image names and belong to the engine.
-            parts = path.split("/")
-            place = 3 if parts[1:2] == ["swarmd"] else 2
-            if place < len(parts) <= place + 2 and parts[place]:
-                ident = parts[place]
-                parts[place] = "*"
-                route = self._routes.get((method, "/".join(parts)))
-                call.ident = unquote(ident) if "%" in ident else ident
-        if route is not None:
-            return await route(self.context, call)
-        return await self._other(call)
+        version = (parse_version(prefix) or (0, 0)) if prefix else self._newest
+        if version < OLDEST:  # such clients do not read errors as JSON
+            text = (
+                f"client version {prefix} is too old. Minimum supported API version is "
+                f"{OLDEST[0]}.{OLDEST[1]}, please upgrade your client to a newer version\n"
+            )
+            return self._replies.text(text.encode(), 400)
+        if version > self._newest:
+            raise bad_request(
+                f"client version {prefix} is too new. Maximum supported API version is "
+                f"{self._newest[0]}.{self._newest[1]}"
+            )
+        return await route(self.context, RestCall(request, path, version, self._replies))
 
     async def _try_probe(self) -> None:
         try:
@@ -179,54 +183,15 @@ class EngineAPI:
         except Refusal as error:
             logger.debug("engine does not answer: %s", error.message)
 
-    def _version(self, prefix: str) -> tuple[int, int]:
-        if not prefix:
-            return self._newest
-        version = self._versions.get(prefix)
-        if version is None:
-            version = parse_version(prefix) or (0, 0)
-            if version < OLDEST:
-                text = (
-                    f"client version {prefix} is too old. Minimum supported API version is "
-                    f"{OLDEST[0]}.{OLDEST[1]}, please upgrade your client to a newer version"
-                )
-                raise _TooOld(text) if version < _JSON_ERRORS_SINCE else bad_request(text)
-            if version > self._newest:
-                raise bad_request(
-                    f"client version {prefix} is too new. Maximum supported API version is "
-                    f"{self._newest[0]}.{self._newest[1]}"
-                )
-            self._versions[prefix] = version
-        return version
 
-    async def _other(self, call: RestCall) -> web.StreamResponse:
-        """Answer a path that is not about the cluster: pass it to the engine, if there is one."""
-        if call.request.method == "OPTIONS":
-            return self._replies.empty()
-        image = distribution.image_of(call)
-        if image is not None:
-            return await distribution.inspect(self.context, call, image)
-        if self.context.engine is not None:
-            return await relay(call.request, self.context.engine)
-        if missing := missing_text(call.request.method, call.path):
-            raise Refusal(404, missing)
-        if is_engine_path(call.request.method, call.path):
-            raise unavailable(texts.NO_ENGINE)
-        raise Refusal(404, texts.PAGE_NOT_FOUND)
-
-
-class _TooOld(Exception):
-    """The client's API version is too old. It gets the error as plain text, not as JSON."""
-
-    def __init__(self, message: str) -> None:
-        super().__init__(message)
-        self.message = message
-
-
-def _split_version(path: str) -> tuple[str, str]:
-    """Split ``/v1.41/nodes`` into ("1.41", "/nodes"). The first part is empty without a version."""
-    if path.startswith("/v"):
-        version, slash, rest = path[2:].partition("/")
-        if slash and version and version.replace(".", "").isdigit():
-            return version, "/" + rest
-    return "", path
+async def _unrouted(context: Context, call: RestCall) -> web.StreamResponse:
+    """Handle a path that is not about the cluster: pass it to the engine, if there is one."""
+    if call.request.method == "OPTIONS":
+        return call.replies.empty()
+    if context.engine is not None:
+        return await relay(call.request, context.engine)
+    if missing := missing_text(call.request.method, call.path):
+        raise Refusal(404, missing)
+    if is_engine_path(call.request.method, call.path):
+        raise unavailable(texts.NO_ENGINE)
+    raise Refusal(404, texts.PAGE_NOT_FOUND)

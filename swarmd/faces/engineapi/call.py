@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from typing import Any
-from urllib.parse import unquote_plus
 
+from aiohttp import web
 from multidict import CIMultiDict
 
 from swarmd.base.go.jsontext import encode
@@ -15,10 +15,7 @@ from swarmd.faces.engineapi.convert.fields import Fields, fields_of
 from swarmd.faces.engineapi.errors import Refusal, bad_request
 from swarmd.faces.engineapi.filters import parse_filters
 from swarmd.faces.engineapi.jsonbody import decode_json, media_type
-from swarmd.http import web
 from swarmd.http.filters import Filters
-from swarmd.http.ready import Heads, Ready
-from swarmd.http.relay import say_continue
 
 # Maximum body of a request about the cluster. Configs contain up to 1,000 KiB, sent as base64.
 body_bytes_max = 4 << 20
@@ -55,8 +52,6 @@ class Replies:
                 "Server": server,
             }
         )
-        self._empty = Heads(self.common)
-        self._json = Heads({**self.common, "Content-Type": "application/json"})
 
     def json(self, value: Any, status: int = 200) -> web.StreamResponse:
         """Reply with `value` as JSON."""
@@ -64,11 +59,14 @@ class Replies:
 
     def encoded(self, pieces: Sequence[bytes], status: int = 200) -> web.StreamResponse:
         """Reply with a body that is JSON text already, in pieces."""
-        return Ready(self._json, pieces, status)
+        body = b"".join(pieces)
+        return web.Response(
+            body=body, status=status, headers=self.common, content_type="application/json"
+        )
 
     def empty(self, status: int = 200) -> web.StreamResponse:
         """Reply without a body."""
-        return Ready(self._empty, (), status)
+        return web.Response(status=status, headers=self.common)
 
     def text(self, body: bytes, status: int = 200) -> web.Response:
         """Reply with plain text."""
@@ -82,37 +80,21 @@ class Replies:
 
 
 class RestCall:
-    """A request with its path split up. `ident` is the decoded id segment, if the path has one."""
-
-    __slots__ = ("_query", "ident", "path", "query_text", "replies", "request", "version")
+    """A request, with the API version that it names and the means to reply."""
 
     def __init__(
-        self,
-        request: web.BaseRequest,
-        path: str,
-        query_text: str,
-        version: tuple[int, int],
-        replies: Replies,
+        self, request: web.Request, path: str, version: tuple[int, int], replies: Replies
     ) -> None:
         self.request = request
         self.path = path
-        self.query_text = query_text
+        """The path without the API version, not decoded."""
         self.version = version
         self.replies = replies
-        self.ident = ""
-        self._query: dict[str, str] | None = None
-
-    @property
-    def query(self) -> dict[str, str]:
-        """The query values by name. If a name is repeated the first value counts, as in Go."""
-        if self._query is None:
-            self._query = {}
-            for pair in filter(None, self.query_text.split("&")):
-                key, _, value = pair.partition("=")
-                if "%" in pair or "+" in pair:
-                    key, value = unquote_plus(key), unquote_plus(value)
-                self._query.setdefault(key, value)
-        return self._query
+        self.ident = request.match_info.get("id", "")
+        """The decoded id or name in the path; empty if it has none."""
+        self.query = request.query
+        """If a name is repeated the first value counts, as in Go."""
+        self.query_text = request.rel_url.raw_query_string
 
     def flag(self, name: str) -> bool:
         """Return the query value `name` as a boolean.
@@ -186,7 +168,6 @@ class RestCall:
 
     async def body(self) -> bytes:
         """Return the raw request body. Raises a 400 `Refusal` above `body_bytes_max`."""
-        await say_continue(self.request)
         try:
             return await self.request.read()
         except web.HTTPRequestEntityTooLarge:
@@ -194,11 +175,7 @@ class RestCall:
 
     async def large_body(self, bytes_max: int) -> bytes:
         """Return a request body of at most `bytes_max`. Raises a 413 `Refusal` above the limit."""
-        await say_continue(self.request)
-        pieces, size = [], 0
-        async for piece in self.request.content.iter_any():
-            size += len(piece)
-            if size > bytes_max:
-                raise Refusal(413, "http: request body too large")
-            pieces.append(piece)
-        return b"".join(pieces)
+        try:
+            return await self.request.clone(client_max_size=bytes_max).read()
+        except web.HTTPRequestEntityTooLarge:
+            raise Refusal(413, "http: request body too large") from None

@@ -18,7 +18,6 @@ from swarmd.base.aio import Tasks
 from swarmd.base.descriptors import share
 from swarmd.base.tls import new_context
 from swarmd.faces.engineapi.app import EngineAPI
-from swarmd.faces.engineapi.call import body_bytes_max
 from swarmd.http.guests import limited, listen_mutual
 from swarmd.http.server import RawServer
 from swarmd.http.unixsocket import listen_unix
@@ -72,7 +71,7 @@ class APIServer:
         At the end the files of the unix sockets are removed.
         """
         self.api.broken = asyncio.get_running_loop().create_future()
-        web_server = RawServer(self.api.handle, body_bytes_max)
+        web_server = await RawServer.of(self.api.application())
         most = share(descriptors.REST / 2, clients_max)
         async with AsyncExitStack() as stack:
             # Clean-up runs from the last entry to the first: listeners close before the connections

@@ -34,11 +34,7 @@ class TaskTexts:
         self._old: dict[_State, bytes] = {}
 
     async def of(self, tasks: Iterable[api.Task], version: tuple[int, int]) -> Sequence[bytes]:
-        """Return the tasks as a JSON array, in pieces, in the form of this API version.
-
-        If the pieces were joined, each answer to a slow client would hold its own copy of the
-        texts.
-        """
+        """Return the tasks as a JSON array, in pieces, in the form of this API version."""
         specs: dict[bytes, Json] = {}
         pieces = [b"["]
         for number, task in enumerate(tasks, 1):

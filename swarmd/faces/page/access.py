@@ -13,8 +13,9 @@ import hmac
 from base64 import urlsafe_b64encode
 from collections.abc import Sequence
 
+from aiohttp import web
+
 from swarmd.base.entropy import Entropy
-from swarmd.http import web
 from swarmd.http.refusal import Refusal
 
 HTTP_PORT = 80

@@ -9,18 +9,17 @@ import json
 import logging
 from typing import Any, NamedTuple
 
+from aiohttp import web
+
 from swarmd.base.clock import Clock
 from swarmd.faces.page.access import OriginGuard, Sessions
 from swarmd.faces.page.calls import pass_on, target_of
 from swarmd.faces.page.daemon import Daemon
 from swarmd.faces.page.files import PageFile, find_file
-from swarmd.http import web
 from swarmd.http.refusal import Refusal
 
 log = logging.getLogger("page")
 
-# Maximum bytes of a request's body: the spec of a service. Larger ones are refused.
-body_bytes_max = 1 << 20
 API = "/api"
 SECURITY = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; "

@@ -6,10 +6,10 @@ import json
 import re
 from collections.abc import Mapping
 
+from aiohttp import web
 from multidict import CIMultiDict
 
 from swarmd.faces.page.daemon import Daemon
-from swarmd.http import web
 from swarmd.http.hijack import when_lost
 from swarmd.http.refusal import Refusal
 from swarmd.http.relay import send_answer

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
-from swarmd.http.link import Connection, Head, Link, TcpLink, head_bytes_max
+from swarmd.http.link import Connection, Dialer, Head, Link, TcpLink, head_bytes_max
 
 _NOUN = "the daemon"
 
@@ -28,7 +28,7 @@ class ShownDaemon(NamedTuple):
     tls: ssl.SSLContext | None = None
     dial: Callable[[], socket.socket] | None = None
 
-    def link(self) -> Link:
+    def link(self) -> Dialer:
         """Return an object that connects to the daemon. No connection is made yet."""
         scheme, _, rest = self.url.partition("://")
         if self.dial is not None:
@@ -38,7 +38,7 @@ class ShownDaemon(NamedTuple):
         return TcpLink(rest, _NOUN, self.tls, host=rest)
 
 
-class DialledLink(Link):
+class DialledLink(Dialer):
     """Connects to a daemon by a function that opens the sockets, for example through ssh."""
 
     def __init__(self, url: str, dial: Callable[[], socket.socket]) -> None:
@@ -76,7 +76,7 @@ class KeptConnection(Connection):
 class Daemon:
     """The daemon behind the page, with the idle connections to it."""
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: Dialer) -> None:
         self.link = link
         self._free: list[KeptConnection] = []  # at most as many as browsers had calls at a time
 

@@ -15,10 +15,10 @@ from swarmd.base import logs
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SystemEntropy
 from swarmd.faces.page.access import OriginGuard, Sessions, loopback_names
-from swarmd.faces.page.app import PageApp, PageFacts, body_bytes_max
+from swarmd.faces.page.app import PageApp, PageFacts
 from swarmd.faces.page.daemon import Daemon, ShownDaemon
 from swarmd.http.guests import limited, listen_mutual
-from swarmd.http.link import Link
+from swarmd.http.link import Dialer
 from swarmd.http.server import RawServer
 
 # Maximum connections of browsers, each of which opens up to six. At the limit, the oldest one
@@ -50,7 +50,7 @@ class OpenPage(NamedTuple):
 
 
 @asynccontextmanager
-async def serving(link: Link, facts: PageFacts, place: PagePlace) -> AsyncIterator[OpenPage]:
+async def serving(link: Dialer, facts: PageFacts, place: PagePlace) -> AsyncIterator[OpenPage]:
     """Serve the page for the daemon behind `link` until the block ends. Raises `OSError`."""
     clock, sessions = SystemClock(), Sessions(SystemEntropy())
     family = socket.AF_INET6 if ":" in place.host else socket.AF_INET
@@ -62,7 +62,7 @@ async def serving(link: Link, facts: PageFacts, place: PagePlace) -> AsyncIterat
     page = PageApp(daemon, facts._replace(needs_key=place.tls is None), guard, sessions, clock)
     async with AsyncExitStack() as stack:
         stack.callback(daemon.close)
-        server = RawServer(page.handle, body_bytes_max)
+        server = RawServer(page.handle)
         stack.push_async_callback(server.shut_down)
         where: dict[str, Any] = {"sock": bound, "backlog": ACCEPTED_AT_ONCE}
         if place.tls is None:

@@ -1,15 +1,17 @@
 """Routes: one module per noun, each with a `ROUTES` table of (method, shape) -> handler.
 
-A shape is the path without its version and with ``*`` for the id segment.
+A shape is a path for aiohttp's router, without the API version. ``*`` stands for one segment, which
+the handler finds in `RestCall.ident`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from aiohttp import web
+
 from swarmd.faces.engineapi.call import RestCall
 from swarmd.faces.engineapi.context import Context
-from swarmd.http import web
 
 Route = Callable[[Context, RestCall], Awaitable[web.StreamResponse]]
 Table = dict[tuple[str, str], Route]

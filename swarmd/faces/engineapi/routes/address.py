@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from aiohttp import web
+
 from swarmd.base.errors import SwarmError
 from swarmd.faces.engineapi import addresses
 from swarmd.faces.engineapi.addresses import Resolved, Surroundings
@@ -11,7 +13,6 @@ from swarmd.faces.engineapi.context import Context, why_no_manager
 from swarmd.faces.engineapi.errors import Refusal, plain
 from swarmd.faces.engineapi.routes import Table
 from swarmd.faces.engineapi.routes.swarm import engine_subnets
-from swarmd.http import web
 
 
 async def show(context: Context, call: RestCall) -> web.StreamResponse:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from aiohttp import web
+
 from swarmd.base.errors import SwarmError
 from swarmd.cluster import audit
 from swarmd.faces.engineapi.call import RestCall
@@ -9,7 +11,6 @@ from swarmd.faces.engineapi.context import Context, why_no_manager
 from swarmd.faces.engineapi.convert.common import Json
 from swarmd.faces.engineapi.errors import bad_request, plain
 from swarmd.faces.engineapi.routes import Table
-from swarmd.http import web
 
 
 async def entries(context: Context, call: RestCall) -> web.StreamResponse:

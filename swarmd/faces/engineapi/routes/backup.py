@@ -6,6 +6,7 @@ it. A client with access to this API can read every secret of the cluster anyway
 
 from __future__ import annotations
 
+from aiohttp import web
 from multidict import CIMultiDict
 
 from swarmd.base.errors import SwarmError
@@ -17,7 +18,6 @@ from swarmd.faces.engineapi.context import Context, why_no_manager
 from swarmd.faces.engineapi.errors import plain, unavailable
 from swarmd.faces.engineapi.routes import Table
 from swarmd.faces.engineapi.routes.swarm import engine_subnets, refuse_second_node
-from swarmd.http import web
 
 MEDIA_TYPE = "application/x-tar"
 backup_bytes_max = 4 << 30

@@ -6,34 +6,28 @@ Clients ask for it before they create or update a service, so that all nodes run
 from __future__ import annotations
 
 import asyncio
-import re
 from typing import Any
-from urllib.parse import quote, unquote
+from urllib.parse import quote
+
+from aiohttp import web
 
 from swarmd.base import images
 from swarmd.faces.engineapi import registry
 from swarmd.faces.engineapi.call import RestCall
 from swarmd.faces.engineapi.context import Context
 from swarmd.faces.engineapi.errors import bad_request, unavailable
-from swarmd.http import web
+from swarmd.faces.engineapi.routes import Table
 from swarmd.http.refusal import Unreachable
 
 AUTH_HEADER = "X-Registry-Auth"
 # Maximum seconds that a look-up takes. After them a service is created without a digest.
 lookup_seconds_max = 3.0
-_PATH = re.compile(r"/distribution/(.+)/json")
 
 
-def image_of(call: RestCall) -> str | None:
-    """Return the image if the request asks for an image's digest; None for all other requests."""
-    found = _PATH.fullmatch(call.path) if call.request.method == "GET" else None
-    return unquote(found[1]) if found else None
-
-
-async def inspect(context: Context, call: RestCall, image: str) -> web.StreamResponse:
+async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the digest and the platforms of an image."""
     return call.replies.json(
-        await look_up(context, image, call.request.headers.get(AUTH_HEADER, ""))
+        await look_up(context, call.ident, call.request.headers.get(AUTH_HEADER, ""))
     )
 
 
@@ -73,3 +67,7 @@ async def pinned(context: Context, image: str, auth: str) -> str:
         return str(reference._replace(digest=str(found["Descriptor"]["digest"])))
     except (TypeError, KeyError):
         raise unavailable("the answer contains no digest") from None
+
+
+# The name of an image may contain slashes.
+ROUTES: Table = {("GET", "/distribution/{id:.+}/json"): inspect}

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any, TypeAlias
 from urllib.parse import urlencode
 
+from aiohttp import web
 from multidict import CIMultiDict
 
 from swarmd.base.aio import Channel, ChannelClosed, Tasks
@@ -21,7 +22,6 @@ from swarmd.faces.engineapi.engine import Connection, EngineLink
 from swarmd.faces.engineapi.errors import Refusal, bad_request
 from swarmd.faces.engineapi.routes import Table
 from swarmd.faces.engineapi.timestamps import unix_nanos
-from swarmd.http import web
 from swarmd.http.filters import Filters
 from swarmd.http.hijack import when_lost
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from aiohttp import web
+
 from swarmd.base.errors import SwarmError
 from swarmd.faces.engineapi.call import RestCall
 from swarmd.faces.engineapi.context import Context, why_no_manager
 from swarmd.faces.engineapi.errors import plain
 from swarmd.faces.engineapi.routes import Table
-from swarmd.http import web
 
 
 async def peers(context: Context, call: RestCall) -> web.StreamResponse:

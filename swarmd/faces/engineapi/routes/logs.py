@@ -13,6 +13,7 @@ from contextlib import aclosing, closing, suppress
 from typing import Any
 from urllib.parse import quote_plus
 
+from aiohttp import web
 from multidict import CIMultiDict
 
 from swarmd import api
@@ -28,7 +29,6 @@ from swarmd.faces.engineapi.loglines import LineJoiner, LineSorter
 from swarmd.faces.engineapi.lookups import SERVICE, TASK, find
 from swarmd.faces.engineapi.routes import Table
 from swarmd.faces.engineapi.timestamps import go_unix_nanos
-from swarmd.http import web
 from swarmd.http.hijack import when_lost
 
 _CONTENT_TYPE_SINCE = (1, 42)

@@ -12,6 +12,8 @@ import re
 from functools import partial
 from typing import Any
 
+from aiohttp import web
+
 from swarmd import api
 from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.base.timestamps import nanoseconds
@@ -38,7 +40,6 @@ from swarmd.faces.engineapi.filters import NETWORK_PRUNE_KEYS, NetworkFilter
 from swarmd.faces.engineapi.lookups import NETWORK, find
 from swarmd.faces.engineapi.routes import Table
 from swarmd.faces.engineapi.timestamps import moment_nanos
-from swarmd.http import web
 from swarmd.http.filters import Filters
 from swarmd.http.refusal import Unreachable
 from swarmd.http.relay import relay

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from aiohttp import web
+
 from swarmd import api
 from swarmd.base.errors import NotFound
 from swarmd.faces.engineapi.call import RestCall
@@ -10,7 +12,6 @@ from swarmd.faces.engineapi.convert.node import node_json, node_spec
 from swarmd.faces.engineapi.filters import node_filters
 from swarmd.faces.engineapi.lookups import CALL_SECONDS, NODE, find
 from swarmd.faces.engineapi.routes import Table
-from swarmd.http import web
 from swarmd.rpc.peer import Caller
 
 _ID_LENGTH = 25

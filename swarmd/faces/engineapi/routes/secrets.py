@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from aiohttp import web
 from msgspec import Struct
 
 from swarmd import api
@@ -22,7 +23,6 @@ from swarmd.faces.engineapi.errors import Refusal, bad_request
 from swarmd.faces.engineapi.filters import CONFIG_KEYS, SECRET_KEYS, stored_filters
 from swarmd.faces.engineapi.lookups import CONFIG, SECRET, ObjectKind, find
 from swarmd.faces.engineapi.routes import Route, Table
-from swarmd.http import web
 
 _TEMPLATING_SINCE = (1, 37)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from aiohttp import web
+
 from swarmd import api
 from swarmd.base.entropy import base36
 from swarmd.base.errors import NotFound, SwarmError
@@ -20,7 +22,6 @@ from swarmd.faces.engineapi.filters import SERVICE_KEYS, TASK_KEYS, task_filters
 from swarmd.faces.engineapi.lookups import CALL_SECONDS, NETWORK, NODE, SERVICE, TASK, find
 from swarmd.faces.engineapi.routes import Table
 from swarmd.faces.engineapi.routes.distribution import AUTH_HEADER, pinned
-from swarmd.http import web
 from swarmd.rpc.peer import Caller
 
 _STATUS_SINCE = (1, 41)

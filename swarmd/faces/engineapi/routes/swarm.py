@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from aiohttp import web
+
 from swarmd import api
 from swarmd.base.errors import Code, SwarmError
 from swarmd.base.go.hostport import join_host_port
@@ -24,7 +26,6 @@ from swarmd.faces.engineapi.convert.common import Json
 from swarmd.faces.engineapi.convert.fields import Fields, WrongType
 from swarmd.faces.engineapi.errors import Refusal, bad_request, plain, unavailable
 from swarmd.faces.engineapi.routes import Table
-from swarmd.http import web
 
 _POOL_SINCE = (1, 39)
 _DATA_PATH_PORT_SINCE = (1, 40)

@@ -6,6 +6,8 @@ import logging
 import platform
 from typing import Any
 
+from aiohttp import web
+
 from swarmd import api
 from swarmd.base.errors import SwarmError
 from swarmd.faces.engineapi import texts
@@ -19,7 +21,6 @@ from swarmd.faces.engineapi.engine import parse_version
 from swarmd.faces.engineapi.errors import Refusal, answer
 from swarmd.faces.engineapi.routes import Table
 from swarmd.faces.engineapi.routes.swarm import engine_in_swarm
-from swarmd.http import web
 from swarmd.http.refusal import Unreachable
 
 logger = logging.getLogger("engineapi")

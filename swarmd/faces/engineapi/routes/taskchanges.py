@@ -16,6 +16,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterator, Sequence
 
+from aiohttp import web
 from multidict import CIMultiDict
 
 from swarmd.base.aio import Channel, ChannelClosed, Tasks
@@ -28,7 +29,6 @@ from swarmd.faces.engineapi.convert.task import task_row
 from swarmd.faces.engineapi.errors import bad_request, plain
 from swarmd.faces.engineapi.routes import Table
 from swarmd.faces.engineapi.timestamps import unix_nanos
-from swarmd.http import web
 from swarmd.http.hijack import when_lost
 
 # Maximum seconds for a reader to take the changes of one log entry. A slower one is disconnected.

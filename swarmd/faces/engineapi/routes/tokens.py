@@ -6,6 +6,8 @@ But a stock leader refuses nodes that join with such a token; `Warnings` in the 
 
 from __future__ import annotations
 
+from aiohttp import web
+
 from swarmd import api
 from swarmd.base.errors import AlreadyExists, SwarmError
 from swarmd.cluster import admission, audit
@@ -17,7 +19,6 @@ from swarmd.faces.engineapi.convert.jointoken import grant_of, token_json
 from swarmd.faces.engineapi.errors import Refusal, not_found
 from swarmd.faces.engineapi.lookups import RESOURCE, find
 from swarmd.faces.engineapi.routes import Table
-from swarmd.http import web
 
 
 async def create(context: Context, call: RestCall) -> web.StreamResponse:

@@ -1,4 +1,4 @@
-"""Complete replies written in one piece, as different clients receive them."""
+"""Complete responses, as different clients receive them."""
 
 from __future__ import annotations
 
@@ -10,9 +10,8 @@ import pytest
 from aiohttp import web
 
 from swarmd import api
-from swarmd.http import ready
+from swarmd.http import server as http_server
 from swarmd.http.hijack import Handler
-from swarmd.http.ready import Heads, Ready
 from swarmd.http.server import RawServer
 from tests.wire.rest_kit import FakeBackend, Rest, serving
 
@@ -78,21 +77,10 @@ async def test_a_long_answer_comes_whole(tmp_path: Path) -> None:
     assert [node["ID"] for node in found] == [node.id for node in nodes]
 
 
-def test_a_head_knows_its_date_for_a_second() -> None:
-    heads = Heads({"Server": "x"})
-    one, again, other = (
-        heads.head(status, 5, now) for status, now in ((200, 1), (200, 1.9), (404, 1))
-    )
-    assert one == again
-    assert one.startswith(b"HTTP/1.1 200 OK\r\nServer: x\r\nContent-Length: 5\r\nDate: ")
-    assert other.startswith(b"HTTP/1.1 404 Not Found\r\n")
-    assert one.endswith(b" GMT\r\n\r\n")
-
-
 async def test_a_client_that_reads_nothing_is_disconnected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ready, "WRITE_SECONDS", 0.2)
+    monkeypatch.setattr(http_server, "WRITE_TIMEOUT_SECONDS", 0.2)
     piece, path = b"x" * 100_000, str(tmp_path / "s")
     disconnected = asyncio.Event()
 
@@ -100,9 +88,9 @@ async def test_a_client_that_reads_nothing_is_disconnected(
         if request.path == "/silent":
             assert isinstance(request.protocol, Handler)
             request.protocol.lost_callbacks.append(disconnected.set)
-        return Ready(Heads({}), [piece] * 50, 200)
+        return web.Response(body=piece * 50)
 
-    server = RawServer(answer, 1000)
+    server = RawServer(answer)
     listener = await asyncio.get_running_loop().create_unix_server(server, path)
     try:
         reader, writer = await asyncio.open_unix_connection(path)
