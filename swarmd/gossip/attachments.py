@@ -29,7 +29,7 @@ class LamportClock:
         self.time = max(self.time, min(time + 1, (1 << 63) - 1))
 
 
-class Membership(Struct, frozen=True):
+class AttachmentState(Struct, frozen=True):
     """The latest event of one node in one network."""
 
     time: int
@@ -39,7 +39,7 @@ class Membership(Struct, frozen=True):
 class _Node(Struct):
     time: int = 0
     left: bool = False  # the node announced that it leaves the cluster
-    networks: dict[str, Membership] = field(default_factory=dict)
+    networks: dict[str, AttachmentState] = field(default_factory=dict)
 
 
 class Attachments:
@@ -49,7 +49,7 @@ class Attachments:
         self._nodes: dict[str, _Node] = {}
         self._count = 0
 
-    def __iter__(self) -> Iterator[tuple[str, str, Membership]]:
+    def __iter__(self) -> Iterator[tuple[str, str, AttachmentState]]:
         """Iterate over (node, network, membership), with those that ended not long ago."""
         for name, node in self._nodes.items():
             for network, membership in node.networks.items():
@@ -72,7 +72,9 @@ class Attachments:
         moved, node.time, node.left = left != node.left, time, left
         return moved
 
-    def record(self, name: str, network: str, new: Membership, *, limited: bool = True) -> bool:
+    def record(
+        self, name: str, network: str, new: AttachmentState, *, limited: bool = True
+    ) -> bool:
         """Record that a node has joined or left a network. Returns True if the event is new."""
         node = self._nodes.get(name)
         if node is None or not 0 < len(network) <= limits.NETWORK_ID_MAX_BYTES:
@@ -92,7 +94,7 @@ class Attachments:
         networks = len(self._nodes[name].networks)
         return networks >= limits.NETWORKS_PER_NODE_MAX or self._count >= limits.ATTACHMENTS_MAX
 
-    def get(self, name: str, network: str) -> Membership | None:
+    def get(self, name: str, network: str) -> AttachmentState | None:
         """Return the latest event of a node in a network."""
         node = self._nodes.get(name)
         return None if node is None else node.networks.get(network)

@@ -18,7 +18,7 @@ from swarmd.api import networkdb as pb
 from swarmd.base.entropy import Entropy, pick
 from swarmd.base.parsing import demand_few_fields
 from swarmd.gossip import limits
-from swarmd.gossip.attachments import Attachments, LamportClock, Membership
+from swarmd.gossip.attachments import Attachments, AttachmentState, LamportClock
 from swarmd.gossip.broadcasts import BroadcastQueue
 from swarmd.gossip.bulksync import SyncSchedule
 from swarmd.gossip.errors import BadMessage
@@ -155,7 +155,7 @@ class NetworkDB:
             self._send_events(self._direct(self.peers(network)), network, events)
 
     def _announce_attachment(self, now: float, network: str) -> None:
-        membership = Membership(self._clock.next(), None if network in self._joined else now)
+        membership = AttachmentState(self._clock.next(), None if network in self._joined else now)
         self.attachments.record(self._name, network, membership, limited=False)
         message = User(self._network_event(self._name, network))
         self._broadcasts.add(f"network {self._name} {network}", write(message))
@@ -320,7 +320,9 @@ class NetworkDB:
         if node == self._name:
             self._correct_attachment(now, network, time, leaving)
             return False
-        if not self.attachments.record(node, network, Membership(time, now if leaving else None)):
+        if not self.attachments.record(
+            node, network, AttachmentState(time, now if leaving else None)
+        ):
             return False
         if leaving:
             self._tables.drop_owner(network, node)
@@ -503,7 +505,7 @@ class NetworkDB:
             for node, network, time in saved.attachments:
                 self._unconfirmed.add(node)
                 self.attachments.add_node(node)
-                self.attachments.record(node, network, Membership(time))
+                self.attachments.record(node, network, AttachmentState(time))
             self._confirm_by = now + limits.DEAD_SECONDS
         for network, entries in saved.entries.items():
             self._joined[network] = _Joined(now, BroadcastQueue())

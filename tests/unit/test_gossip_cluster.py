@@ -14,6 +14,7 @@ from swarmd.gossip.errors import BadMessage
 from swarmd.gossip.memberlist import State
 from swarmd.gossip.networkdb import encode_message
 from swarmd.gossip.outputs import Packet, StreamMessage
+from swarmd.gossip.tables import EntryKey, EntryValue
 from swarmd.gossip.wire import (
     Ack,
     Address,
@@ -283,3 +284,77 @@ def test_a_new_contact_is_due_now_and_not_in_the_past() -> None:
     run(cluster, 0.0, 6.2)
     cluster.reconnect(6.5, [A])
     assert cluster.wake_at() == 6.5
+
+
+def test_a_suspicion_after_a_quiet_time_is_not_postponed(cluster: GossipCluster) -> None:
+    run(cluster, 6.0, 1000.0)
+    cluster.receive_packet(1000.0, Suspect(1, "a", "b"), B)
+    run(cluster, 1000.0, 1006.0)
+    assert state(cluster, "a") == State.DEAD
+
+
+def table_event(owner: str, key: str, time: int, kind: str = "CREATE", **fields: object) -> User:
+    fields = {"network_id": "net", "table_name": "t", "value": b"v", **fields}
+    event = networkdb.TableEvent(type=kind, l_time=time, node_name=owner, key=key, **fields)
+    return User(encode_message(networkdb.TABLE_EVENT, event))
+
+
+def keys(cluster: GossipCluster) -> list[str]:
+    return [key.key for key, _ in cluster.networkdb.entries("net")]
+
+
+@pytest.fixture
+def attached(cluster: GossipCluster) -> GossipCluster:
+    """Return a node with one entry in the network "net", to which a and b are attached, too."""
+    cluster.networkdb.publish(7.0, {"net": {EntryKey("t", "mine"): EntryValue(b"own")}})
+    for name in "ab":
+        cluster.receive_packet(7.0, network_event(networkdb.NetworkEvent.JOIN, 1, name), A)
+    return cluster
+
+
+@pytest.mark.parametrize(
+    ("events", "expected"),
+    [
+        ([table_event("a", "k", 5)], ["mine", "k"]),
+        ([table_event("stranger", "k", 5)], ["mine"]),
+        ([table_event("a", "k", 5, "INVALID")], ["mine"]),
+        ([table_event("a", "k", 5, network_id="other")], ["mine"]),
+        ([table_event("a", "k", 5, value=bytes(limits.ENTRY_MAX_BYTES))], ["mine"]),
+        ([table_event("a", "k", 6, "DELETE"), table_event("a", "k", 5)], ["mine"]),
+        ([table_event("a", "k", 6), table_event("a", "k", 5, "DELETE")], ["mine", "k"]),
+        ([table_event("a", "k", 5), network_event(networkdb.NetworkEvent.LEAVE, 2, "a")], ["mine"]),
+        ([table_event("a", "k", 5), Dead(1, "a", "b")], ["mine"]),
+        ([table_event(OWN, "forged", 9)], ["mine"]),
+        ([table_event("a", "mine", 9, "DELETE")], ["mine"]),
+        ([table_event(OWN, "mine", (1 << 64) - 1, "DELETE")], ["mine"]),
+    ],
+)
+def test_table_events(attached: GossipCluster, events: list[Message], expected: list[str]) -> None:
+    for event in events:
+        attached.receive_packet(7.0, event, A)
+    assert keys(attached) == expected
+
+
+def test_one_owner_cannot_fill_the_tables(
+    attached: GossipCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "OWNER_MAX_BYTES", 10_000)
+    for number in range(100):
+        attached.receive_packet(7.0, table_event("a", f"k{number}", 5), A)
+    attached.receive_packet(7.0, table_event("b", "other", 6), B)
+    attached.receive_packet(7.0, table_event("a", "k0", 7, "DELETE"), A)
+    assert 10 < len(keys(attached)) < 30
+    assert "other" in keys(attached) and "k0" not in keys(attached)
+
+
+def test_a_member_that_asks_when_it_joins_is_not_asked(attached: GossipCluster) -> None:
+    ask = networkdb.BulkSyncMessage(l_time=7, unsolicited=True, node_name="a", networks=["net"])
+    attached.receive_stream(7.1, User(encode_message(networkdb.BULK_SYNC, ask)))
+    attached.take()
+    asked = {
+        to
+        for _, to, message in run(attached, 7.1, 9.0)
+        if isinstance(message, User)
+        and networkdb.GossipMessage.FromString(message.data).type == networkdb.BULK_SYNC
+    }
+    assert asked == {B}

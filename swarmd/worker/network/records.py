@@ -127,6 +127,9 @@ def own_records(
 
 def _own_endpoint(task: TaskConfig, attachment: Attachment, owner: str, key: str) -> EndpointRecord:
     ports = task.ports if attachment.network.ingress else ()
+    aliases, task_aliases = attachment.aliases, task.task_aliases
+    if not task.service_id:  # `docker run --network-alias` names the container
+        aliases, task_aliases = (), (*aliases, *task_aliases)
     return EndpointRecord(
         name=task.container_name,
         ip=attachment.address,
@@ -138,8 +141,8 @@ def _own_endpoint(task: TaskConfig, attachment: Attachment, owner: str, key: str
             for port in ports
             if port.mode == "ingress" and port.published
         ),
-        aliases=_names(attachment.aliases),
-        task_aliases=_names(task.task_aliases),
+        aliases=_names(aliases),
+        task_aliases=_names(task_aliases),
         disabled=task.state is TaskState.DRAINING,
         owner=owner,
         key=key,

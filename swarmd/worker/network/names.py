@@ -1,0 +1,216 @@
+"""The names that a container sees, and the DNS responses for them. No I/O.
+
+Each network has: a service and its aliases (the virtual IP, or all tasks without one); `tasks.`
+before each of these; containers and their aliases; all of them with `.NETWORK` behind; and reverse
+names. Follows libnetwork's resolver.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from ipaddress import IPv4Address, IPv4Network, ip_address
+
+import dns.exception
+import dns.flags
+import dns.message
+import dns.name
+import dns.opcode
+import dns.rdata
+import dns.rrset
+from dns.rcode import Rcode
+from dns.rdataclass import RdataClass
+from dns.rdatatype import RdataType
+from dns.rdtypes.ANY.PTR import PTR
+from dns.rdtypes.IN.A import A
+from msgspec import Struct
+
+from swarmd.base.entropy import Entropy, pick
+from swarmd.worker.network.protocol import TaskConfig
+from swarmd.worker.network.records import NetworkRecords
+
+TTL_SECONDS = 600
+UPSTREAMS_MAX = 3
+QUERY_MAX_BYTES = 2048
+HEADER_BYTES = 12
+_PLAIN_UDP_BYTES, _EDNS_MAX_BYTES, _TCP_MAX_BYTES = 512, 4096, 65535
+_A_RECORD_BYTES = 16
+_REVERSE_SUFFIX = ".in-addr.arpa"
+# Other types of a name with dots are forwarded: an alias may be a real domain, with TXT records.
+_LOCAL_TYPES = (RdataType.A, RdataType.AAAA, RdataType.MX, RdataType.ANY)
+
+# The service gives up its rights after the start, and may then be unable to import anything.
+dns.rdata.load_all_types()
+
+
+class Zone:
+    """The names of one network."""
+
+    def __init__(self, records: NetworkRecords) -> None:
+        self.records = records
+        self.addresses: dict[str, set[IPv4Address]] = {}
+        """By name, in lower case and without a final dot."""
+        self.containers: dict[IPv4Address, str] = {}
+        for one in records.endpoints:
+            if one.disabled:
+                continue
+            self.containers[one.ip] = one.name
+            for name in (one.name, *one.task_aliases):
+                self._add(name, one.ip)
+            for name in (one.service_name, *one.aliases) if one.service_id else ():
+                self._add(name, one.virtual_ip or one.ip)
+                self._add(f"tasks.{name}", one.ip)
+
+    def _add(self, name: str, address: IPv4Address) -> None:
+        self.addresses.setdefault(name.lower().removesuffix("."), set()).add(address)
+
+
+class Upstream(Struct, frozen=True):
+    """A DNS server to forward to. `in_overlay`: it is in one of the container's networks."""
+
+    address: str
+    in_overlay: bool = False
+
+
+class NameScope(Struct, frozen=True, cache_hash=True):
+    """What one container may look up. Containers that see the same have equal scopes."""
+
+    networks: tuple[tuple[str, str], ...]  # (id, name), in the order of look-up
+    subnets: tuple[IPv4Network, ...]
+    upstreams: tuple[Upstream, ...] | None  # None: the host's resolvers
+
+
+class LocalResponse(Struct, frozen=True):
+    """An encoded response. It may be `reusable` for the same query while no record changes."""
+
+    data: bytes
+    rcode: Rcode
+    reusable: bool = True
+
+
+class Forward(Struct, frozen=True):
+    """The query is for the scope's upstream servers. `failure` is the response if none responds."""
+
+    failure: bytes
+
+
+def scope_of(task: TaskConfig) -> NameScope:
+    """Return a task's scope. With only internal networks, no query of it leaves them."""
+    networks = [one.network for one in task.attachments if not one.network.ingress]
+    subnets = tuple(subnet.cidr for network in networks for subnet in network.subnets)
+    has_egress = any(not one.network.internal for one in task.attachments)
+    upstreams = []
+    for text in task.dns_servers:
+        with suppress(ValueError):
+            address = ip_address(text)
+            in_overlay = any(address in subnet for subnet in subnets)
+            # Loopback would be the container's own, which cannot be reached from here.
+            if in_overlay or (has_egress and not address.is_loopback):
+                upstreams.append(Upstream(str(address), in_overlay))
+    return NameScope(
+        tuple((network.id, network.name) for network in networks),
+        subnets,
+        None if has_egress and not upstreams else tuple(upstreams[:UPSTREAMS_MAX]),
+    )
+
+
+def host_resolvers(resolv_conf: str) -> tuple[Upstream, ...]:
+    """Return the servers in the text of resolv.conf(5); without any, the local one, like libc."""
+    found = []
+    for words in map(str.split, resolv_conf.splitlines()):
+        if len(words) > 1 and words[0] == "nameserver":
+            with suppress(ValueError):
+                found.append(Upstream(str(ip_address(words[1]))))
+    return tuple(found[:UPSTREAMS_MAX]) or (Upstream("127.0.0.1"),)
+
+
+def find_addresses(name: str, scope: NameScope, zones: Mapping[str, Zone]) -> set[IPv4Address]:
+    """Return the addresses of a lower-case name, from the first network that knows it."""
+    candidates = [(id, name) for id, _ in scope.networks]
+    candidates += [(id, name.removesuffix(f".{one.lower()}")) for id, one in scope.networks]
+    for id, candidate in candidates:
+        if found := zones[id].addresses.get(candidate):
+            return found
+    return set()
+
+
+def respond(
+    data: bytes, scope: NameScope, zones: Mapping[str, Zone], entropy: Entropy, *, tcp: bool
+) -> LocalResponse | Forward | None:
+    """Decide on an encoded query. `zones` has each network of the scope. None: do not respond."""
+    if not HEADER_BYTES <= len(data) <= QUERY_MAX_BYTES or data[2] & 0x80:
+        return None
+    try:
+        query = dns.message.from_wire(data)
+        response = dns.message.make_response(query, True, _EDNS_MAX_BYTES, pad=0)
+    except (dns.exception.DNSException, ValueError):
+        return _header_only(data, Rcode.FORMERR)
+    if query.opcode() != dns.opcode.QUERY:
+        return _header_only(data, Rcode.NOTIMP)
+    if len(query.question) != 1:
+        return _header_only(data, Rcode.FORMERR)
+    question = query.question[0]
+    name = b".".join(question.name.labels[:-1]).decode("latin-1").lower()
+    if question.rdclass == RdataClass.IN:
+        if (address := _reversed(name)) and any(address in one for one in scope.subnets):
+            return _respond_reverse(response, address, scope, zones)
+        found = find_addresses(name, scope, zones)
+        if found and (question.rdtype in _LOCAL_TYPES or "." not in name):
+            udp_bytes = min(max(query.payload, _PLAIN_UDP_BYTES), _EDNS_MAX_BYTES)
+            return _respond_addresses(
+                response, found, _TCP_MAX_BYTES if tcp else udp_bytes, entropy
+            )
+    if scope.upstreams == ():
+        return _finish(response, Rcode.NXDOMAIN)
+    return Forward(_finish(response, Rcode.SERVFAIL).data)
+
+
+def _respond_addresses(
+    response: dns.message.Message, found: set[IPv4Address], max_bytes: int, entropy: Entropy
+) -> LocalResponse:
+    question = response.question[0]
+    if question.rdtype not in (RdataType.A, RdataType.ANY):
+        return _finish(response, Rcode.NOERROR)
+    # As many as fit, not none: some clients never retry over TCP.
+    fitting = (max_bytes - len(response.to_wire())) // _A_RECORD_BYTES
+    if len(found) > fitting:
+        response.flags |= dns.flags.TC
+    records = [A(RdataClass.IN, RdataType.A, str(one)) for one in pick(entropy, [*found], fitting)]
+    response.answer.append(dns.rrset.from_rdata_list(question.name, TTL_SECONDS, records))
+    data = response.to_wire(max_size=_TCP_MAX_BYTES, want_shuffle=False)
+    # Clients take the first address, so several must come in a new order each time.
+    return LocalResponse(data, Rcode.NOERROR, reusable=len(found) == 1)
+
+
+def _respond_reverse(
+    response: dns.message.Message, address: IPv4Address, scope: NameScope, zones: Mapping[str, Zone]
+) -> LocalResponse:
+    question = response.question[0]
+    for id, network in scope.networks:
+        if container := zones[id].containers.get(address):
+            try:
+                target = dns.name.Name([*f"{container}.{network}".encode().split(b"."), b""])
+            except dns.exception.DNSException:
+                break  # too long for DNS
+            if question.rdtype == RdataType.PTR:
+                record = PTR(RdataClass.IN, RdataType.PTR, target)
+                response.answer.append(dns.rrset.from_rdata(question.name, TTL_SECONDS, record))
+            return _finish(response, Rcode.NOERROR)
+    return _finish(response, Rcode.NXDOMAIN)
+
+
+def _reversed(name: str) -> IPv4Address | None:
+    if name.endswith(_REVERSE_SUFFIX):
+        with suppress(ValueError):
+            return IPv4Address(".".join(reversed(name.removesuffix(_REVERSE_SUFFIX).split("."))))
+    return None
+
+
+def _finish(response: dns.message.Message, rcode: Rcode) -> LocalResponse:
+    response.set_rcode(rcode)
+    return LocalResponse(response.to_wire(max_size=_TCP_MAX_BYTES), rcode)
+
+
+def _header_only(query: bytes, rcode: Rcode) -> LocalResponse:
+    """Return an error with the query's id, opcode and RD flag, and no sections."""
+    return LocalResponse(query[:2] + bytes((0x80 | query[2] & 0x79, rcode)) + bytes(8), rcode)

@@ -1,0 +1,355 @@
+"""The DNS server of containers: on each subnet's gateway address, over UDP and TCP.
+
+The source address of a query tells which container asks, and so which networks it may see.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, cast
+
+from dns.rcode import Rcode
+from msgspec import Struct
+
+from swarmd.base import metrics
+from swarmd.base.aio import Tasks
+from swarmd.base.entropy import SystemEntropy
+from swarmd.base.ratelimit import TokenBucket
+from swarmd.worker.network import names
+from swarmd.worker.network.names import Forward, NameScope, Upstream, Zone
+from swarmd.worker.network.protocol import NodeConfig, TaskConfig
+from swarmd.worker.network.records import NetworkRecords
+
+log = logging.getLogger(__name__)
+
+PORT = 53
+CACHE_ENTRIES_MAX = 2_000
+# Queries of one container that are not in the cache. Further ones are dropped.
+QUERIES_BURST = 2_000
+QUERIES_PER_SECOND = 1_000
+# Forwarded queries that wait for a response. Further ones get SERVFAIL.
+FORWARDS_PER_CONTAINER_MAX = 100
+FORWARDS_MAX = 500
+# TCP connections. Further ones are closed.
+CONNECTIONS_PER_CONTAINER_MAX = 32
+CONNECTIONS_MAX = 256
+CONNECTION_IDLE_SECONDS = 10.0
+# The engine's own resolver stands before this one and waits 4 s. So the next upstream server is
+# asked while the one before may still respond.
+FORWARD_TIMEOUT_SECONDS = 3.8
+NEXT_UPSTREAM_SECONDS = 1.0
+RESOLV_CONF_SECONDS = 2.0  # how long the file is not read again
+
+_IP_FREEBIND = 15
+_NO_RECORDS = NetworkRecords()
+
+_queries = metrics.counter("network_dns_queries_total", "DNS queries of containers", "result")
+_errors = metrics.counter("network_dns_errors_total", "DNS queries that failed", "reason")
+_local, _forwarded = _queries.labels("local"), _queries.labels("forwarded")
+_REASONS = ("malformed", "limit", "upstream", "unknown_source")
+_malformed, _limited, _upstream_failed, _unknown_source = map(_errors.labels, _REASONS)
+
+OpenSocket = Callable[[socket.SocketKind], Awaitable[socket.socket]]
+
+
+class _Client(Struct, frozen=True):
+    task: TaskConfig
+    scope: NameScope
+    addresses: tuple[str, ...]
+
+
+class _Quota:
+    """Counts what containers hold at the same time, within a limit for each and one for all."""
+
+    def __init__(self, each_max: int, all_max: int) -> None:
+        self._each_max, self._all_max = each_max, all_max
+        self._held = Counter[str]()
+
+    def acquire(self, key: str) -> bool:
+        # The last quarter is kept for containers that hold little, so a few cannot take it all.
+        total, held = self._held.total(), self._held[key]
+        crowded = total >= self._all_max * 3 // 4 and held >= self._each_max // 10
+        if held >= self._each_max or total >= self._all_max or crowded:
+            _limited.inc()
+            return False
+        self._held[key] += 1
+        return True
+
+    def release(self, key: str) -> None:
+        self._held[key] -= 1
+        if not self._held[key]:
+            del self._held[key]
+
+
+class Resolver:
+    """Responds to containers, and forwards other names. `run` it as a task, then `update` it.
+
+    `open_socket` returns a new IPv4 socket of the router's namespace. Queries for servers outside
+    the overlay networks leave from this thread's namespace, the host's.
+    """
+
+    def __init__(self, open_socket: OpenSocket, resolv_conf: Path = Path("/etc/resolv.conf")):
+        self._open_socket = open_socket
+        self._resolv_conf = resolv_conf
+        self._host_resolvers: tuple[float, tuple[Upstream, ...]] = (float("-inf"), ())
+        self._entropy = SystemEntropy()
+        self._tasks: Tasks | None = None
+        self._listeners: dict[str, tuple[asyncio.BaseTransport, asyncio.Server]] = {}
+        self._by_task: dict[str, _Client] = {}
+        self._by_address: dict[str, _Client] = {}
+        self._records: Mapping[str, NetworkRecords] = {}
+        self._zones: dict[str, Zone] = {}
+        self._cache: dict[tuple[NameScope, bool, bytes], bytes] = {}  # both without the id
+        self._rate = TokenBucket(QUERIES_BURST, QUERIES_PER_SECOND)
+        self._forwards = _Quota(FORWARDS_PER_CONTAINER_MAX, FORWARDS_MAX)
+        self._connections = _Quota(CONNECTIONS_PER_CONTAINER_MAX, CONNECTIONS_MAX)
+        self.error = ""
+        """Why a gateway address has no resolver; empty if all have one."""
+
+    async def run(self) -> None:
+        """Serve until cancelled."""
+        try:
+            async with Tasks() as self._tasks:
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    self._tasks = None
+        finally:
+            for gateway in list(self._listeners):
+                self._close(gateway)
+
+    async def update(
+        self, node: NodeConfig, tasks: Iterable[TaskConfig], records: Mapping[str, NetworkRecords]
+    ) -> None:
+        """Serve these tasks with these records. Calls must not overlap."""
+        known, self._by_task = self._by_task, {}
+        for task in tasks:
+            client = known.get(task.id)
+            if client is None or client.task != task:
+                addresses = tuple(str(one.address) for one in task.connected)
+                client = _Client(task, names.scope_of(task), addresses)
+            self._by_task[task.id] = client
+        clients = self._by_task.values()
+        self._by_address = {address: one for one in clients for address in one.addresses}
+        self._records = dict(records)
+        zones = {id: one for id, one in self._zones.items() if one.records is self._records_of(id)}
+        if len(zones) != len(self._zones):
+            self._zones = zones
+            self._cache.clear()
+        networks = {one.network.id: one.network for one in node.attachments}
+        networks |= {a.network.id: a.network for one in clients for a in one.task.attachments}
+        await self._listen({str(s.gateway) for one in networks.values() for s in one.subnets})
+
+    def host_resolvers(self) -> tuple[Upstream, ...]:
+        """Return the servers in the host's resolv.conf."""
+        now = asyncio.get_running_loop().time()
+        if now >= self._host_resolvers[0] + RESOLV_CONF_SECONDS:
+            text = ""
+            with suppress(OSError):
+                text = self._resolv_conf.read_text(errors="replace")
+            self._host_resolvers = now, names.host_resolvers(text)
+        return self._host_resolvers[1]
+
+    # Sockets
+
+    async def _listen(self, gateways: set[str]) -> None:
+        for gateway in self._listeners.keys() - gateways:
+            self._close(gateway)
+        loop, error = asyncio.get_running_loop(), ""
+        for gateway in gateways - self._listeners.keys():
+            sockets: list[socket.socket] = []
+            try:
+                for kind in (socket.SOCK_DGRAM, socket.SOCK_STREAM):
+                    sockets.append(await self._open_socket(kind))
+                    sockets[-1].setsockopt(socket.SOL_IP, _IP_FREEBIND, 1)
+                    sockets[-1].setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    sockets[-1].bind((gateway, PORT))
+            except OSError as cause:
+                error = f"containers cannot look up names at {gateway}: {cause}"
+                for one in sockets:
+                    one.close()
+                continue
+            protocol = partial(_Datagrams, self._on_datagram)
+            transport, _ = await loop.create_datagram_endpoint(protocol, sock=sockets[0])
+            server = await asyncio.start_server(self._on_connection, sock=sockets[1])
+            self._listeners[gateway] = transport, server
+        if error and error != self.error:
+            log.warning("%s", error)
+        self.error = error
+
+    def _close(self, gateway: str) -> None:
+        for listener in self._listeners.pop(gateway):
+            listener.close()
+
+    def _on_datagram(
+        self, transport: asyncio.DatagramTransport, query: bytes, sender: tuple[str, int]
+    ) -> None:
+        client = self._by_address.get(sender[0])
+        if client is None or self._tasks is None:
+            _unknown_source.inc()
+            return
+        result = self._respond(client, query, tcp=False)
+        if isinstance(result, bytes):
+            transport.sendto(result, sender)
+        elif result is not None:
+
+            async def forward() -> None:
+                response = await self._forward(client, query, tcp=False)
+                if not transport.is_closing():
+                    transport.sendto(response or result.failure, sender)
+
+            self._tasks.spawn(forward(), "dns-forward")
+
+    def _on_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        source = (writer.get_extra_info("peername") or ("",))[0]
+        client = self._by_address.get(source)
+        if client is None or self._tasks is None:
+            _unknown_source.inc()
+            writer.close()
+        elif self._connections.acquire(client.task.id):
+            self._tasks.spawn(self._serve(client, reader, writer), "dns-connection")
+        else:
+            writer.close()
+
+    async def _serve(
+        self, client: _Client, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        try:
+            while client.task.id in self._by_task:
+                async with asyncio.timeout(CONNECTION_IDLE_SECONDS):
+                    query = await _read_message(reader)
+                    result = self._respond(client, query, tcp=True)
+                    if result is None:
+                        break
+                    if isinstance(result, Forward):
+                        result = await self._forward(client, query, tcp=True) or result.failure
+                    writer.write(len(result).to_bytes(2, "big") + result)
+                    await writer.drain()
+                await asyncio.sleep(0)  # buffered queries must not hold up other containers
+        except (OSError, EOFError, RuntimeError):  # uvloop: a write after the peer's reset
+            pass
+        finally:
+            self._connections.release(client.task.id)
+            if writer.transport.get_write_buffer_size():
+                writer.transport.abort()  # the client does not read
+            writer.close()
+
+    # Queries
+
+    def _records_of(self, network: str) -> NetworkRecords:
+        return self._records.get(network, _NO_RECORDS)
+
+    def _respond(self, client: _Client, query: bytes, *, tcp: bool) -> bytes | Forward | None:
+        key = client.scope, tcp, query[2:]
+        cached = self._cache.get(key)
+        if cached is not None:
+            _local.inc()
+            return query[:2] + cached
+        if not self._rate.take(asyncio.get_running_loop().time(), client.task.id):
+            _limited.inc()
+            return None
+        for id, _ in client.scope.networks:
+            if id not in self._zones:
+                self._zones[id] = Zone(self._records_of(id))
+        result = names.respond(query, client.scope, self._zones, self._entropy, tcp=tcp)
+        if isinstance(result, Forward):
+            _forwarded.inc()
+            return result
+        if result is None or result.rcode in (Rcode.FORMERR, Rcode.NOTIMP):
+            _malformed.inc()
+            return None if result is None else result.data
+        _local.inc()
+        if result.reusable:
+            if len(self._cache) >= CACHE_ENTRIES_MAX:
+                self._cache.clear()
+            self._cache[key] = result.data[2:]
+        return result.data
+
+    async def _forward(self, client: _Client, query: bytes, *, tcp: bool) -> bytes | None:
+        if not self._forwards.acquire(client.task.id):
+            return None
+        try:
+            upstreams = client.scope.upstreams or self.host_resolvers()
+            response = await self.ask_upstreams(upstreams, query, tcp=tcp)
+        finally:
+            self._forwards.release(client.task.id)
+        if response is None:
+            _upstream_failed.inc()
+        return response
+
+    async def ask_upstreams(
+        self, upstreams: Iterable[Upstream], query: bytes, *, tcp: bool = False
+    ) -> bytes | None:
+        """Return the first response that is no SERVFAIL or REFUSED; None if none comes in time."""
+        waiting = list(upstreams)
+        asked: set[asyncio.Task[bytes | None]] = set()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FORWARD_TIMEOUT_SECONDS), Tasks() as tasks:
+                while waiting or asked:
+                    if waiting:
+                        asked.add(tasks.spawn(self._ask(waiting.pop(0), query, tcp), "dns-ask"))
+                    done, asked = await asyncio.wait(
+                        asked, timeout=NEXT_UPSTREAM_SECONDS, return_when=asyncio.FIRST_COMPLETED
+                    )
+                    for response in (one.result() for one in done):
+                        if response and response[3] & 0x0F not in (Rcode.SERVFAIL, Rcode.REFUSED):
+                            return response
+        return None
+
+    async def _ask(self, upstream: Upstream, query: bytes, tcp: bool) -> bytes | None:
+        """Pass a query on unchanged, from a new port. Returns None if the server is unreachable."""
+        loop = asyncio.get_running_loop()
+        kind = socket.SOCK_STREAM if tcp else socket.SOCK_DGRAM
+        try:
+            if upstream.in_overlay:
+                sock = await self._open_socket(kind)
+            else:
+                family = socket.AF_INET6 if ":" in upstream.address else socket.AF_INET
+                sock = socket.socket(family, kind)
+            with sock:
+                sock.setblocking(False)
+                await loop.sock_connect(sock, (upstream.address, PORT))
+                await loop.sock_sendall(sock, len(query).to_bytes(2, "big") * tcp + query)
+                while True:
+                    response = await (
+                        _receive_message(sock) if tcp else loop.sock_recv(sock, 65535)
+                    )
+                    if len(response) >= names.HEADER_BYTES and response[:2] == query[:2]:
+                        return response
+                    if tcp:
+                        return None
+        except OSError:
+            return None
+
+
+async def _read_message(reader: asyncio.StreamReader) -> bytes:
+    return await reader.readexactly(int.from_bytes(await reader.readexactly(2), "big"))
+
+
+async def _receive_message(sock: socket.socket) -> bytes:
+    """Read one message with its length from a TCP socket; b"" if the connection ends before."""
+    data = b""
+    while len(data) < 2 + int.from_bytes(data[:2], "big"):
+        more = await asyncio.get_running_loop().sock_recv(sock, 65537)
+        if not more:
+            return b""
+        data += more
+    return data[2 : 2 + int.from_bytes(data[:2], "big")]
+
+
+class _Datagrams(asyncio.DatagramProtocol):
+    def __init__(self, handle: Callable[[asyncio.DatagramTransport, bytes, Any], None]) -> None:
+        self._handle = handle
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.DatagramTransport, transport)
+
+    def datagram_received(self, data: bytes, addr: Any) -> None:
+        self._handle(self._transport, data, addr)
