@@ -131,17 +131,17 @@ class Client:
             self._version = self._negotiate()
         return self._version
 
-    def another(self) -> Client:
+    def clone(self) -> Client:
         """Return a second client for the same daemon, for use while this one reads a response."""
         return Client(self.endpoint, self.api_version)
 
-    def speaks(self, major: int, minor: int) -> bool:
+    def supports(self, major: int, minor: int) -> bool:
         """Whether the API version in use is at least this one."""
         return _numbers(self.api_version) >= (major, minor)
 
     def require(self, what: str, version: tuple[int, int]) -> None:
         """Raise CliError if the daemon's API version is too old for `what`."""
-        if not self.speaks(*version):
+        if not self.supports(*version):
             raise CliError(
                 f"{what} requires API version {version[0]}.{version[1]}, but the Docker daemon API "
                 f"version is {self.api_version}"

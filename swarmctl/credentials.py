@@ -18,13 +18,14 @@ from swarmd.base import images
 
 _HUB_KEY = "https://index.docker.io/v1/"
 _TOKEN_USER = "<token>"  # the user name from a helper when the secret is an identity token
-helper_seconds_max = 60.0  # time limit for a helper, which may prompt its user; then it has failed
+HELPER_TIMEOUT_SECONDS = 60.0  # long, because a helper may prompt its user
 
 
 def for_image(image: str) -> str:
     """Return the value of the X-Registry-Auth header for an image's registry.
 
-    Without credentials for that registry, it is an empty JSON object in base64.
+    Without credentials for that registry, it is an empty JSON object in base64. Raises CliError if
+    the reference or docker's config file is invalid, or a helper fails.
     """
     parsed = images.parse(image)
     if parsed is None:
@@ -48,10 +49,15 @@ def _config(env: Mapping[str, str]) -> dict[str, Any]:
 
 
 def find(config: Mapping[str, Any], registry: str) -> dict[str, str]:
-    """Return the credentials of one registry. They come from a helper if the config names one."""
+    """Return the credentials of one registry. They come from a helper if the config names one.
+
+    `config` is the content of docker's config.json. The result has the keys of the API's
+    AuthConfig: `username`, `password`, `serveraddress`, ... Raises CliError if the entry is invalid
+    or the helper fails.
+    """
     helper = (config.get("credHelpers") or {}).get(registry) or config.get("credsStore")
     if helper:
-        return _ask(str(helper), registry)
+        return _run_helper(str(helper), registry)
     entries = config.get("auths") or {}
     name = next((key for key in (registry, *entries) if _same(key, registry, entries)), "")
     entry = entries.get(name) or {}
@@ -87,7 +93,7 @@ def _decoded(auth: str, registry: str) -> tuple[str, str]:
     return user, password.strip("\0")
 
 
-def _ask(helper: str, registry: str) -> dict[str, str]:
+def _run_helper(helper: str, registry: str) -> dict[str, str]:
     program = f"docker-credential-{helper}"
     try:
         ran = subprocess.run(
@@ -95,7 +101,7 @@ def _ask(helper: str, registry: str) -> dict[str, str]:
             input=registry.encode(),
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
-            timeout=helper_seconds_max,
+            timeout=HELPER_TIMEOUT_SECONDS,
             check=False,
         )
     except (OSError, subprocess.TimeoutExpired):

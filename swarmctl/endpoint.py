@@ -57,7 +57,8 @@ def default_socket(env: Mapping[str, str], uid: int) -> str:
 def choose_host(hosts: list[str], env: Mapping[str, str], uid: int, tls: bool) -> str:
     """Return the daemon's address: from -H, SWARMD_HOST, DOCKER_HOST, else the default socket.
 
-    If the address has no port, `tls` decides which one is used.
+    If the address has no port, `tls` decides which one is used. The result is `unix://PATH`,
+    `tcp://HOST:PORT` or `ssh://...`. Raises CliError for any other form, and for more than one -H.
     """
     if len(hosts) > 1:
         raise CliError("Specify only one -H")
@@ -146,7 +147,8 @@ def open_socket(endpoint: DaemonAddress) -> socket.socket:
 def tls_context(files: TLSPaths) -> ssl.SSLContext:
     """Make a TLS context (1.2 or later).
 
-    It verifies the server unless the user only wants encryption.
+    It verifies the server unless the user only wants encryption. Raises CliError if a file is
+    missing or invalid.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2

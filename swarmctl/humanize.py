@@ -45,8 +45,8 @@ def short_id(id: str) -> str:
 
 def ago(stamp: str, now: float) -> str:
     """Return the age of an RFC 3339 time at `now` (seconds since the epoch): `5 seconds ago`."""
-    moment = parse_time(stamp)
-    return f"{age_text(now - moment / SECOND if moment is not None else 0)} ago"
+    nanos = parse_time(stamp)
+    return f"{age_text(now - nanos / SECOND if nanos is not None else 0)} ago"
 
 
 def capitalised(text: str) -> str:

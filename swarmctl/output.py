@@ -166,7 +166,11 @@ class Listing:
         self._quiet_raw = lines[0] if raw else "raw"
 
     def print(self, rows: Iterable[Struct], form: str, quiet: bool) -> None:
-        """Print the rows in the format `form`; "" for a table. `quiet`: only the ids."""
+        """Print the rows in the format `form`; "" for a table. `quiet`: only the ids.
+
+        Other formats are "json", "raw", a Go template, and "table TEMPLATE", as in `docker node ls
+        --format`. Raises CliError for an invalid template.
+        """
         source = self._source(form or "table", quiet)
         is_table = source.startswith("table")
         text = source.removeprefix("table") if is_table else source
@@ -217,7 +221,8 @@ def print_objects(
     """Print objects as JSON or by a template. Objects that were not found are reported at the end.
 
     A template runs over the typed object. If that fails and `raw_too` is set, it runs over the raw
-    JSON, where a missing key is an error.
+    JSON, where a missing key is an error. Raises CliError, with exit code 64 for a template that
+    cannot be parsed. Follows `docker inspect`.
     """
     template = None
     if form not in ("", "json"):

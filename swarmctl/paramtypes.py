@@ -34,12 +34,18 @@ class Parsed(click.ParamType[Any]):
 
 
 def integer(low: int, high: int) -> Callable[[str], int]:
-    """Return a parser for numbers from `low` to `high`."""
+    """Return a parser for numbers from `low` to `high`.
+
+    It reads Go's literals, such as `0x10`, and raises ValueError with the texts of Go's strconv.
+    """
     return lambda text: parse_int(text, low, high, literal=True)
 
 
 def size(text: str) -> int:
-    """Return the number of bytes that a text like `64m`, `1.5GiB` or `100` means."""
+    """Return the number of bytes that a text like `64m`, `1.5GiB` or `100` means.
+
+    Units are powers of 1024, as in docker's `--limit-memory`. Raises ValueError for any other text.
+    """
     found = re.fullmatch(r"(.*[0-9. ])([^0-9. ]*)", text, re.DOTALL)
     if found is None:
         raise ValueError(f"invalid size: '{text}'")

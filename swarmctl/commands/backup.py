@@ -60,7 +60,7 @@ def _new_passphrase(client: Client, options: Options) -> tuple[str, str]:
 @pass_options
 @pass_client
 def create(client: Client, options: Options, path: str) -> None:
-    """Write the state of the manager asked to a file, while it runs."""
+    """Write the state of a running manager to a file."""
     from swarmctl import backupfile
 
     if os.path.exists(path) and not options["force"]:
@@ -132,7 +132,7 @@ def verify(options: Options, path: str) -> None:
 @pass_options
 @pass_client
 def restore(client: Client, options: Options, path: str) -> None:
-    """Begin anew on this node with the state in a backup."""
+    """Restore a swarm from a backup, with this node as its only manager."""
     data, manifest, _ = _read(options, path)
     names = {"listen-addr": "listenAddr", "advertise-addr": "advertiseAddr"}
     names["data-path-addr"] = "dataPathAddr"

@@ -78,9 +78,9 @@ def parse_since(text: str, now: float) -> str:
             return str(int(now - parse_duration(text) / SECOND))
     except ValueError:
         pass
-    moment = parse_time(text)
-    if moment is not None:
-        return f"{moment // SECOND}.{moment % SECOND:09d}"
+    nanos = parse_time(text)
+    if nanos is not None:
+        return f"{nanos // SECOND}.{nanos % SECOND:09d}"
     whole, _, fraction = text.partition(".")
     if whole.isdigit() and (not fraction or fraction.isdigit()):
         return text

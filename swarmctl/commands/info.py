@@ -92,7 +92,7 @@ def _token_warnings(client: Client, info: Info) -> list[str]:
 def _is_swarmd(client: Client) -> bool:
     """Whether the daemon is swarmd.
 
-    The answers of a stock engine are shown as docker shows them.
+    The responses of a stock engine are shown as docker shows them.
     """
     try:
         components = client.get("/version").json().get("Components")
@@ -159,17 +159,17 @@ def _by_template(client: Client, form: str) -> None:
     except CliError as error:
         raise CliError(error.message, TEMPLATE_EXIT_CODE) from None
     info: dict[str, Any] = {"Swarm": _NO_SWARM}
-    trouble: ConnectError | None = None
+    connect_error: ConnectError | None = None
     try:
         info = dict(client.get("/info").json())
     except ConnectError as error:
-        trouble = error
+        connect_error = error
     except CliError as error:
         warn(error.message)
         info["ServerErrors"] = [error.message]
     print_typed(template, schemas.typed({**info, "ClientInfo": client_info}, schemas.INFO))
-    if trouble is not None:
-        raise trouble
+    if connect_error is not None:
+        raise connect_error
 
 
 def _word(value: object) -> str:

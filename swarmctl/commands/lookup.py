@@ -27,7 +27,10 @@ def node_path(id: str) -> str:
 
 
 def own_node(client: Client, reference: str) -> str:
-    """Return `reference`; if it is "self", the id of the node on which the daemon runs."""
+    """Return `reference`; if it is "self", the id of the node on which the daemon runs.
+
+    Raises CliError if that node is in no swarm.
+    """
     if reference != "self":
         return reference
     node_id = str(client.get("/info").json()["Swarm"]["NodeID"])
@@ -55,7 +58,10 @@ def remove_each(
 
 
 def fetch_service(client: Client, reference: str) -> dict[str, Any]:
-    """Return a service as the user specified it, without defaults filled in."""
+    """Return a service as the user specified it, without defaults filled in.
+
+    The result is the API's Service object. Raises ApiError, with code 404 if there is none.
+    """
     query = {"insertDefaults": "false"}
     found: dict[str, Any] = client.get(path_of("service", reference), query).json()
     return found

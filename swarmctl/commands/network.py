@@ -179,7 +179,7 @@ def create(client: Client, options: Options, name: str) -> None:
     for flag, field in (("ipv4", "EnableIPv4"), ("ipv6", "EnableIPv6")):
         if flag in options.changed:
             request[field] = options[flag]
-    if not client.speaks(1, 44):
+    if not client.supports(1, 44):
         request["CheckDuplicate"] = True  # later daemons check it always
     response = client.post("/networks/create", request).json()
     echo(response.get("Id", ""))

@@ -12,7 +12,10 @@ _MAX_SECRET_BYTES = 1 << 16
 
 
 def read_secret(path: str) -> str:
-    """Return the first line of a file, or of standard input for "-"."""
+    """Return the first line of a file, or of standard input for "-".
+
+    The line break is removed. Raises CliError if the file cannot be read or is not UTF-8.
+    """
     try:
         if path == "-":
             return sys.stdin.readline(_MAX_SECRET_BYTES).rstrip("\r\n") if sys.stdin else ""

@@ -228,7 +228,8 @@ def permanent_tokens(swarm: Mapping[str, Any]) -> str:
 def update_swarm(client: Client, swarm: dict[str, Any], rotate: Collection[str] = ()) -> None:
     """Send the spec in `swarm`, which the caller has changed, to the daemon.
 
-    `rotate` names the secrets to replace: worker, manager, unlock.
+    `rotate` names the secrets to replace: worker, manager, unlock. `swarm` is the response of `GET
+    /swarm`. Raises ApiError if the swarm has changed since.
     """
     query = {
         "version": str(swarm["Version"]["Index"]),

@@ -47,27 +47,27 @@ class Names:
 
     def service(self, id: str) -> str:
         """Return a service's name."""
-        return self._find(id, self._ask_service)
+        return self._find(id, self._fetch_service)
 
     def node(self, id: str) -> str:
         """Return a node's name, or its hostname if it has no name."""
-        return self._find(id, self._ask_node)
+        return self._find(id, self._fetch_node)
 
-    def _find(self, id: str, ask: Callable[[str], str]) -> str:
+    def _find(self, id: str, fetch: Callable[[str], str]) -> str:
         if not self._resolve or not id:
             return id
         if id not in self._known:
             try:
-                self._known[id] = ask(id) or id
+                self._known[id] = fetch(id) or id
             except CliError:
                 self._known[id] = id
         return self._known[id]
 
-    def _ask_service(self, id: str) -> str:
+    def _fetch_service(self, id: str) -> str:
         query = {"insertDefaults": "false"}
         return str(self._client.get(path_of("service", id), query).json()["Spec"].get("Name", ""))
 
-    def _ask_node(self, id: str) -> str:
+    def _fetch_node(self, id: str) -> str:
         node = self._client.get(node_path(id)).json()
         return str(node["Spec"].get("Name") or node["Description"].get("Hostname", ""))
 

@@ -1,4 +1,4 @@
-"""`swarmctl ui`: show the swarm as a page in a browser. Docker has no such command."""
+"""`swarmctl ui`: serve the web UI on this machine. Docker has no such command."""
 
 from __future__ import annotations
 
@@ -29,17 +29,17 @@ LISTEN_DEFAULT = "127.0.0.1:0"
 
 
 @click.command(cls=Command)
-@click.option("--allow-changes", is_flag=True, help="Let the page change the swarm.")
+@click.option("--allow-changes", is_flag=True, help="Let the web UI change the swarm.")
 @click.option(
     "--listen",
     default=LISTEN_DEFAULT,
     show_default=True,
-    help="Loopback address to serve the page on.",
+    help="Loopback address to serve the web UI on.",
 )
 @click.option("--no-open", is_flag=True, help="Only print the address.")
 @pass_client
 def ui(client: Client, allow_changes: bool, listen: str, no_open: bool) -> None:
-    """Show the swarm as a page in the browser."""
+    """Open the web UI of the swarm in the browser."""
     host, port = listen_address(listen)
     # Imported here, because only this command needs a web server.
     import asyncio

@@ -131,8 +131,8 @@ def _server_lines(server: Mapping[str, Any]) -> list[str]:
 
 def _built(text: str) -> str:
     """Write a build time in the long form. Other text is unchanged."""
-    moment = parse_time(text)
-    if moment is None:
+    nanos = parse_time(text)
+    if nanos is None:
         return text
-    built = datetime.fromtimestamp(moment // SECOND, UTC)
+    built = datetime.fromtimestamp(nanos // SECOND, UTC)
     return f"{built:%a %b} {built.day:2d} {built:%H:%M:%S %Y}"

@@ -293,7 +293,7 @@ def test_labels_are_added_and_removed(run: Run, daemon: FakeDaemon) -> None:
     assert (ran.err, ran.exit) == ("key none doesn't exist in node's labels\n", 1)
 
 
-def test_several_nodes_are_removed_and_all_troubles_named(run: Run, daemon: FakeDaemon) -> None:
+def test_several_nodes_are_removed_and_all_errors_named(run: Run, daemon: FakeDaemon) -> None:
     daemon.on("DELETE", "/nodes/a", Reply(None)).on("DELETE", "/nodes/c", Reply(None))
     daemon.on("DELETE", "/nodes/b", Reply.error(404, "node b not found"))
     ran = run("node", "rm", "-f", "a", "b", "c", "b")
@@ -449,13 +449,13 @@ def test_network_rm(run: Run, daemon: FakeDaemon) -> None:
 
 
 @pytest.mark.parametrize(
-    ("answer", "removed"), [("y\n", True), ("Y\n", True), ("n\n", False), ("", False)]
+    ("typed", "removed"), [("y\n", True), ("Y\n", True), ("n\n", False), ("", False)]
 )
 def test_ingress_goes_only_after_a_yes(
-    run: Run, daemon: FakeDaemon, answer: str, removed: bool
+    run: Run, daemon: FakeDaemon, typed: str, removed: bool
 ) -> None:
     daemon.on("GET", "/networks/i", {"Ingress": True}).on("DELETE", "/networks/i", Reply(None))
-    ran = run("network", "rm", "i", stdin=answer)
+    ran = run("network", "rm", "i", stdin=typed)
     assert "Are you sure you want to continue? [y/N] " in ran.out
     assert bool(daemon.asked("DELETE")) is removed
     assert ran.out.endswith("i\n") is removed and ran.exit == 0
@@ -469,7 +469,7 @@ PRUNED = "Deleted Networks:\no1\nb1\n\n"
 
 
 @pytest.mark.parametrize(
-    ("words", "answer", "out"),
+    ("words", "typed", "out"),
     [
         ((), "y\n", PRUNE_WARNING + PRUNED),
         ((), "n\n", PRUNE_WARNING),
@@ -478,10 +478,10 @@ PRUNED = "Deleted Networks:\no1\nb1\n\n"
     ],
 )
 def test_network_prune_as_docker_does_it(
-    run: Run, daemon: FakeDaemon, words: tuple[str, ...], answer: str, out: str
+    run: Run, daemon: FakeDaemon, words: tuple[str, ...], typed: str, out: str
 ) -> None:
     daemon.on("POST", "/networks/prune", {"NetworksDeleted": ["o1", "b1"]})
-    ran = run("network", "prune", *words, stdin=answer)
+    ran = run("network", "prune", *words, stdin=typed)
     assert (ran.out, ran.err, ran.exit) == (out, "", 0)
     assert bool(daemon.asked("POST")) is ("Deleted" in out)
 
@@ -512,7 +512,7 @@ def test_info_template_without_a_daemon(run: Run) -> None:
     assert ran.err.startswith("Cannot connect to the daemon at unix:///nonexistent.")
 
 
-def test_info_of_a_daemon_in_trouble(run: Run, daemon: FakeDaemon) -> None:
+def test_info_of_a_daemon_with_an_error(run: Run, daemon: FakeDaemon) -> None:
     daemon.on("GET", "/info", Reply.error(500, "broken"))
     ran = run("info")
     assert ran.out.endswith("\nServer:\n") and ran.exit == 1

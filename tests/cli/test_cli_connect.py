@@ -1,4 +1,4 @@
-"""Finding the daemon, agreeing on a version, TLS, and errors when the daemon does not answer."""
+"""Finding the daemon, agreeing on a version, TLS, and errors when the daemon does not respond."""
 
 from __future__ import annotations
 
@@ -175,8 +175,8 @@ def test_nobody_there(run: Run, tmp_path: Path) -> None:
 
 
 @contextmanager
-def raw_server(answer: bytes) -> Iterator[str]:
-    """Run a TCP server that answers every connection with the same bytes and closes it."""
+def raw_server(response: bytes) -> Iterator[str]:
+    """Run a TCP server that responds to every connection with the same bytes and closes it."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(10)
 
@@ -186,7 +186,7 @@ def raw_server(answer: bytes) -> Iterator[str]:
                     connection, _ = server.accept()
                     with connection:
                         connection.recv(65536)
-                        connection.sendall(answer)
+                        connection.sendall(response)
             except OSError:
                 return
 

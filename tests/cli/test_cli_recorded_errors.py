@@ -54,7 +54,7 @@ ASKING = ("unlock", "svc-config", "svc-secret", "svc-ps-nf")
 
 
 @pytest.mark.parametrize("name", sorted(ROWS))
-def test_recorded_refusal(
+def test_recorded_error(
     run: Run, daemon: FakeDaemon, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     row = ROWS[name]

@@ -62,12 +62,12 @@ def test_variables_come_from_files_and_the_environment(
     monkeypatch.delenv("UNKNOWN", raising=False)
     file = tmp_path / "env"
     file.write_text("\ufeffA=1\n\n  # no\n  B=x y\nKNOWN\nUNKNOWN\n")
-    given = Options({"env-file": [str(file)], "env": ["A=2", "C"]})
-    assert environment(given) == ["B=x y", "KNOWN=yes", "A=2", "C"]
+    options = Options({"env-file": [str(file)], "env": ["A=2", "C"]})
+    assert environment(options) == ["B=x y", "KNOWN=yes", "A=2", "C"]
     for text, error in (("a b=1", "variable 'a b' contains"), ("=1", "no variable name on line")):
         file.write_text(text)
         with pytest.raises(CliError, match=f"invalid env file .*{error}"):
-            environment(given)
+            environment(options)
 
 
 @pytest.mark.parametrize("flag", ["oom-score-adj", "health-start-interval"])
@@ -384,7 +384,7 @@ def test_logs_of_terminals_are_only_raw(run: Run, daemon: FakeDaemon) -> None:
     assert run("service", "logs", "--raw", "web").out == "no frames\r\n"
 
 
-def test_trouble_on_the_way_ends_logs(run: Run, daemon: FakeDaemon) -> None:
+def test_an_error_in_the_stream_ends_logs(run: Run, daemon: FakeDaemon) -> None:
     logging_service(daemon, False, frame(3, "Error grabbing logs: node gone"))
     ran = run("service", "logs", "web")
     text = "error from daemon in stream: Error grabbing logs: node gone\n"

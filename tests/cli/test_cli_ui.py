@@ -59,12 +59,12 @@ def shown(
 
 
 def ask(host: str, method: str, path: str, token: str) -> Any:
-    """Make one request of the page. Returns the decoded answer."""
+    """Make one request of the page. Returns the decoded response."""
     connection = http.client.HTTPConnection(host, timeout=20)
     connection.request(method, path, headers={"Authorization": f"Bearer {token}"})
-    answer = json.loads(connection.getresponse().read())
+    response = json.loads(connection.getresponse().read())
     connection.close()
-    return answer
+    return response
 
 
 def test_the_printed_address_leads_to_the_daemon(tmp_path: Path) -> None:
@@ -115,7 +115,7 @@ def test_a_daemon_behind_ssh_is_reached_by_one_login(tmp_path: Path) -> None:
             for _ in range(3):
                 assert ask(host, "GET", "/api/v1.41/nodes", token) == [{"ID": "n1"}]
     [*calls, last] = out.read_text().splitlines()
-    assert len(calls) == 2  # one to see that the daemon answers, one for the page
+    assert len(calls) == 2  # one to see that the daemon responds, one for the page
     assert all("ControlMaster=auto" in call for call in calls)
     assert "-O exit" in last and last.endswith("-- box")
 
@@ -144,7 +144,7 @@ def test_loopback_has_several_spellings() -> None:
     assert listen_address("[::1]:0") == ("::1", 0)
 
 
-def test_a_daemon_that_does_not_answer_is_an_error(run: Run, tmp_path: Path) -> None:
+def test_a_daemon_that_does_not_respond_is_an_error(run: Run, tmp_path: Path) -> None:
     ran = run("-H", f"unix://{tmp_path}/none", "ui", "--no-open")
     assert "Is the daemon running?" in ran.err and ran.exit == 1
 

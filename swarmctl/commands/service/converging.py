@@ -29,8 +29,8 @@ MONITOR = 5 * SECOND  # monitoring period of a service without its own
 # A slot counts as given up when it has had no successor for so long. A manager may need a moment to
 # begin an update, or to fill a slot again.
 GIVEN_UP_SECONDS = 2.0
-bars_max = 20  # maximum tasks with a progress line each; above it only their number is shown
-error_length_max = 75
+MAX_PROGRESS_LINES = 20  # one for each task; of more tasks only the number is shown
+MAX_ERROR_CHARS = 75
 _ORDER = {
     state: place
     for place, state in enumerate(
@@ -115,14 +115,14 @@ class _Lines:
         error, state = str(task["Status"].get("Err", "")), _state(task)
         if error:
             error = error.replace("\n", " ")
-            cut = error[: error_length_max - 1] + "…"
-            self.progress.line(name, cut if len(error) > error_length_max else error)
+            cut = error[: MAX_ERROR_CHARS - 1] + "…"
+            self.progress.line(name, cut if len(error) > MAX_ERROR_CHARS else error)
         elif top == _COMPLETE or max(_ORDER[state], _ORDER[task["DesiredState"]]) <= _RUNNING:
             self.progress.line(name, f"{state:<{_STATE_WIDTH}}", _ORDER[state], top)
 
     def begin(self, count: int) -> None:
         """Create empty lines for `count` tasks, so that they appear in order."""
-        for number in range(1, count + 1) if count <= bars_max else ():
+        for number in range(1, count + 1) if count <= MAX_PROGRESS_LINES else ():
             self.progress.line(f"{number}/{count}", " ")
 
 
@@ -161,7 +161,7 @@ class _Running(_Lines):
             self.begin(wanted if replicated is not None else 0)
             self._begun = True
         self._done = self._done and all(_state(task) == "running" for task in current.values())
-        for task in current.values() if not self._done and wanted <= bars_max else ():
+        for task in current.values() if not self._done and wanted <= MAX_PROGRESS_LINES else ():
             self._task(task, wanted, replicated is None)
         running = sum(
             _state(task) == "running" and _ORDER[task["DesiredState"]] <= _RUNNING
@@ -211,7 +211,7 @@ class _Job(_Lines):
             self._active(0, min(total, most), most)
             self.begin(total)
         current = _one_each(tasks, lambda task: task.get("Slot", 0), desired=False)
-        for slot, task in current.items() if total <= bars_max else ():
+        for slot, task in current.items() if total <= MAX_PROGRESS_LINES else ():
             self.show(f"{slot + 1}/{total}", task, _COMPLETE)
         states = [_ORDER[_state(task)] for task in current.values()]
         done = states.count(_COMPLETE)
@@ -237,7 +237,7 @@ class _Job(_Lines):
             self._overall(0, len(self._nodes))
         own = (task for task in tasks if task.get("NodeID", "") in (self._nodes or ()))
         current = _one_each(own, lambda task: task.get("NodeID", ""), desired=False)
-        for node, task in current.items() if len(self._nodes) <= bars_max else ():
+        for node, task in current.items() if len(self._nodes) <= MAX_PROGRESS_LINES else ():
             self.show(node, task, _COMPLETE)
         done = sum(_state(task) == "complete" for task in current.values())
         self._overall(done, len(self._nodes))

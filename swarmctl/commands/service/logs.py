@@ -94,7 +94,7 @@ def logs(client: Client, options: Options, reference: str) -> None:
         if wanted:
             query[name] = "1"
     chunks = client.get(f"{source.path}/logs", query).chunks()
-    lookups = client.another()
+    lookups = client.clone()
     try:
         if source.tty:
             for chunk in chunks:

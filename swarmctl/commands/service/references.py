@@ -17,7 +17,10 @@ AUTH_HEADER = "X-Registry-Auth"
 
 
 def network_id(client: Client, reference: str) -> str:
-    """Return the id of a network of the swarm."""
+    """Return the id of a network of the swarm.
+
+    `reference` is its name or id. Raises ApiError if there is none.
+    """
     return str(client.get(path_of("network", reference), {"scope": "swarm"}).json()["Id"])
 
 
@@ -44,7 +47,10 @@ def resolved(client: Client, kind: str, references: Sequence[Spec]) -> list[Spec
 
 
 def set_configs(client: Client, container: Spec, added: Sequence[Spec], credential: Spec) -> None:
-    """Add configs to a container's spec, including the config that holds a credential spec."""
+    """Add configs to a container's spec, including the config that holds a credential spec.
+
+    `added` are the API's ConfigReferences without ids. Raises CliError if a config does not exist.
+    """
     wanted = list(added)
     old = container.get("Configs") or []
     name = credential.get("Config")

@@ -37,13 +37,16 @@ HEALTH_FIELDS = {
 }
 
 
-def filled(fields: Mapping[str, Any]) -> Spec:
+def omit_empty(fields: Mapping[str, Any]) -> Spec:
     """Return the fields without empty values, which the API's objects leave out."""
     return {name: value for name, value in fields.items() if value}
 
 
 def update_config() -> Spec:
-    """Return the default settings for updates and rollbacks."""
+    """Return the default settings for updates and rollbacks.
+
+    The result is the API's UpdateConfig, with durations in nanoseconds.
+    """
     return {
         "Parallelism": 1,
         "FailureAction": "pause",
@@ -54,7 +57,10 @@ def update_config() -> Spec:
 
 
 def restart_policy() -> Spec:
-    """Return the default restart policy."""
+    """Return the default restart policy.
+
+    The result is the API's RestartPolicy, with durations in nanoseconds.
+    """
     return {"Condition": "any", "Delay": 5 * SECOND, "MaxAttempts": 0}
 
 
@@ -79,7 +85,10 @@ def changed(
 
 
 def mode(options: Options) -> Spec:
-    """Return the service's mode: replicated, global, or a job, as the flags say."""
+    """Return the service's mode: replicated, global, or a job, as the flags say.
+
+    For example `{"Replicated": {"Replicas": 3}}`. Raises CliError if a flag does not fit the mode.
+    """
     name, replicas = options["mode"] or "replicated", options["replicas"]
     concurrent = options["max-concurrent"]
     if name not in _MODES:
@@ -105,7 +114,8 @@ def mode(options: Options) -> Spec:
 def environment(options: Options) -> list[str]:
     """Return the environment variables from --env-file and --env.
 
-    A later one replaces an earlier one.
+    A later one replaces an earlier one. Entries are `NAME=value` or `NAME`. Raises CliError if a
+    file is unreadable or invalid.
     """
     found: dict[str, str] = {}
     files = [line for path in options["env-file"] for line in _env_file(path)]
@@ -140,7 +150,11 @@ def _env_file(path: str) -> Iterable[str]:
 
 
 def health(options: Options) -> Spec | None:
-    """Return the health check from the flags, or None."""
+    """Return the health check from the flags, or None.
+
+    The result is the API's HealthConfig, with durations in nanoseconds. Raises CliError if
+    --no-healthcheck is combined with a --health flag.
+    """
     checks = {field: options[f"health-{name}"] for name, field in HEALTH_FIELDS.items()}
     command = options["health-cmd"]
     asked = bool(command or checks["Retries"]) or any(
@@ -152,7 +166,7 @@ def health(options: Options) -> Spec | None:
         return {"Test": ["NONE"]}
     if not asked:
         return None
-    return filled({"Test": ["CMD-SHELL", command] if command else [], **checks})
+    return omit_empty({"Test": ["CMD-SHELL", command] if command else [], **checks})
 
 
 def capability(name: str) -> str:
@@ -173,7 +187,11 @@ def capabilities(add: Iterable[str], drop: Iterable[str]) -> tuple[list[str], li
 
 
 def generic_resources(entries: Iterable[str]) -> list[Spec]:
-    """Return the reservations for entries like `gpu=2`."""
+    """Return the reservations for entries like `gpu=2`.
+
+    Each is `{"DiscreteResourceSpec": {"Kind": "gpu", "Value": 2}}`. Raises CliError unless each
+    kind occurs once, with a whole number that is not negative.
+    """
     found: dict[str, int] = {}
     problem = "invalid generic resource specification: could not parse GenericResource: "
     for entry in entries:
@@ -191,7 +209,7 @@ def generic_resources(entries: Iterable[str]) -> list[Spec]:
             raise CliError(f"{problem}cannot ask for negative resource {kind}")
         found[kind] = int(text)
     return [
-        {"DiscreteResourceSpec": filled({"Kind": kind, "Value": value})}
+        {"DiscreteResourceSpec": omit_empty({"Kind": kind, "Value": value})}
         for kind, value in found.items()
     ]
 
@@ -200,7 +218,7 @@ def log_driver(options: Options) -> Spec | None:
     """Return the log driver from the flags, or None."""
     if not options["log-driver"]:
         return None
-    return filled({"Name": options["log-driver"], "Options": pairs(options["log-opt"])})
+    return omit_empty({"Name": options["log-driver"], "Options": pairs(options["log-opt"])})
 
 
 def ulimits(entries: Iterable[Spec]) -> list[Spec]:
@@ -212,7 +230,7 @@ def ulimits(entries: Iterable[Spec]) -> list[Spec]:
 def _container(options: Options, args: list[str]) -> Spec:
     added, dropped = capabilities(options["cap-add"], options["cap-drop"])
     dns = {"Nameservers": "dns", "Search": "dns-search", "Options": "dns-option"}
-    container = filled(
+    container = omit_empty(
         {
             "Image": args[0],
             "Labels": pairs(options["container-label"]),
@@ -241,7 +259,7 @@ def _container(options: Options, args: list[str]) -> Spec:
         container["StopGracePeriod"] = options["stop-grace-period"]
     if options["credential-spec"]:
         container["Privileges"] = {"CredentialSpec": options["credential-spec"]}
-    container["DNSConfig"] = filled({field: options[flag] for field, flag in dns.items()})
+    container["DNSConfig"] = omit_empty({field: options[flag] for field, flag in dns.items()})
     return {**container, "Init": options["init"]}
 
 
@@ -253,8 +271,8 @@ def _resources(options: Options) -> Spec:
         "GenericResources": generic_resources(options["generic-resource"]),
     }
     return {
-        "Limits": filled({field: options[flag] for field, flag in limits.items()}),
-        "Reservations": filled(reserved),
+        "Limits": omit_empty({field: options[flag] for field, flag in limits.items()}),
+        "Reservations": omit_empty(reserved),
     }
 
 
@@ -269,16 +287,21 @@ def _task(options: Options, args: list[str], networks: list[Spec]) -> Spec:
         "Networks": networks,
         "LogDriver": log_driver(options),
     }
-    return filled(optional) | {
+    return omit_empty(optional) | {
         "ContainerSpec": _container(options, args),
         "Resources": _resources(options),
-        "Placement": filled(placement),
+        "Placement": omit_empty(placement),
         "ForceUpdate": 0,
     }
 
 
 def new_service(options: Options, args: list[str], resolve: Callable[[str], str]) -> Spec:
-    """Return the spec of a service that runs `args`. `resolve` returns the id of a network."""
+    """Return the spec of a service that runs `args`. `resolve` returns the id of a network.
+
+    `args` are the image and its command. The result is the API's ServiceSpec as `docker service
+    create` sends it, still without secrets and configs. Raises CliError for flags that contradict
+    each other.
+    """
     service_mode = mode(options)
     configs = {
         "UpdateConfig": changed(options, "update", UPDATE_FIELDS, update_config),
@@ -288,11 +311,11 @@ def new_service(options: Options, args: list[str], resolve: Callable[[str], str]
         raise CliError("update and rollback configuration is not supported for jobs")
     networks = [{**network, "Target": resolve(network["Target"])} for network in options["network"]]
     networks.sort(key=lambda network: str(network["Target"]))
-    return filled({"Name": options["name"], **configs}) | {
+    return omit_empty({"Name": options["name"], **configs}) | {
         "Labels": pairs(options["label"]),
         "TaskTemplate": _task(options, args, networks),
         "Mode": service_mode,
-        "EndpointSpec": filled(
+        "EndpointSpec": omit_empty(
             {"Mode": (options["endpoint-mode"] or "vip").lower(), "Ports": options["publish"]}
         ),
     }

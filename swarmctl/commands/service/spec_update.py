@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from swarmctl.commands.service import spec as made
-from swarmctl.commands.service.spec import Spec, filled
+from swarmctl.commands.service import spec
+from swarmctl.commands.service.spec import Spec, omit_empty
 from swarmctl.errors import CliError
 from swarmctl.options import Options
 from swarmctl.paramtypes import pairs
@@ -37,7 +37,11 @@ def put(target: Spec, field: str, value: Any) -> None:
 
 
 def change_service(options: Options, service: Spec, resolve: Resolve) -> None:
-    """Change a service's spec by the flags. `resolve` returns the id of a network."""
+    """Change a service's spec by the flags. `resolve` returns the id of a network.
+
+    `service` is the API's ServiceSpec; unknown fields are kept. Secrets and configs are left to the
+    caller. Raises CliError if a flag does not fit the spec. Follows `docker service update`.
+    """
     task = service["TaskTemplate"]
     container = task["ContainerSpec"]
     _labels(options, service, "label", "Labels")
@@ -49,7 +53,7 @@ def change_service(options: Options, service: Spec, resolve: Resolve) -> None:
     _mode(options, service)
     for prefix, field in (("update", "UpdateConfig"), ("rollback", "RollbackConfig")):
         old = service.get(field)
-        config = made.changed(options, prefix, made.UPDATE_FIELDS, made.update_config, old)
+        config = spec.changed(options, prefix, spec.UPDATE_FIELDS, spec.update_config, old)
         put(service, field, config)
     if options.changed & {"endpoint-mode", "publish-add", "publish-rm"}:
         endpoint = service.setdefault("EndpointSpec", {})
@@ -79,7 +83,7 @@ def _container(options: Options, container: Spec) -> None:
         for limit in container.get("Ulimits") or []
         if limit["Name"] not in pairs(options["ulimit-rm"])
     ]
-    put(container, "Ulimits", made.ulimits([*limits, *options["ulimit-add"]]))
+    put(container, "Ulimits", spec.ulimits([*limits, *options["ulimit-add"]]))
     if options.changed & {"group-add", "group-rm"}:
         groups = [*(container.get("Groups") or []), *options["group-add"]]
         put(container, "Groups", sorted(name for name in groups if name not in options["group-rm"]))
@@ -101,7 +105,7 @@ def _task(options: Options, task: Spec) -> None:
         reserved = _resources(task, "Reservations")
         put(reserved, "GenericResources", _generic(options, reserved.get("GenericResources") or []))
     policy = task.get("RestartPolicy")
-    policy = made.changed(options, "restart", made.RESTART_FIELDS, made.restart_policy, policy)
+    policy = spec.changed(options, "restart", spec.RESTART_FIELDS, spec.restart_policy, policy)
     put(task, "RestartPolicy", policy)
     if options.changed & {"constraint-add", "constraint-rm"}:
         placement = task.setdefault("Placement", {})
@@ -119,7 +123,7 @@ def _task(options: Options, task: Spec) -> None:
         placement = task.setdefault("Placement", {})
         put(placement, "MaxReplicas", options["replicas-max-per-node"])
     if options["log-driver"]:
-        task["LogDriver"] = made.log_driver(options)
+        task["LogDriver"] = spec.log_driver(options)
     if options["force"]:
         task["ForceUpdate"] = task.get("ForceUpdate", 0) + 1
 
@@ -170,7 +174,7 @@ def _dns(options: Options, old: Spec) -> Spec:
     for flag, field in _DNS.items():
         entries = {*(old.get(field) or []), *options[f"{flag}-add"]}
         found[field] = sorted(entries - set(options[f"{flag}-rm"]))
-    return filled(found)
+    return omit_empty(found)
 
 
 def hosts(options: Options, old: Iterable[str]) -> list[str]:
@@ -193,7 +197,7 @@ def hosts(options: Options, old: Iterable[str]) -> list[str]:
 
 
 def _health(options: Options, container: Spec) -> None:
-    flags = {f"health-{name}": field for name, field in made.HEALTH_FIELDS.items()}
+    flags = {f"health-{name}": field for name, field in spec.HEALTH_FIELDS.items()}
     used = [flag for flag in flags if flag in options.changed]
     if not used and not options.changed & {"health-cmd", "no-healthcheck"}:
         return
@@ -219,12 +223,12 @@ def _capabilities(options: Options, container: Spec) -> None:
     holds the other way round.
     """
     lists = {
-        field: {made.capability(name) for name in container.get(field) or []}
+        field: {spec.capability(name) for name in container.get(field) or []}
         for field in ("CapabilityAdd", "CapabilityDrop")
     }
     added, dropped = lists.values()
-    add = {made.capability(name) for name in options["cap-add"]}
-    drop = {made.capability(name) for name in options["cap-drop"]}
+    add = {spec.capability(name) for name in options["cap-add"]}
+    drop = {spec.capability(name) for name in options["cap-drop"]}
     for asked, current in ((add, added), (drop, dropped)):
         if "RESET" in asked:
             current.clear()
@@ -240,7 +244,7 @@ def _capabilities(options: Options, container: Spec) -> None:
 
 def _generic(options: Options, old: list[Spec]) -> list[Spec]:
     found = {entry["DiscreteResourceSpec"]["Kind"]: entry for entry in old}
-    for entry in made.generic_resources(options["generic-resource-add"]):
+    for entry in spec.generic_resources(options["generic-resource-add"]):
         found[entry["DiscreteResourceSpec"]["Kind"]] = entry
     for kind in options["generic-resource-rm"]:
         if kind not in found:
