@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import getpass
 import os
 import sys
@@ -116,7 +117,8 @@ def init(client: Client, options: Options) -> None:
     )
     if options["autolock"]:
         _print_unlock(client)
-    _warn_of_networks(client.get("/info").json())
+    with contextlib.suppress(CliError):  # the swarm exists, so the command has succeeded
+        _warn_of_networks(client.get("/info").json())
 
 
 def _warn_of_networks(info: Mapping[str, Any]) -> None:
