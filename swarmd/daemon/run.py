@@ -10,7 +10,7 @@ import logging
 import os
 import signal
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -18,7 +18,7 @@ import uvloop
 
 from swarmd import COMMIT, VERSION
 from swarmd.base.aio import Tasks, first_of
-from swarmd.base.clock import Clock, SystemClock
+from swarmd.base.clock import SystemClock
 from swarmd.base.descriptors import raise_limit
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import SwarmError
@@ -46,8 +46,9 @@ from swarmd.node.swarm import LocalNodeState, SwarmNode
 from swarmd.rpc.address import split
 from swarmd.rpc.client import dial
 from swarmd.worker.agent.describe import host_description
-from swarmd.worker.executor import EngineExecutor, Executor, MemoryFiles
+from swarmd.worker.executor import EngineExecutor, MemoryFiles
 from swarmd.worker.executor.engine import engine_calls
+from swarmd.worker.executor.ownership import Records
 
 log = logging.getLogger("swarmd")
 
@@ -157,20 +158,27 @@ def build(
     clock, entropy = SystemClock(), SystemEntropy()
     find = partial(find_engine, config.engine)
     engine, own_id = DockerEngine(find), daemon_id(config.state_dir)
-    hostname = config.hostname or os.uname().nodename
-    file_places = [config.run_dir / "tasks", Path("/dev/shm", f"swarmd-{own_id}")]
     obstacle = partial(network_obstacle, config, engine)
     process, calls = ServiceProcess(config.run_dir), partial(engine_calls, find)
     network = NodeNetwork(
         process, calls, obstacle, config.gossip_listen, on_leave=task_socket.release
     )
+    file_places = [config.run_dir / "tasks"]
+    if os.geteuid() != 0 and (private := os.environ.get("XDG_RUNTIME_DIR")):
+        file_places.append(Path(private, f"swarmd-{own_id}"))
+    files = MemoryFiles(file_places, mount_point=config.run_dir / "secrets")
+    records = config.state_dir / "tasks"
+    host = partial(host_description, config.hostname)
+    executor = EngineExecutor(
+        find, host, files, records, clock, networks=network.tasks, api_socket=task_socket
+    )
     outfit = Outfit(
         clock,
         entropy,
         dial,
-        hostname,
+        config.hostname,
         engine,
-        partial(new_executor, find, config, file_places, clock, network, task_socket),
+        lambda: executor,
         network=network,
     )
     readdress = partial(at_start, config.advertise_addr, system_interfaces)
@@ -179,7 +187,7 @@ def build(
         VERSION,
         git_commit=COMMIT,
         id=own_id,
-        hostname=hostname,
+        hostname=config.hostname,
         root_dir=str(config.state_dir),
     )
     app = EngineAPI(
@@ -187,6 +195,7 @@ def build(
         facts,
         clock,
         find_engine=find,
+        is_task=Records(records).is_task,
         default_advertise=config.advertise_addr,
     )
     listeners = [task_socket.listener] if task_socket.listener else []
@@ -206,30 +215,6 @@ def network_obstacle(config: DaemonConfig, engine: DockerEngine) -> str:
 def unix_paths(config: DaemonConfig) -> list[str]:
     """Return the paths of the unix sockets on which the REST API listens."""
     return [host.removeprefix("unix://") for host in config.hosts if host.startswith("unix://")]
-
-
-def new_executor(
-    find: Callable[[], str | None],
-    config: DaemonConfig,
-    file_places: Sequence[Path],
-    clock: Clock,
-    network: NodeNetwork,
-    task_socket: TaskSocket,
-) -> Executor:
-    """Return what runs this node's tasks in the engine that `find` finds.
-
-    Files for containers are in the first of `file_places` that is on a tmpfs.
-    """
-    node = partial(host_description, config.hostname)
-    return EngineExecutor(
-        find,
-        node,
-        MemoryFiles(file_places),
-        config.state_dir / "tasks",
-        clock,
-        networks=network.tasks,
-        api_socket=task_socket,
-    )
 
 
 async def serve_discovery(config: DaemonConfig, wish: Discovery, ready: asyncio.Event) -> None:

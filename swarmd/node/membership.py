@@ -540,6 +540,7 @@ class Membership:
             return
         if f"node {self._identity.node_id} {REMOVED}" in error.message:
             self.removed = True
+            self._agent.remove_tasks(self._identity.node_id)
             self._promoted.clear()
             self._moved_on.set()
         # A certificate that is not valid now is refused, too, but that may change by itself.

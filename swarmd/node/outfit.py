@@ -20,9 +20,9 @@ class Outfit(Struct, frozen=True):
     clock: Clock
     entropy: Entropy
     dial: Dial
-    hostname: str
+    hostname: str  # empty: the name that the host has at each moment
     engine: LocalEngine | None = None
-    # Makes what runs the tasks of this node. Only called in a swarm.
+    # Makes what runs the tasks of this node.
     executor: Callable[[], Executor] | None = None
     tick_seconds: float = 1.0
     network: NodeNetwork | None = None

@@ -14,6 +14,7 @@ import errno
 import logging
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
+from socket import gethostname
 from typing import Any, TypeVar
 
 from msgspec import Struct
@@ -41,7 +42,7 @@ from swarmd.node.recovery import look_out
 from swarmd.node.remotes import Remotes
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.node.wishes import JoinWish, Wishes
-from swarmd.worker.executor import clear
+from swarmd.worker.executor import Executor, NoExecutor, remove_abandoned
 
 log = logging.getLogger(__name__)
 
@@ -138,6 +139,8 @@ class SwarmNode:
         """
         try:
             async with Tasks() as self._tasks:
+                if self._outfit.executor is not None:
+                    self._spawn(self._remove_abandoned(self._outfit.executor()), "abandoned-tasks")
                 await self._resume()
                 if self.place is LocalNodeState.INACTIVE:  # a leave may have been interrupted
                     await self._leave_networks()
@@ -292,7 +295,7 @@ class SwarmNode:
         Raises `Unavailable` when none runs here.
         """
         manager, keys = self._own_manager()
-        source = Source(self._state, keys, self.settings, self._outfit.hostname)
+        source = Source(self._state, keys, self.settings, self._outfit.hostname or gethostname())
         try:
             taken = manager.raft.checkpoint()
         except NodeStopped as error:
@@ -427,22 +430,26 @@ class SwarmNode:
         async with self._command:
             await self.hand_over()
             node_id = self._keys.identity().node_id if self._keys is not None else ""
+            await self._end_life()
+            executor = self._outfit.executor() if self._outfit.executor else NoExecutor()
+            await executor.abandon(node_id)  # first, so that a crash from here on leaves nothing
             await self._end()
-            await self._clear_tasks(node_id)
+            if await remove_abandoned(executor):
+                self._spawn(self._remove_abandoned(executor), "abandoned-tasks")
             await self._leave_networks()
 
     async def _leave_networks(self) -> None:
         if self.network is not None:
             await self.network.leave()
 
-    async def _clear_tasks(self, node_id: str) -> None:
-        """Remove the containers that this node has run for the swarm it has left."""
-        if self._outfit.executor is None or not node_id:
-            return
-        try:
-            await clear(self._outfit.executor(), node_id)
-        except SwarmError as error:
-            log.error("containers of the swarm may be left behind: %s", error)
+    async def _remove_abandoned(self, executor: Executor) -> None:
+        """Remove the containers of swarms that this node has left, as soon as the engine can."""
+        attempt = 0
+        while error := await remove_abandoned(executor):
+            level = logging.DEBUG if attempt else logging.WARNING
+            log.log(level, "containers of the former swarm are removed later: %s", error)
+            await asyncio.sleep(RETRY.delay(attempt, self._outfit.entropy))
+            attempt += 1
 
     async def hand_over(self) -> None:
         """Before an orderly stop, let another manager lead if this one does. Takes some seconds."""

@@ -22,6 +22,8 @@ class TaskEngine(FakeEngine):
     """Whether containers keep running when told to stop."""
     log: bytes = b""
     start_error: str = ""
+    past_events: list[dict[str, Any]] = field(default_factory=list)
+    """What the engine remembers; a real one forgets it when it restarts."""
     pulling: asyncio.Event | None = None
     """If set, image pulls wait for this event."""
     creating: asyncio.Event | None = None
@@ -44,8 +46,16 @@ class TaskEngine(FakeEngine):
             "Action": action,
             "Actor": {"ID": found["Id"], "Attributes": found["Config"]["Labels"]},
         }
+        self.past_events.append(event)
         for queue in self._listeners:
             queue.put_nowait(event)
+
+    async def _events(self, request: web.BaseRequest) -> web.StreamResponse:
+        if "until" not in request.query:
+            return await super()._events(request)
+        ids = json.loads(request.query["filters"]).get("container")
+        chosen = [one for one in self.past_events if not ids or one["Actor"]["ID"] in ids]
+        return web.Response(text="".join(map(json.dumps, chosen)))
 
     async def ends(self, name: str, code: int) -> None:
         """Let the container's program exit."""

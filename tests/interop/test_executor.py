@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 from collections.abc import Iterator
 from typing import Any
@@ -33,10 +32,6 @@ def worker(lan: Lan, engine: Engine) -> Iterator[Swarmd]:
     args = ("--engine", f"unix://{engine.socket}", "--network-service", "none")
     with Swarmd("w", lan=lan, args=args) as made:
         yield made
-        made.kill()
-        # A daemon that was killed leaves its secrets in a file system in memory.
-        name = (made.state_dir / "daemon-id").read_text().strip()
-        shutil.rmtree(f"/dev/shm/swarmd-{name}", ignore_errors=True)
 
 
 @pytest.fixture(params=["stock", "ours"])

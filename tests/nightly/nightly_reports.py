@@ -7,7 +7,6 @@ Choose some with `-k`.
 from __future__ import annotations
 
 import contextlib
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -51,9 +50,6 @@ def start_node(stack: contextlib.ExitStack, lan: Lan, name: str) -> tuple[Swarmd
     engine.docker("rm", "install")
     args = ("--engine", f"unix://{engine.socket}")
     daemon = stack.enter_context(SwarmdWithoutHostname(name, lan=lan, args=args))
-    # A daemon that is killed leaves its secrets in a file system in memory.
-    daemon_id = (daemon.state_dir / "daemon-id").read_text().strip()
-    stack.callback(shutil.rmtree, f"/dev/shm/swarmd-{daemon_id}", ignore_errors=True)
     return daemon, engine
 
 

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
 from swarmd import api
 from swarmd.worker.agent import worker as worker_module
-from swarmd.worker.executor import clear
+from swarmd.worker.executor import remove_abandoned
 from tests.harness.waiting import eventually
 from tests.unit.test_worker_engine import NAME, Place, S, a_place, a_task
 
+OUTSIDE = "task: stopped from outside the swarm, as by a restart of its engine or host"
 ID = "a" * 25
 
 
@@ -29,6 +32,11 @@ def add_container(place: Place, name: str, task_id: str) -> str:
     return id
 
 
+async def leave(place: Place) -> None:
+    await place.executor.abandon("n1")
+    assert await remove_abandoned(place.executor) == ""
+
+
 async def test_labels_lead_to_no_path_and_no_removal(tmp_path: Path) -> None:
     victim = tmp_path / "victim"
     victim.mkdir()
@@ -36,7 +44,7 @@ async def test_labels_lead_to_no_path_and_no_removal(tmp_path: Path) -> None:
         (place.memory / ID).mkdir()
         labels = [str(victim), f"../../..{victim}", "..", ID, "app"]
         ids = {add_container(place, f"c{n}.app", label) for n, label in enumerate(labels)}
-        await clear(place.executor, "n1")
+        await leave(place)
         assert set(place.engine.containers) == ids
         assert victim.exists() and (place.memory / ID).exists()
 
@@ -48,7 +56,7 @@ async def test_a_copy_of_a_task_is_neither_adopted_nor_removed(tmp_path: Path) -
         assert (await place.reaches(S.RUNNING)).container.container_id != copy
         place.remove(a_task())
         await eventually(lambda: len(place.engine.containers) < 2)
-        await clear(place.executor, "n1")
+        await leave(place)
         assert place.engine.container(copy)["State"]["Status"] == "running"
 
 
@@ -114,3 +122,85 @@ async def test_a_failure_tells_of_memory_and_of_the_health_check(tmp_path: Path)
             "task: non-zero exit (137): out of memory: dockerexec: unhealthy container: "
             "no route\ufffd"
         )
+
+
+async def run_with_secret(place: Place) -> Path:
+    """Run a task with a secret. Returns the secret's file on the host."""
+    task = a_task()
+    task.spec.container.secrets.add(secret_id="x", file=api.FileTarget(name="word", mode=0o444))
+    place.assign(task, api.Assignment(secret=api.Secret(id="x", spec=api.SecretSpec(data=b"hush"))))
+    await place.reaches(S.RUNNING)
+    await eventually(lambda: place.engine.listeners == 1)
+    path = Path(place.engine.container(NAME)["HostConfig"]["Mounts"][0]["Source"])
+    assert await asyncio.to_thread(path.read_bytes) == b"hush"
+    return path
+
+
+@pytest.mark.parametrize("end", ["exit", "shutdown", "engine away"])
+async def test_secrets_are_erased_when_the_task_ends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
+) -> None:
+    monkeypatch.setattr(worker_module, "engine_seconds_max", 0)
+    async with a_place(tmp_path) as place:
+        with (await run_with_secret(place)).open("rb", buffering=0) as held_by_a_mount:
+            if end == "exit":
+                await place.engine.ends(NAME, 0)
+            elif end == "shutdown":
+                place.assign(a_task(S.SHUTDOWN))
+            else:
+                await place.engine.stop()
+            await eventually(lambda: not os.pread(held_by_a_mount.fileno(), 9, 0))
+
+
+async def test_leaving_without_an_engine_is_finished_after_a_restart(tmp_path: Path) -> None:
+    async with a_place(tmp_path) as place:
+        secret = await run_with_secret(place)
+        place.found = None
+        await place.executor.abandon("")  # a locked manager does not know its id
+        assert await remove_abandoned(place.executor) != ""
+        assert not secret.exists()
+        restarted = Place(tmp_path)
+        restarted.memory.rmdir()
+        assert await remove_abandoned(restarted.executor) == ""
+        assert not place.engine.containers and not restarted.executor.abandoned()
+
+
+@pytest.mark.parametrize(
+    ("history", "state"),
+    [
+        ("by itself", S.COMPLETE),
+        ("signal 1", S.COMPLETE),
+        ("signal 15", S.FAILED),
+        ("signal 10", S.FAILED),
+        ("engine restarted", S.FAILED),
+        ("events displaced", S.COMPLETE),
+        ("host restarted", S.FAILED),
+    ],
+)
+async def test_exit_code_0_completes_a_task_only_if_nobody_stopped_it(
+    tmp_path: Path, history: str, state: int
+) -> None:
+    async with a_place(tmp_path) as place:
+        place.assign(a_task(S.COMPLETE, stop_signal="SIGUSR1"))
+        await place.reaches(S.RUNNING)
+        await eventually(lambda: place.engine.listeners == 1)
+        container, events = place.engine.container(NAME), place.engine.past_events
+        ended = datetime(2001, 1, 1, tzinfo=UTC) if "host" in history else datetime.now(UTC)
+        container["State"]["FinishedAt"] = ended.isoformat()
+        await place.engine.ends(NAME, 0)
+        if history.startswith("signal"):
+            actor = {"ID": container["Id"], "Attributes": {"signal": history.split()[1]}}
+            events.insert(-1, {"Action": "kill", "Actor": actor})
+        elif history == "engine restarted":
+            events.clear()
+        elif history == "events displaced":
+            events[:] = [{"Action": "exec_die", "Actor": {"ID": "other"}}] * 256
+        assert (await place.reaches(state)).err == (OUTSIDE if state == S.FAILED else "")
+
+
+async def test_a_costly_template_fails_its_task_only(tmp_path: Path) -> None:
+    pattern = '{{define "N"}}{{template "M"}}{{template "M"}}{{end}}'
+    calls = "".join(pattern.replace("N", str(n)).replace("M", str(n + 1)) for n in range(40))
+    async with a_place(tmp_path) as place:
+        place.assign(a_task(env=[f'A={calls}{{{{define "40"}}}}{{{{end}}}}{{{{template "0"}}}}']))
+        assert "too much work" in (await place.reaches(S.REJECTED)).err

@@ -55,7 +55,7 @@ def test_a_spec_becomes_a_request() -> None:
         "53/udp": [{"HostPort": ""}],
     }
     assert config["NanoCpus"] == 500_000_000
-    assert config["ExtraHosts"] == ["peer:1.2.3.4"]
+    assert config["ExtraHosts"] == ["peer:1.2.3.4", "alias:1.2.3.4"]
     assert config["LogConfig"] == {"Type": "journald", "Config": {}}
     bind, tmpfs, volume = config["Mounts"]
     assert bind == {"Type": "bind", "Source": "/a", "Target": "/b", "ReadOnly": True}

@@ -300,14 +300,14 @@ async def test_secrets_lie_in_memory_and_go_with_the_task(tmp_path: Path) -> Non
 
 
 async def test_secrets_never_lie_on_a_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(memory, "_kind", lambda place, mounts: "ext4")  # /tmp may be a tmpfs
+    monkeypatch.setattr(memory, "_on_tmpfs", lambda place: False)  # /tmp may be a tmpfs
     async with a_place(tmp_path) as place:
         place.executor._files = MemoryFiles([tmp_path / "on-disk"])
         task = a_task()
         task.spec.container.secrets.add(secret_id="x", file=api.FileTarget(name="word"))
         place.assign(task, api.Assignment(secret=api.Secret(id="x")))
         status = await place.reaches(S.REJECTED)
-        assert status.err == "this node has no tmpfs for secrets and configs"
+        assert status.err.startswith("this node has no tmpfs for secrets and configs")
         assert not (tmp_path / "on-disk").exists()
 
 
@@ -320,7 +320,12 @@ async def test_without_root_a_secret_stays_readable_or_is_refused(
     monkeypatch.setattr("os.fchown", refuse)
     async with a_place(tmp_path) as place:
         for number, (uid, mode, state) in enumerate(
-            [("0", 0o400, S.RUNNING), ("7", 0o444, S.RUNNING), ("7", 0o400, S.REJECTED)]
+            [
+                ("0", 0o400, S.REJECTED),
+                ("0", 0o440, S.REJECTED),
+                ("7", 0o444, S.RUNNING),
+                ("7", 0o400, S.REJECTED),
+            ]
         ):
             task = a_task()
             task.id = f"t{number}"
@@ -328,7 +333,7 @@ async def test_without_root_a_secret_stays_readable_or_is_refused(
             task.spec.container.secrets.add(secret_id="x", file=file)
             place.assign(task, api.Assignment(secret=api.Secret(id="x")))
             status = await place.reaches(state, task.id)
-        assert status.err == "/run/secrets/word cannot be given to user 7: swarmd runs without root"
+        assert status.err.startswith("/run/secrets/word cannot be given to 7:0: swarmd lacks the")
 
 
 async def test_logs_are_read_as_the_client_asks(tmp_path: Path) -> None:

@@ -13,12 +13,16 @@ from collections.abc import Callable, Mapping, MutableMapping
 from swarmd import api
 from swarmd.base.go.strconv import quote
 from swarmd.base.go.template import Struct, Template, TemplateError
+from swarmd.base.go.template.budget import StepBudget
 from swarmd.base.go.template.errors import CallTrouble
 from swarmd.base.go.template.functions import TemplateFunction
 from swarmd.base.go.template.values import type_name
 from swarmd.cluster.model.names import task_name
 
 Expand = Callable[[str], str]
+# For all templates of one spec, or all templated files of one task: some tenths of a second.
+STEPS_MAX = 200_000
+JOINED_MAX_CHARACTERS = 4 << 20
 _SERVICE = "struct { ID string; Name string; Labels map[string]string }"
 _NODE = "struct { ID string; Hostname string; Platform template.Platform }"
 _TASK = "struct { ID string; Name string; Slot string }"
@@ -63,24 +67,29 @@ def _join(*words: object) -> str:
         if not isinstance(word, str):
             raise CallTrouble(f"wrong type for value; expected string; got {type_name(word)}")
     separator, *rest = (str(word) for word in words)
+    if len(separator) * len(rest) > JOINED_MAX_CHARACTERS:
+        raise CallTrouble("the result is too large")
     return separator.join(rest)
 
 
 def expander(values: Struct, functions: Mapping[str, TemplateFunction] | None = None) -> Expand:
     """Return a function that expands one text with `values`. It raises ExpandError.
 
-    `functions` are added to Go's own functions and `join`.
+    `functions` are added to Go's own functions and `join`. All texts together may take `STEPS_MAX`.
     """
     known = {"join": _join, **(functions or {})}
+    budget = StepBudget(STEPS_MAX)
 
     def expand(text: str) -> str:
         if "{{" not in text:
             return text
         try:
-            template = Template("expansion", text, known, missing_key_error=True)
+            template = Template("expansion", text, known, missing_key_error=True, budget=budget)
             return template.run(values)
         except TemplateError as error:
             raise ExpandError(str(error)) from None
+        except (ValueError, OverflowError, RecursionError) as error:  # such as `printf "%c" -1`
+            raise ExpandError(f"template: expansion: {error}") from None
 
     return expand
 
@@ -116,7 +125,7 @@ class _Inside:
         return None
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        if isinstance(error, ExpandError):
+        if isinstance(error, ExpandError | UnicodeError):  # a spec holds valid UTF-8 only
             raise ExpandError(f"{self._prefix}: {error}") from None
 
 

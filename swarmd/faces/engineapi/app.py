@@ -7,6 +7,7 @@ import logging
 import re
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
@@ -39,6 +40,7 @@ from swarmd.faces.engineapi.routes import (
     swarm,
     system,
     taskchanges,
+    taskfilter,
     tokens,
 )
 from swarmd.faces.engineapi.routes.engine import is_engine_path, missing_text
@@ -77,6 +79,7 @@ class EngineAPI:
         clock: Clock,
         *,
         find_engine: Callable[[], str | None] = lambda: None,
+        is_task: Callable[[dict[str, Any]], bool] = lambda listed: False,
         interfaces: Interfaces = system_interfaces,
         default_advertise: str = "",
         describe_image: DescribeImage = registry.describe_apart,
@@ -94,6 +97,7 @@ class EngineAPI:
             events=self.events,
             interfaces=interfaces,
             find_engine=find_engine,
+            is_task=is_task,
             describe_image=describe_image,
             default_advertise=default_advertise,
             entropy=SystemEntropy(),
@@ -189,6 +193,8 @@ async def _unrouted(context: Context, call: RestCall) -> web.StreamResponse:
     if call.request.method == "OPTIONS":
         return call.replies.empty()
     if context.engine is not None:
+        if taskfilter.applies_to(call):
+            return await taskfilter.list_containers(context, context.engine, call)
         return await relay(call.request, context.engine)
     if missing := missing_text(call.request.method, call.path):
         raise Refusal(404, missing)

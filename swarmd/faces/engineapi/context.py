@@ -59,6 +59,8 @@ class Context(Struct):
     describe_image: DescribeImage
     engine_facts: EngineFacts | None = None
     default_advertise: str = ""
+    # Whether an entry of the engine's list of containers belongs to a task.
+    is_task: Callable[[dict[str, Any]], bool] = lambda listed: False
     task_texts: TaskTexts = field(default_factory=TaskTexts)
     _seen: tuple[Caller, str] | None = None
     _engine: EngineLink | None = None

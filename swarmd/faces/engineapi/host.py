@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
 
 from swarmd.faces.engineapi.backend import HostFacts
 
@@ -16,13 +15,16 @@ def read_host_facts(
     root_dir: str = "",
     git_commit: str = "",
 ) -> HostFacts:
-    """Return the facts about this machine. `id` and `root_dir` are the daemon's."""
+    """Return the facts about this machine. `id` and `root_dir` are the daemon's.
+
+    Without `hostname`, /info has the name that the host has at that moment.
+    """
     system = os.uname()
     release = _os_release()
     return HostFacts(
         server_version=server_version,
         id=id,
-        hostname=hostname or socket.gethostname(),
+        hostname=hostname,
         git_commit=git_commit,
         architecture=system.machine,
         kernel_version=system.release,

@@ -146,6 +146,12 @@ class Agent:
             raise Unavailable("this node is not connected to a manager")
         return await self._caller.unary(method, request, timeout=call_seconds)
 
+    def remove_tasks(self, node_id: str) -> None:
+        """Remove all tasks, because this node, `node_id`, was removed from the swarm."""
+        self._book.assign([])
+        self._worker.sync()
+        self._sweep(node_id)
+
     def reopen(self) -> None:
         """Open a new session, for example because this node's address has changed.
 
@@ -305,9 +311,13 @@ class Agent:
             self._book.update(message.changes)
         self._worker.sync()
         self._report_due.set()
-        if not self._swept and self._node is not None:
+        if self._node is not None:
+            self._sweep(self._node.id)
+
+    def _sweep(self, node_id: str) -> None:
+        if not self._swept:
             self._swept = True
-            self._worker.sweep(self._node.id)
+            self._worker.sweep(node_id)
 
     async def collect_logs(self, wish: api.SubscriptionMessage, outlet: Outlet) -> None:
         """Read the logs that a client asked for, and put their lines into `outlet`."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 import enum
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.timestamps import timestamp
@@ -17,6 +18,7 @@ from swarmd.worker.executor.base import Container, Health, Phase
 S = api.TaskState
 UNHEALTHY = "dockerexec: unhealthy container"
 DESTROYED = "dockerexec: container destroyed"
+STOPPED = "task: stopped from outside the swarm, as by a restart of its engine or host"
 OUT_OF_MEMORY = "out of memory"
 # Every status is stored by all managers.
 ERROR_MAX_BYTES = 1024
@@ -84,11 +86,12 @@ def _starting(seen: Container | None) -> Step:
         return Step(Act.START)
     if seen.health is Health.UNHEALTHY:
         return _unhealthy(S.STARTING, seen)
+    if seen.phase is Phase.ENDED:
+        # Never RUNNING, as a stock agent would say first: an update may take that for success.
+        end = _running(seen)
+        return replace(end, message=end.message or "started")
     if seen.health is Health.PENDING:
-        if seen.phase is Phase.RUNNING:
-            return WATCH  # it counts as running only when healthy
-        if seen.exit_code:
-            return failed(S.STARTING, _exit(seen))
+        return WATCH  # it counts as running only when healthy
     return Step(Act.REPORT, S.RUNNING, "started")
 
 
@@ -101,6 +104,8 @@ def _running(seen: Container | None) -> Step:
         return WATCH
     if seen.exit_code:
         return failed(S.RUNNING, _exit(seen))
+    if seen.stopped:
+        return failed(S.RUNNING, STOPPED)
     return Step(Act.REPORT, S.COMPLETE, "finished")
 
 

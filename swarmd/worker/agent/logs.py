@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 
 # Maximum lines read from containers and not sent yet, per client. When full, reading waits.
 lines_waiting_max = 256
-# With so many lines or bytes a message to the broker is full. A line has at most 16 KiB.
+# With so many lines or bytes a message to the broker is full. A line has about 256 KiB at most.
 lines_gathered_max = 64
 bytes_gathered_max = 64 << 10
 look_seconds = 1.0

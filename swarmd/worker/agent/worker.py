@@ -217,6 +217,8 @@ class Runner:
             if task is not None and not ended and isinstance(trouble, TaskFailed):
                 await self._fail(task, trouble)
                 continue
+            if task is not None and ended:  # secrets do not wait for an engine
+                self._executor.erase_secrets(self.id)
             log.log(logging.DEBUG if attempt else logging.WARNING, "task %s: %s", self.id, trouble)
             await until(self._ended, RETRY.delay(attempt, self._worker.entropy))
             attempt += 1
@@ -250,6 +252,8 @@ class Runner:
             case Act.WATCH:
                 await until(self.changed, look_seconds)
             case Act.REST:
+                if task.status.state > api.TaskState.RUNNING:
+                    self._executor.erase_secrets(self.id)
                 await self.changed.wait()
 
     async def _look(self, task: api.Task) -> Container | None:

@@ -8,7 +8,7 @@ from swarmd.worker.executor.base import (
     Payloads,
     Phase,
     TaskFailed,
-    clear,
+    remove_abandoned,
 )
 from swarmd.worker.executor.engine import EngineExecutor
 from swarmd.worker.executor.memory import MemoryFiles
@@ -23,5 +23,5 @@ __all__ = [
     "Payloads",
     "Phase",
     "TaskFailed",
-    "clear",
+    "remove_abandoned",
 ]

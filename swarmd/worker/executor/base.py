@@ -4,18 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import enum
-import logging
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Protocol
 
 from msgspec import Struct, field
 
 from swarmd import api
-from swarmd.base.aio import first_of
 from swarmd.base.confidential import Confidential
 from swarmd.base.errors import SwarmError, Unavailable
-
-log = logging.getLogger(__name__)
 
 NO_EXECUTOR = "no container executor on this node"
 
@@ -56,6 +52,7 @@ class Container(Struct, frozen=True):
     id: str = ""
     pid: int = 0
     exit_code: int = 0
+    stopped: bool = False  # it ended with code 0, but because it was told to
     out_of_memory: bool = False  # the kernel has killed a process at the memory limit
     health_output: str = ""  # of the last health check that failed
     ports: tuple[api.PortConfig, ...] = ()
@@ -118,12 +115,24 @@ class Executor(Protocol):
         """Stop the container as its spec says. Returns when it has ended."""
         ...
 
+    def erase_secrets(self, task_id: str) -> None:
+        """Erase the secrets and configs of a task that has ended. Raises nothing."""
+        ...
+
     async def remove(self, task_id: str) -> None:
         """Stop and remove the container and everything that was created for it."""
         ...
 
     async def tasks(self, node_id: str) -> list[str]:
-        """Return the ids of the tasks of node `node_id` that have a container or files here."""
+        """Return the ids of the tasks that have a container or files on this node, `node_id`."""
+        ...
+
+    async def abandon(self, node_id: str) -> None:
+        """Note that this node, `node_id`, leaves its swarm. The note outlasts a restart."""
+        ...
+
+    def abandoned(self) -> list[str]:
+        """Return the ids of the tasks that `abandon` has noted, and that are not removed yet."""
         ...
 
     def logs(
@@ -133,16 +142,11 @@ class Executor(Protocol):
         ...
 
 
-async def clear(executor: Executor, node_id: str) -> None:
-    """Remove every container of a node that left its swarm. Raises `SwarmError`."""
-    try:
-        async with asyncio.TaskGroup() as group:
-            for task_id in await executor.tasks(node_id):
-                group.create_task(executor.remove(task_id), name=f"clear-{task_id}")
-    except BaseExceptionGroup as errors:
-        if not isinstance(error := first_of(errors), NoEngine):
-            raise error from None
-        log.info("no container engine here: leaving the swarm removes no containers")
+async def remove_abandoned(executor: Executor) -> str:
+    """Remove the tasks of swarms that this node has left. Returns why one is left, or ""."""
+    removals = [executor.remove(task_id) for task_id in executor.abandoned()]
+    errors = [error for error in await asyncio.gather(*removals, return_exceptions=True) if error]
+    return str(errors[0]) if errors else ""
 
 
 class NoExecutor:
@@ -171,8 +175,18 @@ class NoExecutor:
     async def stop(self, task: api.Task) -> None:
         """Do nothing; no container runs."""
 
+    def erase_secrets(self, task_id: str) -> None:
+        """Do nothing; there are no files."""
+
     async def remove(self, task_id: str) -> None:
         """Do nothing; there are no containers."""
+
+    async def abandon(self, node_id: str) -> None:
+        """Do nothing; there are no containers."""
+
+    def abandoned(self) -> list[str]:
+        """Return an empty list; there are no containers."""
+        return []
 
     async def tasks(self, node_id: str) -> list[str]:
         """Return an empty list; there are no containers."""

@@ -12,6 +12,7 @@ from typing import Any
 
 from swarmd import api
 from swarmd.base import images
+from swarmd.base.go.durations import SECOND
 from swarmd.base.timestamps import nanoseconds
 from swarmd.cluster.model.names import task_name
 from swarmd.worker.executor.networks import is_supported
@@ -54,7 +55,7 @@ def create_request(task: api.Task, spec: api.ContainerSpec, files: Iterable[Json
     if spec.args:
         body["Cmd"] = list(spec.args)
     if spec.HasField("stop_grace_period"):
-        body["StopTimeout"] = spec.stop_grace_period.seconds
+        body["StopTimeout"] = -(-nanoseconds(spec.stop_grace_period) // SECOND)  # rounded up
     if spec.HasField("healthcheck"):
         body["Healthcheck"] = _health(spec.healthcheck)
     return body
@@ -102,9 +103,7 @@ def host_config(
         "GroupAdd": list(spec.groups),
         "Mounts": [*(mount_request(mount) for mount in spec.mounts), *files],
         "ReadonlyRootfs": spec.read_only,
-        "PortBindings": {
-            _port(port): [{"HostPort": str(port.published_port or "")}] for port in ports
-        },
+        "PortBindings": _port_bindings(ports),
         "Sysctls": dict(spec.sysctls),
         "CapAdd": list(spec.capability_add),
         "CapDrop": list(spec.capability_drop),
@@ -128,9 +127,15 @@ def host_config(
 
 def _resources(task: api.Task, spec: api.ContainerSpec) -> Json:
     found: Json = {}
-    limits = task.spec.resources.limits
+    resources = task.spec.resources
+    limits = resources.limits
     if limits.memory_bytes > 0:
         found["Memory"] = limits.memory_bytes
+        if resources.HasField("swap_bytes"):  # the engine counts memory and swap together
+            swap = resources.swap_bytes.value
+            found["MemorySwap"] = limits.memory_bytes + swap if swap >= 0 else -1
+    if resources.HasField("memory_swappiness") and resources.memory_swappiness.value >= 0:
+        found["MemorySwappiness"] = resources.memory_swappiness.value
     if limits.nano_cpus > 0:
         found["NanoCpus"] = limits.nano_cpus
     if spec.pidsLimit > 0:
@@ -142,14 +147,21 @@ def _resources(task: api.Task, spec: api.ContainerSpec) -> Json:
     return found
 
 
+def _port_bindings(ports: Iterable[api.PortConfig]) -> Json:
+    bindings: Json = {}
+    for port in ports:
+        bindings.setdefault(_port(port), []).append({"HostPort": str(port.published_port or "")})
+    return bindings
+
+
 def _port(port: api.PortConfig) -> str:
     return f"{port.target_port}/{api.PortConfig.Protocol.Name(port.protocol).lower()}"
 
 
 def _hosts(entries: Iterable[str]) -> list[str]:
-    """Convert hosts-file lines ("address name alias...") to "name:address"; aliases are dropped."""
-    words = [entry.split() for entry in entries]
-    return [f"{parts[1]}:{parts[0]}" for parts in words if len(parts) > 1]
+    """Convert hosts-file lines ("address name alias...") to "name:address" for each name."""
+    lines = [entry.partition("#")[0].split() for entry in entries]
+    return [f"{name}:{words[0]}" for words in lines for name in words[1:]]
 
 
 def _health(check: api.HealthConfig) -> Json:
@@ -171,6 +183,8 @@ def mount_request(mount: api.Mount) -> Json:
         "Target": mount.target,
         "ReadOnly": mount.readonly,
     }
+    if mount.consistency:
+        out["Consistency"] = api.Mount.Consistency.Name(mount.consistency).lower()
     if mount.HasField("bind_options"):
         options = mount.bind_options
         propagation = api.Mount.BindOptions.Propagation.Name(options.propagation).lower()
@@ -187,13 +201,13 @@ def mount_request(mount: api.Mount) -> Json:
         # Podman takes 0 literally, and Docker as this default.
         mode = tmpfs.mode or _TMPFS_MODE
         out["TmpfsOptions"] = {"SizeBytes": tmpfs.size_bytes, "Mode": mode}
-        if options_given := _tmpfs_options(tmpfs.options):
+        if options_given := tmpfs_options(tmpfs.options):
             out["TmpfsOptions"]["Options"] = options_given
     return out
 
 
 def volume_requests(spec: api.ContainerSpec) -> list[Json]:
-    """Return the bodies of POST /volumes/create for named volumes with options or labels.
+    """Return the bodies of POST /volumes/create for named volumes with a driver or labels.
 
     Podman ignores both in a container's mounts, and would write to the local disk instead of, say,
     an NFS server. For a volume that exists, the request changes nothing.
@@ -201,7 +215,8 @@ def volume_requests(spec: api.ContainerSpec) -> list[Json]:
     found = []
     for mount in spec.mounts:
         driver, labels = mount.volume_options.driver_config, mount.volume_options.labels
-        if mount.type == api.Mount.Type.VOLUME and mount.source and (driver.options or labels):
+        described = driver.name or driver.options or labels
+        if mount.type == api.Mount.Type.VOLUME and mount.source and described:
             body = {"Driver": driver.name, "DriverOpts": dict(driver.options)}
             found.append({"Name": mount.source, "Labels": dict(labels), **body})
     return found
@@ -222,10 +237,10 @@ def _volume(options: api.Mount.VolumeOptions) -> Json:
     return out
 
 
-def _tmpfs_options(text: str) -> Any:
+def tmpfs_options(text: str) -> Any:
     """Parse tmpfs options: a JSON list of lists of one or two strings.
 
-    Anything else means no options.
+    None if there are none, or the text is no JSON.
     """
     try:
         return json.loads(text) if text else None

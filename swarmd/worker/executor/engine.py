@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import re
+import time
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import aclosing, contextmanager
+from contextlib import aclosing, contextmanager, suppress
+from copy import deepcopy
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
+
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base import images
 from swarmd.base.aio import uninterrupted
 from swarmd.base.clock import Clock
-from swarmd.base.errors import Unavailable
+from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.model.names import task_name
 from swarmd.cluster.model.templating import ExpandError, expand_container
 from swarmd.http.calls import Calls, segment
@@ -36,16 +43,18 @@ from swarmd.worker.executor.container import (
     volume_requests,
 )
 from swarmd.worker.executor.endpoints import Endpoints
+from swarmd.worker.executor.fields import discarded, ineffective
 from swarmd.worker.executor.logs import LogReader, query_of
 from swarmd.worker.executor.memory import MemoryFiles
 from swarmd.worker.executor.networks import with_networks
-from swarmd.worker.executor.ownership import Record, Records, task_by_name
-from swarmd.worker.executor.payloads import files_of
-from swarmd.worker.executor.status import container_of
+from swarmd.worker.executor.ownership import ContainerRecord, Records, task_by_name
+from swarmd.worker.executor.payloads import files_of, with_host_owners
+from swarmd.worker.executor.status import container_of, finished_at, stopped_from_outside
 from swarmd.worker.executor.tasknetworks import TaskNetworks
 
 log = logging.getLogger(__name__)
 
+T = TypeVar("T")
 NOUN = "the container engine of this node"
 SOCKET_LOST = "the Docker socket of this task was lost while swarmd was away"
 # Maximum seconds to wait for an engine's answer that a container has stopped. Then it is asked
@@ -54,6 +63,8 @@ stop_seconds_max = 3600.0
 # An engine finishes a container even if its client has gone. So a cancelled preparation waits
 # this long for it; one that appears later is found by the next sweep.
 CREATE_GRACE_SECONDS = 10.0
+# How many past events a Docker Engine keeps.
+EVENTS_KEPT = 256
 
 
 class EngineExecutor:
@@ -83,6 +94,9 @@ class EngineExecutor:
         self._clock = clock
         self._networks = networks or TaskNetworks(self._calls, Endpoints.without_service())
         self._api_socket = api_socket
+        # When the events were last asked for again, as after a restart of the engine; at first 0.
+        self._followed_at: float | None = None
+        self._templates = asyncio.Lock()
 
     async def follow(self, changed: Callable[[str], None]) -> None:
         """Call `changed` with a task's id when its container changes, and first with "" for all.
@@ -95,6 +109,7 @@ class EngineExecutor:
             filters = {"type": ["container"]}
             # Request events from now on, so that none is lost before the engine reads the request.
             target = calls.target("/events", filters=filters, since=int(self._clock.now()))
+            self._followed_at = self._clock.now() if self._followed_at is not None else 0.0
             changed("")
             async with aclosing(calls.lines("GET", target)) as events:
                 async for event in events:
@@ -110,12 +125,13 @@ class EngineExecutor:
             raise TaskFailed(NO_EXECUTOR)
         try:
             with translated():
-                await self._calls().link.call("GET", "/_ping")
+                head, _ = await self._calls().link.call("GET", "/_ping")
         except Unavailable as error:
             raise TaskFailed(f"{NO_EXECUTOR}: {error.message}") from error
-        if why := unsupported(task):
+        version = tuple(map(int, re.findall(r"\d+", head.header("Api-Version") or "")))
+        if why := unsupported(task) or ineffective(task, version):
             raise TaskFailed(why)
-        self._spec(task)
+        await self._spec(task)
 
     async def look(self, task: api.Task) -> Container | None:
         """Return the state of the task's container; None without one."""
@@ -124,16 +140,27 @@ class EngineExecutor:
         info = await self._inspect(task)
         with translated():
             seen = None if info is None else container_of(info)
-            if info is not None and seen is not None and seen.phase is not Phase.ENDED:
-                self._check_api_socket(task, info)
-            return await self._networks.observe(task, lambda: self._spec(task), seen)
+            states = api.TaskState
+            wanted = task.status.state <= states.RUNNING and task.desired_state < states.SHUTDOWN
+            if info is not None and seen is not None:
+                if seen.phase is not Phase.ENDED:
+                    self._check_api_socket(task, info)
+                elif wanted and not seen.exit_code:
+                    seen = replace(seen, stopped=await self._was_stopped(info))
+            return await self._networks.observe(task, partial(self._spec, task), seen)
 
     async def prepare(self, task: api.Task, payloads: Payloads) -> None:
         """Pull the image, write secrets and configs to memory, create volumes and the container."""
-        spec = self._spec(task)
-        files = files_of(self._node(), task, spec, payloads)
+        spec = await self._spec(task)
+        files = []
+        if spec.secrets or spec.configs:
+            files = await self._expand(
+                partial(files_of, self._node(), deepcopy(task), spec, payloads)
+            )
+            with translated():
+                files = with_host_owners(files, await self._calls().get("/info"))
         trouble = await self._pull(spec)
-        self._records.put(task.id, Record(task.node_id, task_name(task)))
+        self._records.put(task.id, ContainerRecord(task_name(task)))
         try:
             pairs = self._files.write(task.id, files)
         except OSError as error:
@@ -164,7 +191,7 @@ class EngineExecutor:
         if info := await self._inspect(task):
             with translated("starting container failed: "):
                 start = partial(self._calls().post, f"{_path(info)}/start")
-                await self._networks.start(task, self._spec(task), info, start)
+                await self._networks.start(task, await self._spec(task), info, start)
 
     async def stop(self, task: api.Task) -> None:
         """Send the stop signal, and SIGKILL after the grace period.
@@ -174,6 +201,11 @@ class EngineExecutor:
         await self._networks.endpoints.drain(task.id)
         if info := await self._inspect(task):
             await self._stop(info)
+
+    def erase_secrets(self, task_id: str) -> None:
+        """Erase the secrets and configs of a task that has ended. This needs no engine."""
+        if self._records.get(task_id) is not None:
+            self._files.erase(task_id)
 
     async def remove(self, task_id: str) -> None:
         """Stop and remove the task's container, its anonymous volumes, and the task's files.
@@ -186,11 +218,15 @@ class EngineExecutor:
             with translated():
                 await self._networks.release(task_id)
             return
-        await self._networks.endpoints.drain(task_id)
-        if info := await self._inspect_as(task_id, record.container_id or record.name):
-            await self._stop(info)
-            with translated(gone_is_fine=True):
-                await self._calls().delete(_path(info), v=1, force=1)
+        try:
+            await self._networks.endpoints.drain(task_id)
+            if info := await self._inspect_as(task_id, record.container_id or record.name):
+                await self._stop(info)
+                with translated(gone_is_fine=True):
+                    await self._calls().delete(_path(info), v=1, force=1)
+        except SwarmError:
+            self._files.remove(task_id)  # secrets do not wait for an engine
+            raise
         self._files.remove(task_id)
         with translated():
             await self._networks.endpoints.delete(task_id)
@@ -198,14 +234,28 @@ class EngineExecutor:
         self._records.delete(task_id)
 
     async def tasks(self, node_id: str) -> list[str]:
-        """Return the ids of the tasks of node `node_id` for which something was made here."""
+        """Return the ids of the tasks for which something was made here.
+
+        Containers that are named after a task of node `node_id` are adopted first.
+        """
         found = await self._list(f"{NODE_LABEL}={node_id}")
         with translated():
             for listed in found:
-                task_id = task_by_name(listed, node_id)
+                task_id = task_by_name(listed)
                 if task_id and self._records.get(task_id) is None:
-                    self._records.put(task_id, Record(node_id, listed["Names"][0], listed["Id"]))
-        return sorted({*self._records.tasks(node_id), *await self._networks.endpoints.task_ids()})
+                    self._records.put(task_id, ContainerRecord(listed["Names"][0], listed["Id"]))
+        return sorted({*self._records.all(), *await self._networks.endpoints.task_ids()})
+
+    async def abandon(self, node_id: str) -> None:
+        """Note on disk that all tasks are to be removed. This needs no engine."""
+        with suppress(SwarmError):
+            await self.tasks(node_id)  # records those that are known by their names only
+        for task_id, record in self._records.all().items():
+            self._records.put(task_id, replace(record, abandoned=True))
+
+    def abandoned(self) -> list[str]:
+        """Return the ids of the tasks that `abandon` has noted, and that are not removed yet."""
+        return [task_id for task_id, record in self._records.all().items() if record.abandoned]
 
     async def logs(
         self, task: api.Task, options: api.LogSubscriptionOptions
@@ -219,9 +269,7 @@ class EngineExecutor:
         terminal = bool((info.get("Config") or {}).get("Tty"))
         with translated():
             calls = self._calls()
-            head, _ = await calls.link.call("GET", "/_ping")
-            podman = head.header("Libpod-API-Version") is not None
-            reader = LogReader(context, terminal=terminal, details=not podman)
+            reader = LogReader(context, terminal=terminal, details=not await self._is_podman())
             target = calls.target(f"{_path(info)}/logs", **query_of(options))
             async with aclosing(calls.pieces("GET", target)) as pieces:
                 async for piece in pieces:
@@ -235,7 +283,11 @@ class EngineExecutor:
     async def _create(self, task: api.Task, body: Json) -> None:
         with translated():
             made = await self._calls().post("/containers/create", body, name=task_name(task))
-            self._records.put(task.id, Record(task.node_id, task_name(task), made["Id"]))
+            self._records.put(task.id, ContainerRecord(task_name(task), made["Id"]))
+            if warnings := made.get("Warnings"):
+                info = await self._calls().get(f"{_path(made)}/json")
+                if why := discarded(body["HostConfig"], info["HostConfig"], warnings):
+                    raise TaskFailed(why)
 
     def _give_api_socket(self, body: Json) -> None:
         """Let a task that mounts the engine's socket talk to swarmd, which knows the swarm."""
@@ -251,6 +303,34 @@ class EngineExecutor:
             if any(map(self._api_socket.is_lost, sources)):
                 raise TaskFailed(SOCKET_LOST)
 
+    async def _was_stopped(self, info: Json) -> bool:
+        """True if a container did not end by itself: a user, its engine or its host stopped it.
+
+        An engine keeps its last events in memory. If those of the container are gone, the engine
+        has restarted, unless they had to make room for newer ones.
+        """
+        finished = finished_at(info)
+        if finished is None:
+            return False
+        if finished < self._clock.now() - time.clock_gettime(time.CLOCK_BOOTTIME):
+            return True
+        events = await self._past_events({"container": [info["Id"]]})
+        if any(event["Action"] in ("start", "die") for event in events):
+            return stopped_from_outside(info, events)
+        if await self._is_podman() or (await self._calls().get("/info")).get("LiveRestoreEnabled"):
+            return False  # their containers outlast a restart
+        return finished < (self._followed_at or 0) or len(await self._past_events({})) < EVENTS_KEPT
+
+    async def _past_events(self, filters: Json) -> list[Json]:
+        calls = self._calls()
+        target = calls.target("/events", filters=filters, since=1, until=f"{self._clock.now():.9f}")
+        async with aclosing(calls.lines("GET", target)) as events:
+            return [event async for event in events]
+
+    async def _is_podman(self) -> bool:
+        head, _ = await self._calls().link.call("GET", "/_ping")
+        return head.header("Libpod-API-Version") is not None
+
     async def _stop(self, container: Json) -> None:
         with translated(gone_is_fine=True):
             link, path = self._calls().link, _path(container)
@@ -260,9 +340,19 @@ class EngineExecutor:
     def _calls(self) -> Calls:
         return engine_calls(self._find)
 
-    def _spec(self, task: api.Task) -> api.ContainerSpec:
+    async def _spec(self, task: api.Task) -> api.ContainerSpec:
+        if b"{{" not in task.spec.container.SerializeToString():
+            return task.spec.container
+        copy = deepcopy(task)  # the agent may change the task while the thread reads it
+        return await self._expand(
+            partial(expand_container, self._node(), copy, copy.spec.container)
+        )
+
+    async def _expand(self, work: Callable[[], T]) -> T:
+        """Expand templates in a thread, one task at a time: many costly ones must stall nothing."""
         try:
-            return expand_container(self._node(), task, task.spec.container)
+            async with self._templates:
+                return await asyncio.to_thread(work)
         except ExpandError as error:
             raise TaskFailed(str(error)) from None
 
@@ -273,7 +363,7 @@ class EngineExecutor:
         info = await self._inspect_as(task.id, known or task_name(task))
         if info is not None and not (record and record.container_id):
             with translated():
-                self._records.put(task.id, Record(task.node_id, task_name(task), info["Id"]))
+                self._records.put(task.id, ContainerRecord(task_name(task), info["Id"]))
         return info
 
     async def _inspect_as(self, task_id: str, name_or_id: str) -> Json | None:

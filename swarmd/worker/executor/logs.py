@@ -20,8 +20,9 @@ STREAMS = {1: api.LogStream.LOG_STREAM_STDOUT, 2: api.LogStream.LOG_STREAM_STDER
 # Maximum bytes of a frame; a longer one means that this is not a log stream. Engines split output
 # into pieces of 16 KiB, and add time and details.
 frame_bytes_max = 1 << 20
-# Maximum bytes of a terminal's line; a longer one is sent in parts.
-line_bytes_max = 1 << 16
+# The pieces of a line are joined up to this size; a longer line is sent in parts.
+LINE_MAX_BYTES = 256 << 10
+PIECE_BYTES = 16 << 10
 
 
 class LogReader:
@@ -37,23 +38,32 @@ class LogReader:
         self._terminal = terminal
         self._details = details
         self._data = bytearray()
+        self._begun: dict[int, api.LogMessage] = {}  # by stream: a line without its end
 
     def feed(self, data: bytes) -> Iterator[api.LogMessage]:
         """Yield the messages that `data` completes. Raises `ValueError` if it is no log stream."""
         self._data += data
         while (found := self._next()) is not None:
             stream, text = found
-            yield self._message(stream, text)
+            message = self._message(stream, text)
+            if (begun := self._begun.pop(stream, None)) is not None:
+                begun.data += message.data
+                message = begun
+            if message.data.endswith(b"\n") or len(message.data) >= LINE_MAX_BYTES:
+                yield message
+            else:
+                self._begun[stream] = message
 
     def rest(self) -> Iterator[api.LogMessage]:
-        """Yield a terminal's last line if it had no line end. Call this at the stream's end."""
+        """Yield the last lines if they had no line end. Call this at the stream's end."""
+        yield from self._begun.values()
         if self._terminal and self._data:
             yield self._message(1, self._take(0, len(self._data)))
 
     def _next(self) -> tuple[int, bytes] | None:
         if self._terminal:
             end = self._data.find(b"\n") + 1
-            if not end and len(self._data) > line_bytes_max:
+            if not end and len(self._data) > LINE_MAX_BYTES:
                 end = len(self._data)
             if not end:
                 return None
@@ -87,6 +97,9 @@ class LogReader:
             for pair in filter(None, word.decode("utf-8", "replace").split(",")):
                 key, _, value = pair.partition("=")
                 message.attrs.add(key=unquote_plus(key), value=unquote_plus(value))
+        if self._terminal and len(rest) > PIECE_BYTES:
+            # Each piece of a long line begins with the time and details of the first.
+            rest = rest.replace(text[: len(text) - len(rest)], b"")
         message.data = rest
         return message
 

@@ -6,10 +6,11 @@ filled only after the start, when the program may already have looked for its fi
 
 from __future__ import annotations
 
+import ctypes
+import logging
 import os
 import shutil
-import stat
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,22 +18,30 @@ from swarmd.worker.executor.base import TaskFailed
 from swarmd.worker.executor.ownership import path_below
 from swarmd.worker.executor.payloads import File
 
-NO_MEMORY = "this node has no tmpfs for secrets and configs"
+log = logging.getLogger(__name__)
+
+NO_MEMORY = "this node has no tmpfs for secrets and configs: put swarmd's --run-dir on one"
+_READABLE_BY_ALL = 0o444
+_MS_NOSUID_NODEV = 6
+_MNT_DETACH = 2
 
 
 class MemoryFiles:
     """Writes the files of tasks to memory: one directory per task, on a tmpfs.
 
-    It uses the first of the directories `places` that is on a tmpfs.
+    It uses the first of the directories `places` that is on a tmpfs. If none is, it mounts a tmpfs
+    at `mount_point` for as long as there are files, which only root may do.
     """
 
-    def __init__(self, places: Sequence[Path]) -> None:
-        self._places = tuple(places)
+    def __init__(self, places: Sequence[Path], mount_point: Path | None = None) -> None:
+        self._places = (*places, mount_point) if mount_point else tuple(places)
+        self._mount_point = mount_point
 
     def write(self, task_id: str, files: Sequence[File]) -> list[tuple[str, str]]:
         """Replace the files of a task. Returns pairs of (path on this host, path in the container).
 
-        Raises `TaskFailed` where there is no tmpfs, `OSError` when it is full.
+        Raises `TaskFailed` where there is no tmpfs or a file cannot get its owner, `OSError` when
+        the tmpfs is full.
         """
         if not files:
             return []
@@ -46,62 +55,87 @@ class MemoryFiles:
             pairs.append((str(path), file.path))
         return pairs
 
-    def remove(self, task_id: str) -> None:
-        """Remove a task's directory if it exists.
+    def erase(self, task_id: str) -> None:
+        """Empty the files of a task, also for containers that got them by `--volumes-from`.
 
-        After the last task, the parent of these directories is removed, too.
+        The empty files stay, because `docker cp` refuses a container whose mounts have no source.
         """
-        for place in self._places:
+        for place in self._own_places():
+            for path in path_below(place, task_id).glob("*"):
+                try:
+                    _erase(path)
+                except OSError as error:
+                    log.warning("%s cannot be emptied, and is deleted: %s", path, error.strerror)
+                    with suppress(OSError):
+                        path.unlink()
+
+    def remove(self, task_id: str) -> None:
+        """Erase and delete the files of a task; after the last task their directory, too."""
+        self.erase(task_id)
+        for place in self._own_places():
             shutil.rmtree(path_below(place, task_id), ignore_errors=True)
             with suppress(OSError):
+                if place == self._mount_point and not any(place.iterdir()):
+                    ctypes.CDLL(None).umount2(bytes(place), _MNT_DETACH)
                 place.rmdir()
 
+    def _own_places(self) -> Iterator[Path]:
+        return (place for place in self._places if _is_own(place) and _on_tmpfs(place))
+
     def _root(self) -> Path:
-        mounts = _mounts()
         for place in self._places:
-            if _kind(place, mounts) == "tmpfs":
+            if _on_tmpfs(place) or (place == self._mount_point and _mount_tmpfs(place)):
                 place.mkdir(mode=0o700, parents=True, exist_ok=True)
-                if place.is_symlink() or place.stat().st_uid != os.geteuid():
-                    continue  # created by another user, who could read or replace our files
-                place.chmod(0o700)
-                return place
+                if _is_own(place):
+                    place.chmod(0o700)
+                    return place
         raise TaskFailed(NO_MEMORY)
+
+
+def _is_own(place: Path) -> bool:
+    """False for a directory that another user made, who could read or replace our files."""
+    try:
+        return not place.is_symlink() and place.stat().st_uid == os.geteuid()
+    except OSError:
+        return False
+
+
+def _mount_tmpfs(place: Path) -> bool:
+    place.mkdir(mode=0o700, exist_ok=True)
+    mount, flags = ctypes.CDLL(None).mount, ctypes.c_ulong(_MS_NOSUID_NODEV)
+    return _is_own(place) and mount(b"swarmd", bytes(place), b"tmpfs", flags, b"mode=700") == 0
 
 
 def _write(path: Path, file: File) -> None:
     fd = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600)
     with os.fdopen(fd, "wb") as stream:
         stream.write(file.data)
-        _give(fd, file)
-        os.fchmod(fd, file.mode)
+        os.fchmod(fd, file.mode)  # first: afterwards it would need CAP_FOWNER, too
+        try:
+            os.fchown(fd, file.uid, file.gid)
+        except PermissionError:
+            # The mount is read-only, so the owner decides nothing if everybody may read.
+            if file.mode & _READABLE_BY_ALL != _READABLE_BY_ALL:
+                raise TaskFailed(
+                    f"{file.path} cannot be given to {file.uid}:{file.gid}: swarmd lacks the "
+                    "capability CAP_CHOWN; start it by its systemd unit, or use mode 0444"
+                ) from None
 
 
-def _give(fd: int, file: File) -> None:
-    """Make the container's user the owner of a file, if this process may do that.
-
-    Only root may. Otherwise the file keeps our owner. That is enough if everyone may read it, and
-    for a container's root user, who may read everything.
-    """
-    try:
-        os.fchown(fd, file.uid, file.gid)
-    except PermissionError:
-        if file.uid != 0 and not file.mode & stat.S_IROTH:
-            text = f"{file.path} cannot be given to user {file.uid}: swarmd runs without root"
-            raise TaskFailed(text) from None
+def _erase(path: Path) -> None:
+    if path.lstat().st_size:
+        os.chown(path, os.geteuid(), -1, follow_symlinks=False)
+        path.chmod(0o600)
+        os.truncate(path, 0)
 
 
-def _mounts() -> list[tuple[str, str]]:
-    """Return (mount point, type) of every file system, in the order of mounting."""
-    lines = Path("/proc/self/mounts").read_text(errors="surrogateescape").splitlines()
-    found = [line.split(" ")[1:3] for line in lines]
-    return [(point.replace("\\040", " "), kind) for point, kind in found]
-
-
-def _kind(place: Path, mounts: Sequence[tuple[str, str]]) -> str:
-    """Return the type of the file system that contains the path `place`, or would contain it."""
+def _on_tmpfs(place: Path) -> bool:
+    """True if the file system that contains the path `place`, or would contain it, is a tmpfs."""
     path = Path(os.path.realpath(place))
     best, kind = -1, ""
-    for point, found in mounts:
-        if path.is_relative_to(point) and len(point) >= best:
+    for line in Path("/proc/self/mounts").read_text(errors="surrogateescape").splitlines():
+        point, found = line.split(" ")[1:3]
+        point = point.replace("\\040", " ")
+        if len(point) >= best and f"{path}/".startswith(f"{point.rstrip('/')}/"):
             best, kind = len(point), found
-    return kind
+    return kind == "tmpfs"

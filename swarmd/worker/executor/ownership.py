@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from swarmd.worker.executor.base import TaskFailed
-from swarmd.worker.executor.container import NODE_LABEL, task_of
+from swarmd.worker.executor.container import task_of
 
 log = logging.getLogger(__name__)
 
@@ -25,12 +25,12 @@ _FILE_NAME = re.compile(r"[0-9A-Za-z_-]{1,64}")
 _SWARM_ID = re.compile(r"[0-9a-z]{25}")
 
 
-class Record(msgspec.Struct, frozen=True):
-    """What was made for one task. `container_id` is empty until the engine has told it."""
+class ContainerRecord(msgspec.Struct, frozen=True):
+    """What was made for one task."""
 
-    node_id: str
     name: str
-    container_id: str = ""
+    container_id: str = ""  # empty until the engine has told it
+    abandoned: bool = False  # the node has left the task's swarm
 
 
 class Records:
@@ -38,19 +38,19 @@ class Records:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._unsaved: dict[str, Record] = {}  # a full disk must not end a task
+        self._unsaved: dict[str, ContainerRecord] = {}  # a full disk must not end a task
 
-    def get(self, task_id: str) -> Record | None:
+    def get(self, task_id: str) -> ContainerRecord | None:
         """Return the task's record; None if it is missing or damaged."""
         if task_id in self._unsaved:
             return self._unsaved[task_id]
         try:
             data = path_below(self._directory, task_id).read_bytes()
-            return msgspec.json.decode(data, type=Record)
+            return msgspec.json.decode(data, type=ContainerRecord)
         except (OSError, ValueError, msgspec.DecodeError, TaskFailed):
             return None
 
-    def put(self, task_id: str, record: Record) -> None:
+    def put(self, task_id: str, record: ContainerRecord) -> None:
         """Store the task's record. Raises `TaskFailed` for a malformed id."""
         path, draft = path_below(self._directory, task_id), self._directory / ".draft"
         try:
@@ -68,12 +68,17 @@ class Records:
         with suppress(OSError, TaskFailed):
             path_below(self._directory, task_id).unlink()
 
-    def tasks(self, node_id: str) -> list[str]:
-        """Return the ids of the recorded tasks of a node."""
+    def all(self) -> dict[str, ContainerRecord]:
+        """Return all records, by the id of their task."""
         ids = set(self._unsaved)
         with suppress(OSError):
             ids.update(path.name for path in self._directory.iterdir())
-        return [id for id in sorted(ids) if (record := self.get(id)) and record.node_id == node_id]
+        return {id: record for id in sorted(ids) if (record := self.get(id))}
+
+    def is_task(self, listed: Mapping[str, Any]) -> bool:
+        """True if an entry of GET /containers/json is the container of a task."""
+        record = self.get(task_of(listed.get("Labels") or {}))
+        return (record and record.container_id) == listed["Id"] or bool(task_by_name(listed))
 
 
 def path_below(directory: Path, task_id: str) -> Path:
@@ -83,14 +88,13 @@ def path_below(directory: Path, task_id: str) -> Path:
     return directory / task_id
 
 
-def task_by_name(listed: Mapping[str, Any], node_id: str) -> str:
-    """Return the task of node `node_id` that a container is named after, or "".
+def task_by_name(listed: Mapping[str, Any]) -> str:
+    """Return the task that a container is named after, or "".
 
     `listed` is an entry of GET /containers/json. A task's name ends with a dot and its id.
     """
-    labels = listed.get("Labels") or {}
-    task_id = task_of(labels)
-    if labels.get(NODE_LABEL) != node_id or not _SWARM_ID.fullmatch(task_id):
+    task_id = task_of(listed.get("Labels") or {})
+    if not _SWARM_ID.fullmatch(task_id):
         return ""
     # Further names, with a second slash, are aliases that `docker run --link` has given.
     names = [name for name in listed.get("Names") or [] if name.count("/") == 1]

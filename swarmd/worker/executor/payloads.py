@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping
 from posixpath import isabs, join
-from typing import TypeVar
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.confidential import Confidential
@@ -15,6 +18,7 @@ from swarmd.worker.executor.base import Payloads, TaskFailed
 T = TypeVar("T")
 SECRETS = "/run/secrets"
 PERMISSIONS = 0o777
+ID_MAX = 2**32 - 2
 
 
 class File(Confidential, frozen=True):
@@ -49,11 +53,27 @@ def files_of(
 
 def _file(target: api.FileTarget, folder: str, data: bytes) -> File:
     path = target.name if isabs(target.name) else join(folder, target.name)
-    try:
-        uid, gid = int(target.uid or 0), int(target.gid or 0)
-    except ValueError:
-        raise TaskFailed(f"owner of {path} is not a number") from None
-    return File(path, data, uid, gid, target.mode & PERMISSIONS)
+    owner = [text or "0" for text in (target.uid, target.gid)]
+    if not all(re.fullmatch(r"[0-9]{1,10}", text) and int(text) <= ID_MAX for text in owner):
+        raise TaskFailed(f"owner of {path} is not a number from 0 to {ID_MAX}")
+    return File(path, data, int(owner[0]), int(owner[1]), target.mode & PERMISSIONS)
+
+
+def with_host_owners(files: list[File], engine_info: Mapping[str, Any]) -> list[File]:
+    """Return `files` with the ids that their owners have on the host.
+
+    `engine_info` is the response to GET /info. With `--userns-remap`, the engine's root directory
+    is named after the host's ids of a container's root: `/var/lib/docker/UID.GID`. With a rootless
+    engine, that root is the user who runs it and swarmd; -1 keeps a file's owner.
+    """
+    options = engine_info.get("SecurityOptions") or []
+    if "name=rootless" in options:
+        return [replace(file, uid=file.uid or -1, gid=file.gid or -1) for file in files]
+    root = re.search(r"/(\d+)\.(\d+)$", engine_info.get("DockerRootDir") or "")
+    if "name=userns" not in options or root is None:
+        return files
+    uid, gid = int(root[1]), int(root[2])
+    return [replace(file, uid=file.uid + uid, gid=file.gid + gid) for file in files]
 
 
 class _Reader:
@@ -66,9 +86,12 @@ class _Reader:
         spec: api.ContainerSpec,
         payloads: Payloads,
     ) -> None:
-        self._values = context(node, task)
+        functions = {"secret": self._secret, "config": self._config, "env": self._env}
+        self._expand = expander(context(node, task), functions)
         self._spec = spec
         self._payloads = payloads
+        pairs = (entry.partition("=") for entry in reversed(spec.env))
+        self._environment = {key: value for key, equals, value in pairs if equals}
 
     def secret(self, id: str) -> bytes:
         """Return the content of a secret. Raises `TaskFailed`."""
@@ -83,12 +106,11 @@ class _Reader:
             return spec.data
         if spec.templating.name != "golang":
             raise TaskFailed("unrecognized template type")
-        functions = {"secret": self._secret, "config": self._config, "env": self._env}
         try:
-            text = expander(self._values, functions)(spec.data.decode("utf-8", "surrogateescape"))
-        except ExpandError as error:
+            text = self._expand(spec.data.decode("utf-8", "surrogateescape"))
+            return text.encode("utf-8", "surrogateescape")
+        except (ExpandError, UnicodeError) as error:
             raise TaskFailed(f"failed to expand templated {kind} {id}: {error}") from None
-        return text.encode("utf-8", "surrogateescape")
 
     # Functions for templates: the task's other payloads by file name, unexpanded, and its
     # environment.
@@ -102,8 +124,7 @@ class _Reader:
         return _by_target("config", name, ids, lambda id: self._payloads.configs[id].spec.data)
 
     def _env(self, name: str) -> str:
-        pairs = (entry.partition("=") for entry in self._spec.env)
-        return next((value for key, equals, value in pairs if equals and key == name), "")
+        return self._environment.get(name, "")
 
 
 def _find(kind: str, found: Mapping[str, T], id: str) -> T:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Mapping
 from typing import Any
 
 from swarmd import api
+from swarmd.base.go.durations import SECOND
+from swarmd.base.go.times import parse_time
 from swarmd.worker.executor.base import Container, Health, Phase
 
 _HEALTH = {"healthy": Health.HEALTHY, "unhealthy": Health.UNHEALTHY}
@@ -30,6 +33,25 @@ def container_of(info: Mapping[str, Any]) -> Container:
         health_output=_health_output(state),
         ports=ports_of((info.get("NetworkSettings") or {}).get("Ports") or {}),
     )
+
+
+def stopped_from_outside(info: Mapping[str, Any], events: list[dict[str, Any]]) -> bool:
+    """True if the container's `events` show that it was told to stop, as by `docker stop`.
+
+    Other signals, such as the HUP that makes a server read its settings, do not count.
+    """
+    name = str((info.get("Config") or {}).get("StopSignal") or "TERM").upper().removeprefix("SIG")
+    stop_signals = {str(int(getattr(signal, f"SIG{name}", 0)) or name), str(int(signal.SIGTERM))}
+    return any(
+        event["Action"] == "kill" and event["Actor"]["Attributes"].get("signal") in stop_signals
+        for event in events
+    )
+
+
+def finished_at(info: Mapping[str, Any]) -> float | None:
+    """Return when a container ended, in seconds since the epoch; None if that is unknown."""
+    time = parse_time(str(info["State"].get("FinishedAt") or ""))
+    return time / SECOND if time is not None and time > 0 else None
 
 
 def _phase(status: str) -> Phase:

@@ -50,7 +50,10 @@ class TaskNetworks:
         await self.copies.start(info, await self._require(task, spec), start)
 
     async def observe(
-        self, task: api.Task, spec: Callable[[], api.ContainerSpec], seen: Container | None
+        self,
+        task: api.Task,
+        spec: Callable[[], Awaitable[api.ContainerSpec]],
+        seen: Container | None,
     ) -> Container | None:
         """Publish or release a task as its container is now. Returns `seen` with its host ports."""
         if not has_overlay(task):
@@ -64,7 +67,7 @@ class TaskNetworks:
         draining = known is not None and known.state is TaskState.DRAINING
         if not (ending or draining or seen.health is Health.UNHEALTHY):
             state = TaskState.PREPARED if seen.health is Health.PENDING else TaskState.SERVING
-            await self.endpoints.update(task_config(task, spec(), state, seen.id))
+            await self.endpoints.update(task_config(task, await spec(), state, seen.id))
         return replace(seen, ports=port_status(self.endpoints.host_ports(task.id)))
 
     async def release(self, task_id: str) -> None:

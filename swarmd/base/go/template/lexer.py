@@ -8,6 +8,8 @@ from typing import NamedTuple
 
 from swarmd.base.go.strconv import quote
 
+from .budget import StepBudget
+
 
 class TokenKind(Enum):
     """The kinds of tokens in a template: literal text, delimiters, names, constants, operators."""
@@ -40,6 +42,9 @@ class TokenKind(Enum):
 KEYWORDS = frozenset(
     ("block", "break", "continue", "define", "else", "end", "if", "range", "template", "with")
 )
+_TRIM_LEFT = re.compile(r"\{\{-[ \t\r\n]")
+_COMMENT = re.compile(r"[ \t\r\n]*/\*")
+_RIGHT = re.compile(r"([ \t\r\n]+-)?\}\}")
 _TOKEN = re.compile(
     r"""
     (?P<SPACE>[ \t\r\n]+)
@@ -84,8 +89,9 @@ class _Bad(Exception):
 class Lexer:
     """Splits one template into tokens."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, budget: StepBudget) -> None:
         self._text = text
+        self._budget = budget
         self._place = 0
         self._depth = 0
         self._tokens: list[Token] = []
@@ -110,7 +116,7 @@ class Lexer:
             if trim_next:
                 begin += len(literal) - len(literal.lstrip(" \t\r\n"))
                 literal = literal.lstrip(" \t\r\n")
-            trim_before = start >= 0 and bool(re.match(r"\{\{-[ \t\r\n]", self._text[start:]))
+            trim_before = start >= 0 and bool(_TRIM_LEFT.match(self._text, start))
             if trim_before:
                 literal = literal.rstrip(" \t\r\n")
             if literal:
@@ -122,16 +128,17 @@ class Lexer:
             trim_next = self._comment() if self._at_comment() else self._action(start)
 
     def _at_comment(self) -> bool:
-        return bool(re.match(r"[ \t\r\n]*/\*", self._text[self._place :]))
+        return bool(_COMMENT.match(self._text, self._place))
 
     def _comment(self) -> bool:
+        self._budget.spend()
         end = self._text.find("*/", self._place)
         if end < 0:
             raise self._error("unclosed comment", self._place)
-        found = re.match(r"([ \t\r\n]+-)?\}\}", self._text[end + 2 :])
+        found = _RIGHT.match(self._text, end + 2)
         if found is None:
             raise self._error("comment ends before closing delimiter", end)
-        self._place = end + 2 + found.end()
+        self._place = found.end()
         return found.group(1) is not None
 
     def _action(self, start: int) -> bool:
@@ -139,7 +146,7 @@ class Lexer:
         self._add(TokenKind.LEFT, "{{", start)
         self._depth = 0
         while True:
-            right = re.compile(r"([ \t\r\n]+-)?\}\}").match(self._text, self._place)
+            right = _RIGHT.match(self._text, self._place)
             if right is not None:
                 if self._depth:
                     raise self._error("unclosed left paren", self._place)
@@ -183,6 +190,7 @@ class Lexer:
         self._place += 1
 
     def _add(self, kind: TokenKind, text: str, place: int) -> None:
+        self._budget.spend()
         self._tokens.append(Token(kind, text, place))
 
     def _error(self, message: str, place: int | None = None) -> _Bad:

@@ -7,6 +7,7 @@ from typing import NoReturn
 
 from swarmd.base.go.strconv import quote
 
+from .budget import StepBudget
 from .errors import TemplateError
 from .lexer import Lexer, Token, TokenKind
 from .nodes import (
@@ -48,11 +49,12 @@ _SIMPLE_ESCAPES = {"a": "\a", "b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "
 class Parser:
     """Parses one template text."""
 
-    def __init__(self, name: str, text: str, functions: Container[str]) -> None:
+    def __init__(self, name: str, text: str, functions: Container[str], budget: StepBudget) -> None:
         self._tree = Tree(name, text)
-        self._tokens = Lexer(text).tokens()
+        self._tokens = Lexer(text, budget).tokens()
         self._next = 0
         self._functions = functions
+        self._budget = budget
         self._variables = ["$"]
         self._range_depth = 0
         self._depth = 0
@@ -71,6 +73,7 @@ class Parser:
         return self._tokens[self._next]
 
     def _take(self) -> Token:
+        self._budget.spend(0, len(self._variables))  # a token may be looked up among them
         token = self._tokens[self._next]
         self._next = min(self._next + 1, len(self._tokens) - 1)
         return token

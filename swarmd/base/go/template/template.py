@@ -8,6 +8,7 @@ from typing import NoReturn
 
 from swarmd.base.go.strconv import quote
 
+from .budget import StepBudget
 from .errors import CallTrouble, TemplateError, ValueTrouble
 from .functions import BUILTINS, TemplateFunction
 from .nodes import (
@@ -33,6 +34,8 @@ from .values import NilPointer, Struct, TemplateMethod, Value, is_sequence, show
 
 output_max = 4 << 20  # maximum characters of one run's output: a loop cannot fill the memory
 include_depth_max = 100
+# Calls are slow, and `printf` can make much text of each argument.
+ARGUMENT_STEPS = 10
 
 
 class _Break(Exception):
@@ -47,7 +50,7 @@ class Template:
     """A parsed template that can be run any number of times.
 
     `functions` are added to Go's built-in ones. With `missing_key_error` a missing map key is an
-    error; otherwise it prints `<no value>`.
+    error; otherwise it prints `<no value>`. `budget` limits parsing and all runs together.
     """
 
     def __init__(
@@ -57,10 +60,12 @@ class Template:
         functions: Mapping[str, TemplateFunction] | None = None,
         *,
         missing_key_error: bool = False,
+        budget: StepBudget | None = None,
     ) -> None:
+        self.budget = budget or StepBudget()
         self.functions = {**BUILTINS, **(functions or {})}
         self.missing_key_error = missing_key_error
-        self.tree = Parser(name, text, self.functions).parse()
+        self.tree = Parser(name, text, self.functions, self.budget).parse()
 
     def run(self, value: Value) -> str:
         """Return the text that the template produces for `value`. Raises `TemplateError`."""
@@ -74,6 +79,7 @@ class _Execution:
 
     def __init__(self, template: Template, value: Value) -> None:
         self._template = template
+        self._spend = template.budget.spend
         self._tree = template.tree
         self._name = template.tree.name
         self._variables: list[tuple[str, Value]] = [("$", value)]
@@ -82,7 +88,9 @@ class _Execution:
         self.out: list[str] = []
 
     def walk(self, nodes: tuple[Node, ...], dot: Value) -> None:
+        self._spend()
         for node in nodes:
+            self._spend(1, len(self._variables))
             if isinstance(node, TextNode):
                 self._write(node.text, node)
             elif isinstance(node, ActionNode):
@@ -99,6 +107,7 @@ class _Execution:
                 self._include(node, dot)
 
     def _write(self, text: str, node: Node) -> None:
+        self._spend(0, len(text))
         self._size += len(text)
         if self._size > output_max:
             raise TemplateError(f"template: {self._tree.name}: output is too large")
@@ -144,10 +153,12 @@ class _Execution:
 
     def _items(self, node: BranchNode, value: Value) -> list[tuple[Value, Value]]:
         if isinstance(value, Mapping):
+            self._spend(len(value))
             return [(key, value[key]) for key in sorted(value)]
         if is_sequence(value):
             return list(enumerate(value))
         if isinstance(value, int) and not isinstance(value, bool):
+            self._spend(max(value, 0))
             return [(number, number) for number in range(min(value, output_max))]
         if value is not None:
             self._fail(node.pipe, f"range can't iterate over {show(value)}")
@@ -187,6 +198,7 @@ class _Execution:
     def _pipe(self, pipe: PipeNode, dot: Value, *, declare: bool = True) -> Value:
         value: Value = None
         for number, command in enumerate(pipe.commands):
+            self._spend()
             value = self._command(command, dot, (value,) if number else ())
         if declare:
             for name in pipe.names:
@@ -239,10 +251,14 @@ class _Execution:
         values = [self._operand(arg, dot) for arg in command.args[1:]]
         values += final
         self._count(node, node.name, function, len(values))
+        for value in values:
+            self._spend(ARGUMENT_STEPS, len(show(value)))
         try:
-            return function(*values)
+            result = function(*values)
         except CallTrouble as trouble:
             self._fail(command, f"error calling {node.name}: {trouble}")
+        self._spend(1, len(result) if isinstance(result, str) else 0)
+        return result
 
     def _logic(
         self, node: FunctionNode, command: CommandNode, dot: Value, final: tuple[Value, ...]
@@ -273,6 +289,7 @@ class _Execution:
         self._fail(node, f"wrong number of args for {name}: {text}")
 
     def _operand(self, node: Operand, dot: Value) -> Value:
+        self._spend(1, len(self._variables))
         if isinstance(node, LiteralNode):
             return node.value
         if isinstance(node, DotNode):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import socket
 from datetime import UTC, datetime
 
 from swarmd.faces.engineapi.backend import HostFacts
@@ -43,7 +44,7 @@ def base_info(host: HostFacts, now: float) -> Json:
         "HttpProxy": "",
         "HttpsProxy": "",
         "NoProxy": "",
-        "Name": host.hostname,
+        "Name": host.hostname or socket.gethostname(),
         "Labels": [],
         "ExperimentalBuild": False,
         "ServerVersion": host.server_version,

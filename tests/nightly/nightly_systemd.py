@@ -1,0 +1,140 @@
+"""The shipped unit under a real systemd, which systemd-nspawn boots from this machine's /usr.
+
+The engine runs outside; both see the same /run/swarmd. The booted system has no network.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import subprocess
+import sys
+import sysconfig
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.harness.engines import Engine, import_busybox, require_engine, wait_until
+from tests.harness.lan import Host
+from tests.harness.process import ROOT
+
+pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
+
+SWARMD_ID = 997
+SOCKET = "unix:///run/swarmd/swarmd.sock"
+PROGRAM = """#!/bin/sh
+export LD_LIBRARY_PATH=/opt/python/lib PYTHONPATH=/opt/source:/opt/packages
+exec /opt/python/bin/python{}.{} -m swarmd "$@"
+""".format(*sys.version_info)
+
+
+def write_root(root: Path, docker_gid: int) -> None:
+    """Write a root file system that lacks only /usr, with swarmd installed as the guide says."""
+    files = {
+        "etc/os-release": "ID=debian\n",
+        "etc/machine-id": "1" * 32 + "\n",
+        "etc/passwd": f"root:x:0:0::/:/bin/sh\nswarmd:x:{SWARMD_ID}:{SWARMD_ID}::/:/bin/false\n",
+        "etc/group": f"root:x:0:\nswarmd:x:{SWARMD_ID}:\ndocker:x:{docker_gid}:swarmd\n",
+        "etc/systemd/system/swarmd.service": (ROOT / "swarmd/daemon/swarmd.service").read_text(),
+        "etc/systemd/system/swarmd.service.d/log.conf": "[Service]\nStandardOutput=file:/log\n",
+        "programs/swarmd": PROGRAM,
+    }
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+    (root / "programs/swarmd").chmod(0o755)
+    (root / "usr").mkdir()
+    for name in ("bin", "sbin", "lib", "lib64"):
+        (root / name).symlink_to(f"usr/{name}")
+
+
+@contextlib.contextmanager
+def own_cgroups() -> Iterator[list[Path]]:
+    """Make control groups for the booted systemd, which takes over those that it starts in."""
+    tops = [Path("/sys/fs/cgroup", name) for name in ("", "systemd", "unified")]
+    groups = [top / f"swarmd-{os.getpid()}" for top in tops if (top / "cgroup.procs").exists()]
+    for group in groups:
+        group.mkdir()
+    try:
+        yield groups
+    finally:
+        for group in groups:
+            for folder, _, _ in os.walk(group, topdown=False):
+                os.rmdir(folder)
+
+
+@pytest.fixture
+def engine(tmp_path: Path) -> Iterator[Engine]:
+    """Yield an engine on whose host swarmd runs under its unit."""
+    require_engine("systemd-nspawn")
+    with own_cgroups() as groups, Host("unit") as host:
+        host.run(["sh", "-ec", "mount -t tmpfs none /run; mkdir /run/swarmd"])
+        with Engine("unit", host=host) as made:
+            import_busybox(made)
+            root = tmp_path / "root"
+            write_root(root, made.socket.stat().st_gid)
+            shared = {
+                "/usr": "/usr",
+                root / "programs": "/usr/local/bin",
+                sys.base_prefix: "/opt/python",
+                sysconfig.get_path("purelib"): "/opt/packages",
+                ROOT: "/opt/source",
+                made.socket: "/run/docker.sock",
+            }
+            boot = [
+                *("systemd-nspawn", "--directory", str(root), "--private-network"),
+                *("--register=no", "--keep-unit", "--link-journal=no", "--console=pipe"),
+                *(f"--bind-ro={source}:{target}" for source, target in shared.items()),
+                *("--bind=/run/swarmd", "/usr/lib/systemd/systemd", "--unit=swarmd.service"),
+            ]
+            enter = "".join(f"echo $$ >{group}/cgroup.procs; " for group in groups)
+            host.popen(["sh", "-ec", f'{enter}exec "$@"', "-", *boot], stdin=subprocess.DEVNULL)
+            try:
+                ping = ["docker", "-H", SOCKET, "version"]
+                wait_until("swarmd answers", lambda: not host.run(ping, check=False).returncode, 90)
+                yield made
+            finally:
+                print(host.run(["cat", str(root / "log")], check=False).stdout)
+                for group in groups:
+                    for listing in group.rglob("cgroup.procs"):
+                        for pid in listing.read_text().split():
+                            with contextlib.suppress(ProcessLookupError):
+                                os.kill(int(pid), 9)
+
+
+def test_secrets_have_their_owners_under_the_unit(engine: Engine) -> None:
+    def swarm(*words: str) -> str:
+        return engine.host.run(["docker", "-H", SOCKET, *words]).stdout
+
+    def has_secret() -> bool:
+        search = ["grep", "-rqs", "--devices=skip", "hush", "/run/swarmd"]
+        return not engine.host.run(search, check=False).returncode
+
+    swarm("swarm", "init", "--advertise-addr", "127.0.0.1")
+    assert engine.host.run(["stat", "-c", "%u", "/run/swarmd"]).stdout == f"{SWARMD_ID}\n"
+    (engine.root / "word").write_text("hush")
+    swarm("secret", "create", "word", str(engine.root / "word"))
+    cases = {
+        "other": ("--user=1000", "uid=1000,mode=0400", "1000 0 400 hush"),
+        "group": ("--user=5:1000", "gid=1000,mode=0440", "0 1000 440 hush"),
+        "powerless": ("--cap-drop=ALL", "mode=0400", "0 0 400 hush"),
+        "same-id": (f"--user={SWARMD_ID}", "mode=0400", "0 0 400 denied"),
+    }
+    script = (
+        "f=/run/secrets/word; echo $(busybox stat -c '%u %g %a' $f) "
+        "$(busybox cat $f 2>/dev/null || echo denied); busybox sleep 999"
+    )
+    for name, (option, secret, _) in cases.items():
+        swarm(
+            *("service", "create", "-d", "--no-resolve-image", "--stop-grace-period=0s", option),
+            *("--name", name, "--secret", f"source=word,{secret}"),
+            *("box:latest", "/bin/busybox", "sh", "-c", script),
+        )
+    for name, (_, _, wanted) in cases.items():
+        said = wait_until(name, lambda name=name: swarm("service", "logs", "--raw", name), 60)
+        assert said.strip() == wanted
+
+    assert has_secret()
+    swarm("node", "update", "--availability", "drain", swarm("node", "ls", "-q").strip())
+    wait_until("the secrets are erased", lambda: not has_secret(), 60)
