@@ -1,6 +1,6 @@
 """This node in one cluster.
 
-Runs the agent, renews the certificate and, while the node is a manager, runs the manager.
+Runs the agent and renews the certificate. Runs the manager when the table in `lifecycle` says so.
 """
 
 from __future__ import annotations
@@ -11,9 +11,10 @@ from collections.abc import Sequence
 from functools import partial
 
 from swarmd import api
-from swarmd.base.aio import Lane, Tasks, first_of, race, until, until_true
+from swarmd.base.aio import Lane, Tasks, first_of, subscribed, until, until_true
 from swarmd.base.backoff import Backoff
 from swarmd.base.errors import FailedPrecondition, PermissionDenied, SwarmError
+from swarmd.base.listeners import Listeners
 from swarmd.cluster.ca import chains, envelope
 from swarmd.cluster.ca.certificates import Identity
 from swarmd.cluster.model.defaults import ClusterStart
@@ -27,12 +28,14 @@ from swarmd.node.former import Former
 from swarmd.node.founding import ensure_log_key
 from swarmd.node.identity import Granted, IdentityClient, Request
 from swarmd.node.keystore import KeyStore
+from swarmd.node.lifecycle import VOTING, RoleAction, RoleEvent, RoleState, step
 from swarmd.node.locker import Locker
 from swarmd.node.meeting import meet_managers
 from swarmd.node.memberlog import MemberLog
 from swarmd.node.moving import follow_address
 from swarmd.node.outfit import Outfit
-from swarmd.node.remotes import OBSERVATION, NoRemotes, Remotes
+from swarmd.node.picker import ManagerPicker
+from swarmd.node.remotes import NoRemotes, Remotes
 from swarmd.node.renewer import Renewed, Renewer
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.rpc.authorize import BAD_FORWARDER, REMOVED
@@ -81,13 +84,8 @@ class Membership:
         self._alone = alone
         self._root_pem = keys.trusted_roots()
         self._newest, self._former = keys.identity(), Former(state)
-        self._chosen: Remote | None = None
-        self._in_session = False
-        self._dialled_leaving = False  # the session was begun after this member knew of its removal
-        self._own_reaches_leader = True
-        self._role_changed = asyncio.Event()
-        self._promoted = asyncio.Event()  # set while the cluster wants a manager here
-        self._moved_on = asyncio.Event()  # a session told that the node was promoted or removed
+        self._role = RoleState.MANAGER if self._newest.is_manager else RoleState.WORKER
+        self._transitions = Listeners[[]]()
         self._demoted_early = False  # a worker's certificate came before the removal
         self._remotes_changed = asyncio.Event()
         self._node: api.Node | None = None
@@ -101,6 +99,7 @@ class Membership:
         self._refused = asyncio.Event()
         self.manager: Manager | None = None
         self.remotes = Remotes(state.remotes(), lambda _: self._remotes_changed.set())
+        self._picker = ManagerPicker(self._newest.node_id, self.remotes, outfit.entropy)
         self._client = IdentityClient(
             outfit.dial, self.remotes, outfit.clock, outfit.entropy, self._own_manager
         )
@@ -205,96 +204,75 @@ class Membership:
 
     # The manager
 
-    async def _manage(self, ready: asyncio.Event) -> None:
-        """Run a manager whenever, and as long as, the certificate says that this node is one.
+    def _handle(self, event: RoleEvent) -> None:
+        """Make the transition for `event`. `_manage` then starts or stops the manager."""
+        before = self._role
+        self._role, actions = step(before, event)
+        for action in actions:
+            if action is RoleAction.REOPEN_SESSION:
+                self._agent.reopen()
+            elif action is RoleAction.RENEW or self._demoted_early:
+                self._renewer.renew_now()
+        if self._role is not before:
+            log.debug("%s: from %s to %s", event.name, before.name, self._role.name)
+            self._transitions.call()
 
-        If the manager cannot be started, a node that is already registered continues without it. A
-        node that is just starting fails.
+    async def _until_left(self, *states: RoleState, seconds: float | None = None) -> bool:
+        """Wait until the node is in none of `states`. Returns False if `seconds` pass first."""
+        try:
+            async with asyncio.timeout(seconds):
+                return await until_true(lambda: self._role not in states, self._transitions.add)
+        except TimeoutError:
+            return False
+
+    async def _manage(self, ready: asyncio.Event) -> None:
+        """Do what each state of the lifecycle asks for.
+
+        If the manager cannot join, a node that is already registered continues without it. A node
+        that is just starting raises `CannotJoin`, unless it learns its role in time.
         """
-        failures = 0
-        await self._clear_up()
+        if self._role is RoleState.MANAGER:
+            await self._lane.run(self._state.remove_leftovers)
+        failures, error = 0, None
         while True:
-            await self._until_role(is_manager=True)
-            trouble = await self._manage_once(ready)
-            if isinstance(trouble, CannotJoin) and not trouble.denied:
-                if not self.registered.is_set():
-                    raise trouble
-                log.warning("this node could not join the managers: %s", trouble)
-                await asyncio.sleep(REJOIN.delay(failures, self._outfit.entropy))
-                failures += 1
-            else:
-                failures = 0
-                if trouble is not None:
-                    await self._go_on_without(trouble, ready)
-            if not self._identity.is_manager:
+            state = self._role
+            if state is RoleState.WORKER:
                 await self._log.forget()
+                await self._until_left(state)
+            elif state is RoleState.MANAGER:
+                error = await self._manage_once(ready)
+                failures = failures + 1 if self._role is RoleState.JOIN_BACKOFF else 0
+            else:
+                seconds = ROLE_SECONDS
+                if state is RoleState.JOIN_BACKOFF:
+                    seconds = REJOIN.delay(failures - 1, self._outfit.entropy)
+                if await self._until_left(state, seconds=seconds):
+                    continue
+                self._handle(RoleEvent.TIMEOUT)
+                gives_up = isinstance(error, CannotJoin) and not self.registered.is_set()
+                if error is not None and gives_up and self._role is RoleState.MANAGER:
+                    raise error
 
     async def _manage_once(self, ready: asyncio.Event) -> BaseException | None:
-        """Run the manager until this node is a worker. Then return None.
-
-        If this node is no member any more, or did not become one, return the `NotMember` or
-        `CannotJoin` that says so.
-        """
-        trouble: BaseException | None = None
+        """Run the manager until this node is a worker, or the manager stops; return its error."""
+        error: BaseException | None = None
         try:
             async with Tasks() as tasks:
                 tasks.spawn(self._run_manager(ready), "manager")
-                await self._until_role(is_manager=False)
+                await self._until_left(*(set(RoleState) - {RoleState.WORKER}))
                 log.info("this node is a worker now")
         except* (NotMember, CannotJoin) as group:
-            trouble = first_of(group)
-        return trouble
-
-    async def _go_on_without(self, trouble: BaseException, ready: asyncio.Event) -> None:
-        """Wait for this node's new role, after the managers removed or refused it.
-
-        Raises `trouble` if a node that is just starting does not learn its role.
-        """
-        log.warning("this node is no manager any more: %s", trouble)
-        ready.set()
-        await self._after_removal()
-        role_is_clear = self._promoted.is_set() or not self._identity.is_manager
-        if isinstance(trouble, CannotJoin) and not (self.registered.is_set() or role_is_clear):
-            raise trouble
-
-    async def _until_role(self, *, is_manager: bool) -> None:
-        while self._identity.is_manager != is_manager:
-            self._role_changed.clear()
-            await self._role_changed.wait()
-
-    async def _after_removal(self) -> None:
-        """After this member's removal, wait until its node gets a worker's certificate.
-
-        If none comes, one is requested. If the node then still has a manager's certificate, it was
-        promoted again, and joins as a new member: immediately if a manager says so, otherwise after
-        the time that stock nodes wait.
-        """
-        if not self._moved_on.is_set():  # otherwise a new session has just told the role
-            self._promoted.clear()
-        self._moved_on.clear()
-        if self._demoted_early:
-            self._renewer.renew_now()
-        async with Tasks() as tasks:
-            demoted = tasks.spawn(self._until_role(is_manager=False), "node-demotion")
-            promoted = tasks.spawn(self._promoted.wait(), "node-promotion")
-            for renew in (False, True):
-                if renew:
-                    log.warning("no worker certificate yet after the removal: renewing")
-                    self._renewer.renew_now()
-                done, _ = await asyncio.wait(
-                    {demoted, promoted},
-                    timeout=ROLE_SECONDS,
-                    return_when=asyncio.FIRST_COMPLETED,
-                )
-                if done:
-                    return
-
-    async def _clear_up(self) -> None:
-        """If this node is no manager any more, delete a Raft log that a crash has left."""
-        if self._identity.is_manager:
-            await self._lane.run(self._state.remove_leftovers)
-        else:
-            await self._log.forget()
+            error = first_of(group)
+        if isinstance(error, CannotJoin) and not error.denied:
+            if not self.registered.is_set():
+                raise error
+            log.warning("this node could not join the managers: %s", error)
+            self._handle(RoleEvent.JOIN_FAILED)
+        elif error is not None:
+            log.warning("this node is no manager any more: %s", error)
+            ready.set()
+            self._handle(RoleEvent.MEMBER_STOPPED)
+        return error
 
     async def _run_manager(self, ready: asyncio.Event) -> None:
         await self._lane.run(partial(ensure_log_key, self._keys, self._outfit.entropy))
@@ -325,9 +303,8 @@ class Membership:
                 following = follow_address(manager, self._agent.reopen, self._keep_settings)
                 tasks.spawn(following, "manager-address")
                 tasks.spawn(self._come_home(manager.raft), "agent-home")
-                tasks.spawn(self._until_moved_on(manager.raft), "manager-removed")
                 ready.set()
-                await asyncio.Event().wait()
+                await self._follow_member(manager.raft)
         except* NotMember:
             await self._leave_log(manager.raft)
             raise
@@ -348,31 +325,24 @@ class Membership:
         attempt = 0
         while True:
             await asyncio.sleep(HOME.delay(attempt, self._outfit.entropy))
-            at_home = self._chosen is None
-            if raft.leader() is None or (at_home and self._in_session):
+            at_home = self._picker.picked is None
+            if raft.leader() is None or (at_home and self._picker.in_session):
                 attempt = 0
             elif not at_home and not raft.leaving:
-                self._own_reaches_leader = True
+                self._picker.prefer_own()
                 self._agent.reopen()
                 attempt += 1
 
-    async def _until_moved_on(self, raft: RaftNode) -> None:
-        """Wait until this member was removed, and then its node was promoted again or removed.
+    async def _follow_member(self, raft: RaftNode) -> None:
+        """Tell the lifecycle whether `raft` was removed. Raises `NotMember` when it is to stop."""
 
-        Raises `NotMember`, which stops the member: the others have a leader, so they need no vote
-        of it. Meanwhile the agent uses another manager. Only what a new session tells counts,
-        because the last one may have missed the demotion.
-        """
-        while True:
-            await until_true(lambda: raft.leaving, raft.subscribe)
-            self._moved_on.clear()
-            self._dialled_leaving = False
-            self._agent.reopen()
-            if self._demoted_early:
-                self._renewer.renew_now()
-            await race(until_true(lambda: not raft.leaving, raft.subscribe), self._moved_on)
-            if raft.leaving and self._moved_on.is_set():  # otherwise it was told wrongly
-                raise NotMember
+        def report() -> None:
+            self._handle(RoleEvent.MEMBER_REMOVED if raft.leaving else RoleEvent.MEMBER_KEPT)
+
+        with subscribed(raft.subscribe, report):
+            report()
+            await self._until_left(*VOTING, RoleState.WORKER)  # a worker cancels this task
+        raise NotMember
 
     async def _leave_log(self, raft: RaftNode) -> None:
         """Delete the Raft log if it contains this member's removal: a quorum has decided that.
@@ -437,18 +407,14 @@ class Membership:
     # Used by the agent
 
     async def _connect(self) -> Caller:
-        self._dialled_leaving = self.manager is not None and self.manager.raft.leaving
-        own, mine = self._own_manager(), (self._identity.node_id,)
-        others = [remote for remote in self.remotes.all() if remote.node_id not in mine]
-        if own is not None and (self._own_reaches_leader or not others):
-            self._chosen = None
+        self._handle(RoleEvent.DIALLED)
+        own = self._own_manager()
+        remote = self._picker.pick(own_serves=own is not None)
+        if remote is None:
+            assert own is not None
             return own
-        self._chosen = self.remotes.select(self._outfit.entropy, exclude=mine)
         return await self._outfit.dial(
-            self._chosen.addr,
-            self.credentials(),
-            server_name="swarm-manager",
-            timeout=DIAL_SECONDS,
+            remote.addr, self.credentials(), server_name="swarm-manager", timeout=DIAL_SECONDS
         )
 
     async def _describe(self) -> api.NodeDescription:
@@ -478,12 +444,8 @@ class Membership:
         before, self._node = self._node, node
         if network := self._outfit.network:
             network.on_node(node)
-        if node.role == node.spec.desired_role == api.NodeRole.MANAGER:
-            self._promoted.set()
-            if self._dialled_leaving:
-                self._moved_on.set()
-        else:
-            self._promoted.clear()
+        if _is_promoted(node):
+            self._handle(RoleEvent.PROMOTED)
         wanted = MANAGER_ROLE if node.spec.desired_role == api.NodeRole.MANAGER else WORKER_ROLE
         moved = before is not None and before.spec.desired_role != node.spec.desired_role
         if not self._told:
@@ -522,18 +484,14 @@ class Membership:
         """
         if error is not None:
             self._told = False
-            self._own_reaches_leader = self._in_session or self._chosen is not None
             self._note_refusal(error)
         else:
             self.refusal, self.removed = "", False
             # `on_node` is not called if the node is the same as in the last session.
-            raft = self.manager.raft if self._dialled_leaving and self.manager else None
-            if raft and raft.membership.is_removed(raft.id) and self._promoted.is_set():
-                self._moved_on.set()
-        self._in_session = error is None
-        if self._chosen is not None:
-            weight = OBSERVATION if error is None else -OBSERVATION
-            self.remotes.observe_if_known(self._chosen, weight)
+            raft = self.manager.raft if self.manager else None
+            if raft and raft.membership.is_removed(raft.id) and _is_promoted(self._node):
+                self._handle(RoleEvent.PROMOTED)
+        self._picker.observe(in_session=error is None)
 
     def _note_refusal(self, error: SwarmError) -> None:
         if not isinstance(error, PermissionDenied):
@@ -541,8 +499,7 @@ class Membership:
         if f"node {self._identity.node_id} {REMOVED}" in error.message:
             self.removed = True
             self._agent.remove_tasks(self._identity.node_id)
-            self._promoted.clear()
-            self._moved_on.set()
+            self._handle(RoleEvent.NODE_REMOVED)
         # A certificate that is not valid now is refused, too, but that may change by itself.
         lasts = not (self.registered.is_set() or self.early or self.expired)
         if lasts and not self._identity.is_manager and BAD_FORWARDER not in error.message:
@@ -605,5 +562,10 @@ class Membership:
         self._newest = outcome.identity
         if self.manager is not None:
             self.manager.note_renewal()
-        self._role_changed.set()
+        is_manager = self._identity.is_manager
+        self._handle(RoleEvent.MANAGER_CERTIFICATE if is_manager else RoleEvent.WORKER_CERTIFICATE)
         self._agent.tls_changed(self._root_pem)
+
+
+def _is_promoted(node: api.Node | None) -> bool:
+    return node is not None and node.role == node.spec.desired_role == api.NodeRole.MANAGER

@@ -186,7 +186,7 @@ def test_no_node_is_down_when_its_manager_loses_the_link_to_the_leader(
     async def cut(story):
         a, _, c, d, *_ = story._world.hosts
         await a.process.spawn(story._operator.set_heartbeat(heartbeat_seconds))
-        while story._network.at(d.membership._chosen.addr) is not c:
+        while story._network.at(d.membership._picker.picked.addr) is not c:
             d.membership._agent.reopen()
             await asyncio.sleep(3)
         await asyncio.sleep(story._chance.uniform(6, 9))
@@ -195,7 +195,7 @@ def test_no_node_is_down_when_its_manager_loses_the_link_to_the_leader(
             story._network.cut.add((a, c))
         await asyncio.sleep(20)
         assert not [line for line in story._world.lines if "heartbeat failure" in line]
-        assert story._network.at(d.membership._chosen.addr) is not c
+        assert story._network.at(d.membership._picker.picked.addr) is not c
 
     if timing == "stock":
         monkeypatch.setattr("swarmd.manager.raftnode.timers.RaftTimers.mark", nothing)

@@ -38,7 +38,9 @@ def a_manager(directory: Path, *others: Remote) -> Membership:
         node.remotes.observe(remote, 1)
     serving = asyncio.Event()
     serving.set()
-    raft = SimpleNamespace(id=1, leaving=False)
+    raft = SimpleNamespace(
+        id=1, leaving=False, membership=SimpleNamespace(is_removed=lambda _: False)
+    )
     manager: Any = SimpleNamespace(caller=OWN, ready=serving, raft=raft)
     node.manager = manager
     return node

@@ -21,8 +21,8 @@ from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.daemon.backend import NodeBackend
 from swarmd.faces.engineapi import JoinRequest, Refusal
-from swarmd.node import membership as module
 from swarmd.node import statedir
+from swarmd.node import swarm as module
 from swarmd.node.identity import Granted
 from swarmd.node.keystore import KeyStore
 from swarmd.node.outfit import Outfit

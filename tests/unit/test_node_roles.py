@@ -24,6 +24,7 @@ from swarmd.manager.joining import CannotJoin
 from swarmd.manager.raftnode import NotMember
 from swarmd.node.identity import Granted
 from swarmd.node.keystore import KeyStore
+from swarmd.node.lifecycle import RoleEvent, RoleState, step
 from swarmd.node.membership import Membership
 from swarmd.node.outfit import Outfit
 from swarmd.node.remotes import NoRemotes
@@ -109,8 +110,8 @@ class Kit:
         """Run the renewer. A minute passes after each step."""
         async with Tasks() as tasks:
             tasks.spawn(self.node._renewer.run(asyncio.Event()), "renewer")
-            for step in steps:
-                step()
+            for one in steps:
+                one()
                 await asyncio.sleep(60)
 
 
@@ -137,7 +138,7 @@ def test_a_removed_member_that_goes_on_ends_when_its_node_is_promoted_again(
         raft: Any = Raft()
         node: Any = Kit(tmp_path, MANAGER_ROLE).node
         node.manager = SimpleNamespace(raft=raft, note_renewal=lambda: None)
-        ending = asyncio.ensure_future(node._until_moved_on(raft))
+        ending = asyncio.ensure_future(node._follow_member(raft))
         node.on_node(told(MANAGER, MANAGER))
         await asyncio.sleep(100)
         node.on_node(told(MANAGER, WORKER))
@@ -156,7 +157,7 @@ def test_a_removed_member_that_goes_on_ends_when_its_node_is_promoted_again(
         node.on_node(told(MANAGER, MANAGER))
         with pytest.raises(NotMember):
             await ending
-        await asyncio.wait_for(node._after_removal(), 1)
+        assert step(node._role, RoleEvent.MEMBER_STOPPED).state is RoleState.MANAGER
 
     run_virtual(main())
 
@@ -167,7 +168,7 @@ def test_a_removed_member_that_missed_its_demotion_goes_on_until_its_node_is_rem
     async def main() -> None:
         raft: Any = Raft()
         node = Kit(tmp_path, MANAGER_ROLE).node
-        ending = asyncio.ensure_future(node._until_moved_on(raft))
+        ending = asyncio.ensure_future(node._follow_member(raft))
         node.on_node(told(MANAGER, MANAGER))
         await asyncio.sleep(1)
         raft.removed = True
@@ -180,8 +181,8 @@ def test_a_removed_member_that_missed_its_demotion_goes_on_until_its_node_is_rem
         node._note_refusal(PermissionDenied("Permission denied: node n1 was removed from swarm"))
         with pytest.raises(NotMember):
             await asyncio.wait_for(ending, 1)
-        with pytest.raises(TimeoutError):  # it must not try to join again at once
-            await asyncio.wait_for(node._after_removal(), 5)
+        # It must not try to join again at once.
+        assert step(node._role, RoleEvent.MEMBER_STOPPED).state is RoleState.AWAITING_ROLE
 
     run_virtual(main())
 
@@ -195,7 +196,7 @@ async def leaving(path: Path, how: str) -> AsyncIterator[tuple[Any, Raft, asynci
     raft = Raft()
     node: Any = Kit(path, MANAGER_ROLE).node
     node.manager = SimpleNamespace(raft=raft, note_renewal=lambda: None)
-    ending = asyncio.ensure_future(node._until_moved_on(raft))
+    ending = asyncio.ensure_future(node._follow_member(raft))
     node.on_node(told(MANAGER, MANAGER))
     setattr(raft, how, True)
     await asyncio.sleep(1)
@@ -248,7 +249,7 @@ def test_a_member_takes_a_workers_certificate_only_after_its_removal(
 
     async def main() -> None:
         async with Tasks() as tasks:
-            watch: Any = kit.node._until_moved_on
+            watch: Any = kit.node._follow_member
             tasks.spawn(watch(raft), "removal")
             await kit.renewing(lambda: kit.node.on_node(told(WORKER, WORKER)))
             assert kit.role == kit.keys.identity().role == MANAGER_ROLE
@@ -344,12 +345,14 @@ def test_a_session_comes_back_to_the_own_manager_with_its_leader(tmp_path: Path)
             tasks.spawn(home(raft), "home")
             node.on_session(None)
             await asyncio.sleep(100)
-            node._chosen = Remote("n3", "10.0.0.3:2377")
+            node._picker.picked = Remote("n3", "10.0.0.3:2377")
             await asyncio.sleep(100)
             assert not moves, "the own manager has no leader"
             raft.lead = object()
             await asyncio.sleep(5)
-            assert len(moves) == 1 and node._own_reaches_leader
+            assert len(moves) == 1
+            assert node._picker.pick(own_serves=True) is None
+            node._picker.picked = Remote("n3", "10.0.0.3:2377")
             for _ in range(3600):  # no session can be opened there
                 node.on_session(Unavailable("the own manager does not reach its leader"))
                 await asyncio.sleep(1)

@@ -1,0 +1,95 @@
+"""When a node runs a manager: a table of states and events. `Membership` carries it out.
+
+The certificate decides the role, but a Raft member ends only by its removal, and the two arrive in
+any order (docs/decisions/0036-after-a-removal.md).
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import NamedTuple
+
+
+class RoleState(Enum):
+    """Where a node stands between the roles. Only a `WORKER` has a worker's certificate."""
+
+    WORKER = auto()  # no manager runs, and there is no Raft log
+    MANAGER = auto()  # the manager starts, joins or serves
+    JOIN_BACKOFF = auto()  # the other managers could not be reached
+    # The member was removed and still votes, since the others may need that to elect a leader. The
+    # agent's session is from before the removal, so it may have missed the demotion.
+    LEAVING = auto()
+    LEAVING_RECONNECTED = auto()  # the same with a newer session, which is believed
+    REJOINING = auto()  # promoted again: the old member stops, then a new one joins
+    AWAITING_ROLE = auto()  # the member has stopped; a demotion or a promotion is due
+    AWAITING_CERTIFICATE = auto()  # neither came, so a certificate was requested
+
+
+class RoleEvent(Enum):
+    """What a node learns from its certificate, its Raft member, its session or a timer."""
+
+    WORKER_CERTIFICATE = auto()
+    MANAGER_CERTIFICATE = auto()
+    MEMBER_REMOVED = auto()  # says the member's log, or its leader
+    MEMBER_KEPT = auto()  # the member does not, or no longer, take itself for removed
+    MEMBER_STOPPED = auto()  # it was removed, or the managers refuse to take it in
+    JOIN_FAILED = auto()  # for a reason that may pass
+    DIALLED = auto()  # the agent connects for a new session
+    PROMOTED = auto()  # a session says that the node is a manager and shall be one
+    NODE_REMOVED = auto()  # a manager says that the node was removed from the swarm
+    TIMEOUT = auto()  # the state has lasted as long as it may
+
+
+class RoleAction(Enum):
+    """What is done once, at a transition."""
+
+    REOPEN_SESSION = auto()
+    RENEW = auto()  # request a certificate
+    RENEW_IF_DEMOTED = auto()  # the same, if a worker's one was turned down as too early
+
+
+class Transition(NamedTuple):
+    """The state after an event, and what to do on the way."""
+
+    state: RoleState
+    actions: tuple[RoleAction, ...] = ()
+
+
+_S, _E, _A = RoleState, RoleEvent, RoleAction
+_AWAIT_ROLE = Transition(_S.AWAITING_ROLE, (_A.RENEW_IF_DEMOTED,))
+_START_MANAGER = Transition(_S.MANAGER)
+# A manager that can tell of the node's removal or promotion has a leader, which needs no vote.
+_WHILE_LEAVING = {
+    _E.MEMBER_KEPT: Transition(_S.MANAGER),
+    _E.MEMBER_STOPPED: _AWAIT_ROLE,
+    _E.NODE_REMOVED: _AWAIT_ROLE,
+}
+
+TRANSITIONS: dict[RoleState, dict[RoleEvent, Transition]] = {
+    _S.WORKER: {_E.MANAGER_CERTIFICATE: _START_MANAGER},
+    _S.MANAGER: {
+        _E.MEMBER_REMOVED: Transition(_S.LEAVING, (_A.REOPEN_SESSION, _A.RENEW_IF_DEMOTED)),
+        _E.MEMBER_STOPPED: _AWAIT_ROLE,
+        _E.JOIN_FAILED: Transition(_S.JOIN_BACKOFF),
+    },
+    _S.JOIN_BACKOFF: {_E.TIMEOUT: _START_MANAGER},
+    _S.LEAVING: {**_WHILE_LEAVING, _E.DIALLED: Transition(_S.LEAVING_RECONNECTED)},
+    _S.LEAVING_RECONNECTED: {**_WHILE_LEAVING, _E.PROMOTED: Transition(_S.REJOINING)},
+    _S.REJOINING: {_E.MEMBER_STOPPED: _START_MANAGER},
+    _S.AWAITING_ROLE: {
+        _E.PROMOTED: _START_MANAGER,
+        _E.TIMEOUT: Transition(_S.AWAITING_CERTIFICATE, (_A.RENEW,)),
+    },
+    # Still a manager by its certificate, it joins as a new member, as stock nodes do.
+    _S.AWAITING_CERTIFICATE: {_E.PROMOTED: _START_MANAGER, _E.TIMEOUT: _START_MANAGER},
+}
+
+# The states in which the Raft member runs.
+VOTING = frozenset({_S.MANAGER, _S.LEAVING, _S.LEAVING_RECONNECTED})
+
+
+def step(state: RoleState, event: RoleEvent) -> Transition:
+    """Return the transition for `event`. One that the table does not name changes nothing."""
+    if event is RoleEvent.WORKER_CERTIFICATE:
+        return Transition(RoleState.WORKER)
+    return TRANSITIONS[state].get(event, Transition(state))
