@@ -49,11 +49,12 @@ def network_of(network: api.Network) -> Network:
     mtu = options.get(MTU_OPTION, "0")
     if not mtu.isdecimal():
         raise ValueError(f"the network {name} has the MTU {mtu!r}, which is not a number")
+    automatic = not any(one.subnet for one in network.spec.ipam.configs)
     return Network(
         id=network.id,
         name=name,
         subnets=tuple(
-            Subnet(IPv4Network(one.subnet, False), IPv4Address(one.gateway), vni)
+            Subnet(IPv4Network(one.subnet, False), IPv4Address(one.gateway), vni, automatic)
             for one, vni in zip(configs, vnis, strict=False)
         ),
         ingress=is_ingress(network),

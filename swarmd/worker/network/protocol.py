@@ -63,6 +63,9 @@ class Subnet(Struct, frozen=True):
     cidr: IPv4Network
     gateway: IPv4Address
     vni: Annotated[int, Meta(ge=1, lt=1 << 24)]
+    # The manager took it from the address pool. Only a subnet that a user chose is rejected for
+    # overlapping one of the host's, since many clouds use the same 10.0.x.0 as the default pool.
+    automatic: bool = False
 
     def __post_init__(self) -> None:
         if self.gateway not in self.cidr:

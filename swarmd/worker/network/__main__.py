@@ -1,0 +1,120 @@
+"""The program `swarmd-net`: take the lock, open the socket, give up root, and serve."""
+
+from __future__ import annotations
+
+import asyncio
+import fcntl
+import logging
+import os
+import resource
+import signal
+import socket
+from pathlib import Path
+
+import click
+from aiohttp import web
+
+from swarmd import VERSION
+from swarmd.base import logs
+from swarmd.base.aio import Tasks
+from swarmd.worker.network import privileges, protocol
+from swarmd.worker.network.layout import Layout
+from swarmd.worker.network.namespaces import KernelError, NetworkNamespace
+from swarmd.worker.network.requirements import missing_requirements
+from swarmd.worker.network.server import control_application
+from swarmd.worker.network.service import NetworkService
+
+log = logging.getLogger("swarmd.worker.network")
+
+SHUTDOWN_TIMEOUT_SECONDS = 2.0
+
+
+@click.command()
+@click.option(
+    "--run-dir",
+    required=True,
+    type=click.Path(file_okay=False, resolve_path=True, path_type=Path),
+    help="swarmd's run directory; the socket and the saved state are in its net/.",
+)
+@click.option(
+    "--namespace",
+    type=click.Path(exists=True, dir_okay=False, resolve_path=True),
+    help="An empty network namespace for the router, as made by `ip netns add`. Needed only where "
+    "the service's own mounts end with it, as in a systemd sandbox.",
+)
+@click.option("--log-level", type=click.Choice(logs.LEVELS), default="info", show_default=True)
+@click.option("--log-format", type=click.Choice(["text", "json"]), default="text")
+@click.version_option(VERSION, prog_name="swarmd-net")
+def main(run_dir: Path, namespace: str | None, log_level: str, log_format: str) -> None:
+    """Run overlay networks, names, virtual IPs and the routing mesh for one swarmd node."""
+    logs.setup(log_level, log_format)
+    if missing := missing_requirements():
+        raise click.ClickException("; ".join(missing))
+    try:
+        listener = _claim(run_dir)
+        if listener is None:
+            log.info("a network service already runs for %s", run_dir)
+            return
+        host = NetworkNamespace()
+        router = NetworkNamespace(namespace or "./router.ns")
+        privileges.drop_namespace_capability()
+        service = NetworkService(Layout.of(str(run_dir)), Path(), host, router)
+        asyncio.run(_serve(service, listener))
+    except (OSError, KernelError) as error:
+        raise click.ClickException(f"the network service cannot start: {error}") from error
+
+
+def _claim(run_dir: Path) -> socket.socket | None:
+    """Return the control socket, or None if another process has it. Gives up root.
+
+    Afterwards the working directory is net/state, the only one that the service's user may write.
+    Its parent stays closed, so other processes of that user reach neither it nor the socket.
+    """
+    directory = protocol.service_directory(run_dir)
+    run_dir.mkdir(parents=True, exist_ok=True)
+    os.umask(0o077)
+    directory.mkdir(exist_ok=True)
+    os.chdir(directory)
+    try:
+        # Never closed: the lock ends with the process.
+        fcntl.flock(os.open("lock", os.O_RDWR | os.O_CREAT), fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return None
+    name = protocol.socket_path(run_dir).name
+    Path(name).unlink(missing_ok=True)
+    listener = socket.socket(socket.AF_UNIX)
+    listener.bind(name)
+    listener.listen(1024)
+    Path("state").mkdir(exist_ok=True)
+    os.chdir("state")
+    uid, gid = privileges.unprivileged_user()
+    if os.geteuid() == 0:
+        os.chown(".", uid, gid)
+    # Each published port takes a socket.
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    privileges.drop_privileges(uid, gid)
+    return listener
+
+
+async def _serve(service: NetworkService, listener: socket.socket) -> None:
+    stop = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    await service.start()
+    runner = web.AppRunner(
+        control_application(service, stop.set),
+        access_log=None,
+        shutdown_timeout=SHUTDOWN_TIMEOUT_SECONDS,
+    )
+    await runner.setup()
+    async with Tasks() as tasks:
+        tasks.spawn(service.run(), "network-service")
+        await web.SockSite(runner, listener).start()
+        log.info("network service %s is ready", VERSION)
+        await stop.wait()
+        await runner.cleanup()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,356 @@
+"""Bring the kernel to a wanted state, with `ip`, `bridge`, `nft` and `conntrack`.
+
+A pass compares with what the last pass left. After `refresh`, after a failure and whenever devices
+change, it compares with what the kernel lists, and so repairs what others have changed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Collection, Mapping, Sequence
+from ipaddress import IPv4Address, IPv4Interface
+from itertools import groupby
+
+from swarmd.base import metrics
+from swarmd.worker.network import listings
+from swarmd.worker.network.changes import (
+    device_settings,
+    entry_changes,
+    outdated_devices,
+    table_script,
+)
+from swarmd.worker.network.layout import Layout
+from swarmd.worker.network.namespaces import KernelError, NetworkNamespace
+from swarmd.worker.network.objects import (
+    ROUTER_NAMESPACE,
+    VETH_PEER,
+    Device,
+    DeviceAddress,
+    ForwardingEntry,
+    KernelEntry,
+    KernelState,
+    NamespaceState,
+    NftTable,
+    RoutingRule,
+    SecurityAssociation,
+    SecurityPolicy,
+    Translation,
+)
+from swarmd.worker.network.requirements import find_program
+
+_APPLIED = metrics.counter(
+    "network_rules_applied_total", "Commands that changed the kernel's state", "program"
+)
+_ERRORS = metrics.counter("network_errors_total", "Changes that the kernel rejected", "program")
+
+
+class _NamespaceApplier:
+    """Changes one namespace, and remembers what it holds."""
+
+    def __init__(self, namespace: NetworkNamespace, tables: Sequence[str]) -> None:
+        self.namespace = namespace
+        self.found = NamespaceState()
+        self.errors: list[str] = []
+        self._table_names = tables
+        self._tables: dict[str, NftTable] = {}  # a table that is not here may hold anything
+        self._generation = -1  # that of the ruleset, if nobody else has changed it
+
+    async def read(self, queries: Sequence[str], prefix: str) -> str:
+        listing = await self.namespace.run("ip", "-json", "-batch", "-", stdin=_lines(queries))
+        fdb = await self.namespace.run("bridge", "-json", "fdb", "show")
+        self.found = listings.parse_namespace(listing, fdb, prefix)
+        generation = await self.namespace.ruleset_generation()
+        if generation != self._generation:
+            self._generation = generation
+            self.forget_tables()
+        return listing
+
+    def forget_tables(self) -> None:
+        self._tables.clear()
+
+    def note(self, program: str, error: KernelError) -> None:
+        _ERRORS.labels(program).inc()
+        self.errors.append(str(error))
+
+    async def batch(self, program: str, lines: Sequence[str]) -> None:
+        """Run commands. A failure is noted and the pass goes on: one peer must not stop all."""
+        if not lines:
+            return
+        try:
+            await self.namespace.run(program, "-force", "-batch", "-", stdin=_lines(lines))
+            _APPLIED.labels(program).inc(len(lines))
+        except KernelError as error:
+            self.note(program, error)
+
+    async def add(
+        self, entries: Sequence[KernelEntry], keys: Mapping[SecurityAssociation, bytes]
+    ) -> None:
+        for (program, _), group in groupby(entries, _batch_of):
+            await self.batch(
+                program,
+                [e.add(keys[e]) if isinstance(e, SecurityAssociation) else e.add() for e in group],
+            )
+
+    async def delete(self, entries: Sequence[KernelEntry]) -> None:
+        for (program, _), group in groupby(entries, _batch_of):
+            await self.batch(program, [entry.delete() for entry in group])
+
+    async def write_tables(self, wanted: Mapping[str, NftTable]) -> None:
+        """Write each table in a transaction of its own."""
+        for name in self._table_names:
+            old, new = self._tables.pop(name, None), wanted.get(name, NftTable(name))
+            if script := "" if old == new else table_script(old, new):
+                try:
+                    await self.namespace.run("nft", "-f", "-", stdin=script)
+                except KernelError:
+                    _ERRORS.labels("nft").inc()
+                    raise
+                _APPLIED.labels("nft").inc(script.count("\n"))
+                self._generation += 1
+            self._tables[name] = new
+
+    def possible(self, entries: set[KernelEntry]) -> set[KernelEntry]:
+        """Return the entries whose device exists."""
+        return {
+            entry
+            for entry in entries
+            if isinstance(entry, RoutingRule | SecurityAssociation | SecurityPolicy)
+            or entry.device in self.found.devices
+        }
+
+
+def _batch_of(entry: KernelEntry) -> tuple[str, type | None]:
+    """`ip -force` ends at the first `xfrm` line that fails, so those get batches of their own."""
+    if isinstance(entry, SecurityAssociation | SecurityPolicy):
+        return "ip", type(entry)
+    return "bridge" if isinstance(entry, ForwardingEntry) else "ip", None
+
+
+def _lines(lines: Sequence[str]) -> str:
+    return "".join(f"{line}\n" for line in lines)
+
+
+class Kernel:
+    """The host's namespace and the router's. Its methods must not run at the same time."""
+
+    def __init__(self, layout: Layout, host: NetworkNamespace, router: NetworkNamespace) -> None:
+        self.facts = listings.HostNetworking()
+        self.device_errors: dict[str, str] = {}  # why a wanted device does not exist, by name
+        self.firewall_warning = ""
+        self._layout = layout
+        self._host = _NamespaceApplier(host, [f"ip {layout.table}"])
+        self._router = _NamespaceApplier(router, ["ip swarmd", "netdev swarmd"])
+        self._applied: KernelState | None = None  # None if the kernel may hold something else
+        self._refreshed = False
+        self._translations: set[Translation] | None = None
+        self._udp_ports: set[int] = set()
+        self._can_encrypt = False
+
+    @property
+    def host_devices(self) -> Collection[str]:
+        """Return the names of our devices in the host's namespace."""
+        return self._host.found.devices.keys()
+
+    @property
+    def errors(self) -> list[str]:
+        """Return what failed since the kernel was last read, without stopping a pass."""
+        return self._host.errors + self._router.errors
+
+    @property
+    def uplink_address(self) -> IPv4Address | None:
+        """Return the address that the host's end of the uplink has."""
+        for entry in self._host.found.entries:
+            if isinstance(entry, DeviceAddress) and entry.device == self._layout.uplink:
+                return IPv4Interface(entry.cidr).ip
+        return None
+
+    async def refresh(self) -> None:
+        """Read the kernel, so that the next pass repairs it. Raises `KernelError`."""
+        self._applied, self._refreshed = None, False
+        await self._read()
+        self._refreshed = True
+
+    async def apply(self, wanted: KernelState, spare_devices: bool = False) -> None:
+        """Make the kernel hold `wanted`: first add, then switch the rules, then delete.
+
+        A device that cannot be made is noted in `device_errors`, and the rest is applied without
+        it; so is an entry, in `errors`. With `spare_devices`, devices that are not wanted stay.
+        Raises `KernelError` if the rules are not in force.
+        """
+        host, router = self._host, self._router
+        applied, self._applied = self._applied, None
+        refreshed, self._refreshed = self._refreshed, False
+        if applied is None or (applied.host.devices, applied.router.devices) != (
+            wanted.host.devices,
+            wanted.router.devices,
+        ):
+            if applied is None and not refreshed:
+                await self._read()
+            host.errors, router.errors = [], []
+            await self._apply_devices(wanted, spare_devices)
+            await self._allow_forwarding(bool(wanted.host.devices))
+        # This table keeps plain text from leaving, so no peer is added without it.
+        await host.write_tables(wanted.host.tables)
+        await self._apply_entries(wanted)
+        try:
+            await self._delete_stale_flows(wanted)
+        except KernelError as error:
+            router.note("conntrack", error)
+        self._applied = wanted
+
+    async def encryption_error(self) -> str:
+        """Return why this kernel cannot make an ESP state, or "" if it can."""
+        if not self._can_encrypt:
+            probe = SecurityAssociation("192.0.2.1", "192.0.2.2", spi=256, reqid=1)
+            lines = ["xfrm state flush", probe.add(bytes(16)), probe.delete()]
+            try:
+                await self._router.namespace.run("ip", "-batch", "-", stdin=_lines(lines))
+            except KernelError as error:
+                return str(error).partition(" Command failed")[0]
+            self._can_encrypt = True
+        return ""
+
+    async def _read(self) -> None:
+        prefix = self._layout.prefix
+        listing, _ = await asyncio.gather(
+            self._host.read(listings.HOST_QUERIES, prefix),
+            self._router.read(listings.ROUTER_QUERIES, ""),
+        )
+        self.facts = listings.parse_host_networking(listing, prefix)
+        # A kernel without XFRM holds no states, and `encryption_error` tells of it.
+        with contextlib.suppress(KernelError):
+            queries = _lines(["xfrm state list nokeys", "xfrm policy list"])
+            ipsec = await self._host.namespace.run("ip", "-batch", "-", stdin=queries)
+            self._host.found.entries |= listings.parse_ipsec(ipsec, self._layout.owner)
+
+    async def _apply_devices(self, wanted: KernelState, spare_devices: bool) -> None:
+        host, router = self._host, self._router
+        await self._delete_devices(wanted, spare_devices)
+        self.device_errors = {}
+        missing = [
+            device
+            for applier, goal in ((host, wanted.host), (router, wanted.router))
+            for device in goal.devices.values()
+            if device.name not in applier.found.devices and device.definition != VETH_PEER
+        ]
+        for device in missing:
+            await self._create(device, wanted)
+        changed = False
+        for applier, goal in ((host, wanted.host), (router, wanted.router)):
+            await applier.namespace.set_sysctls(goal.sysctls)
+            settings = device_settings(applier.found.devices, goal.devices)
+            await applier.batch("ip", settings)
+            changed |= bool(settings)
+        if changed:
+            await router.batch("ip", ["link set lo up"])
+            router.forget_tables()  # a chain on a device may have gone with its predecessor
+            await self._read()
+
+    async def _delete_devices(self, wanted: KernelState, spare_devices: bool) -> None:
+        """One at a time: deleting a device also deletes its peer and the devices on it."""
+        host, router = self._host, self._router
+        peers = {
+            name for name, device in router.found.devices.items() if device.definition == VETH_PEER
+        }
+        doomed = [
+            (host, name)
+            for name in outdated_devices(host.found.devices, wanted.host.devices, peers)
+            if name in wanted.host.devices or not spare_devices
+        ] + [
+            (router, name)
+            for name in outdated_devices(router.found.devices, wanted.router.devices)
+            if name in wanted.router.devices or not spare_devices
+        ]
+        for applier, name in doomed:
+            try:
+                await applier.namespace.run("ip", "link", "delete", "dev", name)
+                _APPLIED.labels("ip").inc()
+            except KernelError as error:
+                if "Cannot find device" not in str(error):
+                    applier.note("ip", error)
+        if doomed:
+            await self._read()
+
+    async def _create(self, device: Device, wanted: KernelState) -> None:
+        path = self._router.namespace.path
+        words = [path if word == ROUTER_NAMESPACE else word for word in device.definition.split()]
+        try:
+            await self._host.namespace.run(
+                "ip", "link", "add", "name", device.name, "mtu", str(device.mtu), *words
+            )
+        except KernelError as error:
+            _ERRORS.labels("ip").inc()
+            self.device_errors[device.name] = str(error)
+            return
+        _APPLIED.labels("ip").inc()
+        applier = self._host if device.name in wanted.host.devices else self._router
+        applier.found.devices[device.name] = Device(device.name, "", device.mtu, up=False)
+        if device.peer:
+            self._router.found.devices[device.peer] = Device(device.peer, "", 0, up=False)
+
+    async def _apply_entries(self, wanted: KernelState) -> None:
+        host, router = self._host, self._router
+        host_goal, router_goal = wanted.host.entries, wanted.router.entries
+        tables = wanted.router.tables
+        if self.device_errors:
+            host_goal, router_goal = host.possible(host_goal), router.possible(router_goal)
+            if mesh := tables.get("netdev swarmd"):
+                chains = {n: c for n, c in mesh.chains.items() if n in router.found.devices}
+                tables = tables | {mesh.name: NftTable(mesh.name, chains)}
+        host_added, host_deleted = entry_changes(host.found.entries, host_goal)
+        router_added, router_deleted = entry_changes(router.found.entries, router_goal)
+        await asyncio.gather(host.add(host_added, wanted.keys), router.add(router_added, {}))
+        await router.write_tables(tables)
+        await asyncio.gather(host.delete(host_deleted), router.delete(router_deleted))
+        host.found.entries, router.found.entries = set(host_goal), set(router_goal)
+
+    async def _delete_stale_flows(self, wanted: KernelState) -> None:
+        """Conntrack repeats its first decision for as long as a UDP client keeps sending."""
+        if self._translations is None or self._translations - wanted.translations:
+            for flow in await self._udp_flows(self._router.namespace, "--dst-nat"):
+                any_port = Translation(flow.destination, 0, flow.backend)
+                if flow not in wanted.translations and any_port not in wanted.translations:
+                    await self._delete_flows(self._router.namespace, flow)
+        self._translations = wanted.translations
+        if changed := self._udp_ports ^ wanted.udp_ports:
+            own = {str(address.ip) for _, address in self.facts.addresses}
+            for flow in await self._udp_flows(self._host.namespace):
+                translated = flow.backend != flow.destination
+                stale = translated != (flow.port in wanted.udp_ports)
+                if stale and flow.port in changed and flow.destination in own:
+                    await self._delete_flows(self._host.namespace, flow)
+        self._udp_ports = wanted.udp_ports
+
+    async def _udp_flows(self, namespace: NetworkNamespace, *filters: str) -> set[Translation]:
+        return listings.parse_flows(await namespace.run("conntrack", "-L", "-p", "udp", *filters))
+
+    async def _delete_flows(self, namespace: NetworkNamespace, flow: Translation) -> None:
+        selector = f"--orig-dst {flow.destination} --dport {flow.port} --reply-src {flow.backend}"
+        # It fails if the flows have expired meanwhile.
+        with contextlib.suppress(KernelError):
+            await namespace.run("conntrack", "-D", "-p", "udp", *selector.split())
+            _APPLIED.labels("conntrack").inc()
+
+    async def _allow_forwarding(self, allowed: bool) -> None:
+        """Docker sets the policy of iptables' FORWARD to DROP, which no other table can overrule.
+
+        The rules are appended, so that the operator's own in DOCKER-USER still come first.
+        """
+        if find_program("iptables") is None:
+            return
+        host, uplink = self._host.namespace, self._layout.uplink
+        rules = [f"FORWARD -i {uplink} -j ACCEPT", f"FORWARD -o {uplink} -j ACCEPT"]
+        try:
+            present = (await host.run("iptables", "-w", "5", "-S", "FORWARD")).splitlines()
+            for rule in rules:
+                if (f"-A {rule}" in present) != allowed:
+                    await host.run("iptables", "-w", "5", "-A" if allowed else "-D", *rule.split())
+                    _APPLIED.labels("iptables").inc()
+            self.firewall_warning = ""
+        except KernelError as error:
+            commands = " and ".join(f"`iptables -A {rule}`" for rule in rules)
+            self.firewall_warning = (
+                f"cannot check the host's FORWARD chain ({error}); if its policy is DROP, "
+                f"published ports and egress need {commands}"
+            )

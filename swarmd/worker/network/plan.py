@@ -1,0 +1,223 @@
+"""From this node's tasks and the gossip records to all that the kernel should hold. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+
+from swarmd.worker.network import rules
+from swarmd.worker.network.balancing import (
+    EntryNode,
+    HostPort,
+    Target,
+    entry_nodes,
+    virtual_services,
+)
+from swarmd.worker.network.ipsec import ENCRYPTED_SOURCE_PORT, add_encryption
+from swarmd.worker.network.layout import ROUTER_UPLINK, Layout, gateway_device, mesh_device
+from swarmd.worker.network.objects import (
+    ROUTER_NAMESPACE,
+    VETH_PEER,
+    Device,
+    DeviceAddress,
+    ForwardingEntry,
+    KernelState,
+    Neighbour,
+    RoutingRule,
+    StaticRoute,
+)
+from swarmd.worker.network.protocol import (
+    ContainerInterface,
+    Network,
+    NodeConfig,
+    Subnet,
+    TaskConfig,
+    mac_of,
+)
+from swarmd.worker.network.topology import Overlay, container_mtu
+
+_UPLINK_MTU = 1500
+_MARKED_PRIORITY = 100
+_LOCAL_PRIORITY = 200
+_ROUTER_SYSCTLS = {
+    "ipv4/ip_forward": "1",
+    "ipv6/conf/all/disable_ipv6": "1",
+    "ipv6/conf/default/disable_ipv6": "1",
+    "netfilter/nf_conntrack_tcp_be_liberal": "1",
+}
+_ROUTER_DEVICE_SYSCTLS = {
+    "rp_filter": "0",  # the rules check sources, and know more than the routes do
+    "accept_local": "1",  # a host outside may have the address of some overlay's gateway
+    "send_redirects": "0",
+    "arp_ignore": "1",  # tell no network of another's addresses
+    "arp_announce": "2",
+    "arp_notify": "1",
+}
+
+
+def plan(
+    layout: Layout,
+    node: NodeConfig,
+    tasks: Collection[TaskConfig],
+    overlays: Sequence[Overlay],
+    ports: Mapping[HostPort, Sequence[Target]],
+    engine_bridges: Collection[str] = (),
+) -> KernelState:
+    """Return the wanted state of the host's namespace and of the router's.
+
+    `ports` are those of `published_ports` that no other program uses. `engine_bridges` names the
+    devices of the engine's bridge networks, which overlay containers must not reach.
+    """
+    state = KernelState()
+    if not overlays:
+        return state
+    router_rules = rules.RouterRules(layout)
+    entries = [entry for overlay in overlays for entry in entry_nodes(overlay)]
+    _add_uplink(state, layout)
+    _add_reply_routes(state, entries)
+    for overlay in overlays:
+        for subnet in overlay.network.subnets:
+            _add_subnet(state, layout, node, overlay, subnet)
+        _add_neighbours(state, layout, overlay)
+        services = virtual_services(overlay)
+        router_rules.add_virtual_services(overlay, services)
+        state.router.entries.update(
+            DeviceAddress(gateway_device(service.subnet), f"{address!s}/32")
+            for address, service in services.items()
+        )
+    for task in tasks:
+        router_rules.add_task(task)
+    router_rules.add_ports(ports)
+    add_encryption(state, layout.owner, node, overlays)
+    _add_sysctls(state, layout)
+
+    host_table = rules.host_table(layout, node, overlays, ports, engine_bridges)
+    state.host.tables[host_table.name] = host_table
+    router_table = router_rules.table(node, overlays, entries)
+    state.router.tables[router_table.name] = router_table
+    if mesh := [mesh_device(s) for o in overlays if o.network.ingress for s in o.network.subnets]:
+        mesh_table = rules.mesh_table(mesh)
+        state.router.tables[mesh_table.name] = mesh_table
+    state.translations = router_rules.translations
+    state.udp_ports = {port.number for port in ports if port.protocol == "udp"}
+    return state
+
+
+def container_interfaces(layout: Layout, task: TaskConfig) -> tuple[ContainerInterface, ...]:
+    """Return how the engine is to connect a task's container."""
+    return tuple(
+        ContainerInterface(
+            network_id=attachment.network.id,
+            parent=layout.parent(attachment.network, subnet),
+            # The tasks of the ingress network have nothing to do with each other.
+            macvlan_mode="private" if attachment.network.ingress else "bridge",
+            subnet=subnet.cidr,
+            gateway=subnet.gateway,
+            mtu=container_mtu(attachment.network),
+            address=attachment.address,
+            mac=attachment.effective_mac,
+        )
+        for attachment in task.connected
+        if (subnet := attachment.network.subnet_of(attachment.address))
+    )
+
+
+def devices_of(layout: Layout, network: Network) -> list[str]:
+    """Return the names of the devices, in both namespaces, without which a network cannot work."""
+    names = [layout.uplink]
+    for subnet in network.subnets:
+        last = mesh_device(subnet) if network.ingress else layout.parent(network, subnet)
+        names += [layout.lower_device(network, subnet), gateway_device(subnet), last]
+    return names
+
+
+def _add_veth(state: KernelState, host: str, router: str, mtu: int, mac: str) -> None:
+    definition = f"type veth peer name {router} address {mac} netns {ROUTER_NAMESPACE}"
+    state.host.devices[host] = Device(host, definition, mtu, peer=router)
+    state.router.devices[router] = Device(router, VETH_PEER, mtu)
+
+
+def _add_uplink(state: KernelState, layout: Layout) -> None:
+    _add_veth(state, layout.uplink, ROUTER_UPLINK, _UPLINK_MTU, mac_of(layout.router_address))
+    host, egress = str(layout.host_address), str(rules.EGRESS_MARK)
+    state.host.entries.add(DeviceAddress(layout.uplink, f"{host}/30"))
+    state.router.entries |= {
+        DeviceAddress(ROUTER_UPLINK, f"{layout.router_address}/30"),
+        StaticRoute(ROUTER_UPLINK, "default", host),
+        StaticRoute(ROUTER_UPLINK, "default", host, egress),
+        RoutingRule(_MARKED_PRIORITY, egress, rules.EGRESS_MARK),
+        # After the marks, so that no container reaches the router's addresses in other networks.
+        RoutingRule(_LOCAL_PRIORITY, "local"),
+    }
+
+
+def _add_reply_routes(state: KernelState, entries: Sequence[EntryNode]) -> None:
+    # One route per table, even in an ingress network so large that two nodes share a zone.
+    for mark, entry in {entry.mark: entry for entry in entries}.items():
+        device, via = mesh_device(entry.peer.subnet), str(entry.peer.record.ip)
+        state.router.entries.add(StaticRoute(device, "default", via, str(mark)))
+        state.router.entries.add(RoutingRule(_MARKED_PRIORITY, str(mark), mark))
+
+
+def _add_subnet(
+    state: KernelState, layout: Layout, node: NodeConfig, overlay: Overlay, subnet: Subnet
+) -> None:
+    network, mtu = overlay.network, container_mtu(overlay.network)
+    lower, gateway = layout.lower_device(network, subnet), gateway_device(subnet)
+    vxlan = f"type vxlan id {subnet.vni} dstport {node.vxlan_port} nolearning"
+    if network.encrypted:
+        vxlan += f" srcport {ENCRYPTED_SOURCE_PORT} {ENCRYPTED_SOURCE_PORT + 1}"
+    in_router = f"address {mac_of(overlay.balancer)} netns {ROUTER_NAMESPACE}"
+    if network.ingress:
+        outward = mesh_device(subnet)
+        state.router.devices[outward] = Device(outward, f"{in_router} {vxlan}", mtu)
+        _add_veth(state, lower, gateway, mtu, mac_of(subnet.gateway))
+    else:
+        outward, parent = gateway, layout.parent(network, subnet)
+        macvlan = f"link {lower} type macvlan mode bridge"
+        state.host.devices[lower] = Device(lower, f"{vxlan} proxy", mtu)
+        state.host.devices[parent] = Device(parent, macvlan, mtu, up=False)
+        state.router.devices[gateway] = Device(gateway, f"{in_router} {macvlan}", mtu)
+    state.router.entries.add(DeviceAddress(gateway, f"{subnet.gateway}/32"))
+    state.router.entries.add(StaticRoute(outward, str(subnet.cidr)))
+    if overlay.balancer in subnet.cidr:
+        state.router.entries.add(DeviceAddress(outward, f"{overlay.balancer}/32"))
+
+
+def _add_neighbours(state: KernelState, layout: Layout, overlay: Overlay) -> None:
+    """The router learns no MAC from ARP, so no container can draw another's packets to itself."""
+    network, router = overlay.network, state.router.entries
+    tunnels = router if network.ingress else state.host.entries
+    hosts: dict[tuple[str, str], str] = {}
+    for peer in overlay.remote.values():
+        address, mac = str(peer.record.ip), peer.record.mac
+        if network.ingress:
+            tunnel = mesh_device(peer.subnet)
+        else:
+            tunnel = layout.lower_device(network, peer.subnet)
+            router.add(Neighbour(gateway_device(peer.subnet), address, mac))
+        tunnels.add(Neighbour(tunnel, address, mac))
+        hosts[tunnel, mac] = str(peer.record.host)
+    tunnels.update(ForwardingEntry(tunnel, mac, host) for (tunnel, mac), host in hosts.items())
+    for local in overlay.local.values():
+        if network.ingress and not local.task.connected[0].network.ingress:
+            continue
+        device, address = gateway_device(local.subnet), str(local.attachment.address)
+        router.add(Neighbour(device, address, local.attachment.effective_mac))
+        if network.ingress:
+            router.add(StaticRoute(device, f"{address}/32"))
+
+
+def _add_sysctls(state: KernelState, layout: Layout) -> None:
+    state.router.sysctls |= _ROUTER_SYSCTLS
+    for device in ("all", *state.router.devices):
+        for name, value in _ROUTER_DEVICE_SYSCTLS.items():
+            state.router.sysctls[f"ipv4/conf/{device}/{name}"] = value
+    state.host.sysctls["ipv4/ip_forward"] = "1"
+    # For published ports at 127.0.0.1.
+    state.host.sysctls[f"ipv4/conf/{layout.uplink}/route_localnet"] = "1"
+    state.host.sysctls[f"ipv4/conf/{layout.uplink}/forwarding"] = "1"
+    for device in state.host.devices:
+        state.host.sysctls[f"ipv6/conf/{device}/disable_ipv6"] = "1"
+        if device != layout.uplink:
+            # Not the flag `arp off`, which would silence the VXLAN device's ARP proxy too.
+            state.host.sysctls[f"ipv4/conf/{device}/arp_ignore"] = "8"

@@ -1,0 +1,392 @@
+"""The nftables tables of the router and of the host. No I/O.
+
+As in kube-proxy's nftables mode, a verdict map leads to one chain per virtual IP or port, and what
+changes with each task is an element of a set. So one change is one small transaction.
+docs/reference/dataplane.md follows a packet through these chains.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from ipaddress import IPv4Address, collapse_addresses
+
+from swarmd.worker.network.balancing import (
+    EntryNode,
+    HostPort,
+    Target,
+    VirtualService,
+    listening_address,
+)
+from swarmd.worker.network.layout import ROUTER_UPLINK, Layout, gateway_device, mesh_device
+from swarmd.worker.network.objects import NftChain, NftSet, NftTable, Translation
+from swarmd.worker.network.protocol import NodeConfig, TaskConfig
+from swarmd.worker.network.topology import Overlay
+
+# Leads to the uplink whatever the destination, even if another overlay on this node has it.
+EGRESS_MARK = 1
+
+# Numbers, because nft looks names up in /etc/protocols, which small systems lack.
+_PROTOCOL_NUMBERS = {"tcp": 6, "udp": 17, "sctp": 132}
+_TRANSPORTS = "meta l4proto { 6, 17, 132 }"
+_PORT = "inet_proto . inet_service"
+_UPLINK = f'"{ROUTER_UPLINK}"'
+_ROUTER_SETS = {
+    "containers": "ifname . ether_addr . ipv4_addr",  # what a local container may send as
+    "local_addresses": "ipv4_addr",
+    "egress": "ipv4_addr",  # local containers that may reach the outside
+    "hidden_clients": "ipv4_addr",  # local containers that are not to see the client's address
+    "direct_peers": "ipv4_addr",  # remote tasks to which the mesh keeps the client's address
+    "virtual_ips": "ifname . ipv4_addr : verdict",
+    "published_ports": f"{_PORT} : verdict",
+    "mesh_targets": f"ipv4_addr . {_PORT} : ipv4_addr . inet_service",
+}
+
+
+class RouterRules:
+    """Collects the router's table, and the translations of UDP flows that it allows."""
+
+    def __init__(self, layout: Layout) -> None:
+        self.translations: set[Translation] = set()
+        self._layout = layout
+        self._chains: dict[str, NftChain] = {}
+        self._elements: dict[str, dict[str, str]] = {name: {} for name in _ROUTER_SETS}
+
+    def add_task(self, task: TaskConfig) -> None:
+        """Let a local container send, and let other nodes reach its mesh ports."""
+        connected = task.connected
+        addresses = dict.fromkeys((str(attachment.address) for attachment in connected), "")
+        self._elements["local_addresses"] |= addresses
+        if any(not attachment.network.internal for attachment in task.attachments):
+            self._elements["egress"] |= addresses
+        if not task.client_address:
+            self._elements["hidden_clients"] |= addresses
+        for attachment in connected:
+            subnet = attachment.network.subnet_of(attachment.address)
+            assert subnet is not None
+            sender = f'"{gateway_device(subnet)}" . {attachment.effective_mac}'
+            # A reply leaves by the container's default route, whichever address it comes from.
+            for address in addresses:
+                self._elements["containers"][f"{sender} . {address}"] = ""
+        for attachment in task.attachments:
+            if attachment.network.ingress:
+                self._add_mesh_targets(task, str(attachment.address))
+
+    def _add_mesh_targets(self, task: TaskConfig, ingress_address: str) -> None:
+        backend = listening_address(task)
+        for port in task.ports:
+            if port.mode == "ingress" and port.published:
+                key = f"{ingress_address} . {_PROTOCOL_NUMBERS[port.protocol]} . {port.published}"
+                self._elements["mesh_targets"][key] = f"{backend} . {port.target}"
+                if port.protocol == "udp":
+                    self.translations.add(Translation(ingress_address, port.published, backend))
+
+    def add_virtual_services(
+        self, overlay: Overlay, services: Mapping[IPv4Address, VirtualService]
+    ) -> None:
+        """Balance each virtual IP, for the containers of its own network only."""
+        devices = [gateway_device(subnet) for subnet in overlay.network.subnets]
+        for virtual_ip, service in services.items():
+            if not service.backends:
+                continue
+            address = str(virtual_ip)
+            chain = f"vip-{address}"
+            self._chains[chain] = _round_robin([f"dnat to {b}" for b in service.backends])
+            for device in devices:
+                self._elements["virtual_ips"][f'"{device}" . {address}'] = f"goto {chain}"
+            self.translations.update(Translation(address, 0, b) for b in service.backends)
+
+    def add_ports(self, ports: Mapping[HostPort, Sequence[Target]]) -> None:
+        """Balance what the host passes in. A port without targets refuses connections."""
+        router = str(self._layout.router_address)
+        for port, targets in ports.items():
+            if not targets:
+                continue
+            protocol = _PROTOCOL_NUMBERS[port.protocol]
+            chain = f"port-{port.protocol}-{port.number}"
+            self._chains[chain] = _round_robin(
+                [f"meta l4proto {protocol} dnat to {ip}:{number}" for ip, number in targets]
+            )
+            self._elements["published_ports"][f"{protocol} . {port.number}"] = f"goto {chain}"
+            if port.protocol == "udp":
+                self.translations.update(Translation(router, port.number, ip) for ip, _ in targets)
+
+    def table(
+        self, node: NodeConfig, overlays: Sequence[Overlay], entries: Sequence[EntryNode]
+    ) -> NftTable:
+        """Return the table with all that was added, and the chains that depend on the networks."""
+        for overlay in overlays:
+            if overlay.network.ingress:
+                self._elements["direct_peers"] |= {
+                    str(address): ""
+                    for address, peer in overlay.remote.items()
+                    if peer.record.keeps_client_address
+                }
+        chains = {
+            **self._chains,
+            **_source_checks(overlays, entries),
+            **_reply_routing(overlays, entries),
+            **_translation(self._layout, overlays),
+            **_filters(node, overlays),
+        }
+        sets = {name: NftSet(kind, self._elements[name]) for name, kind in _ROUTER_SETS.items()}
+        return NftTable("ip swarmd", chains, sets)
+
+
+def _round_robin(actions: Sequence[str]) -> NftChain:
+    """Of n rules the first takes every n-th connection, the next every (n-1)-th of the rest.
+
+    A map would need an anonymous set per chain, and thousands of those make every change slow.
+    """
+    return NftChain(
+        tuple(
+            f"numgen inc mod {left} == 0 {action}" if left > 1 else action
+            for left, action in zip(range(len(actions), 0, -1), sorted(actions), strict=True)
+        )
+    )
+
+
+def _source_checks(
+    overlays: Sequence[Overlay], entries: Sequence[EntryNode]
+) -> dict[str, NftChain]:
+    """Drop forged source addresses before conntrack sees them, and mark what leaves a network."""
+    chains, by_device = {}, {'"lo"': "accept", _UPLINK: "accept"}
+    for overlay in overlays:
+        subnets = _subnets([overlay])
+        name = f"from-{overlay.network.subnets[0].vni}"
+        rules = [
+            f"ip daddr != {subnets} meta mark set {EGRESS_MARK}",
+            "iifname . ether saddr . ip saddr @containers accept",
+        ]
+        if not overlay.network.ingress:
+            # Containers of other hosts reply to the balancer address.
+            rules.append(f"ip saddr != @local_addresses ip saddr {subnets} meta mark 0 accept")
+        chains[name] = NftChain((*rules, "drop"))
+        by_device |= dict.fromkeys(_gateway_devices([overlay]), f"goto {name}")
+    by_device |= dict.fromkeys(_mesh_devices(overlays), "goto from-mesh")
+    zones = {entry.peer.record.mac: str(entry.zone) for entry in entries}
+    chains["from-mesh"] = _chain(
+        _with("ct original zone set ether saddr map {} accept", zones),
+        # A client's own address from a node that is not known yet: its reply would go astray.
+        _with("ip saddr {} accept", _cidrs(o for o in overlays if o.network.ingress)),
+        "drop",
+    )
+    chains["check-source"] = _chain(
+        _with("iifname vmap {}", by_device), hook=_hook("filter", "prerouting", -300, "drop")
+    )
+    return chains
+
+
+def _reply_routing(
+    overlays: Sequence[Overlay], entries: Sequence[EntryNode]
+) -> dict[str, NftChain]:
+    """Send the replies of a mesh connection back to the node at which it entered."""
+    marks = {entry.peer.record.mac: str(entry.mark) for entry in entries}
+    restore = "ct direction reply meta mark set ct mark"
+    return {
+        "mark-replies": _chain(
+            _with(
+                "iifname {} ct state new ct mark set ether saddr map {}",
+                _mesh_devices(overlays),
+                marks,
+            ),
+            restore,
+            hook=_hook("filter", "prerouting", -150),
+        ),
+        "mark-own-replies": _chain(restore, hook=_hook("route", "output", -150)),
+    }
+
+
+def _translation(layout: Layout, overlays: Sequence[Overlay]) -> dict[str, NftChain]:
+    """Choose a backend; hide the source wherever the reply would not come back through us."""
+    mesh = _mesh_devices(overlays)
+    sources, mesh_sources = {}, {}
+    for overlay in overlays:
+        for subnet in overlay.network.subnets:
+            source = subnet.gateway if overlay.network.ingress else overlay.balancer
+            sources[f'"{gateway_device(subnet)}"'] = str(source)
+            if overlay.network.ingress:
+                mesh_sources[f'"{mesh_device(subnet)}"'] = str(overlay.balancer)
+    unroutable = [*_cidrs(overlays), str(layout.host_address)]
+    destination = _chain(
+        f"{_TRANSPORTS} iifname . ip daddr vmap @virtual_ips",
+        f"iifname {_UPLINK} meta l4proto . th dport vmap @published_ports",
+        _with(
+            "iifname {} dnat ip addr . port to "
+            "ip daddr . meta l4proto . th dport map @mesh_targets",
+            mesh,
+        ),
+        hook=_hook("nat", "prerouting", -100),
+    )
+    source_chain = _chain(
+        f"oifname {_UPLINK} snat to {layout.router_address}",
+        "ct status ! dnat accept",
+        _with(
+            f"oifname {{}} ip saddr != {layout.host_address} ip daddr @direct_peers accept", mesh
+        ),
+        _with("snat to oifname map {}", mesh_sources),
+        _with("ip saddr {} snat to oifname map {}", unroutable, sources),
+        _with("ip daddr @hidden_clients snat to oifname map {}", sources),
+        hook=_hook("nat", "postrouting", 100),
+    )
+    return {"choose-backend": destination, "choose-source": source_chain}
+
+
+def _filters(node: NodeConfig, overlays: Sequence[Overlay]) -> dict[str, NftChain]:
+    """Forward only what was translated, what stays in its network, and egress."""
+    within_network = [
+        f"{one} . {other}"
+        for overlay in overlays
+        if not overlay.network.ingress
+        for one in _gateway_devices([overlay])
+        for other in _gateway_devices([overlay])
+        if one != other
+    ]
+    gateways = [str(s.gateway) for overlay in overlays for s in overlay.network.subnets]
+    containers = _gateway_devices(overlays)
+    forward = _chain(
+        # The route is chosen, and the tunnel's own route in the host must not see the mark.
+        "meta mark set 0",
+        "tcp flags syn / syn,rst tcp option maxseg size set rt mtu",
+        # Between subnets each direction passes another host's router, so conntrack sees only half.
+        _with("iifname . oifname {} accept", within_network),
+        "ct state established,related accept",
+        "ct state invalid drop",
+        "ct status dnat accept",
+        # A container could wrap a frame for any network in VXLAN itself, and send it to a node.
+        f"oifname {_UPLINK} udp dport {node.vxlan_port} reject",
+        f"oifname {_UPLINK} ip saddr @egress accept",
+        "reject with icmp type net-unreachable",
+        hook=_hook("filter", "forward", 0, "drop"),
+    )
+    local = _chain(
+        "ct state established,related accept",
+        "ct state invalid drop",
+        'iifname "lo" accept',
+        _with(
+            "iifname {} ip saddr @local_addresses ip daddr {} "
+            "meta l4proto {{ 6, 17 }} th dport 53 accept",
+            containers,
+            gateways,
+        ),
+        _with("iifname {} icmp type echo-request accept", containers),
+        _with(
+            "iifname {} ip daddr {} icmp type echo-request accept",
+            _mesh_devices(overlays),
+            [str(overlay.balancer) for overlay in overlays if overlay.network.ingress],
+        ),
+        # A rejected packet leaves no conntrack entry that would outlast the lack of backends.
+        "meta l4proto 6 reject with tcp reset",
+        "reject",
+        hook=_hook("filter", "input", 0, "drop"),
+    )
+    return {"filter-forward": forward, "filter-input": local}
+
+
+def mesh_table(devices: Iterable[str]) -> NftTable:
+    """Return the table that lets the router take frames sent to its tasks' ingress MACs."""
+    chains = {
+        device: _chain(
+            "meta pkttype set host", hook=f'type filter hook ingress device "{device}" priority 0'
+        )
+        for device in devices
+    }
+    return NftTable("netdev swarmd", chains)
+
+
+def host_table(
+    layout: Layout,
+    node: NodeConfig,
+    overlays: Sequence[Overlay],
+    ports: Collection[HostPort],
+    engine_bridges: Collection[str],
+) -> NftTable:
+    """Return the host's table: published ports, egress, and the guards of encrypted networks."""
+    uplink, router = f'"{layout.uplink}"', layout.router_address
+    everywhere, bound = {}, {}
+    for port in ports:
+        key = f"{_PROTOCOL_NUMBERS[port.protocol]} . {port.number}"
+        if port.address is None:
+            everywhere[key] = ""
+        else:
+            bound[f"{port.address} . {key}"] = ""
+    chains = {
+        "publish": _chain(
+            f"meta l4proto . th dport @ports fib daddr type local dnat to {router}",
+            f"ip daddr . meta l4proto . th dport @bound_ports dnat to {router}",
+        ),
+        "publish-to-others": _chain(
+            "ip daddr != 127.0.0.0/8 jump publish", hook=_hook("nat", "prerouting", -101)
+        ),
+        "publish-to-host": _chain("jump publish", hook=_hook("nat", "output", -101)),
+        "hide-source": _chain(
+            f"ip saddr {router} masquerade",
+            # The router would look for these clients in an overlay, or in itself.
+            _with(f"oifname {uplink} ip saddr {{}} masquerade", [*_cidrs(overlays), "127.0.0.0/8"]),
+            hook=_hook("nat", "postrouting", 99),
+        ),
+        # Frames of an overlay are for its containers, never for the host.
+        "ignore-overlays": _chain(
+            f'iifname "{layout.prefix}v*" drop',
+            f'iifname "{layout.prefix}i*" drop',
+            hook=_hook("filter", "prerouting", -300),
+        ),
+        "filter-forward": _chain(
+            "ct state established,related accept",
+            f"iifname {uplink} ct state invalid drop",
+            "ct status dnat accept",
+            f"oifname {uplink} drop",
+            _with(f"iifname {uplink} oifname {{}} drop", [f'"{b}"' for b in engine_bridges]),
+            hook=_hook("filter", "forward", -1),
+        ),
+    }
+    encrypted = [str(s.vni) for o in overlays if o.network.encrypted for s in o.network.subnets]
+    if encrypted:
+        # The VXLAN id lies 96 bits into the UDP packet.
+        match = f"udp dport {node.vxlan_port} @th,96,24 {_literal(encrypted)}"
+        chains["no-plain-text-in"] = _chain(
+            f"{match} meta secpath missing drop", hook=_hook("filter", "input", -300)
+        )
+        chains["no-plain-text-out"] = _chain(
+            f"{match} rt ipsec missing drop", hook=_hook("filter", "postrouting", 0)
+        )
+    sets = {
+        "ports": NftSet(_PORT, everywhere),
+        "bound_ports": NftSet(f"ipv4_addr . {_PORT}", bound),
+    }
+    return NftTable(f"ip {layout.table}", chains, sets)
+
+
+def _hook(kind: str, hook: str, priority: int, policy: str = "accept") -> str:
+    return f"type {kind} hook {hook} priority {priority}; policy {policy}"
+
+
+def _chain(*rules: str, hook: str = "") -> NftChain:
+    return NftChain(tuple(rule for rule in rules if rule), hook)
+
+
+def _with(rule: str, *contents: Collection[str]) -> str:
+    """Fill each {} with a literal set or map. There are no empty ones: the rule is left out."""
+    return rule.format(*map(_literal, contents)) if all(contents) else ""
+
+
+def _literal(content: Collection[str]) -> str:
+    if isinstance(content, Mapping):
+        content = [f"{key} : {value}" for key, value in content.items()]
+    return "{ " + ", ".join(sorted(set(content))) + " }"
+
+
+def _cidrs(overlays: Iterable[Overlay]) -> list[str]:
+    subnets = (subnet.cidr for overlay in overlays for subnet in overlay.network.subnets)
+    return [str(cidr) for cidr in collapse_addresses(subnets)]
+
+
+def _subnets(overlays: Iterable[Overlay]) -> str:
+    return _literal(_cidrs(overlays))
+
+
+def _gateway_devices(overlays: Iterable[Overlay]) -> list[str]:
+    return [f'"{gateway_device(s)}"' for overlay in overlays for s in overlay.network.subnets]
+
+
+def _mesh_devices(overlays: Iterable[Overlay]) -> list[str]:
+    return [f'"{mesh_device(s)}"' for o in overlays if o.network.ingress for s in o.network.subnets]

@@ -1,0 +1,313 @@
+"""The control loop of the network service: configuration and gossip in, kernel and resolver out."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from swarmd.base import metrics
+from swarmd.base.aio import Tasks
+from swarmd.base.entropy import SystemEntropy
+from swarmd.base.errors import InvalidArgument, SwarmError, Unavailable
+from swarmd.worker.network import admission, topology
+from swarmd.worker.network.balancing import HostPort, published_ports
+from swarmd.worker.network.inspection import network_status
+from swarmd.worker.network.kernel import Kernel
+from swarmd.worker.network.layout import Layout
+from swarmd.worker.network.member import GossipMember
+from swarmd.worker.network.namespaces import KernelError, NetworkNamespace
+from swarmd.worker.network.objects import KernelState
+from swarmd.worker.network.plan import container_interfaces, devices_of, plan
+from swarmd.worker.network.ports import PortHolder, describe_failure
+from swarmd.worker.network.protocol import (
+    SERVICE_VERSION,
+    DataplaneStatus,
+    Network,
+    NodeConfig,
+    Port,
+    TaskConfig,
+    TaskResult,
+)
+from swarmd.worker.network.requirements import missing_programs
+from swarmd.worker.network.resolver import Resolver
+from swarmd.worker.network.saved import SavedConfig
+
+log = logging.getLogger(__name__)
+
+REPAIR_INTERVAL_SECONDS = 4.0
+# Deleting a device takes its containers' interfaces with it. So a service that finds devices but no
+# saved tasks leaves swarmd this long to name the tasks again.
+ADOPTION_SECONDS = 30.0
+
+_PASS_SECONDS = metrics.histogram("network_apply_seconds", "Time to plan and apply a change")
+_FAILED_PASSES = metrics.counter("network_apply_failures_total", "Changes that were not applied")
+
+
+class NetworkService:
+    """One node's data plane. Call `start`, then `run` it as a task; `protocol` describes the rest.
+
+    Passes run one at a time, and each applies all changes that were made before it began.
+    """
+
+    def __init__(
+        self, layout: Layout, directory: Path, host: NetworkNamespace, router: NetworkNamespace
+    ) -> None:
+        self._layout = layout
+        self._router = router
+        self._kernel = Kernel(layout, host, router)
+        self._ports = PortHolder()
+        self._passing = asyncio.Lock()
+        self._changed = asyncio.Event()  # since the last pass began
+        self._failure = ""  # of the last pass
+        self._port_problems: list[str] = []
+        self._mesh_ports: set[HostPort] = set()
+        self._logged: set[str] = set()
+        self._adopting_until = 0.0
+        self._has_left = False
+        self.config = SavedConfig(directory, SystemEntropy())
+        self.member = GossipMember(directory / "gossip.msgpack", self._changed.set)
+        self.resolver = Resolver(router.open_socket)
+
+    async def start(self) -> None:
+        """Take over what an earlier process left. Raises `KernelError`."""
+        await self._kernel.refresh()
+        if address := self._kernel.uplink_address:
+            self._layout = replace(self._layout, host_address=address)
+        else:
+            self._layout = self._layout.avoiding({a.ip for _, a in self._kernel.facts.addresses})
+        if not self._kernel.host_devices:
+            self.config.clear()  # as after a reboot: no container can be on our devices
+        elif self.config.is_new:
+            self._adopting_until = _now() + ADOPTION_SECONDS
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Follow the gossip, answer names and repair the kernel's state, until cancelled."""
+        try:
+            async with Tasks() as tasks:
+                tasks.spawn(self.member.run(), "gossip")
+                tasks.spawn(self.resolver.run(), "resolver")
+                tasks.spawn(self._keep_repaired(), "repair")
+                while True:
+                    await self._changed.wait()
+                    await self._settle()
+        finally:
+            self._ports.hold_only(())
+
+    async def put_node(self, node: NodeConfig) -> None:
+        """Set the node's configuration. What fails in the kernel shows in `status`."""
+        self._require_member()
+        if old := self.config.node:
+            named = {own.network.id for own in node.attachments}
+            used = {a.network.id for task in self.config.tasks.values() for a in task.attachments}
+            kept = [own for own in old.attachments if own.network.id in used - named]
+            node = replace(node, attachments=(*node.attachments, *kept))
+        if node != old:
+            self.config.put_node(node)
+            self._changed.set()
+        await self._settle()
+
+    async def put_task(self, task: TaskConfig) -> TaskResult:
+        """Add or change a task. If it is rejected, all stays as it was."""
+        await self._require_encryption(task)
+        self._require_member()
+        old = self.config.tasks.get(task.id)
+        task = _with_chosen_ports(task, old)
+        is_new = old is None or (old.attachments, old.ports) != (task.attachments, task.ports)
+        if is_new:
+            task = self._admit(task, old)
+        if task != old:
+            self.config.put_task(task)
+            self._changed.set()
+        await self._settle()
+        if is_new:
+            await self._require_devices(task, old)
+            # So that the container's first instruction finds the other nodes' tasks.
+            await self.member.wait_synced(a.network.id for a in task.attachments)
+            await self._settle()
+        if self._failure:
+            raise Unavailable(self._failure)
+        host_ports = tuple(port for port in task.ports if port.mode == "host")
+        return TaskResult(container_interfaces(self._layout, task), host_ports)
+
+    async def delete_task(self, task_id: str) -> None:
+        """Remove a task, and all that only it needed."""
+        if task_id in self.config.tasks:
+            self.config.delete_task(task_id)
+            self._changed.set()
+        await self._settle()
+
+    async def leave(self) -> None:
+        """Leave the gossip cluster, and remove all that was made."""
+        async with self._passing:
+            self._has_left = True
+            self.member.leave()
+            self.config.clear()
+            self._ports.hold_only(())
+            try:
+                await self._kernel.refresh()
+                await self._kernel.apply(KernelState())
+            except KernelError as error:
+                raise Unavailable(f"cannot remove the network's devices: {error}") from error
+            try:
+                await self._router.unmount()
+            except OSError as error:
+                log.info("the router's namespace is empty, but stays mounted: %s", error)
+
+    def status(self) -> DataplaneStatus:
+        """Return what `info` and `network inspect` show."""
+        node, records = self.config.node, self.member.records()
+        return DataplaneStatus(
+            version=SERVICE_VERSION,
+            pid=os.getpid(),
+            instance=self.config.instance,
+            node_id=node.node_id if node else "",
+            problems=(*missing_programs(), *self._problems()),
+            members=self.member.members(),
+            networks={
+                network_id: network_status(self.member.members(network_id), found)
+                for network_id, found in records.items()
+            },
+        )
+
+    def _require_member(self) -> None:
+        if self._has_left:
+            raise Unavailable("the network service is ending, because the node has left its swarm")
+
+    async def _require_encryption(self, task: TaskConfig) -> None:
+        network = next((a.network for a in task.attachments if a.network.encrypted), None)
+        if network and (reason := await self._kernel.encryption_error()):
+            raise InvalidArgument(
+                f"the network {network.name} is encrypted, but this host's kernel cannot encrypt "
+                f"({reason}): it needs IPsec with ESP and AES-GCM (modules xfrm_user, esp4, gcm)"
+            )
+
+    def _admit(self, task: TaskConfig, old: TaskConfig | None) -> TaskConfig:
+        """Check the task and hold its ports. Returns it with the ports that were chosen."""
+        node = self.config.node
+        if node is None:
+            raise Unavailable("the network service does not know its node yet")
+        others = [other for other in self.config.tasks.values() if other is not old]
+        admission.check_networks(task, node, others, self._kernel.facts.addresses)
+        admission.check_ports(task, others, self._mesh_ports)
+        self._changed.set()  # the next pass releases the ports if the task is rejected
+        return replace(task, ports=tuple(self._hold(port) for port in task.ports))
+
+    def _hold(self, port: Port) -> Port:
+        if port.mode == "ingress" and not port.published:
+            return port
+        address = port.host_address if port.mode == "host" else None
+        wanted = HostPort(port.protocol, port.published, address)
+        try:
+            return replace(port, published=self._ports.acquire(wanted).number)
+        except OSError as error:
+            raise InvalidArgument(describe_failure(wanted, error)) from error
+
+    async def _require_devices(self, task: TaskConfig, old: TaskConfig | None) -> None:
+        for attachment in task.attachments:
+            if problem := self._device_problem(attachment.network):
+                if old is None:
+                    self.config.delete_task(task.id)
+                elif task.id in self.config.tasks:
+                    self.config.put_task(old)
+                self._changed.set()
+                await self._settle()
+                raise InvalidArgument(problem)
+
+    def _device_problem(self, network: Network) -> str:
+        errors = self._kernel.device_errors
+        error = next((errors[d] for d in devices_of(self._layout, network) if d in errors), "")
+        if not error:
+            return ""
+        advice = "the kernel needs the modules vxlan, macvlan and veth"
+        if "exists" in error or "in use" in error:
+            advice = (
+                "another program on this host uses its VXLAN id or port, such as a Docker Engine "
+                "in swarm mode or a second node; give each node a network namespace of its own"
+            )
+        return f"the network {network.name} cannot be set up on this host ({error}): {advice}"
+
+    def _problems(self) -> list[str]:
+        node = self.config.node
+        found = [
+            self._failure,
+            self.member.error,
+            self._kernel.firewall_warning,
+            *(self._device_problem(own.network) for own in (node.attachments if node else ())),
+            *(f"the kernel rejected a change: {error}" for error in self._kernel.errors[:3]),
+            *self._port_problems,
+        ]
+        return [problem for problem in found if problem]
+
+    async def _keep_repaired(self) -> None:
+        while True:
+            await asyncio.sleep(REPAIR_INTERVAL_SECONDS)
+            await self._settle(repair=True)
+
+    async def _settle(self, repair: bool = False) -> None:
+        """Return when a pass has seen every change so far. Its failure is in `_failure`."""
+        async with self._passing:
+            node = self.config.node
+            if node is None or not (repair or self._changed.is_set()):
+                self._changed.clear()
+                return
+            try:
+                if repair:
+                    await self._kernel.refresh()
+                await self._pass(self.config.node or node)
+                self._failure = ""
+            except Exception as error:
+                # The next repair tries again. Names and gossip go on meanwhile.
+                _FAILED_PASSES.inc()
+                if not isinstance(error, KernelError | SwarmError) and not self._failure:
+                    log.exception("a pass failed")
+                self._failure = f"the network's rules cannot be applied: {error}"
+            self._log_new_problems()
+
+    async def _pass(self, node: NodeConfig) -> None:
+        began = _now()
+        self._changed.clear()
+        tasks = list(self.config.tasks.values())
+        node = replace(node, attachments=tuple(topology.active_attachments(node, tasks)))
+        self.member.update(node, tasks)
+        records = self.member.records()
+        overlays = topology.overlays(node, tasks, records)
+        ports = published_ports(overlays, tasks)
+        own = {(p.protocol, p.published) for t in tasks for p in t.ports if p.mode == "host"}
+        self._mesh_ports = {port for port in ports if (port.protocol, port.number) not in own}
+        busy = self._ports.hold_only(ports)
+        self._port_problems = [describe_failure(port, error) for port, error in busy.items()]
+        ports = {port: targets for port, targets in ports.items() if port not in busy}
+        bridges = self._kernel.facts.engine_bridges
+        wanted = plan(self._layout, node, tasks, overlays, ports, bridges)
+        try:
+            await self._kernel.apply(wanted, spare_devices=began < self._adopting_until)
+        finally:
+            await self.resolver.update(node, tasks, records)
+        _PASS_SECONDS.observe(_now() - began)
+
+    def _log_new_problems(self) -> None:
+        problems = set(self._problems()) - {self.member.error}
+        for problem in sorted(problems - self._logged):
+            log.warning("%s", problem)
+        self._logged = problems
+
+
+def _with_chosen_ports(task: TaskConfig, old: TaskConfig | None) -> TaskConfig:
+    """Return `task` with the host ports that an earlier call chose for it."""
+    earlier = list(old.ports) if old else []
+    ports = []
+    for port in task.ports:
+        same = (p for p in earlier if port in (p, replace(p, published=0)))
+        if found := next(same, None):
+            earlier.remove(found)
+        ports.append(found or port)
+    return replace(task, ports=tuple(ports))
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()
