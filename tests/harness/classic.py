@@ -136,7 +136,7 @@ def walking(tmp_path: Path) -> Iterator[Walk]:
         assert len(walk.token) == 32
         assert "secret" in created.stderr
         tls = ["--tls", *tls_flags(walk.authority.ca, served)]
-        listen = ["-H", f"0.0.0.0:{MANAGER_PORT}", "--heartbeat=1s"]
+        listen = ["-H", f"0.0.0.0:{MANAGER_PORT}"]
         walk.start(walk.master, "manage", *listen, *tls, walk.url)
         for name, engine in walk.engines.items():
             addr = f"{engine.ip}:2376"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import resource
 import sqlite3
@@ -206,6 +207,19 @@ def test_clusters_that_nothing_uses_do_not_lock_others_out(tmp_path: Path) -> No
         with pytest.raises(NotFound):
             registry.entries(token, 3 * day + 1000.0)
     assert registry.entries(newest, 3 * day + 1000.0) == []
+    registry.close()
+
+
+def test_who_fills_the_file_loses_clusters_to_newcomers(tmp_path: Path) -> None:
+    registry = opened(tmp_path / "d.db", RegistryLimits(clusters_max=21))
+    mine = [registry.create(0.0, "operator")]
+    for number in range(20):
+        registry.register(registry.create(1.0, f"flood{number % 4}"), "a:1", 86_400, 1.0)
+    mine += [registry.create(2.0, f"newcomer{number}") for number in range(3)]
+    for number in range(40):  # the flood goes on, and harms only itself
+        with contextlib.suppress(ResourceExhausted):
+            registry.create(3.0, f"flood{number % 4}")
+    assert [registry.entries(token, 4.0) for token in mine] == [[]] * 4
     registry.close()
 
 
@@ -459,7 +473,12 @@ async def test_nodes_and_files_are_read_only(tmp_path: Path) -> None:
 
 
 async def test_a_watch_tells_changes_and_outlives_trouble() -> None:
-    answers: list[list[str] | SwarmError] = [["a:1"], ["a:1"], SwarmError("down"), ["a:1", "b:1"]]
+    answers: list[list[str] | SwarmError] = [
+        ["a:1"],
+        ["a:1"],
+        *[SwarmError("down")] * 2,
+        ["a:1", "b:1"],
+    ]
     troubles: list[str] = []
 
     class Fake:

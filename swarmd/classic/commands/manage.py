@@ -73,7 +73,7 @@ class HostType(click.types.StringParamType):
 @click.option("--engine-refresh-min-interval", default="30s", show_default=True)
 @click.option("--engine-refresh-max-interval", default="60s", show_default=True)
 @click.option("--engine-failure-retry", type=int, default=3, show_default=True)
-@click.option("--heartbeat", default="60s", show_default=True, help="period between look-ups")
+@click.option("--heartbeat", default="1s", show_default=True, help="period between look-ups")
 @click.option("--api-enable-cors", "--cors", "cors", is_flag=True, help="enable CORS headers")
 @click.option("--cluster-driver", "-c", default="swarm", help="cluster driver to use [swarm]")
 @click.option("--cluster-opt", multiple=True, help="swarm.overcommit=0.05, swarm.createretry=0")

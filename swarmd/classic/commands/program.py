@@ -13,9 +13,29 @@ from swarmd.classic.commands.list import list_members
 from swarmd.classic.commands.manage import manage
 
 _LEVELS = {"warning": "warn", "panic": "fatal"}
+_SWARM_MODE_COMMANDS = [
+    "ca",
+    "init",
+    "join-token",
+    "leave",
+    "node",
+    "service",
+    "unlock",
+    "unlock-key",
+    "update",
+]
 
 
-@click.group(cls=GoGroup, context_settings={"help_option_names": ["-h", "--help"]})
+class _Program(GoGroup):
+    """Names `swarmctl` to those who type a command of swarm mode."""
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name in _SWARM_MODE_COMMANDS:
+            ctx.fail(f"This is Swarm v1. For swarm mode run 'swarmctl {cmd_name}'.")
+        return super().get_command(ctx, cmd_name)
+
+
+@click.group(cls=_Program, context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("--debug", is_flag=True, envvar="DEBUG", help="debug mode")
 @click.option("--log-level", "-l", default="info", show_default=True, help="log level")
 @click.option("--experimental", is_flag=True, hidden=True)

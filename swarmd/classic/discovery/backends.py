@@ -36,8 +36,11 @@ NOT_SUPPORTED = "discovery service not supported"
 NOT_HERE = "not implemented in this discovery service"
 NO_HUB = (
     "the hosted discovery hub is gone: name a discovery service with --discovery URL, "
-    "with SWARM_DISCOVERY_URL or as token://HOST:PORT/PATH/TOKEN"
+    "with SWARM_DISCOVERY_URL or as token://HOST:PORT/PATH/TOKEN. "
+    "`swarmd --discovery-listen ADDR:PORT` serves one"
 )
+# Minimum seconds that a look-up may take, however short the heartbeat is.
+FETCH_TIMEOUT_SECONDS = 10.0
 _FILE_BYTES_MAX = 1 << 20
 # Maximum members taken from one answer; further ones are ignored. Our own service allows 1,000 in a
 # cluster.
@@ -224,18 +227,22 @@ async def watch(
 ) -> AsyncIterator[list[str]]:
     """Ask for the members at every heartbeat, and yield their addresses whenever they changed.
 
-    Errors go to `on_error`; the last list stays valid and the next heartbeat tries again.
+    An error goes to `on_error` unless it is the same as last time. The last list stays valid, and
+    the next heartbeat tries again.
     """
     known: list[str] | None = None
+    reported = ""
     while True:
         try:
-            async with asyncio.timeout(heartbeat_seconds):
+            async with asyncio.timeout(max(heartbeat_seconds, FETCH_TIMEOUT_SECONDS)):
                 found = await backend.fetch()
-        except TimeoutError:
-            on_error(Aborted("discovery: no answer within a heartbeat"))
-        except SwarmError as error:
-            on_error(error)
+        except (TimeoutError, SwarmError) as caught:
+            error = caught if isinstance(caught, SwarmError) else Aborted("discovery: no answer")
+            if error.message != reported:
+                on_error(error)
+            reported = error.message
         else:
+            reported = ""
             if found != known:
                 known = found
                 yield found

@@ -24,6 +24,10 @@ _SCHEMA = """
 CREATE TABLE IF NOT EXISTS clusters (
     digest BLOB PRIMARY KEY, created REAL NOT NULL, used REAL NOT NULL
 ) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS creators (
+    digest BLOB PRIMARY KEY REFERENCES clusters ON DELETE CASCADE, network TEXT NOT NULL
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS creators_by_network ON creators (network);
 CREATE TABLE IF NOT EXISTS entries (
     digest BLOB NOT NULL, address TEXT NOT NULL, expires REAL NOT NULL, since REAL NOT NULL,
     PRIMARY KEY (digest, address)
@@ -31,7 +35,7 @@ CREATE TABLE IF NOT EXISTS entries (
 CREATE INDEX IF NOT EXISTS entries_by_end ON entries (expires);
 CREATE INDEX IF NOT EXISTS clusters_by_use ON clusters (used);
 """
-# Resolution of the time of last use. Members are listed every minute, and writing it each time is
+# Resolution of the time of last use. Members are listed every second, and writing it each time is
 # not needed.
 _USED_STEP_SECONDS = 3600.0
 
@@ -48,8 +52,7 @@ class RegistryLimits(Struct, frozen=True):
     # The same for a cluster that was never used. When the file is full, the least recently used
     # cluster is deleted for a new one, if it was unused for this time.
     unused_seconds_max: float = 86_400.0
-    # A cluster younger than this is never deleted for a new one: its creator may be about to use
-    # it.
+    # A cluster younger than this does not count as unused: its creator may be about to use it.
     fresh_seconds: float = 300.0
 
 
@@ -70,6 +73,7 @@ class TokenRegistry:
             db = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
             self._db = db
             db.execute("PRAGMA journal_mode=WAL")
+            db.execute("PRAGMA foreign_keys=ON")
             db.executescript(_SCHEMA)
         except (OSError, sqlite3.Error) as error:
             self.close()
@@ -81,29 +85,36 @@ class TokenRegistry:
             self._db.close()
             self._db = None
 
-    def create(self, now: float) -> str:
-        """Create a cluster and return its token, 32 hex digits. It is on disk when this returns."""
+    def create(self, now: float, network: str = "") -> str:
+        """Create a cluster and return its token, 32 hex digits. It is on disk when this returns.
+
+        `network` says who asks, as `network_of` does. Raises `ResourceExhausted`.
+        """
         token = self._entropy.token(TOKEN_BYTES).hex()
         with self._change(durable=True) as db:
             self._forget(db, now)
             (count,) = db.execute("SELECT count(*) FROM clusters").fetchone()
-            if count >= self.limits.clusters_max and not self._make_room(db, now):
+            if count >= self.limits.clusters_max and not self._make_room(db, now, network):
                 raise ResourceExhausted(f"no more than {self.limits.clusters_max} clusters")
             # Set the last use so far back that the cluster is deleted after `unused_seconds_max`.
             spare = max(0.0, self.limits.idle_seconds_max - self.limits.unused_seconds_max)
             db.execute("INSERT INTO clusters VALUES (?, ?, ?)", (_digest(token), now, now - spare))
+            db.execute("INSERT INTO creators VALUES (?, ?)", (_digest(token), network))
         return token
 
-    def _make_room(self, db: sqlite3.Connection, now: float) -> bool:
-        """Delete the least recently used cluster, so that another fits.
+    def _make_room(self, db: sqlite3.Connection, now: float, network: str) -> bool:
+        """Delete a cluster, so that one of `network` fits; False if none may be deleted.
 
-        Returns False if that cluster is new or still in use, and was kept.
+        It is the least recently used one, unless that is new or still in use. Then the network with
+        the most clusters loses one, so that nobody locks others out by filling the file.
         """
         digest, used, created = db.execute(
             "SELECT digest, used, created FROM clusters ORDER BY used LIMIT 1"
         ).fetchone()
         limits = self.limits
         if now - used < limits.unused_seconds_max or now - created < limits.fresh_seconds:
+            digest = _above_fair_share(db, network)
+        if digest is None:
             return False
         db.execute("DELETE FROM clusters WHERE digest = ?", (digest,))
         db.execute("DELETE FROM entries WHERE digest = ?", (digest,))
@@ -205,6 +216,19 @@ class TokenRegistry:
             if not isinstance(error, sqlite3.OperationalError):
                 self.close()
             raise SwarmError(f"discovery file {self.path}: {error}") from error
+
+
+def _above_fair_share(db: sqlite3.Connection, asking: str) -> bytes | None:
+    """Return a cluster of the network with the most, if that has two more than `asking`."""
+    row = db.execute(
+        "SELECT digest FROM creators JOIN clusters USING (digest) WHERE network = ("
+        " SELECT network FROM creators GROUP BY network"
+        " HAVING count(*) > 1 + (SELECT count(*) FROM creators WHERE network = ?)"
+        " ORDER BY count(*) DESC LIMIT 1"
+        ") ORDER BY used LIMIT 1",
+        (asking,),
+    ).fetchone()
+    return None if row is None else bytes(row[0])
 
 
 def _roll_back(db: sqlite3.Connection) -> None:

@@ -86,7 +86,9 @@ class DiscoveryService:
         if wait:
             return _too_many(wait)
         self.creations.take(self._clock.monotonic(), network_of(address))
-        token = await self._lane.run(lambda: self._registry.create(self._clock.now()))
+        token = await self._lane.run(
+            lambda: self._registry.create(self._clock.now(), network_of(address))
+        )
         return web.Response(text=token, content_type="text/plain")
 
     async def _cluster(self, request: web.BaseRequest, token: str) -> web.Response:
