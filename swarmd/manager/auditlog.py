@@ -37,12 +37,12 @@ PAUSE_SECONDS = 0.25
 # Minimum seconds between two writes. Their flushes slow down those of the Raft log, and a script
 # may make hundreds of changes a second.
 GAP_SECONDS = 0.05
-_OF_JOINS = ("node-join", "node-register")
+_OF_JOINS = ("node-join", "node-register", "node-rename")
 # Seconds until entries that could not be written are tried again.
 RETRY_SECONDS = 10.0
 # Nodes joined with one token that get an entry at once; after these, one per `JOIN_SECONDS`. The
-# same for the registrations of all nodes. Above the limit they are counted in the next entry, so
-# that the holder of a token cannot displace other entries.
+# same for the registrations, and for the renames, of all nodes. Above the limit they are counted in
+# the next entry, so that the holder of a token cannot displace other entries.
 joins_burst = 1000
 JOIN_SECONDS = 60.0
 
@@ -228,7 +228,7 @@ class AuditLog:
     def _limited(self, entry: Entry) -> str | None:
         """Return the text to log for the entry, or None to leave it out.
 
-        Only joins and registrations of nodes are left out: those above the limit (`joins_burst`).
+        Only joins, registrations and renames of nodes are left out: those above `joins_burst`.
         """
         if entry.action not in _OF_JOINS:
             return entry.detail

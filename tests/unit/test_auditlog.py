@@ -14,7 +14,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.errors import InvalidArgument
-from swarmd.cluster.audit import Entry, decode, problems, unchanged_since
+from swarmd.cluster.audit import Entry, chain, decode, problems, unchanged_since
 from swarmd.cluster.model.defaults import first_node
 from swarmd.cluster.store import Store
 from swarmd.manager import auditfiles, auditlog
@@ -440,3 +440,20 @@ def test_many_addresses_are_counted_together() -> None:
     found = rate.take("join", "d", 60.0, "")
     assert found is not None
     assert found.startswith("d (100 more since the last such entry: 94 from other addresses, 1 fr")
+
+
+@pytest.mark.parametrize("character", ["\N{SPOUTING WHALE}", "\x01", "ä", '"'])
+def test_no_host_name_makes_a_longer_line_than_letters_do(character: str) -> None:
+    def line(text: str) -> bytes:
+        return chain.encode(chain.START, Entry(0.0, "node-register", detail=text * 999))[0]
+
+    assert len(line("x")) - 12 < len(line(character)) <= len(line("x"))
+
+
+async def test_a_new_host_name_is_recorded(tmp_path: Path) -> None:
+    world = World()
+    async with following(tmp_path / "audit", world):
+        world.add_node("w1", state=api.IssuanceStatus.State.PENDING, csr=b"c")
+        world.change_node("w1", lambda node: setattr(node.description, "hostname", "web-1"))
+        world.change_node("w1", lambda node: setattr(node.description, "hostname", "db-1"))
+    assert shown(tmp_path / "audit")[-1] == ("node-rename", "w1", "host db-1, was web-1")

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from hashlib import sha256
+from itertools import accumulate
 from typing import Any
 
 from msgspec import Struct
@@ -18,8 +19,8 @@ from swarmd.cluster.audit.entry import LOG_BEGIN, TOKEN_ROTATION, Entry
 
 # Maximum problems reported for one log. Further ones are left out.
 problems_max = 20
-# Maximum characters of an entry's detail, which may contain texts chosen by a node. The rest is cut
-# off.
+# Maximum bytes that an entry's detail takes in the log; it may contain texts chosen by a node. The
+# rest is cut off.
 detail_max = 500
 
 
@@ -50,7 +51,7 @@ def encode(before: Tail, entry: Entry) -> tuple[bytes, Tail]:
         "Action": entry.action,
         "Result": entry.result,
         "Node": entry.node,
-        "Detail": entry.detail[:detail_max],
+        "Detail": _shortened(entry.detail),
         "By": entry.by,
         "Address": entry.address,
         "Previous": before.hash,
@@ -58,6 +59,13 @@ def encode(before: Tail, entry: Entry) -> tuple[bytes, Tail]:
     body = json.dumps(shown, separators=(",", ":")).encode()
     digest = sha256(body).hexdigest()
     return digest.encode() + b" " + body + b"\n", Tail(before.number + 1, digest)
+
+
+def _shortened(detail: str) -> str:
+    """Cut a text to `detail_max` bytes of JSON, where one character may take twelve."""
+    detail = detail[:detail_max]
+    sizes = accumulate(len(json.dumps(character)) - 2 for character in detail)
+    return detail[: sum(size <= detail_max for size in sizes)]
 
 
 def decode(line: bytes) -> dict[str, Any] | None:

@@ -13,7 +13,7 @@ from swarmd import api
 from swarmd.base.go.durations import show_duration
 from swarmd.base.timestamps import seconds
 from swarmd.cluster import admission
-from swarmd.cluster.admission.nodes import TOKEN_LABEL
+from swarmd.cluster.admission.nodes import TOKEN_LABEL, hostname_max
 from swarmd.cluster.audit.entry import TOKEN_ROTATION, Entry
 from swarmd.cluster.model.names import MANAGER_KEYS
 from swarmd.cluster.store import Action, Event
@@ -57,6 +57,11 @@ def _node(new: api.Node, old: api.Node | None, action: Action) -> Iterator[Entry
     if not old.HasField("description") and new.HasField("description"):
         time, detail = seconds(new.meta.updated_at), f"host {new.description.hostname}"
         yield Entry(time, "node-register", new.id, detail, address=new.status.addr)
+    elif new.description.hostname != old.description.hostname:
+        detail = f"host {new.description.hostname[:hostname_max]}, was {old.description.hostname}"
+        yield Entry(
+            seconds(new.meta.updated_at), "node-rename", new.id, detail, address=new.status.addr
+        )
     if new.spec.desired_role != old.spec.desired_role:
         detail = f"{_role(old.spec.desired_role)} to {_role(new.spec.desired_role)}"
         yield Entry(seconds(new.meta.updated_at), "node-role", new.id, detail)
