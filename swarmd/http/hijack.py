@@ -149,6 +149,11 @@ class Handler(web.RequestHandler):
             self.raw.feed_eof()
         self.abandon()
 
+    def cancel(self) -> None:
+        """Cancel the task that handles this connection's requests."""
+        if self._task_handler is not None:
+            self._task_handler.cancel()
+
     def abandon(self) -> None:
         """Run the callbacks of `when_lost`, so that work for this client stops."""
         callbacks, self.lost_callbacks = self.lost_callbacks, []

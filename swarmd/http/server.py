@@ -13,6 +13,7 @@ from swarmd.http.hijack import Handler
 
 # Maximum seconds for requests in progress when the server stops. Endless streams are cut off then.
 SHUTDOWN_SECONDS = 1.0
+CANCEL_TIMEOUT_SECONDS = 10.0
 # Maximum seconds for a client to read each MiB of a complete response. Then it is disconnected.
 WRITE_TIMEOUT_SECONDS = 30.0
 
@@ -49,11 +50,19 @@ class RawServer(web.Server):
     async def shut_down(self) -> None:
         """Give requests in progress `SHUTDOWN_SECONDS` to finish, then end them."""
         self.pre_shutdown()
-        # Shortly before aiohttp's own limit, so that aiohttp sees the handlers end.
+        # Handlers are ended here and not by aiohttp's time limit: a handler that ends just when
+        # that limit passes leaves a traceback in the log.
         loop = asyncio.get_running_loop()
         hang_up = loop.call_later(SHUTDOWN_SECONDS * 0.8, self.hang_up)
-        await self.shutdown(SHUTDOWN_SECONDS)
+        cancel = loop.call_later(SHUTDOWN_SECONDS, self._cancel_handlers)
+        await self.shutdown(CANCEL_TIMEOUT_SECONDS)
         hang_up.cancel()
+        cancel.cancel()
+
+    def _cancel_handlers(self) -> None:
+        for connection in self.connections:
+            if isinstance(connection, Handler):
+                connection.cancel()
 
 
 def add_versioned_route(
@@ -69,7 +78,13 @@ async def _respond(handle: RequestHandler, request: web.BaseRequest) -> web.Stre
     assert isinstance(connection, Handler)
     connection.asked, connection.request = True, request
     try:
-        response = await handle(request)
+        if "Upgrade" in request.headers and "Transfer-Encoding" in request.headers:
+            # What follows the head of an upgrade is held back, so this body would never arrive.
+            text = "a request for an upgrade cannot have a chunked body: send Content-Length\n"
+            response = web.Response(status=400, text=text)
+            response.force_close()
+        else:
+            response = await handle(request)
     finally:
         connection.request = None
         connection.release()

@@ -6,13 +6,16 @@ import asyncio
 import contextlib
 import hashlib
 import socket
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
-from swarmd.http import hijack
+from swarmd.http import hijack, web
+from swarmd.http.hijack import when_lost
+from swarmd.http.server import RawServer
 from tests.wire.rest_kit import FakeBackend, Rest, serving
 
 Play = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
@@ -283,6 +286,40 @@ async def test_a_raw_stream_goes_both_ways_and_ends_by_halves(tmp_path: Path) ->
                 assert await reader.readexactly(len(word)) == word.upper()
         writer.write_eof()
         assert await read_all(reader) == b"<end of input>"
+
+
+@pytest.mark.parametrize("path", [b"/exec/abc/start", b"/services/create"])
+async def test_an_upgrade_with_a_chunked_body_is_refused(
+    tmp_path: Path, path: bytes, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with beside(tmp_path, echo_upper) as rest, client(rest) as (reader, writer):
+        head = b"POST %s HTTP/1.1\r\nHost: d\r\nTransfer-Encoding: chunked\r\n" % path
+        writer.write(head + UPGRADE + b"\r\n2\r\n{}\r\n0\r\n\r\n")
+        assert (await read_all(reader)).startswith(b"HTTP/1.1 400")
+    assert not any(record.exc_info for record in caplog.records)
+
+
+async def test_a_stop_on_a_busy_machine_logs_no_traceback(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("swarmd.http.server.SHUTDOWN_SECONDS", 0.05)
+    begun, lost = asyncio.Event(), asyncio.Event()
+
+    async def handle(request: web.BaseRequest) -> web.StreamResponse:
+        with when_lost(request, lost.set):
+            begun.set()
+            await lost.wait()
+        return web.Response()
+
+    loop, server = asyncio.get_running_loop(), RawServer(handle, 1024)
+    async with await loop.create_unix_server(server, str(tmp_path / "s")):
+        _, writer = await asyncio.open_unix_connection(tmp_path / "s")
+        writer.write(b"GET / HTTP/1.1\r\nHost: d\r\n\r\n")
+        await begun.wait()
+        loop.call_later(0.02, time.sleep, 0.1)  # all limits of the stop pass at the same moment
+        await server.shut_down()
+        writer.close()
+    assert not any(record.exc_info for record in caplog.records)
 
 
 async def test_exec_sends_its_body_and_may_talk_early(tmp_path: Path) -> None:
