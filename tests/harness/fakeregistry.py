@@ -30,6 +30,7 @@ class FakeRegistry:
         self.content: dict[str, tuple[str, bytes]] = {}  # path below /v2/ -> type and body
         self.seen: list[str] = []
         self.scheme = "Bearer"
+        self.redirect_to = ""  # the host to which all requests are redirected
 
     def add(self, name: str, tag: str, manifest: Any, kind: str = MANIFEST) -> str:
         """Add an image. Returns the digest of its manifest."""
@@ -47,6 +48,10 @@ class FakeRegistry:
     async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer one HTTP request: 401 without valid credentials, 404 for unknown content."""
         self.seen.append(request.path)
+        if self.redirect_to:
+            return web.Response(
+                status=307, headers={"Location": f"http://{self.redirect_to}{request.path}"}
+            )
         given = request.headers.get("Authorization", "")
         if request.path == "/token":
             form = await request.post()

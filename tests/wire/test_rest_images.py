@@ -97,6 +97,13 @@ async def test_refusals_of_a_registry_are_shown(tmp_path: Path) -> None:
     assert (await gone(tmp_path, box)) == 503
 
 
+async def test_the_target_of_a_redirect_cannot_ask_for_the_login(tmp_path: Path) -> None:
+    async with serving_registry() as own, serving_registry() as other, serving(tmp_path) as rest:
+        own.redirect_to = other.host
+        status, _ = await ask(rest, f"{own.host}/box:1", header(**PASSWORD))
+        assert (status, other.seen) == (401, ["/v2/box/manifests/1"])
+
+
 async def gone(tmp_path: Path, image: str) -> int:
     """Return the status for an image whose registry does not run."""
     async with serving(tmp_path) as rest:

@@ -167,7 +167,9 @@ class _Repository:
             ) as response:
                 self._check(str(response.url))
                 challenges = response.headers.getall("WWW-Authenticate", [])
-                if response.status != 401 or attempt == 2 or not challenges:
+                # The target of a redirect may not name a realm: that would get the login.
+                is_own = response.url.origin() == (*response.history, response)[0].url.origin()
+                if response.status != 401 or attempt == 2 or not challenges or not is_own:
                     return response.status, response.content_type, await _body(response)
             self._authorization = await self._authorize(challenges)
         raise AssertionError  # the second attempt returns
