@@ -128,6 +128,9 @@ def verify(options: Options, path: str) -> None:
 @address_options
 @_passphrase_option
 @_unlock_key_option
+@click.option(
+    "--keep-tokens", is_flag=True, help="Keep the backup's join tokens, even if revoked since."
+)
 @click.argument("path", metavar="FILE", type=click.Path(readable=False))
 @pass_options
 @pass_client
@@ -137,6 +140,8 @@ def restore(client: Client, options: Options, path: str) -> None:
     names = {"listen-addr": "listenAddr", "advertise-addr": "advertiseAddr"}
     names["data-path-addr"] = "dataPathAddr"
     query = {names[flag]: str(options[flag]) for flag in names if flag in options.changed}
+    if options["keep-tokens"]:
+        query["keepTokens"] = "1"
     with only_swarmd("restore backups"):
         node_id = client.upload("/swarmd/backup/restore", data, query).json()
     echo(f"Swarm {manifest['ClusterID']} restored: node {node_id} is its only manager.")
@@ -144,3 +149,8 @@ def restore(client: Client, options: Options, path: str) -> None:
         "Keep the managers it had before off the network. Workers that know none of this\n"
         "node's addresses, and all other managers, have to leave and join again."
     )
+    if options["keep-tokens"]:
+        warn("WARNING: join tokens that were revoked or rotated since the backup are valid again.")
+    else:
+        echo("All join tokens of the backup are replaced or revoked: see 'swarmctl join-token'.")
+    warn("WARNING: nodes that were removed since the backup are members again.")

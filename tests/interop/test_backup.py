@@ -125,7 +125,7 @@ def test_a_swarm_comes_back_on_another_machine(place: Path) -> None:
     assert f"NodeID:      {before['self']} (m1)\n" in shown
     assert shown.endswith("The backup is whole.\n")
     with Daemon(place / "m2") as m2, Daemon(place / "w") as worker:
-        out = done(restore(m2, file, "--passphrase-file", place / "phrase"))
+        out = done(restore(m2, file, "--keep-tokens", "--passphrase-file", place / "phrase"))
         assert f"node {before['self']} is its only manager" in out
         assert contents(m2) == before
         m2.wait_ready("m2")  # the same node, now with the description of its new host
@@ -176,6 +176,18 @@ def test_a_backup_under_load_is_one_moment(place: Path) -> None:
         assert seen == sorted(seen) and seen[-1] > seen[0], seen
 
 
+def test_a_restore_does_not_bring_revoked_tokens_back(place: Path) -> None:
+    with Daemon(place / "m1") as m1:
+        m1.init()
+        tokens = [m1.token(), m1.token("Manager"), m1.post("/swarmd/tokens", {})["Token"]]
+        done(ctl(m1, "backup", "create", "--no-encryption", place / "b"))
+    with Daemon(place / "m2") as m2, Daemon(place / "w") as worker:
+        assert "removed since the backup are members again" in restore(m2, place / "b").stderr
+        for token in tokens:
+            assert "valid join token" in refused(ctl(worker, "join", "--token", token, m2.addr))
+        worker.join(m2.token(), m2)
+
+
 def test_any_manager_gives_a_backup_of_the_whole(place: Path) -> None:
     with Daemon(place / "m1") as m1, Daemon(place / "m2") as m2, Daemon(place / "m3") as m3:
         m1.init()
@@ -190,7 +202,7 @@ def test_any_manager_gives_a_backup_of_the_whole(place: Path) -> None:
         done(ctl(m2, "backup", "create", "--no-encryption", place / "later"))
         m2.kill()
         for file in ("b", "later"):
-            done(restore(m3, place / file))
+            done(restore(m3, place / file, "--keep-tokens"))
             after = contents(m3)
             assert after["self"] != before["self"], "the manager that was asked goes on"
             assert {**after, "self": ""} == {**before, "self": ""}
@@ -211,7 +223,7 @@ def test_an_autolocked_swarm_needs_no_other_passphrase(place: Path) -> None:
         hidden(place / "b", before["tokens"]["Worker"])
         bare = refused(restore(m2, place / "b"))
         assert bare.startswith("the backup is encrypted") and "--unlock-key-file" in bare
-        done(restore(m2, place / "b", "--unlock-key-file", place / "key"))
+        done(restore(m2, place / "b", "--keep-tokens", "--unlock-key-file", place / "key"))
         assert contents(m2) == before
         sealed = (m2.swarm_dir / "certificates" / "swarm-node.key").read_text()
         assert "ENCRYPTED PRIVATE KEY" in sealed

@@ -106,7 +106,7 @@ async def test_a_manager_that_is_not_up_yet(
 async def test_restoring_hands_over_data_and_addresses(tmp_path: Path) -> None:
     node = Keeper(INACTIVE, becomes=MANAGER)
     async with serving(tmp_path, node) as rest:
-        target = "/swarmd/backup/restore?advertiseAddr=eth0&listenAddr=0.0.0.0:4000"
+        target = "/swarmd/backup/restore?advertiseAddr=eth0&listenAddr=0.0.0.0:4000&keepTokens=1"
         reply = await rest.call("POST", target, DATA, "application/x-tar")
         assert (reply.status, reply.json) == (200, NODE_ID)
         again = await rest.call("POST", target, DATA, "application/x-tar")

@@ -87,10 +87,18 @@ NO_ENGINE = (
     "this node has no container engine and only takes part in the swarm. To use containers here, "
     "start one, or swarmd with --engine unix:///path/to/docker.sock"
 )
+JOINED_WITHOUT_ENGINE = (
+    "this node has no usable container engine, and gets no tasks until it has one. If an engine "
+    "runs here, `swarmctl info` says why it is not used."
+)
 JOINED_DRAINED = (
     "this node joined with availability drain: it has no container engine, and the stock manager "
     "that leads would give it tasks all the same. When it has an engine, run on a manager: "
     "swarmctl node update --availability active {node_id}"
+)
+RESTORED_WITH_TOKENS = (
+    "the swarm is restored, but the join tokens of the backup may still be valid ({}): replace "
+    "them with `swarmctl join-token --rotate` and `swarmctl token revoke`"
 )
 TOKEN_EXTENSION = (
     "Join tokens of swarmd that expire. Stock managers keep them, but admit no node with one."

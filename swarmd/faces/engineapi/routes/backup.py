@@ -15,9 +15,10 @@ from swarmd.faces.engineapi import addresses, texts
 from swarmd.faces.engineapi.backend import RestoreRequest
 from swarmd.faces.engineapi.call import RestCall
 from swarmd.faces.engineapi.context import Context, why_no_manager
-from swarmd.faces.engineapi.errors import plain, unavailable
+from swarmd.faces.engineapi.errors import Refusal, plain, unavailable
 from swarmd.faces.engineapi.routes import Table
 from swarmd.faces.engineapi.routes.swarm import engine_subnets, refuse_second_node
+from swarmd.faces.engineapi.routes.tokens import revoke_all
 
 MEDIA_TYPE = "application/x-tar"
 backup_bytes_max = 4 << 30
@@ -58,7 +59,10 @@ async def unlock_key(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def restore(context: Context, call: RestCall) -> web.StreamResponse:
-    """Start as the only manager of the cluster whose backup is the request's body."""
+    """Start as the only manager of the cluster whose backup is the request's body.
+
+    Its join tokens may have been revoked since, so they are replaced, unless `keepTokens` is set.
+    """
     if context.backend.local().state != "inactive":
         raise unavailable(texts.ALREADY_IN_SWARM)
     await refuse_second_node(context)
@@ -83,6 +87,11 @@ async def restore(context: Context, call: RestCall) -> web.StreamResponse:
     except SwarmError as error:
         raise plain(error) from error
     context.events.poke()
+    try:
+        if not call.flag("keepTokens"):
+            await revoke_all(context)
+    except SwarmError as error:
+        raise Refusal(500, texts.RESTORED_WITH_TOKENS.format(error.message)) from error
     return call.replies.json(node_id)
 
 

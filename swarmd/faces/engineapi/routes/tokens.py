@@ -100,6 +100,22 @@ async def revoke(context: Context, call: RestCall) -> web.StreamResponse:
     return call.replies.empty(204)
 
 
+async def revoke_all(context: Context) -> None:
+    """Rotate both permanent join tokens, and delete all tokens with limits."""
+    cluster = await context.cluster()
+    request = api.UpdateClusterRequest(
+        cluster_id=cluster.id,
+        cluster_version=cluster.meta.version,
+        spec=cluster.spec,
+        rotation=api.KeyRotation(worker_join_token=True, manager_join_token=True),
+    )
+    await context.ask("Control/UpdateCluster", request)
+    filters = api.ListResourcesRequest.Filters(kind=admission.EXTENSION)
+    listed = await context.ask("Control/ListResources", api.ListResourcesRequest(filters=filters))
+    for token in listed.resources:
+        await context.ask("Control/RemoveResource", api.RemoveResourceRequest(resource_id=token.id))
+
+
 async def _find(context: Context, text: str) -> api.Resource:
     resource = None
     try:
