@@ -13,7 +13,8 @@ from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.aio import ChannelClosed
-from swarmd.base.errors import InvalidArgument, SwarmError, Unavailable
+from swarmd.base.errors import InvalidArgument, PermissionDenied, SwarmError, Unavailable
+from swarmd.cluster.allocator.ledger import Ledger
 from swarmd.cluster.audit import Kept
 from swarmd.cluster.ca.errors import CAError
 from swarmd.cluster.model.managers import Remote
@@ -34,6 +35,7 @@ from swarmd.faces.engineapi.backend import (
     RestoreRequest,
     TaskChange,
 )
+from swarmd.faces.engineapi.errors import answer
 from swarmd.faces.engineapi.interfaces import Interfaces
 from swarmd.manager.manager import Manager
 from swarmd.manager.services.watchapi import message
@@ -102,7 +104,7 @@ class NodeBackend:
         return await self._node.init(wishes, settings)
 
     async def join(self, request: JoinRequest) -> list[str]:
-        """Join a swarm; return warnings. Errors of the remote manager are raised unchanged."""
+        """Join a swarm; return warnings. Stock errors of a manager are raised unchanged."""
         settings = NodeSettings(
             local_addr=local_address_towards(request.remote_addr),
             remote_addr=request.remote_addr,
@@ -118,12 +120,16 @@ class NodeBackend:
             await self._node.join(wish)
         except JoinGoesOn:
             raise Refusal(503, texts.JOIN_TIMEOUT) from None
+        except (InvalidArgument, PermissionDenied) as error:
+            if not error.message.startswith("join token "):
+                raise  # a stock text, which scripts know with its gRPC prefix
+            raise Refusal(answer(error)[0], error.message) from error
         except NotHere as error:
             raise Refusal(503, error.message) from error
         except (CAError, CannotBegin, StateError) as error:  # errors of this node, not of a manager
             raise Refusal(500, error.message) from error
         if not self._node.joined_drained:
-            return []
+            return [] if has_engine else [texts.JOINED_WITHOUT_ENGINE]
         return [texts.JOINED_DRAINED.format(node_id=self.local().node_id)]
 
     async def leave(self, force: bool) -> None:
@@ -211,6 +217,10 @@ class NodeBackend:
                 raise Refusal(400, text)
             task = found[0]
         return Explained(task, verdicts(view, task))
+
+    def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
+        """Count the addresses of a network, in this manager's own copy of the store."""
+        return Ledger.of(self._manager().store.view()).usage(network_id)
 
     async def gossip_peers(self) -> list[GossipPeer]:
         """Return the nodes that exchange the state of overlay networks by gossip."""

@@ -286,7 +286,8 @@ class TestNetworks:
             "encrypted": "",
             VXLAN: "5000,4097",
         }
-        assert dict(lab.named("web").ipam.driver.options) == {"a": "b"}
+        added = {"com.docker.network.ipam.serial": "true"}
+        assert dict(lab.named("web").ipam.driver.options) == {"a": "b", **added}
 
     def test_an_ipv6_subnet_has_no_vxlan_id(self, lab: Lab) -> None:
         network = an_overlay("web", subnet="10.60.0.0/24")

@@ -109,6 +109,7 @@ def test_a_certificate_that_begins_in_the_future_is_told(place: LocalNodeState) 
     [
         (StateError("the disk is full"), (500, "the disk is full")),
         (InvalidArgument("no"), (400, "rpc error: code = InvalidArgument desc = no")),
+        (InvalidArgument("join token expired at noon"), (400, "join token expired at noon")),
     ],
 )
 async def test_only_what_a_manager_said_of_a_join_is_called_an_rpc_error(

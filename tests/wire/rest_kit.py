@@ -189,6 +189,10 @@ class FakeBackend:
         self._do("explain", reference)
         return self.explained
 
+    def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
+        """Return the counts of a network without tasks."""
+        return {"10.0.1.0/24": (3, 253)}
+
     async def gossip_peers(self) -> Sequence[GossipPeer]:
         """Return the nodes set by the test."""
         self._do("gossip_peers", None)

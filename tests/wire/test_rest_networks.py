@@ -71,7 +71,7 @@ class StockEngine:
         if path == "/networks/create":
             self.bodies.append(await request.json())
             if self.bodies[-1]["Driver"] in self.swarm_drivers:
-                return web.json_response({"message": texts.NOT_IN_SWARM_MANAGER_CALL}, status=503)
+                return web.json_response({"message": texts.NOT_IN_SWARM_MANAGER_CALL}, status=500)
             return web.json_response({"Id": "new", "Warning": ""}, status=201)
         fixed: dict[str, Any] = {
             "/plugins": [{"Name": "net-plugin:latest"}],

@@ -311,7 +311,7 @@ async def test_a_stop_on_a_busy_machine_logs_no_traceback(
             await lost.wait()
         return web.Response()
 
-    loop, server = asyncio.get_running_loop(), RawServer(handle, 1024)
+    loop, server = asyncio.get_running_loop(), RawServer(handle)
     async with await loop.create_unix_server(server, str(tmp_path / "s")):
         _, writer = await asyncio.open_unix_connection(tmp_path / "s")
         writer.write(b"GET / HTTP/1.1\r\nHost: d\r\n\r\n")

@@ -21,6 +21,7 @@ from swarmd.cluster.allocator.ipam import (
     Span,
     parse_address,
     parse_subnet,
+    usable,
 )
 from swarmd.cluster.allocator.subnets import Block, Subnets
 from swarmd.cluster.model.resources import Port
@@ -128,6 +129,22 @@ class Ledger:
     def holders(self, network_id: str) -> Mapping[int, int]:
         """The addresses in use on a network, as numbers, each with how many objects use it."""
         return self._addresses.get(network_id, {})
+
+    def usage(self, network_id: str) -> dict[str, tuple[int, int]]:
+        """For each subnet of a network: the addresses in use, and those left for tasks.
+
+        As in Docker, a subnet's own address and its broadcast address count as in use.
+        """
+        held, found = self.holders(network_id), {}
+        for block in self.blocks(network_id):
+            whole, span = usable(block.subnet), block.span
+            reserved = block.subnet.num_addresses - (whole.last - whole.first + 1)
+            free = span.last - span.first + 1 - sum(number in span for number in held)
+            found[str(block.subnet)] = (
+                reserved + sum(number in whole for number in held),
+                max(free, 0),
+            )
+        return found
 
     def networks_used_on(self, node_id: str) -> list[str]:
         """Ids of the networks that the tasks on a node use."""

@@ -91,7 +91,9 @@ def _fill_ipam(draft: api.Network, desk: Desk, pools: Sequence[IPv4Network], bit
         configs = [api.IPAMConfig(family=api.IPAMConfig.AddressFamily.IPV4)]
     draft.ipam.Clear()
     draft.ipam.driver.name = name
-    draft.ipam.driver.options.update(draft.spec.ipam.driver.options)
+    if options := draft.spec.ipam.driver.options:
+        # A stock leader's default shows among the options, but only if there are any.
+        draft.ipam.driver.options.update({"com.docker.network.ipam.serial": "true", **options})
     for config in configs:
         _fill_config(draft.id, config, desk, pools, bits)
     draft.ipam.configs.extend(configs)

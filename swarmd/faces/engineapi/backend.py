@@ -256,6 +256,10 @@ class Backend(Protocol):
         """
         ...
 
+    def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
+        """Return subnet -> (addresses in use, addresses left for tasks) of a cluster network."""
+        ...
+
     async def gossip_peers(self) -> Sequence[GossipPeer]:
         """Return the nodes that exchange the state of overlay networks by gossip.
 

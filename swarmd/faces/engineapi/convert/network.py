@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from swarmd import api
 from swarmd.cluster.model.networks import is_ingress
 from swarmd.faces.engineapi.convert.cidr import parse_cidr
@@ -21,6 +23,7 @@ from swarmd.faces.engineapi.errors import Refusal
 # First API versions that have a network's field, as (major, minor).
 _ENABLE_IPV4 = (1, 48)
 _CONTAINERS_MAP = (1, 52)
+_UINT64_MAX = (1 << 64) - 1
 
 
 def network_json(network: api.Network, version: tuple[int, int], *, listed: bool = False) -> Json:
@@ -52,6 +55,15 @@ def network_json(network: api.Network, version: tuple[int, int], *, listed: bool
     out["Options"] = sorted_map(network.driver_state.options) or None
     out["Labels"] = sorted_map(spec.annotations.labels) or None
     return out
+
+
+def status_json(usage: Mapping[str, tuple[int, int]]) -> Json:
+    """Return a network's `Status` from subnet -> (addresses in use, addresses left for tasks)."""
+    subnets = {
+        subnet: {"IPsInUse": used, "DynamicIPsAvailable": min(free, _UINT64_MAX)}
+        for subnet, (used, free) in usage.items()
+    }
+    return {"IPAM": {"Subnets": subnets}}
 
 
 def _ipam(network: api.Network) -> Json:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import re
-from functools import partial
 from typing import Any
 
 from aiohttp import web
@@ -28,8 +27,9 @@ from swarmd.faces.engineapi.convert.network import (
     check_subnets,
     network_json,
     network_spec,
+    status_json,
 )
-from swarmd.faces.engineapi.engine import EngineLink, Head
+from swarmd.faces.engineapi.engine import EngineLink
 from swarmd.faces.engineapi.errors import (
     Refusal,
     bad_request,
@@ -48,6 +48,9 @@ logger = logging.getLogger("engineapi")
 
 _PREDEFINED_NAMES = frozenset({"bridge", "host", "none", "default"})
 _UNIQUE_SINCE = (1, 44)
+_STATUS_SINCE = (1, 52)
+# An engine looks for an unknown plugin for 15 seconds, and a plugin may be slow itself.
+CREATE_TIMEOUT_SECONDS = 120.0
 _IN_USE = re.compile(r"network [0-9A-Za-z]+ is in use")
 
 
@@ -116,7 +119,10 @@ async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
         chosen = id if id in local_ids else cluster[id]
     if isinstance(chosen, str):
         return await _local(context, call, chosen)
-    return call.replies.json(network_json(chosen, call.version))
+    out = network_json(chosen, call.version)
+    if call.version >= _STATUS_SINCE and chosen.ipam.configs:
+        out["Status"] = status_json(context.backend.subnet_usage(chosen.id))
+    return call.replies.json(out)
 
 
 async def _cluster_match(context: Context, term: str) -> api.Network | None:
@@ -162,21 +168,33 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
     if not _is_swarm_scoped(fields):
         if context.engine is None:
             raise unavailable(texts.NO_ENGINE)
-        refuse = partial(_refuse_redirect, context.engine, fields.text("Driver"))
-        return await relay(call.request, context.engine, await call.body(), on_head=refuse)
+        return call.replies.json(
+            await _create_local(context.engine, call, fields.text("Driver")), 201
+        )
     await _check_create(context, fields, name, unique=_wants_unique(call, fields))
     spec = network_spec(fields)
     reply = await context.ask("Control/CreateNetwork", api.CreateNetworkRequest(spec=spec))
     return call.replies.json({"Id": reply.network.id, "Warning": ""}, 201)
 
 
-async def _refuse_redirect(engine: EngineLink, driver: str, head: Head) -> None:
-    """If the engine answered 503, raise the error 400 with which a manager refuses `driver`.
+async def _create_local(engine: EngineLink, call: RestCall, driver: str) -> Any:
+    """Let the engine create the network, and return its response.
 
-    The engine answers so if the driver is a plugin for swarms: it is not in a swarm itself.
+    If `driver` is a plugin for swarms, the engine says that it is no manager (with status 500 or
+    503, by version). Then this raises the error 400 with which a manager refuses the driver.
     """
-    if head.status != 503:
-        return
+    head, data = await engine.call(
+        "POST",
+        call.request.raw_path,
+        await call.body(),
+        "application/json",
+        reply_seconds=CREATE_TIMEOUT_SECONDS,
+    )
+    try:
+        return engine.decode(head, data)
+    except Refusal as error:
+        if "not a swarm manager" not in error.message:
+            raise
     managed = [plugin["Name"] for plugin in await engine.get_json("/plugins") or []]
     kind = "managed" if {driver, f"{driver}:latest"} & set(managed) else "legacy"
     text = f"{kind} plugin {driver} of type NetworkDriver is not supported in swarm mode"
