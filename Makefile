@@ -46,6 +46,10 @@ up: setup ## Start a daemon with its state in .run/, initialise a swarm, show it
 	@$(CTL) node ls
 	@echo
 	@$(CTL) join-token worker
+	@echo "To reach this daemon with swarmctl or docker, and to open its web UI:"
+	@echo
+	@echo "    export DOCKER_HOST='unix://$(abspath $(RUN))/swarmd.sock' PATH='$(abspath $(BIN))':\"\$$PATH\""
+	@echo "    swarmctl ui --allow-changes"
 
 down: ## End the daemon of `make up`; CLEAN=1 also forgets its state
 	@pid=$$(cat $(RUN)/swarmd.pid 2>/dev/null); \

@@ -35,6 +35,12 @@ from swarmctl.output import echo, warn
 
 PROGRAM = "swarmctl"
 DOCKER_HINT = 'Type "swarmctl" in place of "docker", which may talk to another daemon.'
+# Without -H, docker would ask the engine, which is in no swarm and advises to start a second one.
+DOCKER_COMMANDS = ("container", "exec", "image", "logs", "ps", "run", "stack", "volume")
+DOCKER_COMMAND_HINT = (
+    "docker has that command. Let it talk to swarmd, which passes on what is for the engine:\n"
+    "    docker -H unix:///run/swarmd/swarmd.sock ..."
+)
 INVALID_OPTION_EXIT_CODE = 125
 
 
@@ -131,6 +137,8 @@ def main(args: Sequence[str] | None = None) -> int:
         return 0
     except click.UsageError as error:
         error.show()
+        if any(error.message.startswith(f"No such command {name!r}") for name in DOCKER_COMMANDS):
+            warn(DOCKER_COMMAND_HINT)
         return INVALID_OPTION_EXIT_CODE if _is_about_option(error) else 1
     except click.Abort:
         return 130

@@ -40,6 +40,12 @@ def own_node(client: Client, reference: str) -> str:
     return node_id
 
 
+def swarmd_version(node: dict[str, Any]) -> str:
+    """Return the version of swarmd on a node of the API; "" for a stock engine."""
+    labels = node.get("Description", {}).get("Engine", {}).get("Labels") or {}
+    return str(labels.get("swarmd.version", ""))
+
+
 def remove_each(
     client: Client, kind: str, references: Sequence[str], query: dict[str, str] | None = None
 ) -> None:

@@ -11,7 +11,7 @@ import click
 from swarmctl.clickext import Group
 from swarmctl.client import Client
 from swarmctl.commands.inspect import inspect_command
-from swarmctl.commands.lookup import node_names, node_path, own_node, remove_each
+from swarmctl.commands.lookup import node_names, node_path, own_node, remove_each, swarmd_version
 from swarmctl.commands.node_pretty import pretty_node
 from swarmctl.commands.task_table import Task, print_tasks, task_table_options
 from swarmctl.errors import CliError, raise_all
@@ -35,29 +35,28 @@ from swarmd.base.go.template import Struct
 
 Node = dict[str, Any]
 
-_LISTING = Listing(
-    titles={
-        "ID": "ID",
-        "Self": "",
-        "Hostname": "HOSTNAME",
-        "Status": "STATUS",
-        "Availability": "AVAILABILITY",
-        "ManagerStatus": "MANAGER STATUS",
-        "EngineVersion": "ENGINE VERSION",
-        "TLSStatus": "TLS STATUS",
-    },
-    columns=(
-        "{{.ID}} {{if .Self}}*{{else}} {{ end }}",
-        *("Hostname", "Status", "Availability", "ManagerStatus", "EngineVersion"),
-    ),
-    raw={
-        "node_id": "ID",
-        "hostname": "Hostname",
-        "status": "Status",
-        "availability": "Availability",
-        "manager_status": "ManagerStatus",
-    },
+_TITLES = {
+    "ID": "ID",
+    "Self": "",
+    "Hostname": "HOSTNAME",
+    "Status": "STATUS",
+    "Availability": "AVAILABILITY",
+    "ManagerStatus": "MANAGER STATUS",
+    "EngineVersion": "ENGINE VERSION",
+    "TLSStatus": "TLS STATUS",
+    "SwarmdVersion": "SWARMD VERSION",
+}
+_COLUMNS = (
+    "{{.ID}} {{if .Self}}*{{else}} {{ end }}",
+    *("Hostname", "Status", "Availability", "ManagerStatus", "EngineVersion"),
 )
+_RAW = {
+    "node_id": "ID",
+    "hostname": "Hostname",
+    "status": "Status",
+    "availability": "Availability",
+    "manager_status": "ManagerStatus",
+}
 
 
 @click.group(cls=Group)
@@ -69,16 +68,21 @@ def node() -> None:
 @filter_option()
 @list_format_option
 @click.option("--quiet", "-q", is_flag=True, help="Only display IDs.")
+@click.option(
+    "--swarmd", is_flag=True, help="Also show the version of swarmd on nodes that run it."
+)
 @pass_client
-def ls(client: Client, filters: Filters, output_format: str, quiet: bool) -> None:
+def ls(client: Client, filters: Filters, output_format: str, quiet: bool, swarmd: bool) -> None:
     """List nodes in the swarm."""
     nodes = client.get("/nodes", filter_query(filters)).json()
     info: dict[str, Any] = {}
     if nodes and not quiet:
         info = client.get("/info").json().get("Swarm") or {}
     nodes.sort(key=lambda node: natural_key(node["Description"].get("Hostname", "")))
-    rows = [_row(node, info) for node in nodes]
-    _LISTING.print(rows, output_format, quiet)
+    # Docker's table and JSON stay as they are, unless the field is asked for.
+    rows = [_row(node, info, swarmd or "SwarmdVersion" in output_format) for node in nodes]
+    columns = (*_COLUMNS, "SwarmdVersion") if swarmd else _COLUMNS
+    Listing(_TITLES, columns, _RAW).print(rows, output_format, quiet)
     if not (output_format or quiet):
         _warn_of_rejected(nodes)
 
@@ -95,7 +99,7 @@ def _warn_of_rejected(nodes: list[Node]) -> None:
             warn(f"WARNING: node {node['ID']}: {message}")
 
 
-def _row(node: Node, info: dict[str, Any]) -> Struct:
+def _row(node: Node, info: dict[str, Any], with_swarmd: bool) -> Struct:
     manager = node.get("ManagerStatus") or {}
     status = "leader" if manager.get("Leader") else manager.get("Reachability", "")
     description = node.get("Description", {})
@@ -110,6 +114,7 @@ def _row(node: Node, info: dict[str, Any]) -> Struct:
             "ManagerStatus": capitalised(status),
             "EngineVersion": description.get("Engine", {}).get("EngineVersion", ""),
             "TLSStatus": _tls_status(description, info),
+            **({"SwarmdVersion": swarmd_version(node)} if with_swarmd else {}),
         },
     )
 

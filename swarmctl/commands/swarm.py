@@ -13,7 +13,7 @@ import click
 
 from swarmctl.clickext import Command
 from swarmctl.client import Client
-from swarmctl.commands.lookup import node_path
+from swarmctl.commands.lookup import node_path, swarmd_version
 from swarmctl.commands.secretfile import only_one, read_secret
 from swarmctl.commands.token_rotation import INTERVAL_DEFAULT, INTERVAL_LABEL
 from swarmctl.errors import ApiError, CliError, only_swarmd
@@ -36,6 +36,10 @@ from swarmd.base.go.strconv import quote
 TOKEN_VARIABLE = "SWARMD_JOIN_TOKEN"
 # The cluster label with the rule for permanent join tokens.
 PERMANENT_LABEL = "swarmd.permanent-tokens"
+_NO_ENGINE = (
+    "WARNING: this node has no usable container engine, and gets no tasks until it has one. If an "
+    "engine runs here, `swarmctl info` says why it is not used."
+)
 _NO_ADDRESS = (
     "could not choose an IP address to advertise",
     "could not find the system's IP address",
@@ -110,13 +114,15 @@ def init(client: Client, options: Options) -> None:
             raise CliError(f"{error.message} - specify one with --advertise-addr") from None
         raise
     echo(f"Swarm initialized: current node ({node_id}) is now a manager.\n")
-    _print_join(client, node_id, "worker")
+    node = _print_join(client, node_id, "worker")
     echo(
         "To add a manager to this swarm, run 'swarmctl join-token manager' "
         "and follow the instructions."
     )
     if options["autolock"]:
         _print_unlock(client)
+    if swarmd_version(node) and not node["Description"]["Engine"].get("EngineVersion"):
+        warn(_NO_ENGINE)
     with contextlib.suppress(CliError):  # the swarm exists, so the command has succeeded
         _warn_of_networks(client.get("/info").json())
 
@@ -128,20 +134,21 @@ def _warn_of_networks(info: Mapping[str, Any]) -> None:
             warn(warning)
 
 
-def _print_join(client: Client, node_id: str, role: str) -> None:
-    """Print the command with which other nodes join.
+def _print_join(client: Client, node_id: str, role: str) -> dict[str, Any]:
+    """Print the command with which other nodes join, and return this node.
 
     Prints nothing if this node is not a manager.
     """
-    node = client.get(node_path(node_id)).json()
+    node: dict[str, Any] = client.get(node_path(node_id)).json()
     swarm = client.get("/swarm").json()
     if node.get("ManagerStatus") is None:
-        return
+        return node
     token, addr = swarm["JoinTokens"][role.capitalize()], node["ManagerStatus"].get("Addr", "")
     echo(
         f"To add a {role} to this swarm, run the following command:\n\n"
         f"    swarmctl join --token {token} {addr}\n"
     )
+    return node
 
 
 def _token(options: Options) -> str:
@@ -182,10 +189,12 @@ def join(client: Client, options: Options, address: str) -> None:
         "JoinToken": _token(options),
         "Availability": _node_availability(options),
     }
-    client.post("/swarm/join", request)
+    joined = client.post("/swarm/join", request).json() or {}
     info = client.get("/info").json()
     role = "manager" if info["Swarm"]["ControlAvailable"] else "worker"
     echo(f"This node joined a swarm as a {role}.")
+    for warning in joined.get("Warnings") or ():
+        warn(f"WARNING: {warning}")
     _warn_of_networks(info)
 
 

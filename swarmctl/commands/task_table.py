@@ -81,7 +81,7 @@ def print_tasks(client: Client, options: Options, tasks: list[Task], *, short: b
 
 
 def _rows(tasks: list[Task], names: Names, short: bool, table: bool) -> list[Struct]:
-    named = [(_task_name(task, names), task) for task in tasks]
+    named = [(task_name(task, names), task) for task in tasks]
     # Names in natural order; tasks with the same name from newest to oldest.
     named.sort(key=lambda entry: entry[1].get("CreatedAt", ""), reverse=True)
     named.sort(key=lambda entry: natural_key(entry[0]))
@@ -94,7 +94,8 @@ def _rows(tasks: list[Task], names: Names, short: bool, table: bool) -> list[Str
     return rows
 
 
-def _task_name(task: Task, names: Names) -> str:
+def task_name(task: Task, names: Names) -> str:
+    """Return `web.1`, or `web.NODE_ID` for a task of a global service."""
     service = names.service(task.get("ServiceID", ""))
     return f"{service}.{task.get('Slot') or task.get('NodeID', '')}"
 

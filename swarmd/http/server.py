@@ -81,7 +81,7 @@ async def _respond(handle: RequestHandler, request: web.BaseRequest) -> web.Stre
         if "Upgrade" in request.headers and "Transfer-Encoding" in request.headers:
             # What follows the head of an upgrade is held back, so this body would never arrive.
             text = "a request for an upgrade cannot have a chunked body: send Content-Length\n"
-            response = web.Response(status=400, text=text)
+            response: web.StreamResponse = web.Response(status=400, text=text)
             response.force_close()
         else:
             response = await handle(request)

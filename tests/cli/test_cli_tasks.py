@@ -69,3 +69,62 @@ def test_ls_shows_the_tasks_of_all_services(run: Run, daemon: FakeDaemon) -> Non
     )
     ran = run("task", "ls", "--format", "{{.Name}} {{.Image}} {{.CurrentState}}")
     assert ran.out == "web.2 a:1 Pending 5 seconds ago\n"
+
+
+def attempt(id: str, slot: int, state: str, error: str = "", code: int = 0) -> dict[str, Any]:
+    """Return a task of `web` that has had a container. Ids sort by age."""
+    status = {"State": state, "Timestamp": STAMP, "Err": error}
+    return waiting(
+        ID=id,
+        Slot=slot,
+        CreatedAt=f"2026-11-21T16:00:0{id[-1]}Z",
+        Spec={"Resources": {"Limits": {"MemoryBytes": 64 << 20}}},
+        Status={**status, "ContainerStatus": {"ContainerID": "c", "ExitCode": code}},
+    )
+
+
+def serve(daemon: FakeDaemon, *tasks: dict[str, Any]) -> None:
+    """Let the daemon have the service `web` with these tasks."""
+    daemon.on("GET", "/services/web", {"ID": "s", "Spec": {"Name": "web"}})
+    daemon.on("GET", "/tasks", list(tasks))
+    for task in tasks:
+        daemon.on("GET", f"/tasks/{task['ID']}/why", task)
+        line = b"boom \x1b[2J\n"
+        frame = b"\2\0\0\0" + len(line).to_bytes(4, "big") + line
+        daemon.on("GET", f"/tasks/{task['ID']}/logs", Reply(chunks=[frame]))
+
+
+@pytest.mark.parametrize(
+    ("error", "code", "cause"),
+    [
+        ("", 3, "its command ended with exit code 3\n"),
+        ("", 127, "exit code 127: usually, the command was not found\n"),
+        ("", 139, "exit code 139: it was ended by SIGSEGV\n"),
+        ("", 137, "exit code 137: it was ended by SIGKILL, perhaps at its memory limit of 64 MiB"),
+        (
+            ": out of memory",
+            137,
+            "it was killed because it needed more memory than its limit of 64",
+        ),
+        (": dockerexec: unhealthy container: no db", 137, "so it was stopped\nCheck:   no db\n"),
+    ],
+)
+@pytest.mark.parametrize("reference", ["web", "web.1", "web.1.a1", "a1"])
+def test_why_explains_the_failure_before_a_restart(
+    run: Run, daemon: FakeDaemon, reference: str, error: str, code: int, cause: str
+) -> None:
+    failed = attempt("a1", 1, "failed", f"task: non-zero exit ({code}){error}", code)
+    serve(daemon, failed, attempt("a2", 1, "ready"), attempt("b3", 2, "running"))
+    out = run("task", "why", reference).out
+    assert cause in out and "b3" not in out
+    assert out.endswith("Last log lines:\n  boom \\x1b[2J\n")
+
+
+def test_why_of_a_service_tells_each_problem_once(run: Run, daemon: FakeDaemon) -> None:
+    pending = [attempt(f"p{slot}", slot, "pending", "no suitable node") for slot in (2, 3, 4)]
+    serve(daemon, attempt("a1", 1, "running"), *pending)
+    out = run("task", "why", "web").out
+    assert out.startswith("Tasks of web: 3 pending, 1 running\n")
+    assert "Name:    web.2\nAlso:    web.3, web.4\n" in out and out.count("ID:") == 1
+    ran = run("task", "why", "web.9")
+    assert (ran.err, ran.exit) == ("task web.9 not found\n", 1)

@@ -15,6 +15,7 @@ from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.allocator import Allocator, nodes, planner
 from swarmd.cluster.allocator.desk import Desk
+from swarmd.cluster.allocator.ledger import Ledger
 from swarmd.cluster.allocator.planner import KEY
 from swarmd.cluster.model.defaults import ClusterStart, ensure_started
 from swarmd.cluster.planning import Plan, Update
@@ -770,3 +771,16 @@ def test_right_after_init_in_the_runner() -> None:
             assert runner.resting
 
     run_virtual(main())
+
+
+@pytest.mark.parametrize(("part", "left"), [("", 251), ("10.0.1.128/25", 126)])
+def test_the_addresses_of_a_subnet_are_counted_as_docker_does(part: str, left: int) -> None:
+    network, service, node = api.Network(id="n"), api.Service(id="s"), api.Node(id="a")
+    network.driver_state.name = "overlay"
+    network.ipam.configs.add(subnet="10.0.1.0/24", gateway="10.0.1.1", range=part)
+    service.endpoint.virtual_ips.add(network_id="n", addr="10.0.1.2/24")
+    node.attachments.add(network=network, addresses=["10.0.1.200/24"])
+    ledger = Ledger()
+    for each in (network, service, node):
+        ledger.enter(each)
+    assert ledger.usage("n") == {"10.0.1.0/24": (5, left)}

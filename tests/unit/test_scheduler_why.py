@@ -11,6 +11,7 @@ from swarmd.cluster.store import Store
 from tests.harness.localstore import LocalCommitter
 
 GIB = 1 << 30
+LACKS = "insufficient resources: the task needs"
 
 
 def a_node(id: str, **labels: str) -> api.Node:
@@ -57,15 +58,26 @@ def test_each_node_gives_its_first_reason() -> None:
         ("host-a", ""),
         ("host-b", "not available for new tasks: the node is drained"),
         ("host-c", "not available for new tasks: the node is down"),
-        ("host-d", "insufficient resources: 768 MiB of memory reserved, 512 MiB left"),
+        ("host-d", f"{LACKS} 768 MiB of memory, the node has 512 MiB unreserved"),
         ("host-e", "scheduling constraints not satisfied: node.labels.disk!=slow"),
         ("host-f", "no container engine"),
     ]
 
 
 def test_memory_is_told_in_the_unit_that_people_use() -> None:
-    text = "insufficient resources: 40 GiB of memory reserved, 1 GiB left"
+    text = f"{LACKS} 40 GiB of memory, the node has 1 GiB unreserved"
     assert reasons(a_task(memory=40 * GIB), a_node("a")) == [("host-a", text)]
+
+
+def test_a_port_in_use_is_named_with_its_holder() -> None:
+    task, holder = a_task(), a_task("other")
+    holder.node_id, holder.status.state = "a", api.TaskState.RUNNING
+    holder.service_annotations.name = "proxy"
+    for each, ports in ((task, (80, 443)), (holder, (443,))):
+        for port in ports:
+            each.endpoint.ports.add(published_port=port, publish_mode=api.PortConfig.HOST)
+    text = "host-mode port already in use: 443/tcp by proxy.1"
+    assert reasons(task, a_node("a"), holder) == [("host-a", text)]
 
 
 def test_a_task_does_not_stand_in_its_own_way() -> None:

@@ -255,6 +255,17 @@ async def test_a_plugin_whose_networks_belong_to_a_swarm_is_refused(
         assert (reply.status, reply.message) == (400, wanted)
 
 
+async def test_newer_clients_are_told_how_many_addresses_are_left(tmp_path: Path) -> None:
+    network = api.Network(id=NET1)
+    network.ipam.configs.add(subnet="10.0.1.0/24", gateway="10.0.1.1")
+    async with serving(tmp_path) as rest:
+        rest.backend.caller.answers["Control/GetNetwork"] = api.GetNetworkResponse(network=network)
+        assert "Status" not in await rest.get(f"/v1.51/networks/{NET1}")
+        status = (await rest.get(f"/v1.52/networks/{NET1}"))["Status"]
+    counts = {"IPsInUse": 3, "DynamicIPsAvailable": 253}
+    assert status == {"IPAM": {"Subnets": {"10.0.1.0/24": counts}}}
+
+
 async def test_removals_go_where_the_network_is(tmp_path: Path) -> None:
     async with both(tmp_path) as (rest, engine):
         assert (await rest.call("DELETE", "/networks/net1")).status == 204

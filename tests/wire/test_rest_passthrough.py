@@ -12,8 +12,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+from aiohttp import web
 
-from swarmd.http import hijack, web
+from swarmd.http import hijack
 from swarmd.http.hijack import when_lost
 from swarmd.http.server import RawServer
 from tests.wire.rest_kit import FakeBackend, Rest, serving

@@ -123,6 +123,10 @@ class NodeInfo:
             self.active += by
             self.by_service[task.service_id] += by
 
+    def holders(self, port: Port) -> list[api.Task]:
+        """Return the tasks that occupy a port of this node."""
+        return [t for t in self._tasks.values() if _weight(t)[0] and port in host_ports(t)]
+
     def note_failure(self, task: api.Task) -> None:
         """Remember the time of the task's failure, if it failed."""
         if task.status.state in _FAILED and task.slot:

@@ -9,7 +9,7 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.base.go.units import size_text
 from swarmd.cluster.model import constraints
-from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL
+from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, is_stopping
 from swarmd.cluster.scheduler.filters import (
     Filter,
     filters_for,
@@ -17,7 +17,7 @@ from swarmd.cluster.scheduler.filters import (
     missing_plugins,
     wanted_plugins,
 )
-from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy
+from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy, host_ports
 from swarmd.cluster.scheduler.volumes import Volumes, cluster_mounts
 from swarmd.cluster.store import View
 
@@ -64,6 +64,8 @@ def _verdict(
 
 def _readiness(task: api.Task, info: NodeInfo) -> str:
     state = info.node.status.state
+    if state == _State.DISCONNECTED and is_stopping(info.node.description):
+        return "swarmd was stopped there"
     if state != _State.READY:
         return f"the node is {_State.Name(state).lower()}"
     return f"the node is {_AVAILABILITIES.get(info.node.spec.availability, 'not active')}"
@@ -72,13 +74,11 @@ def _readiness(task: api.Task, info: NodeInfo) -> str:
 def _missing(task: api.Task, info: NodeInfo) -> str:
     wanted = task.spec.resources.reservations
     if wanted.nano_cpus > info.free.cpus:
-        return f"{wanted.nano_cpus / 1e9:g} CPUs reserved, {info.free.cpus / 1e9:g} left"
+        needed, left = wanted.nano_cpus / 1e9, max(info.free.cpus, 0) / 1e9
+        return f"the task needs {needed:g} CPUs, the node has {left:g} unreserved"
     if wanted.memory_bytes > info.free.memory:
-        reserved, left = (
-            size_text(wanted.memory_bytes, " "),
-            size_text(max(info.free.memory, 0), " "),
-        )
-        return f"{reserved} of memory reserved, {left} left"
+        size, free = size_text(wanted.memory_bytes, " "), size_text(max(info.free.memory, 0), " ")
+        return f"the task needs {size} of memory, the node has {free} unreserved"
     return "generic resources"
 
 
@@ -99,7 +99,17 @@ def _plugins(task: api.Task, info: NodeInfo) -> str:
     return ", ".join(f"{kind.lower()} {name}" for kind, name in missing)
 
 
+def _ports(task: api.Task, info: NodeInfo) -> str:
+    return ", ".join(
+        f"{number}/{api.PortConfig.Protocol.Name(protocol).lower()} by "
+        f"{holder.service_annotations.name}.{holder.slot or holder.node_id}"
+        for protocol, number in host_ports(task)
+        for holder in info.holders((protocol, number))
+    )
+
+
 _DETAILS = {
+    "ports": _ports,
     "ready": _readiness,
     "resources": _missing,
     "constraints": _unmet,
