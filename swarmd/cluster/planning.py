@@ -156,8 +156,6 @@ class Planner(Protocol):
     """Seconds without events before a key is planned; 0 means in the next turn of the loop."""
     burst_seconds: float = BURST_SECONDS_MAX
     """Maximum seconds from the first event to planning, even if events keep coming."""
-    hurries: bool = False
-    """True if `quiet_seconds` is shortened during bulk work, because tasks wait for its plans."""
 
     def all_keys(self, view: View) -> Iterable[Key]:
         """All keys that may need a plan, in a fixed order. A key is, for example, a service id.

@@ -27,7 +27,6 @@ from swarmd.cluster.store import Action, Batch, Event, Store, Transaction, edit
 from swarmd.manager.controlapi import Control, Needs
 from swarmd.manager.dispatcher import dispatcher, tenure
 from swarmd.manager.leader.reconciler import Reconciler
-from swarmd.manager.pace import Pace
 from tests.harness.controlroom import FakeMembership
 from tests.harness.virtual import LoopClock
 from tests.harness.watchedplanners import Twice, Watched
@@ -289,7 +288,7 @@ class SimSwarm:
         self.tasks = tasks
         self.entropy = entropy
         self.workers: dict[str, SimWorker] = {}
-        self._pace = Pace()
+        self._task_changed_at = float("-inf")
         self._reports: list[tuple[str, api.TaskStatus]] = []
         self._written_at = 0.0
         self._unsent: dict[SimWorker, dict[str, Event]] = {}  # the last event of each task
@@ -409,9 +408,8 @@ class SimSwarm:
     async def _take_reports(self) -> None:
         await self._led.wait()
         loop = asyncio.get_running_loop()
-        pause = tenure.until_next_write(self._pace, self._written_at, loop.time())
         await asyncio.sleep(
-            tenure.flush_quiet_seconds if self._pace.is_bulk(loop.time()) else pause
+            tenure.until_next_write(self._written_at, self._task_changed_at, loop.time())
         )
         await self.committer.update(self._write_reports)
         self._written_at = loop.time()
@@ -431,8 +429,9 @@ class SimSwarm:
     def _assign(self, batch: Batch) -> None:
         """Collect changed assignments until a node has had none for a moment."""
         loop = asyncio.get_running_loop()
-        self._pace.count(batch, loop.time())
-        pause = self._pace.pause(dispatcher.quiet_seconds, loop.time())
+        if api.Task in batch.kinds:
+            self._task_changed_at = loop.time()
+        pause = dispatcher.quiet_seconds
         for event in batch.events:
             task = event.object
             worker = self.workers.get(task.node_id) if isinstance(task, api.Task) else None

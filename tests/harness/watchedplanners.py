@@ -25,7 +25,6 @@ class Watched(Planner):
         self.sees_tasks = planner.sees_tasks
         self.quiet_seconds = planner.quiet_seconds
         self.burst_seconds = planner.burst_seconds
-        self.hurries = planner.hurries
 
     def all_keys(self, view: View) -> Iterable[Key]:
         """Return the wrapped planner's answer: all keys that may need a plan."""

@@ -13,7 +13,6 @@ from swarmd.base import limits
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import InvalidArgument, ResourceExhausted
 from swarmd.cluster.store import edit
-from swarmd.manager import pace
 from swarmd.manager.dispatcher import budgets, dispatcher, hub, sessions, tenure, writes
 from tests.harness.localstore import Caller
 from tests.harness.virtual import run_virtual
@@ -325,12 +324,8 @@ def test_a_node_that_waits_for_new_tasks_is_told_their_newest_state(
     run_virtual(main())
 
 
-@pytest.mark.parametrize(
-    ("others", "pause"), [(0, 0.1), (pace.bulk_changes_min, pace.bulk_pause_seconds)]
-)
-def test_a_task_reaches_its_node_after_100_ms_but_sooner_after_many_others(
-    others: int, pause: float
-) -> None:
+@pytest.mark.parametrize("others", [0, 100])
+def test_a_task_reaches_its_node_after_100_ms(others: int) -> None:
     async def main() -> float:
         world = World()
         async with world.leading(), contextlib.AsyncExitStack() as stack:
@@ -346,17 +341,15 @@ def test_a_task_reaches_its_node_after_100_ms_but_sooner_after_many_others(
             await anext(stream)
             return asyncio.get_running_loop().time() - begun
 
-    assert run_virtual(main()) == pytest.approx(pause)
+    assert run_virtual(main()) == pytest.approx(0.1)
 
 
 @pytest.mark.parametrize(
     ("others", "after", "pause"),
-    [(0, 0.23, 0.07), (0, 5.03, 0.0), (pace.bulk_changes_min, 0.23, tenure.flush_quiet_seconds)],
-    ids=["few changes", "idle", "bulk work"],
+    [(0, 0.23, 0.07), (0, 5.03, 0.0), (100, 0.23, 0.07)],
+    ids=["few changes", "idle", "many changes"],
 )
-def test_reports_are_written_every_100_ms_but_sooner_when_idle_or_during_bulk_work(
-    others: int, after: float, pause: float
-) -> None:
+def test_reports_are_written_every_100_ms(others: int, after: float, pause: float) -> None:
     async def main() -> float:
         world, loop = World(), asyncio.get_running_loop()
         async with world.leading():

@@ -158,25 +158,6 @@ async def wait(seconds: float) -> None:
 
 
 class TestLooking:
-    @pytest.mark.parametrize(
-        ("hurries", "tasks", "after", "pause"),
-        [(True, 100, 0.3, 0.005), (True, 100, 0.6, 1), (True, 99, 0.3, 1), (False, 100, 0.3, 1)],
-    )
-    def test_bulk_work_shortens_the_pause_of_a_planner_that_hurries(
-        self, hurries: bool, tasks: int, after: float, pause: float
-    ) -> None:
-        planner = Scripted(nothing, quiet=1.0)
-        planner.hurries = hurries
-
-        async def script(rig: Rig) -> None:
-            rig.committer.now(lambda tx: [tx.create(api.Task(id=f"t{n}")) for n in range(tasks)])
-            await wait(after)
-            rig.put("a")
-            await wait(2)
-
-        with_rig([planner], script)
-        assert planner.looks == [(pytest.approx(after + pause), "a")]
-
     def test_all_keys_are_looked_at_first_in_order_then_those_of_events(self) -> None:
         planner = Scripted(nothing)
 

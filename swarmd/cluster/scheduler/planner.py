@@ -57,7 +57,6 @@ class Scheduler(Planner):
     owns = {"Task.node_id", "Task.status", "Task.assigned_generic_resources", "Task.volumes"}
     quiet_seconds = 0.05  # as in stock managers
     burst_seconds = 0.1  # nodes can start the first tasks while others are created
-    hurries = True
 
     def __init__(self) -> None:
         self._stamp: object = None

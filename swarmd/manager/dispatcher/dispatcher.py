@@ -31,7 +31,7 @@ FOREIGN_TASK = "cannot update a task not assigned this node"
 
 manager_weight = 10
 # Changes are sent after this many seconds without a further change, or when this many changes have
-# been collected. Both are as in stock managers; bulk work shortens the pause (`manager.pace`).
+# been collected. Both are as in stock managers.
 quiet_seconds = 0.1
 modifications_max = 100
 
@@ -322,7 +322,7 @@ class Dispatcher:
                 break
             if fresh := self._look(tenure, told, listener, session_id):
                 modified += fresh
-                quiet_at = loop.time() + tenure.pace.pause(quiet_seconds, loop.time())
+                quiet_at = loop.time() + quiet_seconds
 
     def _look(
         self, tenure: Tenure, told: AssignmentSet, listener: Listener, session_id: str

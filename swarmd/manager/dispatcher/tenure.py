@@ -33,7 +33,6 @@ from swarmd.manager.dispatcher.sessions import (
     grace_periods_unknown,
     heartbeat_seconds_default,
 )
-from swarmd.manager.pace import Pace
 from swarmd.manager.portions import portions
 from swarmd.manager.ports import StoreWriter
 
@@ -47,14 +46,11 @@ GIVE_UP = (
     "so that the node stops trying)"
 )
 
-# Reports are written every `flush_seconds`, counted from the last write, as in stock managers.
-# During bulk work they are written when none has come for `flush_quiet_seconds`, at the latest
-# after `flush_seconds_max`: a task reports several states soon after each other, and then only the
-# last one has to be written. When `reports_max` are queued, they are written immediately.
+# Reports are written every `flush_seconds`, counted from the last write, as in stock managers. When
+# `reports_max` are queued, they are written immediately.
 reports_max = 10_000
 flush_seconds = 0.1
-flush_quiet_seconds = 0.02
-flush_seconds_max = 0.5
+IDLE_SECONDS = 1.1
 retry_seconds = 1.0
 # How long other nodes wait in a crowded swarm for each new or changed task that one is sent. Its
 # reports take some 3 ms, and heartbeats need time, too.
@@ -71,12 +67,14 @@ _start_seconds = metrics.stock_histogram(
 )
 
 
-def until_next_write(pace: Pace, written_at: float, now: float) -> float:
-    """Return the seconds that a report waits outside of bulk work; none in an idle swarm.
+def until_next_write(written_at: float, changed_at: float, now: float) -> float:
+    """Return the seconds that a report waits; none if no task has changed for `IDLE_SECONDS`.
 
-    `written_at` is the end of the last write of reports.
+    `written_at` is the end of the last write of reports, `changed_at` the last change of a task.
     """
-    return 0.0 if pace.is_idle(now) else flush_seconds - (now - written_at) % flush_seconds
+    if now - changed_at > IDLE_SECONDS:
+        return 0.0
+    return flush_seconds - (now - written_at) % flush_seconds
 
 
 def until_first_registration(view: View) -> float:
@@ -111,10 +109,10 @@ class Tenure:
         self.hub = Hub(
             self._read_period, on_node_created=self._expect, on_node_deleted=self._forget
         )
-        self.pace = Pace()
         self.closed = False
         self._registering: dict[str, int] = {}  # registrations being written, per node
         self._statuses: dict[str, api.TaskStatus] = {}
+        self._task_changed_at = float("-inf")
         self._held = 0  # how many of them wait because their nodes have used up their limit
         self._updates = NodeBudgets(budgets.updates_burst, budgets.updates_per_second)
         self._bytes = NodeBudgets(budgets.report_bytes_burst, budgets.report_bytes_per_second)
@@ -130,7 +128,8 @@ class Tenure:
 
     def on_batch(self, batch: Batch) -> None:
         """Handle the events of one commit (called synchronously by the store)."""
-        self.pace.count(batch, asyncio.get_running_loop().time())
+        if api.Task in batch.kinds:
+            self._task_changed_at = asyncio.get_running_loop().time()
         self.hub.on_batch(batch)
 
     def close(self) -> None:
@@ -360,7 +359,9 @@ class Tenure:
         while True:
             written_at = loop.time()
             await self._pending.wait()
-            await self._collect(written_at)
+            pause = until_next_write(written_at, self._task_changed_at, loop.time())
+            # The limit of a node is meant for writes at the usual intervals.
+            await until(self._full, flush_seconds if self._held else pause)
             try:
                 await self.flush()
             except SwarmError as error:
@@ -368,20 +369,6 @@ class Tenure:
                 # cancelled before it tries again.
                 log.warning("could not write node and task reports: %s", error)
                 await asyncio.sleep(retry_seconds)
-
-    async def _collect(self, written_at: float) -> None:
-        """Wait until the queued reports are due. `written_at` is the end of the last write."""
-        loop = asyncio.get_running_loop()
-        begun = loop.time()
-        if self._held:  # a node is at its limit, which is meant for writes at the usual intervals
-            await until(self._full, flush_seconds)
-        elif not self.pace.is_bulk(begun):
-            await until(self._full, until_next_write(self.pace, written_at, begun))
-        else:
-            while self._pending.is_set() and loop.time() < begun + flush_seconds_max:
-                self._pending.clear()
-                if await until(self._full, flush_quiet_seconds):
-                    break
 
     async def flush(self) -> None:
         """Write queued reports to the store, and mark nodes that fell silent as down.

@@ -55,7 +55,6 @@ from swarmd.cluster.planning import (
     size_of,
 )
 from swarmd.cluster.store import Batch, Store, View
-from swarmd.manager.pace import Pace
 from swarmd.manager.portions import portions
 from swarmd.manager.ports import StoreWriter
 
@@ -107,9 +106,8 @@ class _Entry(Struct):
 class _PlannerQueue:
     """The "dirty" keys of one planner, which need a plan, and the state of each of its keys."""
 
-    def __init__(self, planner: Planner, pace: Pace) -> None:
+    def __init__(self, planner: Planner) -> None:
         self.planner = planner
-        self.pace = pace
         self.quiet = planner.quiet_seconds
         self.burst = planner.burst_seconds
         self.entries: dict[Key, _Entry] = {}
@@ -126,14 +124,13 @@ class _PlannerQueue:
         Otherwise it happens when no key was marked for `quiet` seconds, and at the latest `burst`
         seconds after the first one.
         """
-        quiet = self.pace.pause(self.quiet, now) if self.planner.hurries else self.quiet
         if not self.dirty:
             self.first = now
-            self.due = now if urgent else now + quiet
+            self.due = now if urgent else now + self.quiet
         elif urgent:
             self.due = min(self.due, now)
         elif self.due > now:  # already waiting for a pause: start that again
-            self.due = min(now + quiet, self.first + self.burst)
+            self.due = min(now + self.quiet, self.first + self.burst)
         self.dirty.setdefault(key, None)
 
     def entry(self, key: Key) -> _Entry:
@@ -170,8 +167,7 @@ class Reconciler:
     ) -> None:
         names = [planner.name for planner in planners]
         invariant(len(set(names)) == len(names), f"two planners share a name: {names}")
-        self._pace = Pace()
-        self._queues = [_PlannerQueue(planner, self._pace) for planner in planners]
+        self._queues = [_PlannerQueue(planner) for planner in planners]
         self._running: list[_PlannerQueue] = []  # those of `_queues` whose planners have started
         self._store = store
         self._committer = committer
@@ -252,7 +248,6 @@ class Reconciler:
 
     def _hear(self, batch: Batch) -> None:
         """Queue a batch of store events. Called by the store."""
-        self._pace.count(batch, self._now())
         self._queued += len(batch.events)
         if batch.restored or self._queued > watch_events_max:
             self._lost = True
