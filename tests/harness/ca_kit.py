@@ -10,9 +10,9 @@ from swarmd import api
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca import chains, root
-from swarmd.cluster.ca.certificates import KeyPair, new_key_and_csr, sign
+from swarmd.cluster.ca.certificates import KeyPair, RootCA, new_key_and_csr, sign
 from swarmd.cluster.ca.chains import Subject, tls_info
-from swarmd.cluster.ca.root import RootCA, new_root
+from swarmd.cluster.ca.root import new_root
 from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.cluster.store import Store, Transaction, edit
 from tests.harness.localstore import LocalCommitter

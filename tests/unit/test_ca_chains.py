@@ -13,10 +13,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca import chains, keys, pem
-from swarmd.cluster.ca.certificates import new_key_and_csr, sign
+from swarmd.cluster.ca.certificates import RootCA, new_key_and_csr, sign
 from swarmd.cluster.ca.chains import Subject, verify
 from swarmd.cluster.ca.errors import CertificateExpired, ChainError, InvalidPEM, UnknownAuthority
-from swarmd.cluster.ca.root import RootCA, load_root, new_root
+from swarmd.cluster.ca.root import load_root, new_root
 from swarmd.cluster.model.names import WORKER_ROLE
 from tests.harness.ca_kit import NOW
 

@@ -12,8 +12,9 @@ from swarmd import api
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Internal, InvalidArgument
 from swarmd.cluster.ca import chains, keys, pem, rotation_start
+from swarmd.cluster.ca.certificates import RootCA
 from swarmd.cluster.ca.errors import CAError, ExternalCAUnavailable
-from swarmd.cluster.ca.root import RootCA, cross_sign, new_root, root_from_api
+from swarmd.cluster.ca.root import cross_sign, new_root, root_from_api
 from tests.harness.ca_kit import NOW, World
 
 YEAR = 365 * 86_400.0

@@ -21,10 +21,10 @@ from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca import certificates, chains, external, keys, root, rotation_start
-from swarmd.cluster.ca.certificates import KeyPair, new_key_and_csr
+from swarmd.cluster.ca.certificates import KeyPair, RootCA, new_key_and_csr
 from swarmd.cluster.ca.chains import Subject, verify
 from swarmd.cluster.ca.errors import CAError, ExternalCAUnavailable
-from swarmd.cluster.ca.root import RootCA, new_root, root_from_api
+from swarmd.cluster.ca.root import new_root, root_from_api
 from swarmd.cluster.housekeeping.signer import Signer, SignExternally
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.manager.caserver import CfsslClient, ExternalSigner

@@ -6,7 +6,8 @@ from swarmd import api
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.ca import tokens
-from swarmd.cluster.ca.root import RootCA, cross_sign, new_root
+from swarmd.cluster.ca.certificates import RootCA
+from swarmd.cluster.ca.root import cross_sign, new_root
 from swarmd.cluster.housekeeping.rotation import (
     BLACKLIST_GRACE_SECONDS,
     ROUND_SECONDS,

@@ -14,10 +14,10 @@ import pytest
 from swarmd.base.aio import Lane, cancel_and_wait
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SeededEntropy
-from swarmd.cluster.ca.certificates import KeyPair, identity, new_key_and_csr, sign
+from swarmd.cluster.ca.certificates import KeyPair, RootCA, identity, new_key_and_csr, sign
 from swarmd.cluster.ca.chains import Subject, verify
 from swarmd.cluster.ca.keyfile import KEK
-from swarmd.cluster.ca.root import RootCA, cross_sign, load_root, new_root
+from swarmd.cluster.ca.root import cross_sign, load_root, new_root
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.node import membership as module

@@ -16,9 +16,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from swarmd import api
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca import certificates, chains, keys, tokens
-from swarmd.cluster.ca.certificates import KeyPair, identity, new_key_and_csr, sign
+from swarmd.cluster.ca.certificates import KeyPair, RootCA, identity, new_key_and_csr, sign
 from swarmd.cluster.ca.chains import Subject, verify
-from swarmd.cluster.ca.root import RootCA, cross_sign, load_root, new_root
+from swarmd.cluster.ca.root import cross_sign, load_root, new_root
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 
 REST = Path(__file__).parents[1] / "fixtures" / "rest"

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
@@ -26,9 +26,6 @@ from swarmd.cluster.ca import chains, keys, pem
 from swarmd.cluster.ca.chance import Chance
 from swarmd.cluster.ca.errors import CAError, InvalidCSR, NoSigner
 from swarmd.cluster.model.names import CA_ROLE, MANAGER_ROLE, WORKER_ROLE
-
-if TYPE_CHECKING:
-    from swarmd.cluster.ca.root import RootCA
 
 DEFAULT_EXPIRY = 2160 * 3600.0
 EXPIRY_MIN = 3600.0
@@ -139,6 +136,28 @@ def expiry_seconds(cluster: api.Cluster) -> float:
     """Return how long new node certificates are valid: as configured, but 90 days if below 1 h."""
     wanted = seconds(cluster.spec.ca_config.node_cert_expiry)
     return wanted if wanted >= EXPIRY_MIN else DEFAULT_EXPIRY
+
+
+class SigningCA(Confidential, frozen=True):
+    """A private key that signs certificates, and its own certificate."""
+
+    cert_pem: bytes
+    key_pem: bytes
+    certificate: x509.Certificate
+    key: keys.PrivateKey
+
+
+class RootCA(Struct, frozen=True):
+    """The trusted root certificates, their digest, and the signing key if this manager has it."""
+
+    pem: bytes
+    digest: str  # "sha256:" and 64 hexadecimal digits
+    signer: SigningCA | None = None
+    intermediates: bytes = b""
+
+    def certificates(self) -> list[x509.Certificate]:
+        """The trusted certificates."""
+        return chains.parse(self.pem)
 
 
 def sign(

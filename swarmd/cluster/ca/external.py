@@ -17,8 +17,8 @@ from cryptography.x509.oid import NameOID
 
 from swarmd import api
 from swarmd.cluster.ca import certificates, chains, keys, pem
+from swarmd.cluster.ca.certificates import RootCA
 from swarmd.cluster.ca.errors import ExternalCAError, ExternalCAUnavailable, NoSigner
-from swarmd.cluster.ca.root import RootCA
 
 PROFILE_CROSS_SIGN = "CA"
 answer_bytes_max = 256 * 1024

@@ -14,11 +14,10 @@ from datetime import UTC, datetime
 
 from cryptography import x509
 from cryptography.x509.oid import NameOID
-from msgspec import Struct
 
 from swarmd import api
-from swarmd.base.confidential import Confidential
 from swarmd.cluster.ca import certificates, chains, keys, pem, tokens
+from swarmd.cluster.ca.certificates import RootCA, SigningCA
 from swarmd.cluster.ca.chance import Chance
 from swarmd.cluster.ca.errors import ChainError, InvalidPEM, InvalidRoot, NoSigner
 
@@ -36,28 +35,6 @@ _ROOT_KEY_USAGE = x509.KeyUsage(
     encipher_only=False,
     decipher_only=False,
 )
-
-
-class SigningCA(Confidential, frozen=True):
-    """A private key that signs certificates, and its own certificate."""
-
-    cert_pem: bytes
-    key_pem: bytes
-    certificate: x509.Certificate
-    key: keys.PrivateKey
-
-
-class RootCA(Struct, frozen=True):
-    """The trusted root certificates, their digest, and the signing key if this manager has it."""
-
-    pem: bytes
-    digest: str  # "sha256:" and 64 hexadecimal digits
-    signer: SigningCA | None = None
-    intermediates: bytes = b""
-
-    def certificates(self) -> list[x509.Certificate]:
-        """The trusted certificates."""
-        return chains.parse(self.pem)
 
 
 def digest(root_pem: bytes) -> str:

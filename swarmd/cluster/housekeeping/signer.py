@@ -15,9 +15,9 @@ from collections.abc import Iterable
 from swarmd import api
 from swarmd.base.confidential import Confidential
 from swarmd.cluster.ca import certificates, chains, external, keys, pem, root
+from swarmd.cluster.ca.certificates import RootCA
 from swarmd.cluster.ca.chance import Chance
 from swarmd.cluster.ca.errors import CAError, ExternalCAError, NoSigner
-from swarmd.cluster.ca.root import RootCA
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.planning import Effect, Key, Moment, Plan, Planner, Update
 from swarmd.cluster.store import Event, View, edit

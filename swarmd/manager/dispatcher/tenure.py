@@ -50,7 +50,7 @@ GIVE_UP = (
 # `reports_max` are queued, they are written immediately.
 reports_max = 10_000
 flush_seconds = 0.1
-IDLE_SECONDS = 1.1
+IDLE_SECONDS = 1.0
 retry_seconds = 1.0
 # How long other nodes wait in a crowded swarm for each new or changed task that one is sent. Its
 # reports take some 3 ms, and heartbeats need time, too.

@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from swarmd import api
 from swarmd.base.aio import Tasks, first_of
@@ -19,9 +19,6 @@ from swarmd.base.errors import DeadlineExceeded, SwarmError, Unavailable, Unimpl
 from swarmd.base.timestamps import seconds
 from swarmd.rpc.peer import Caller
 from swarmd.worker.agent.logs import Outlet
-
-if TYPE_CHECKING:
-    from swarmd.worker.agent.agent import Agent
 
 log = logging.getLogger(__name__)
 
@@ -47,10 +44,23 @@ async def opened(stream: AsyncIterator[Any]) -> AsyncIterator[AsyncIterator[Any]
             await stream.aclose()
 
 
+class SessionHandler(Protocol):
+    """Receives what a manager sends in a session."""
+
+    async def on_message(self, message: api.SessionMessage) -> None:
+        """Handle what a manager says about this node, the managers and the keys."""
+
+    async def on_assignments(self, message: api.AssignmentsMessage) -> None:
+        """Handle the complete assignments of this node, or their changes."""
+
+    async def collect_logs(self, subscription: api.SubscriptionMessage, outlet: Outlet, /) -> None:
+        """Put the log lines that `subscription` asks for into `outlet`."""
+
+
 class Session:
     """One registration with a manager. Pass the `id` of an older session to continue it."""
 
-    def __init__(self, caller: Caller, owner: Agent, id: str) -> None:
+    def __init__(self, caller: Caller, owner: SessionHandler, id: str) -> None:
         self.id = id
         self._caller = caller
         self._owner = owner
