@@ -82,6 +82,8 @@ def test_recorded_exchange(run: Run, daemon: FakeDaemon, name: str) -> None:
         f"{e['request']['method']} {sort_query(e['request']['path'])}"
         for e in REST[name]["exchanges"]
     }
+    if "init" in OUTPUTS[name]["args"]:
+        recorded_targets.add("GET /v1.41/info")  # unlike docker, it warns of missing networks
     assert set(daemon.asked()) <= recorded_targets | {"GET /v1.41/networks/net1"}
 
 
