@@ -38,7 +38,7 @@ class ServiceCalls(ObjectCalls):
             validate.check_ports(tx, spec)
             validate.check_ingress_present(tx, spec)
             validate.check_payloads_exist(tx, spec)
-            wanted.previous_spec_version.index = tx.version or 0  # see `_has_seen_spec`
+            wanted.previous_spec_version.index = _committed(tx)  # see `_has_seen_spec`
 
         name = spec.annotations.name
         taken = AlreadyExists(f"{NAME_CONFLICT}: service {name} already exists")
@@ -100,13 +100,15 @@ class ServiceCalls(ObjectCalls):
             stored = find(tx, api.Service, request.service_id)
             _check_update(tx, stored, request.spec)
             service = edit(stored)
+            # The last version that a client can have read: `tx` may have changed the service.
+            last = min(stored.meta.version.index, _committed(tx))
             if service.HasField("job_status"):
                 service.job_status.job_iteration.index += 1
                 service.job_status.last_execution.CopyFrom(timestamp(self.needs.clock.now()))
             if request.rollback == _PREVIOUS:
-                self._roll_back(tx, service)
+                self._roll_back(tx, service, last)
             else:
-                _roll_forward(service, request)
+                _roll_forward(service, request.spec, last)
             keep_placement(service.spec, stored.spec)
             validate.check_ingress_present(tx, service.spec)
             if not _has_seen_spec(stored, request.service_version.index):
@@ -115,7 +117,7 @@ class ServiceCalls(ObjectCalls):
 
         return api.UpdateServiceResponse(service=await self.needs.committer.update(change))
 
-    def _roll_back(self, view: View, service: api.Service) -> None:
+    def _roll_back(self, view: View, service: api.Service, last: int) -> None:
         """Exchange current and previous spec, so that a second rollback undoes the first."""
         if not service.HasField("previous_spec"):
             raise FailedPrecondition(f"service {service.id} does not have a previous spec")
@@ -128,7 +130,7 @@ class ServiceCalls(ObjectCalls):
         service.spec.CopyFrom(before.previous_spec)
         service.previous_spec.CopyFrom(before.spec)
         _copy_version(before, "previous_spec_version", service, "spec_version")
-        service.previous_spec_version.CopyFrom(before.meta.version)  # see `_has_seen_spec`
+        service.previous_spec_version.index = last  # see `_has_seen_spec`
         service.update_status.CopyFrom(
             api.UpdateStatus(
                 state=api.UpdateStatus.UpdateState.ROLLBACK_STARTED,
@@ -144,6 +146,11 @@ class ServiceCalls(ObjectCalls):
         demand(request, "service_id")
         await self._remove(api.Service, request.service_id)
         return api.RemoveServiceResponse()
+
+
+def _committed(tx: Transaction) -> int:
+    """Return the highest version that an object can have had before this transaction."""
+    return max(0, (tx.version or 0) - 1)
 
 
 def _has_seen_spec(service: api.Service, version: int) -> bool:
@@ -171,15 +178,15 @@ def _check_update(view: View, stored: api.Service, spec: api.ServiceSpec) -> Non
     validate.check_same_service(present, spec)
 
 
-def _roll_forward(service: api.Service, request: api.UpdateServiceRequest) -> None:
-    """Make the requested spec the current one, and the current one the previous one.
+def _roll_forward(service: api.Service, spec: api.ServiceSpec, last: int) -> None:
+    """Make `spec` the current one, and the current one the previous one.
 
-    The new spec gets the version that the service had until now.
+    The new spec gets the version `last`, which the service had until now.
     """
     service.previous_spec.CopyFrom(service.spec)
     _copy_version(service, "spec_version", service, "previous_spec_version")
-    service.spec.CopyFrom(request.spec)
-    service.spec_version.CopyFrom(service.meta.version)
+    service.spec.CopyFrom(spec)
+    service.spec_version.CopyFrom(api.Version(index=last))
     service.ClearField("update_status")
 
 
