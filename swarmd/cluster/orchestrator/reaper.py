@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from operator import attrgetter
 
 from swarmd import api
-from swarmd.cluster.model.states import has_ended
+from swarmd.cluster.model.states import has_ended, is_wanted
 from swarmd.cluster.orchestrator import attempts
 from swarmd.cluster.orchestrator.tasks import created_at, is_global, is_job
 from swarmd.cluster.planning import Delete, Key, Moment, Plan, Planner, changes_per_plan_max
@@ -35,7 +35,7 @@ class TaskReaper(Planner):
         return sorted({task.service_id for task in view.all(api.Task)})
 
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
-        """Return the service id of a task that is new, or that ended and is to be removed.
+        """Return the service id of a task that is new, or that was told to stop and has ended.
 
         For any other change, return the key of tasks without a service. It is cheap to plan, and
         starts the pause that all keys share. A new history limit concerns all services, and a
@@ -48,7 +48,9 @@ class TaskReaper(Planner):
             return sorted({left.service_id for left in view.by(api.Task, "node", task.id)})
         if not isinstance(task, api.Task) or event.action is Action.DELETE:
             return []
-        return [task.service_id if event.action is Action.CREATE or _may_go(task) else NO_SERVICE]
+        stopped = has_ended(task) and not is_wanted(task)
+        matters = event.action is Action.CREATE or stopped or _may_go(task)
+        return [task.service_id if matters else NO_SERVICE]
 
     def plan(self, view: View, key: Key, moment: Moment) -> Plan:
         """Delete old tasks of the service `key`.

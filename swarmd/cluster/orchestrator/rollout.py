@@ -388,14 +388,14 @@ def _note_starts(run: Run, made: _Made, now: float) -> Run:
 def _count_failures(run: Run, config: Config, made: _Made) -> Run:
     """Return the update's progress, with new tasks that ended too early noted in `failed`."""
     failed = run.failed
+    awaited = {item.task for item in run.work.values()}  # these have not taken over yet
     for id, state in made.states.items():
         if state <= _State.RUNNING or id in failed:
             continue
         task, since = made.tasks[id], run.made[id]
         if state == _State.SHUTDOWN and not is_wanted(task):
             continue  # it did as it was told
-        awaited = any(item.task == id for item in run.work.values())
-        if since is not None and reported_at(task) - since > config.monitor and not awaited:
+        if since is not None and reported_at(task) - since > config.monitor and id not in awaited:
             continue
         failed = (*failed, id)
     return replace(run, failed=failed) if failed != run.failed else run
@@ -418,6 +418,7 @@ def _go_on(changes: ServiceChanges, run: Run, config: Config, places: TasksByPla
     """
     work = dict(run.work)
     again: list[SlotOrNode] = []
+    unplaced: dict[SlotOrNode, api.Task] = {}
     for place, item in run.work.items():
         if item.rest_until is None:
             task = changes.view.get(api.Task, item.task)
@@ -429,8 +430,10 @@ def _go_on(changes: ServiceChanges, run: Run, config: Config, places: TasksByPla
                 if not is_wanted(task):  # its node was lost: put the place back into the queue
                     again.append(place)
                     del work[place]
-                elif _may_stay_unplaced(changes, run, task, places):
+                elif place not in places:  # its node was paused, and keeps what it has
                     del work[place]
+                elif _is_unplaced(task) and not any(map(_runs, places[place])):
+                    unplaced[place] = task
                 continue
             if task is not None and _runs(task) and len(places.get(place, ())) > 1:
                 continue  # until `_end_overlap` has stopped the old task
@@ -444,6 +447,8 @@ def _go_on(changes: ServiceChanges, run: Run, config: Config, places: TasksByPla
             changes.wake(rest_until)
         else:
             del work[place]
+    if unplaced and _may_stay_unplaced(changes, run, next(iter(unplaced.values())), places):
+        work = {place: item for place, item in work.items() if place not in unplaced}
     return replace(run, work=MappingProxyType(work), queue=(*again, *run.queue))
 
 
@@ -455,10 +460,6 @@ def _may_stay_unplaced(
     That is so if as many tasks run as before the update, so that the service lacked room anyway,
     and if the new spec is not one that fits nowhere.
     """
-    if not _is_unplaced(task) or task.status.message == WAITS_FOR_PREDECESSOR:
-        return False
-    if any(_runs(other) for other in changes.tasks_there(task)):
-        return False
     if _count_running(places) < min(run.capacity, len(places)):
         return False
     running = [other for tasks in places.values() for other in tasks if _runs(other)]
@@ -492,6 +493,8 @@ def _hindrance(changes: ServiceChanges, task: api.Task) -> str:
         for other in changes.tasks_there(task):
             if uses_node(other) and not is_wanted(other) and not changes.lost[other.node_id]:
                 return f"task {other.id} has not stopped yet"
+        if task.status.state == _State.READY:
+            return "its restart delay is not over"
     if task.status.state == _State.STARTING:
         return "it is starting, or not healthy yet"
     return task.status.err or f"its state is {_State.Name(task.status.state).lower()}"

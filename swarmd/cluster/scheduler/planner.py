@@ -186,6 +186,7 @@ class _Work:
         self._occupancy = occupancy
         self._assigned: list[tuple[NodeInfo, api.Task]] = []
         self._order: Order | None = None
+        self._fits: dict[object, bool] = {}
 
     def undo(self) -> None:
         """Stop counting the tasks that this plan has assigned: they are not committed yet."""
@@ -202,7 +203,7 @@ class _Work:
             self._assign_one(task, info, CONFIRMED)
             return
         old = predecessor_of(self._view, task) if task.service_id else None
-        ask = old is not None and is_wanted(old) and fits_instead_of(self._view, task, old)
+        ask = old is not None and is_wanted(old) and self._fits_instead_of(task, old)
         self._explain([task], refusal.explain(1), for_predecessor=ask)
 
     def assign(self, group: Sequence[api.Task]) -> None:
@@ -285,7 +286,7 @@ class _Work:
             if refusal is None:
                 task = own.pop()[0] if own else next(iter(waiting.values()))
                 self._assign_one(waiting.pop(task.id), info, ASSIGNED)
-            elif own and fits_instead_of(self._view, *own[-1]):
+            elif own and self._fits_instead_of(*own[-1]):
                 task, old = own.pop()
                 ask = settled and is_wanted(old)
                 reason = _no_node(filters, refusals or Counter([refusal]))
@@ -297,6 +298,13 @@ class _Work:
         if waiting:
             self._explain(waiting.values(), _no_node(filters, self._check_nodes(filters)[1]))
         return others
+
+    def _fits_instead_of(self, task: api.Task, old: api.Task) -> bool:
+        """Ask only once for equal tasks on a node: each answer reads all tasks of the node."""
+        key = (version_of(task), version_of(old), old.node_id, *(each.id for each in old.volumes))
+        if key not in self._fits:
+            self._fits[key] = fits_instead_of(self._view, task, old)
+        return self._fits[key]
 
     def _is_stopping(self, task: api.Task) -> bool:
         info = self._occupancy.nodes.get(task.node_id)
