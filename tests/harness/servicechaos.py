@@ -10,6 +10,7 @@ import asyncio
 import random
 from collections import Counter
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -17,10 +18,10 @@ from swarmd import api
 from swarmd.base.errors import SwarmError
 from swarmd.cluster.model import constraints
 from swarmd.cluster.orchestrator import rollout
-from swarmd.cluster.orchestrator.tasks import is_lost
+from swarmd.cluster.orchestrator.tasks import is_job, is_lost
 from swarmd.cluster.store import edit
 from tests.harness import simswarm
-from tests.harness.serviceinvariants import Broken, Invariants
+from tests.harness.serviceinvariants import Broken, Invariants, excess_history
 from tests.harness.simswarm import SimSwarm
 from tests.harness.virtual import run_virtual
 
@@ -35,8 +36,10 @@ class Size:
     """The size of a simulated swarm, and the number of faults.
 
     `replicas`: maximum of a service. `global_share`: share of the services with a task on each
-    node. `at_once`: number of nodes that one fault affects. Twice as many are certain to work at
-    the end. `bad`: share of tasks that fail or end by themselves. `strict`: whether the store looks
+    node, `job_share`: of jobs. `at_once`: number of nodes that one fault affects. Twice as many are
+    certain to work at the end.
+
+    `bad`: share of tasks that fail or end by themselves. `strict`: whether the store looks
     for objects that were edited in place, which takes long in large swarms.
     """
 
@@ -46,6 +49,7 @@ class Size:
     steps: int = 40
     at_once: int = 1
     global_share: float = 0.2
+    job_share: float = 0.15
     parallelism: int = 3
     bad: float = 0.4
     converge_seconds: float = 90.0
@@ -76,6 +80,7 @@ LARGE = Size(
     steps=60,
     at_once=50,
     global_share=0.01,
+    job_share=0.01,
     parallelism=20,
     bad=0.02,
     converge_seconds=300.0,
@@ -103,6 +108,7 @@ async def _run(seed: int, size: Size) -> int:
         moods, seed, strict=size.strict, ingress=ingress, committer=simswarm.MergingCommitter
     ) as swarm:
         watch = Invariants(swarm)
+        await swarm.set_history_limit(chance.choice((2, 5)))
         world = _World(swarm, moods, chance, size)
         await world.begin()
         for _ in range(size.steps):
@@ -149,6 +155,8 @@ class _World:
         self._size = size
         self._control: Any = swarm.control
         self._elections = 0
+        self._calm_since = 0.0
+        self._resumed: dict[str, float] = {}
 
     async def begin(self) -> None:
         for number in range(self._size.nodes):
@@ -174,10 +182,24 @@ class _World:
         spec.task.resources.reservations.nano_cpus = self._chance.choice((0, 10**7, 10**8))
         spec.task.resources.reservations.memory_bytes = self._chance.choice((0, 256 << 20))
         self._choose_networks(spec)
-        if self._chance.random() < self._size.global_share:
-            getattr(spec, "global").SetInParent()
+        if self._chance.random() < 0.2:
+            spec.task.restart.max_attempts = self._chance.choice((1, 1000))
+        if self._chance.random() < self._size.job_share:
+            self._make_job(spec)
         else:
-            spec.replicated.replicas = self._chance.randint(0, self._size.replicas)
+            self._make_service(spec)
+        with suppress(SwarmError):  # the name is taken
+            await self._control.create_service(api.CreateServiceRequest(spec=spec), None)
+
+    def _make_job(self, spec: api.ServiceSpec) -> None:
+        spec.task.restart.condition = api.RestartPolicy.RestartCondition.ON_FAILURE
+        if self._chance.random() < 0.5:
+            spec.global_job.SetInParent()
+        else:
+            spec.replicated_job.max_concurrent = 2
+            spec.replicated_job.total_completions = self._chance.randint(1, 4)
+
+    def _make_service(self, spec: api.ServiceSpec) -> None:
         spec.update.parallelism = self._chance.randint(0, self._size.parallelism)
         spec.update.delay.seconds = self._chance.randint(0, 1)
         spec.update.monitor.seconds = self._chance.randint(0, 2)
@@ -186,21 +208,30 @@ class _World:
             (actions.PAUSE, actions.CONTINUE, actions.ROLLBACK)
         )
         spec.update.order = self._chance.choice((orders.STOP_FIRST, orders.START_FIRST))
+        spec.rollback.CopyFrom(spec.update)
+        spec.rollback.failure_action = actions.PAUSE
         if self._chance.random() < 0.5:
             spec.endpoint.ports.add(target_port=80, protocol=0)
-        if spec.update.order == orders.STOP_FIRST and not spec.HasField("replicated"):
-            # Each node has one task of the service, so one port is enough.
-            port = 9000 + int(name.removeprefix("s"))
+        everywhere = self._chance.random() < self._size.global_share
+        if self._chance.random() < (0.6 if everywhere else 0.2):
+            port = 9000 + int(spec.annotations.name.removeprefix("s"))
             spec.endpoint.ports.add(target_port=99, published_port=port, publish_mode=_HOST)
-        if self._chance.random() < 0.3:
+        elif self._chance.random() < 0.3:
             spec.task.placement.constraints.append(f"node.labels.zone!={self._chance.choice('01')}")
-        elif spec.update.order == orders.STOP_FIRST and spec.HasField("replicated"):
-            # The maximum per node must still allow all replicas on the nodes that work at the end.
-            spec.task.placement.max_replicas = self._size.replicas // self._size.sure + 1
-        try:
-            await self._control.create_service(api.CreateServiceRequest(spec=spec), None)
-        except SwarmError:
-            pass  # the name is taken
+        elif not everywhere:
+            loose = self._size.replicas // self._size.sure + 1
+            spec.task.placement.max_replicas = self._chance.choice((0, 1, loose, loose))
+        if everywhere:
+            getattr(spec, "global").SetInParent()
+        else:
+            self._choose_replicas(spec)
+
+    def _choose_replicas(self, spec: api.ServiceSpec) -> None:
+        """Choose a number of replicas that fits the nodes that work at the end."""
+        has_port = any(port.publish_mode == _HOST for port in spec.endpoint.ports)
+        per_node = 1 if has_port else spec.task.placement.max_replicas or self._size.replicas
+        most = min(self._size.replicas, per_node * self._size.sure)
+        spec.replicated.replicas = self._chance.randint(0, most)
 
     async def disturb(self) -> None:
         """Cause one random action or failure."""
@@ -219,7 +250,11 @@ class _World:
         service = self._some_service()
         if service is not None and service.spec.HasField("replicated"):
             spec = edit(service).spec
-            spec.replicated.replicas = self._chance.randint(0, self._size.replicas)
+            self._choose_replicas(spec)
+            await self._change(service, spec)
+        elif service is not None and service.spec.HasField("replicated_job"):
+            spec = edit(service).spec
+            spec.replicated_job.total_completions = self._chance.randint(1, 4)
             await self._change(service, spec)
 
     async def _update(self) -> None:
@@ -331,18 +366,32 @@ class _World:
     async def calm(self) -> None:
         """End the faults. The first `Size.sure` nodes work again; others may stay down."""
         self._moods.calm = True
+        self._calm_since = self._swarm.clock.monotonic()
         ids = [f"n{number}" for number in range(self._size.sure)]
         await self._set_availability(ids, _Availability.ACTIVE)
         workers = [self._swarm.workers[id] for id in ids]
         await self._swarm.connect(*(worker for worker in workers if not worker.connected))
 
     async def resume(self) -> None:
-        """Continue updates that were paused because tasks had failed during the faults."""
-        for service in self._swarm.store.view().all(api.Service):
-            if service.update_status.state in rollout.PAUSED:
+        """Continue updates that were paused, and slots that were given up, during the faults."""
+        view = self._swarm.store.view()
+        for service in view.all(api.Service):
+            state = service.update_status.state
+            # These may keep an old task, or none, where the new spec has failed.
+            lenient = service.spec.task.restart.max_attempts == 1 or (
+                service.spec.update.failure_action == api.UpdateConfig.FailureAction.CONTINUE
+            )
+            at_rest = state not in rollout.UNDER_WAY and not is_job(service)
+            if state in rollout.PAUSED or (lenient and at_rest and self._is_due(service)):
+                self._resumed[service.id] = self._swarm.clock.monotonic()
                 spec = edit(service).spec
                 spec.task.force_update += 1
                 await self._change(service, spec)
+
+    def _is_due(self, service: api.Service) -> bool:
+        """True once, when no task that began during the faults can fail any more."""
+        now = self._swarm.clock.monotonic()
+        return now > self._calm_since + 20 > self._resumed.get(service.id, 0.0)
 
 
 async def _converge(swarm: SimSwarm, world: _World, seconds: float) -> None:
@@ -365,6 +414,12 @@ def _unsettled(swarm: SimSwarm) -> list[str]:
     wrong = [f"tasks of removed services: {gone}"] if gone else []
     for service in view.all(api.Service):
         tasks = view.by(api.Task, "service", service.id)
+        if excess := excess_history(view, service):
+            wrong.append(f"{service.spec.annotations.name}: {excess}")
+        if service.update_status.state in rollout.UNDER_WAY:
+            wrong.append(f"{service.spec.annotations.name}: {service.update_status.message}")
+        if is_job(service):
+            continue
         wanted = [task for task in tasks if task.desired_state == _State.RUNNING]
         running = [task for task in wanted if task.status.state == _State.RUNNING]
         count = service.spec.replicated.replicas

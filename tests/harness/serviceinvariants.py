@@ -10,9 +10,17 @@ from collections.abc import Iterable
 from typing import TypeAlias
 
 from swarmd import api
+from swarmd.base.timestamps import seconds
 from swarmd.cluster.model import constraints
+from swarmd.cluster.model.states import has_ended, is_wanted
+from swarmd.cluster.orchestrator.tasks import is_global, is_job, is_lost
 from swarmd.cluster.store import Batch, Event, View, slot_key
 from tests.harness.simswarm import SimSwarm
+
+# A plan that was made before a change of a service or node may be committed so long after it.
+PLAN_SECONDS = 0.1
+# Least time for which a start-first update runs a new task beside the old one.
+PROBATION_SECONDS = 2.0
 
 _State = api.TaskState
 
@@ -35,6 +43,8 @@ class Invariants:
         self._store = swarm.store
         self._held: Counter[Claim] = Counter()
         self._used: Counter[str] = Counter()  # reserved CPU by node
+        self._restarts: Counter[tuple[object, ...]] = Counter()
+        self._started: dict[str, float] = {}
         self._broken: Broken | None = None
         swarm.store.subscribe(self._watch)
 
@@ -60,6 +70,12 @@ class Invariants:
             if isinstance(new, api.Task) and event.action.name != "DELETE":
                 before = old if isinstance(old, api.Task) else api.Task()
                 _check_order(before, new)
+                if before.status.state < _State.RUNNING == new.status.state:
+                    self._started[new.id] = self._swarm.clock.now()
+                if not before.id:
+                    self._check_new(view, new, batch)
+                elif is_wanted(before) and not is_wanted(new):
+                    self._check_stop(view, new)
                 places.add((new.service_id, new.slot))
                 if before.status.state < _State.ASSIGNED == new.status.state:
                     assigned.append(new)
@@ -101,6 +117,62 @@ class Invariants:
         if len(running) > 1:
             raise Broken(f"{running} run in one place of {service.spec.annotations.name}")
 
+    def _check_new(self, view: View, task: api.Task, batch: Batch) -> None:
+        """Check that a new task is no surplus, and no restart beyond the allowed attempts."""
+        service = view.get(api.Service, task.service_id)
+        if service is None:
+            return
+        there = _tasks_there(view, service, task)
+        wanted = [one.id for one in there if is_wanted(one) and not has_ended(one)]
+        if not is_job(service) and len(wanted) > 1 + bool(service.spec.update.order):
+            raise Broken(f"{wanted} are wanted in one place of {service.spec.annotations.name}")
+        place = (service.id, task.slot, task.node_id)
+        changed = {event.object.id for event in batch.events}
+        series = (task.spec_version, task.job_iteration)
+        is_restart = task.desired_state == _State.READY and any(
+            one.id in changed
+            and not is_wanted(one)
+            and (one.spec_version, one.job_iteration) == series
+            for one in there
+        )
+        self._restarts[place] = self._restarts[place] + 1 if is_restart else 0
+        if 0 < task.spec.restart.max_attempts < self._restarts[place]:
+            raise Broken(f"{place} was restarted {self._restarts[place]} times")
+
+    def _check_stop(self, view: View, task: api.Task) -> None:
+        """Check that there is a reason to stop a running task."""
+        service, node = view.get(api.Service, task.service_id), view.get(api.Node, task.node_id)
+        if service is None or node is None or is_job(service) or is_lost(node):
+            return
+        if task.status.state != _State.RUNNING:
+            return
+        if task.desired_state == _State.REMOVE:
+            kept = [one for one in view.by(api.Task, "service", service.id) if is_wanted(one)]
+            running = {one.slot for one in kept if one.status.state == _State.RUNNING}
+            idle = any(one.slot not in running and self._is_old(one) for one in kept)
+            if idle and len({one.slot for one in kept}) <= service.spec.replicated.replicas:
+                raise Broken(f"task {task.id} was removed before those that do not run")
+            return
+        now = self._swarm.clock.now()
+        if any(now - seconds(obj.meta.updated_at) < PLAN_SECONDS for obj in (service, node)):
+            return
+        others = [one for one in _tasks_there(view, service, task) if is_wanted(one)]
+        if any(one.id in self._started for one in others):
+            since = min(self._started.get(one.id, now) for one in others)
+            if since <= max(now - PROBATION_SECONDS + 0.01, self._started[task.id]):
+                return
+            if service.spec.update.order and any(
+                seconds(task.meta.created_at) < seconds(one.meta.created_at) for one in others
+            ):
+                raise Broken(f"task {task.id} was given up for one that has just started")
+        elif task.spec == service.spec.task and task.endpoint.spec == service.spec.endpoint:
+            raise Broken(f"task {task.id} was stopped, although it is sound and up to date")
+        elif service.spec.update.order and not any(one.status.err for one in others):
+            raise Broken(f"task {task.id} was stopped first, although both had room")
+
+    def _is_old(self, task: api.Task) -> bool:
+        return self._swarm.clock.now() - seconds(task.meta.updated_at) > PLAN_SECONDS
+
     def _really_runs(self, task: api.Task) -> bool:
         """Whether a connected node really runs the task, whatever the store says."""
         worker = self._swarm.workers.get(task.node_id)
@@ -121,6 +193,27 @@ class Invariants:
             count = sum(_counts(other) for other in on_node if other.service_id == task.service_id)
             if count > placement.max_replicas:
                 raise Broken(f"node {node.id} has {count} tasks of {task.service_id}")
+
+
+def excess_history(view: View, service: api.Service) -> str:
+    """Return which ended tasks a service at rest should not have any more; "" if none."""
+    limit = view.all(api.Cluster)[0].spec.orchestration.task_history_retention_limit
+    tasks = view.by(api.Task, "service", service.id)
+    ended = Counter(
+        task.node_id if is_global(service) else task.slot for task in tasks if has_ended(task)
+    )
+    if crowded := [place for place, count in ended.items() if count > limit]:
+        return f"too many ended tasks in {crowded}"
+    slots = service.spec.replicated.replicas + service.spec.replicated_job.total_completions
+    if not is_global(service) and len(ended) > slots:
+        return f"ended tasks in {len(ended)} slots of {slots}"
+    return ""
+
+
+def _tasks_there(view: View, service: api.Service, task: api.Task) -> list[api.Task]:
+    if is_global(service):
+        return [t for t in view.by(api.Task, "node", task.node_id) if t.service_id == service.id]
+    return list(view.by(api.Task, "slot", slot_key(service.id, task.slot)))
 
 
 def _check_order(old: api.Task, new: api.Task) -> None:

@@ -352,6 +352,16 @@ class SimSwarm:
             else:
                 self.tasks.spawn(self.lose(worker), "lose")
 
+    async def set_history_limit(self, limit: int) -> None:
+        """Change how many tasks are kept for each slot."""
+
+        def change(tx: Transaction) -> None:
+            cluster = edit(tx.all(api.Cluster)[0])
+            cluster.spec.orchestration.task_history_retention_limit = limit
+            tx.update(cluster)
+
+        await self.committer.update(change)
+
     async def add_node(self, node: api.Node, name: str) -> SimWorker:
         """Add a node and connect it. `name` is its name in the rules of `Behaviour`."""
         node.status.state = _Node.UNKNOWN

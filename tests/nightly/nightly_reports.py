@@ -90,3 +90,36 @@ def test_reported_fault_does_not_occur(swarm: Swarm, script: Path, tmp_path: Pat
 
     wait_until(f"{script.name} ends", has_ended, SCRIPT_TIMEOUT_SECONDS)
     assert process.returncode == 0, output.read_text()
+
+
+def test_a_stock_node_keeps_restart_records_and_sends_long_lines(lan: Lan) -> None:
+    """The stock node is a manager too, so it stores all that swarmd writes."""
+    with Swarmd("ours", lan=lan) as ours, Engine("stock", lan=lan) as stock:
+        import_busybox(stock)
+        init(ours)
+        join(stock, ours, "manager")
+        wait_listed(ours, ours="Ready Leader", stock="Ready Reachable")
+        ours.docker("swarm", "update", "--task-history-limit", "2")
+        script = "busybox head -c 40000 /dev/zero | busybox tr '\\0' '#'; echo; exit 1"
+        ours.docker(
+            *("service", "create", "--detach", "--no-resolve-image", "--name", "long"),
+            *("--restart-max-attempts", "4", "--restart-delay", "1s"),
+            *("box:latest", "/bin/busybox", "sh", "-c", script),
+        )
+        seen: set[str] = set()
+
+        def has_given_up() -> bool:
+            rows = stock.docker("service", "ps", "--format", "{{.ID}} {{.DesiredState}}", "long")
+            states = dict(row.split() for row in rows.stdout.splitlines())
+            seen.update(states)
+            return list(states.values()) == ["Shutdown"] * 2
+
+        wait_until("the restart policy gives up", has_given_up, 120)
+        assert len(seen) == 5
+        lines = ours.docker("service", "logs", "long").stdout.splitlines()
+        assert [line.partition("| ")[2] for line in lines] == ["#" * 40000] * 2
+        # The stock manager goes on alone, with what it has stored.
+        ours.docker("node", "demote", "ours")
+        wait_listed(stock, stock="Ready Leader")
+        stock.docker("service", "update", "--detach", "--args", "/bin/busybox sleep 999", "long")
+        wait_until("the service runs", lambda: stock.docker("ps", "-q").stdout.strip(), 60)

@@ -12,7 +12,15 @@ import pytest
 
 from swarmd import api
 from swarmd.cluster.allocator import desk, ledger
-from swarmd.cluster.orchestrator import changes, planner, replicated, restart
+from swarmd.cluster.orchestrator import (
+    attempts,
+    changes,
+    planner,
+    reaper,
+    replicated,
+    restart,
+    rollout,
+)
 from swarmd.cluster.scheduler import Scheduler, filters, nodes
 from swarmd.cluster.store import Batch, Transaction, edit
 from tests.harness import simswarm
@@ -66,6 +74,17 @@ PLANTED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
         "is_lost",
         lambda node: False,
     ),
+    "a failed task is restarted beside a sound one": (planner, "_is_superseded", lambda *_: False),
+    "a sound task is replaced": (rollout, "is_up_to_date", lambda *_: False),
+    "a new task need not prove itself": (rollout, "_has_proved_itself", lambda *_: True),
+    "start-first never falls back": (rollout, "WAITS_FOR_PREDECESSOR", "never said"),
+    "running tasks are scaled down first": (
+        replicated,
+        "_distance",
+        lambda task: task.status.state,
+    ),
+    "restarts are not counted": (attempts, "count", lambda *_: 0),
+    "history has no limit": (reaper, "_surplus", lambda *_: []),
     "tasks of removed services stay": (
         planner,
         "_remove_all",

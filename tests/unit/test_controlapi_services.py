@@ -322,6 +322,20 @@ async def test_statuses(
     assert unknown == api.ListServiceStatusesResponse.ServiceStatus(service_id="unknown")
 
 
+async def test_tasks_of_nodes_that_are_down_or_removed_do_not_run() -> None:
+    room = Room()
+    service = await create(room, a_service_spec(replicated={"replicas": 4}))
+    for state in ("READY", "UNKNOWN", "DOWN"):
+        room.add(api.Node(id=state, status={"state": state}))
+    for node in ("READY", "UNKNOWN", "DOWN", "removed"):
+        room.add(
+            api.Task(id=node, service_id=service.id, node_id=node, status={"state": "RUNNING"})
+        )
+    request = api.ListServiceStatusesRequest(services=[service.id])
+    [found] = (await room.control.list_service_statuses(request, PEER)).statuses
+    assert found.running_tasks == 2
+
+
 async def test_a_removed_service_wants_nothing_but_may_still_run() -> None:
     room = Room()
     task = api.Task(id="t", service_id="gone", desired_state=S.RUNNING)

@@ -8,6 +8,7 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import Conflict
+from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR
 from swarmd.cluster.scheduler import Scheduler
 from swarmd.cluster.scheduler.planner import KEY
 from swarmd.cluster.scheduler.why import verdicts
@@ -83,6 +84,16 @@ class Lab:
         """What each node has against the last task."""
         found = verdicts(self.store.view(), self.tasks()[-1])
         return [each.reason.removeprefix(f"{REFUSED}: ") for each in found]
+
+
+def test_a_successor_asks_for_the_volume_of_its_predecessor() -> None:
+    service = api.Service(id="u", spec={"annotations": {"name": "u"}}, update_status={})
+    old, new = a_task(1, "data"), a_task(2, "data")
+    old.service_id = new.service_id = service.id
+    new.slot = old.slot
+    lab = Lab(service, a_volume("data", "b"), old)
+    lab.write(new)
+    assert (lab.places(), lab.tasks()[1].status.message) == ("b-", WAITS_FOR_PREDECESSOR)
 
 
 def test_a_task_is_replaced_where_its_volume_is_once_it_has_ended() -> None:
