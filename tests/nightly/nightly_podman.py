@@ -20,6 +20,7 @@ from tests.interop.test_executor import (  # noqa: F401
     within,
     worker,
 )
+from tests.interop.test_executor_leftovers import ended
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 
@@ -51,3 +52,10 @@ def test_a_container_gets_what_its_spec_names(boss: Node, engine: Podman) -> Non
     assert "busybox" in within(engine, found, "ls", "/far"), "the volume's options count"
     assert within(engine, found, "cat", "/sys/fs/cgroup/pids/pids.max") == "50\n"
     assert boss.docker("service", "logs", "--raw", "full").stdout == "w\n"
+
+
+def test_a_job_completes_and_its_long_line_is_whole(boss: Node, engine: Podman) -> None:  # noqa: F811
+    script = "busybox echo first; busybox head -c 40000 /dev/zero | busybox tr '\\0' '#'; echo"
+    create(boss, "job", "sh", "-c", script, options=("--restart-condition", "none"))
+    assert ended(boss, "job").startswith("Complete")
+    assert boss.docker("service", "logs", "--raw", "job").stdout.split() == ["first", "#" * 40_000]

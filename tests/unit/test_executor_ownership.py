@@ -44,6 +44,8 @@ async def test_labels_lead_to_no_path_and_no_removal(tmp_path: Path) -> None:
         (place.memory / ID).mkdir()
         labels = [str(victim), f"../../..{victim}", "..", ID, "app"]
         ids = {add_container(place, f"c{n}.app", label) for n, label in enumerate(labels)}
+        ids.add(add_container(place, f"web.1.{ID}", ID))
+        place.engine.container(f"web.1.{ID}")["Name"] = f"/copy-of-web.1.{ID}"
         await leave(place)
         assert set(place.engine.containers) == ids
         assert victim.exists() and (place.memory / ID).exists()
@@ -172,6 +174,7 @@ async def test_leaving_without_an_engine_is_finished_after_a_restart(tmp_path: P
         ("signal 1", S.COMPLETE),
         ("signal 15", S.FAILED),
         ("signal 10", S.FAILED),
+        ("signal 15 before a restart", S.COMPLETE),
         ("engine restarted", S.FAILED),
         ("events displaced", S.COMPLETE),
         ("host restarted", S.FAILED),
@@ -190,7 +193,7 @@ async def test_exit_code_0_completes_a_task_only_if_nobody_stopped_it(
         await place.engine.ends(NAME, 0)
         if history.startswith("signal"):
             actor = {"ID": container["Id"], "Attributes": {"signal": history.split()[1]}}
-            events.insert(-1, {"Action": "kill", "Actor": actor})
+            events.insert(0 if "before" in history else -1, {"Action": "kill", "Actor": actor})
         elif history == "engine restarted":
             events.clear()
         elif history == "events displaced":

@@ -120,7 +120,13 @@ class Worker:
         self._tasks.spawn(self._run(runner), f"task-{task_id}")
 
     async def _run(self, runner: Runner) -> None:
-        await runner.run()
+        while True:
+            try:
+                await runner.run()
+                break
+            except Exception:  # raised while it handled another error; the daemon must go on
+                log.exception("task %s", runner.id)
+                await asyncio.sleep(RETRY.cap_seconds)
         self._runners.pop(runner.id, None)
 
     async def _follow(self) -> None:

@@ -17,7 +17,7 @@ from typing import Any
 import msgspec
 
 from swarmd.worker.executor.base import TaskFailed
-from swarmd.worker.executor.container import task_of
+from swarmd.worker.executor.container import LABEL, task_of
 
 log = logging.getLogger(__name__)
 
@@ -91,11 +91,10 @@ def path_below(directory: Path, task_id: str) -> Path:
 def task_by_name(listed: Mapping[str, Any]) -> str:
     """Return the task that a container is named after, or "".
 
-    `listed` is an entry of GET /containers/json. A task's name ends with a dot and its id.
+    `listed` is an entry of GET /containers/json. Its name must be the one in its labels, and end
+    with the task's id.
     """
-    task_id = task_of(listed.get("Labels") or {})
-    if not _SWARM_ID.fullmatch(task_id):
-        return ""
-    # Further names, with a second slash, are aliases that `docker run --link` has given.
-    names = [name for name in listed.get("Names") or [] if name.count("/") == 1]
-    return task_id if any(name.endswith(f".{task_id}") for name in names) else ""
+    labels = listed.get("Labels") or {}
+    task_id, name = task_of(labels), str(labels.get(f"{LABEL}.task.name"))
+    named = name.endswith(f".{task_id}") and f"/{name}" in (listed.get("Names") or [])
+    return task_id if named and _SWARM_ID.fullmatch(task_id) else ""

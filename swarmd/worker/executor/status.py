@@ -42,10 +42,12 @@ def stopped_from_outside(info: Mapping[str, Any], events: list[dict[str, Any]]) 
     """
     name = str((info.get("Config") or {}).get("StopSignal") or "TERM").upper().removeprefix("SIG")
     stop_signals = {str(int(getattr(signal, f"SIG{name}", 0)) or name), str(int(signal.SIGTERM))}
-    return any(
-        event["Action"] == "kill" and event["Actor"]["Attributes"].get("signal") in stop_signals
-        for event in events
-    )
+    for event in reversed(events):
+        if event["Action"] == "start":  # what came before belongs to an earlier run
+            break
+        if event["Action"] == "kill" and event["Actor"]["Attributes"].get("signal") in stop_signals:
+            return True
+    return False
 
 
 def finished_at(info: Mapping[str, Any]) -> float | None:
