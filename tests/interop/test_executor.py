@@ -208,7 +208,7 @@ def test_tasks_that_end_are_told_with_their_reasons(boss: Node, engine: Engine) 
     wanted = {
         "fails": ("Failed", '"task: non-zero exit (3)"'),
         "ends": ("Complete", ""),
-        "sick": ("Failed", '"task: non-zero exit (137): dockerexec: unhealthy container"'),
+        "sick": ("Failed", '"task: non-zero exit (137): dockerexec: unhealthy container: OCI'),
         "missing": ("Rejected", '"No such image: localhost:1/nothing:latest: '),
         "far": ("Pending", '"no suitable node ('),
     }

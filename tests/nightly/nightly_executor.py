@@ -93,3 +93,27 @@ def test_owners_of_secrets_with_remapped_users(lan: Lan) -> None:
             create(node, "one", *IDLE, options=("--secret", "source=word,uid=7,gid=8,mode=0400"))
             task = runs(node, remapped, "one")
             assert within(remapped, task, "stat", "-c", "%u %g", "/run/secrets/word") == "7 8\n"
+
+
+def test_hostile_labels_and_configs_harm_nothing(
+    manager: Swarmd, worker: Swarmd, engine: Engine
+) -> None:
+    node_id = worker.docker("info", "-f", "{{.Swarm.NodeID}}").stdout.strip()
+    state = worker.state_dir / "swarm"
+    labels = [
+        f"--label=com.docker.swarm.{one}" for one in (f"node.id={node_id}", f"task.id={state}")
+    ]
+    foreign = engine.docker("create", *labels, "box", "/bin/busybox").stdout.strip()
+    configs = {
+        "latin": (b'{{ secret "p\xe4sswort" }}', "not found"),
+        "endless": (b"{{range 9999}}{{range 9999}}{{range 9999}}{{end}}{{end}}{{end}}", "too much"),
+    }
+    for name, (data, error) in configs.items():
+        (path := manager.root / name).write_bytes(data)
+        manager.docker("config", "create", "--template-driver", "golang", name, str(path))
+        create(manager, name, "true", options=(*ONCE, "--config", name))
+        assert error in ended(manager, name)
+    worker.restart()
+    create(manager, "one", *IDLE)
+    runs(manager, engine, "one")
+    assert state.exists() and foreign in containers(engine)
