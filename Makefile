@@ -59,7 +59,7 @@ down: ## End the daemon of `make up`; CLEAN=1 also forgets its state
 	else echo "swarmd does not run"; fi
 	@if [ -n "$(CLEAN)" ]; then rm -rf $(RUN); fi
 
-cluster: setup ## Three managers and two workers with their state in .run/cluster/
+cluster: setup ## Three managers and two workers below .run/cluster/; as root with dockerd, with an example
 	@scripts/cluster.sh $(BIN) up
 
 cluster-down: ## End the daemons of `make cluster`; CLEAN=1 also forgets their state

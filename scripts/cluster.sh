@@ -1,11 +1,19 @@
 #!/bin/sh
-# Three managers and two workers on this machine, on loopback, as any user: `make cluster`.
+# Three managers and two workers on this machine: `make cluster`. As root with dockerd they run
+# containers, each on a host of its own (cluster-hosts.sh); else they share loopback and run none.
 #   scripts/cluster.sh BIN up|down      BIN: where swarmd and swarmctl are
 # RUN is where their state lives, PORT the first manager's port; the others use the next ones.
 set -eu
 bin=$1 action=$2
 run=${RUN:-.run/cluster} port=${PORT:-23771} engine=${ENGINE:-none}
 managers="m1 m2 m3" workers="w1 w2"
+. "$(dirname "$0")/cluster-hosts.sh"
+
+# A cluster keeps the kind that it began with: its addresses are in its state.
+hosts= missing=$(lacks)
+if [ -e "$run/hosts" ] || { [ ! -e "$run/m1" ] && [ -z "$missing${ENGINE:-}" ]; }; then
+  hosts=yes run=$(realpath -m "$run")
+fi
 
 ctl() { # NODE WORDS...
   node=$1; shift
@@ -28,8 +36,27 @@ answers() { place "$1" >/dev/null; }
 start() { # NODE
   mkdir -p "$run/$1"
   answers "$1" && return
-  nohup "$bin/swarmd" --hostname "$1" --engine "$engine" --state-dir "$run/$1/state" \
-    --run-dir "$run/$1" --pidfile "$run/$1/pid" >>"$run/$1/log" 2>&1 </dev/null &
+  enter= service=none
+  if [ -n "$hosts" ]; then enter=$(on "$1") service=auto engine=unix://$run/$1/docker.sock; fi
+  nohup $enter "$bin/swarmd" --hostname "$1" --engine "$engine" --network-service $service \
+    --state-dir "$run/$1/state" --run-dir "$run/$1" --pidfile "$run/$1/pid" \
+    >>"$run/$1/log" 2>&1 </dev/null &
+}
+
+start_hosts() {
+  [ -z "$missing" ] || { echo "this cluster runs containers, and needs:$missing" >&2; exit 1; }
+  for node in $managers $workers; do mkdir -p "$run/$node"; done
+  touch "$run/hosts"
+  make_hosts
+  for node in $managers $workers; do start_engine "$node"; done
+  for node in $managers $workers; do
+    wait_for "the engine of $node answers" 60 engine_answers "$node"
+    import_image "$node"
+  done
+}
+
+listen() { # NODE PORT
+  if [ -n "$hosts" ]; then echo "$(address "$1"):2377"; else echo "127.0.0.1:$2"; fi
 }
 
 settled() { [ "$(place "$1")" != pending ]; }
@@ -56,7 +83,8 @@ demand_open() { # a locked manager waits for its key, and would be waited for in
 }
 
 up() {
-  first=127.0.0.1:$port
+  first=$(listen m1 "$port")
+  [ -z "$hosts" ] || start_hosts
   for node in $managers $workers; do start "$node"; done
   for node in $managers $workers; do wait_for "$node answers" 30 answers "$node"; done
   demand_open
@@ -66,21 +94,32 @@ up() {
   fi
   wait_for "a leader" 60 leads
   number=$port
-  for node in $managers; do join "$node" manager "127.0.0.1:$number"; number=$((number + 1)); done
-  for node in $workers; do join "$node" worker "127.0.0.1:$number"; number=$((number + 1)); done
+  for node in $managers; do join "$node" manager "$(listen "$node" $number)"; number=$((number + 1)); done
+  for node in $workers; do join "$node" worker "$(listen "$node" $number)"; number=$((number + 1)); done
   wait_for "five nodes are ready" 90 all_ready
   ctl m1 node ls
   echo
   ctl m1 join-token worker
   ctl m1 join-token manager
   echo "Any of them: $bin/swarmctl -H unix://$run/m1/swarmd.sock ... (m1 m2 m3 w1 w2)"
+  if [ -n "$hosts" ]; then
+    deploy_example
+    start_ui
+    return
+  fi
+  echo "The web UI: $bin/swarmctl -H unix://$run/m1/swarmd.sock ui"
+  if [ -n "$missing" ]; then
+    echo "These nodes run no containers. For that, a new cluster needs:$missing"
+  elif [ "$engine" = none ]; then
+    echo "These nodes run no containers. For some that do: make cluster-down CLEAN=1; make cluster"
+  fi
 }
 
 runs() { # NODE PID: a daemon that was killed leaves its pid file, and its number to others
   tr '\0' ' ' 2>/dev/null <"/proc/$2/cmdline" | grep -qF -- "--pidfile $run/$1/pid"
 }
 
-gone() { ! kill -0 "$1" 2>/dev/null; }
+gone() { ! grep -qs . "/proc/$1/cmdline"; }
 
 down() {
   ended= pids=
@@ -90,6 +129,7 @@ down() {
     ended="$ended $node" pids="$pids $pid"
   done
   for pid in $pids; do wait_for "process $pid ends" 20 gone "$pid"; done
+  [ -z "$hosts" ] || remove_hosts
   if [ -n "$ended" ]; then echo "ended:$ended"; else echo "no cluster runs"; fi
   if [ -n "${CLEAN:-}" ]; then rm -rf "$run"; fi
 }

@@ -27,6 +27,7 @@ from swarmd.daemon.backend import NodeBackend, at_start
 from swarmd.daemon.boards import all_metrics
 from swarmd.daemon.config import DaemonConfig, Discovery
 from swarmd.daemon.engine import DockerEngine, find_engine
+from swarmd.daemon.localnetworks import NodeLocalNetworks
 from swarmd.daemon.metrics import MetricsPage
 from swarmd.daemon.notify import is_host_stopping, notify
 from swarmd.daemon.ownfiles import daemon_id, pidfile
@@ -198,6 +199,7 @@ def build(
         is_task=Records(records).is_task,
         default_advertise=config.advertise_addr,
     )
+    app.context.networks = NodeLocalNetworks(network)
     listeners = [task_socket.listener] if task_socket.listener else []
     paths, tcp = unix_paths(config), tcp_listeners(config)
     return node, APIServer(app, unix_paths=paths, listeners=listeners, tcp=tcp), engine

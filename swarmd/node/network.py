@@ -19,6 +19,7 @@ from swarmd.cluster.model.networks import is_overlay
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL
 from swarmd.cluster.store import View
 from swarmd.http.calls import Calls
+from swarmd.http.refusal import Refusal
 from swarmd.manager.manager import Manager
 from swarmd.node.gossip import Ring, RingNode
 from swarmd.node.netservice import OTHER_VERSION, ServiceProcess
@@ -168,6 +169,11 @@ class NodeNetwork:
         self._failure = "; ".join(requirements.missing_requirements())
         if not self._failure or self._process.was_there:
             self._be_patient()
+        async with Tasks() as tasks:
+            tasks.spawn(self.tasks.attachments.run(agent.call), "attachments")
+            await self._keep_supervising(agent)
+
+    async def _keep_supervising(self, agent: Agent) -> None:
         described = self.why_unusable()
         while True:
             self._changed.clear()
@@ -264,6 +270,11 @@ class NodeNetwork:
 
     async def leave(self) -> None:
         """Have the service remove all that it made, if it has served a swarm. Only logs errors."""
+        if self.node.id and self._has_engine:
+            try:
+                await self.tasks.leave()
+            except (SwarmError, Refusal) as error:
+                log.warning("networks of the swarm may be left on the engine: %s", error)
         try:
             if self.status is not None or self._sent is not None:
                 await self._process.find_or_start()

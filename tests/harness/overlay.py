@@ -12,22 +12,35 @@ Every engine has the image `busybox`. The hosts have no route out of their priva
 from __future__ import annotations
 
 import io
+import os
+import shutil
+import signal
 import subprocess
 import tarfile
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
 from tests.harness.engines import BUSYBOX, Engine
 from tests.harness.lan import Lan, wait_until
 from tests.harness.podman import Podman
-from tests.harness.process import DaemonProcess
+from tests.harness.process import ROOT, DaemonProcess
 from tests.harness.rest import Rest
 from tests.harness.swarmds import Swarmd
 
 PROGRAMS = ("busybox", "nft", "conntrack", "bridge", "iptables")
+# In tests/fixtures/stacks. They need the networks edge (overlay), left and right (bridge).
+CASES = (
+    "default-network",
+    "proxy-network",
+    "two-networks",
+    "routing-mesh",
+    "manager-socket",
+    "two-bridges",
+)
 # Port 80 responds with the container's host name; /cgi-bin/peer with the client's address.
 WEB = (
     "mkdir -p /site/cgi-bin; hostname > /site/index.html; "
@@ -53,7 +66,21 @@ def import_image(engine: Engine, name: str = "busybox") -> None:
         add("bin/busybox", tarfile.REGTYPE, data=BUSYBOX.read_bytes())
         for command in sorted(set(listed.stdout.split()) - {"busybox"}):
             add(f"bin/{command}", tarfile.SYMTYPE, "busybox")
+        for library in _libraries_of("docker"):  # tasks that mount the program need them
+            add(library.lstrip("/"), tarfile.REGTYPE, data=Path(library).read_bytes())
     engine.docker("import", "--change", "ENV PATH=/bin", str(image), f"{name}:latest")
+
+
+def _command_line(pid: int) -> bytes:
+    try:
+        return Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return b""
+
+
+def _libraries_of(program: str) -> list[str]:
+    listed = subprocess.run(["ldd", shutil.which(program) or ""], capture_output=True, text=True)
+    return [word for word in listed.stdout.split() if word.startswith("/")]
 
 
 class Lab(ExitStack):
@@ -131,9 +158,27 @@ class Lab(ExitStack):
 
     def tasks(self, service: str) -> list[dict[str, Any]]:
         """Return the tasks of a service as the REST API lists them."""
+        service_id = self.get(f"/services/{service}")["ID"]
+        return [task for task in self.get("/tasks") if task.get("ServiceID") == service_id]
+
+    def error_of(self, service: str, state: str) -> str:
+        """Return the error of a task of the service that is in this state; "" without one."""
+        statuses = (task["Status"] for task in self.tasks(service))
+        return next((one.get("Err", "") for one in statuses if one["State"] == state), "")
+
+    def get(self, path: str) -> Any:
+        """Ask the first manager's REST API."""
         with Rest(self.manager.socket, 40) as rest:
-            service_id = rest.call("GET", f"/services/{service}")["ID"]
-            return [task for task in rest.call("GET", "/tasks") if task["ServiceID"] == service_id]
+            return rest.call("GET", path)
+
+    def network_services(self, host: str) -> list[int]:
+        """Return the process ids of the network services on a host: none or one."""
+        own = self.lan.host(host).processes("swarmd.worker.network")
+        return [pid for pid in own if b"swarmd.worker.network" in _command_line(pid)]
+
+    def kill_network_service(self, host: str) -> None:
+        """Kill the network service of a host (SIGKILL)."""
+        os.kill(self.network_services(host)[0], signal.SIGKILL)
 
     def wait_running(
         self, service: str, count: int = 1, timeout: float = 90
@@ -152,6 +197,25 @@ class Lab(ExitStack):
             error.add_note(self.manager.docker("service", "ps", "--no-trunc", service).stdout)
             raise
         return found
+
+    def deploy(self, case: str) -> None:
+        """Deploy a file of tests/fixtures/stacks as a stack of the same name."""
+        file = str(ROOT / "tests/fixtures/stacks" / f"{case}.yml")
+        docker = ["docker", "-H", f"unix://{self.manager.socket}", "stack", "deploy"]
+        command = [*docker, "--resolve-image", "never", "-c", file, case]
+        self.manager.run(["env", f"CASE_DOCKER={shutil.which('docker')}", *command])
+
+    def verdict(self, case: str) -> str:
+        """Wait until the service `check` of a deployed stack has ended; return its last line."""
+        name = f"{case}_check"
+
+        def ended() -> list[dict[str, Any]]:
+            states = ("complete", "failed", "rejected")
+            return [task for task in self.tasks(name) if task["Status"]["State"] in states]
+
+        [task] = wait_until(f"{name} has ended", ended, 240, pause=0.3)
+        lines = self.manager.docker("service", "logs", "--raw", name).stdout.splitlines()
+        return lines[-1] if lines else str(task["Status"])
 
     def container(self, host: str, service: str) -> str:
         """Return the id of a running container of the service on this host."""

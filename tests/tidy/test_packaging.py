@@ -59,13 +59,14 @@ def test_manual_pages_are_fresh(tmp_path: Path) -> None:
     assert made == kept, "run `make man`"
 
 
-def test_systemd_understands_the_unit(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["swarmd", "swarmd-net"])
+def test_systemd_understands_the_unit(tmp_path: Path, name: str) -> None:
     if shutil.which("systemd-analyze") is None:
         pytest.skip("no systemd-analyze on this machine")
-    unit = tmp_path / "swarmd.service"
-    text = (ROOT / "swarmd/daemon/swarmd.service").read_text()
+    unit = tmp_path / f"{name}.service"
+    text = (ROOT / "swarmd/daemon" / unit.name).read_text()
     # The unit has the path of an installed program, which a checkout does not have.
-    text = text.replace("/usr/local/bin/swarmd", "/bin/true")
+    text = text.replace(f"/usr/local/bin/{name}", "/bin/true")
     unit.write_text(text)
     done = subprocess.run(
         ["systemd-analyze", "verify", "--man=no", str(unit)], capture_output=True, text=True

@@ -9,7 +9,12 @@ from swarmd.cluster.model.defaults import INGRESS_NAME, PREDEFINED_LABEL
 
 # Marks the network in clusters that are older than `NetworkSpec.ingress`.
 _INTERNAL_LABEL = "com.docker.swarm.internal"
-_COPY = re.compile(r"(.+)\.swarmd-([0-9a-z]{25})(-[0-9]+)?")
+# On a container of `docker run` in a swarm network: what its attachments call it, and as JSON the
+# fields of its HostConfig that swarmd has replaced.
+ATTACHMENT_LABEL = "swarmd.attachment"
+REQUESTED_LABEL = "swarmd.attachment.requested"
+_SUFFIX = r"\.swarmd-([0-9a-z]{25})(-[0-9]+)?"
+_COPY = re.compile(f"(.+){_SUFFIX}")
 
 
 def is_ingress(network: api.Network) -> bool:
@@ -43,6 +48,11 @@ def copy_name(name: str, network_id: str, subnet: int = 0) -> str:
     from an earlier swarm network, of the same name.
     """
     return f"{name}.swarmd-{network_id}" + (f"-{subnet}" if subnet else "")
+
+
+def without_copy_names(text: str) -> str:
+    """Return an engine's error text with the names that the user knows the networks by."""
+    return re.sub(_SUFFIX, "", text)
 
 
 def original_of(local_name: str) -> tuple[str, str] | None:

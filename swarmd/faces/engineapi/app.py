@@ -15,12 +15,12 @@ from aiohttp.typedefs import Handler
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import InvariantViolation, SwarmError
-from swarmd.faces.engineapi import registry, texts
+from swarmd.faces.engineapi import registry
 from swarmd.faces.engineapi.backend import Backend, HostFacts
 from swarmd.faces.engineapi.call import Replies, RestCall, body_bytes_max
 from swarmd.faces.engineapi.context import NEWEST, OLDEST, Context, DescribeImage
 from swarmd.faces.engineapi.engine import EngineFacts, parse_version
-from swarmd.faces.engineapi.errors import Refusal, answer, bad_request, unavailable
+from swarmd.faces.engineapi.errors import Refusal, answer, bad_request
 from swarmd.faces.engineapi.eventlog import EventLog
 from swarmd.faces.engineapi.interfaces import Interfaces, system_interfaces
 from swarmd.faces.engineapi.routes import (
@@ -29,6 +29,7 @@ from swarmd.faces.engineapi.routes import (
     address,
     audit,
     backup,
+    containers,
     distribution,
     events,
     gossip,
@@ -40,11 +41,9 @@ from swarmd.faces.engineapi.routes import (
     swarm,
     system,
     taskchanges,
-    taskfilter,
     tokens,
 )
-from swarmd.faces.engineapi.routes.engine import is_engine_path, missing_text
-from swarmd.http.relay import relay
+from swarmd.faces.engineapi.routes.engine import pass_on
 from swarmd.http.server import add_versioned_route
 
 logger = logging.getLogger("engineapi")
@@ -60,6 +59,7 @@ _TABLES: tuple[Table, ...] = (
     secrets.ROUTES,
     logs.ROUTES,
     backup.ROUTES,
+    containers.ROUTES,
     address.ROUTES,
     gossip.ROUTES,
     tokens.ROUTES,
@@ -143,7 +143,7 @@ class EngineAPI:
     async def _errors(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Turn every error into a status and a JSON message."""
         if request.match_info.http_exception is not None:
-            handler = partial(self._call, _unrouted)
+            handler = partial(self._call, pass_on)
         try:
             return await handler(request)
         except (Refusal, SwarmError) as error:
@@ -186,18 +186,3 @@ class EngineAPI:
             await self.probe()
         except Refusal as error:
             logger.debug("engine does not answer: %s", error.message)
-
-
-async def _unrouted(context: Context, call: RestCall) -> web.StreamResponse:
-    """Handle a path that is not about the cluster: pass it to the engine, if there is one."""
-    if call.request.method == "OPTIONS":
-        return call.replies.empty()
-    if context.engine is not None:
-        if taskfilter.applies_to(call):
-            return await taskfilter.list_containers(context, context.engine, call)
-        return await relay(call.request, context.engine)
-    if missing := missing_text(call.request.method, call.path):
-        raise Refusal(404, missing)
-    if is_engine_path(call.request.method, call.path):
-        raise unavailable(texts.NO_ENGINE)
-    raise Refusal(404, texts.PAGE_NOT_FOUND)

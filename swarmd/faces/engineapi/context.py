@@ -19,6 +19,7 @@ from swarmd.faces.engineapi.engine import EngineFacts, EngineLink
 from swarmd.faces.engineapi.errors import Refusal, plain, unavailable
 from swarmd.faces.engineapi.eventlog import EventLog
 from swarmd.faces.engineapi.interfaces import Interfaces
+from swarmd.faces.engineapi.localnetworks import LocalNetworks
 from swarmd.faces.engineapi.lookups import CALL_SECONDS
 from swarmd.faces.engineapi.tasktexts import TaskTexts
 from swarmd.rpc.peer import Caller
@@ -57,6 +58,7 @@ class Context(Struct):
     entropy: Entropy
     find_engine: Callable[[], str | None]
     describe_image: DescribeImage
+    networks: LocalNetworks | None = None
     engine_facts: EngineFacts | None = None
     default_advertise: str = ""
     # Whether an entry of the engine's list of containers belongs to a task.

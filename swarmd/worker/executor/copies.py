@@ -24,6 +24,8 @@ log = logging.getLogger(__name__)
 # Managers may give out an address again while its last container still stops.
 ADDRESS_TIMEOUT_SECONDS = 60.0
 ADDRESS_RETRY_SECONDS = 0.5
+# How Docker and Podman say it.
+_SUBNET_TAKEN = ("overlaps", "failed to allocate gateway", "already used")
 
 
 class NetworkCopies:
@@ -180,9 +182,7 @@ class NetworkCopies:
         except Refusal as error:
             name, _ = original_of(request["Name"]) or (request["Name"], "")
             text = f"creating network {name} failed: {error.message}"
-            if request["Driver"] == "macvlan" and any(
-                w in text for w in ("overlap", "already used")
-            ):
+            if request["Driver"] == "macvlan" and any(words in text for words in _SUBNET_TAKEN):
                 subnet = request["IPAM"]["Config"][0]["Subnet"]
                 text += f": another network of this node's engine uses {subnet}; remove one of them"
             status = HTTPStatus.BAD_REQUEST if error.status < 500 else error.status

@@ -31,7 +31,6 @@ REQUIRE_TIMEOUT_SECONDS = 60.0
 RETRY_SECONDS = 0.5
 # A task is stopped and its state reported even if the service hangs.
 UPDATE_TIMEOUT_SECONDS = 5.0
-ADOPT_TIMEOUT_SECONDS = 10.0
 
 
 class Endpoints:
@@ -46,7 +45,6 @@ class Endpoints:
         self._unsent: set[str] = set()
         self._drained_at: dict[str, float] = {}
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._adopted = asyncio.Event()
         self._synced = asyncio.Event()
 
     @classmethod
@@ -54,10 +52,8 @@ class Endpoints:
         """Return the endpoints of a node that has no network service."""
         return cls(NetworkClient(Path(os.devnull)), lambda: "this node has no overlay networks")
 
-    async def task_ids(self) -> list[str]:
+    def task_ids(self) -> list[str]:
         """Return the ids of all tasks, also of those that an earlier run of swarmd has left."""
-        if not self.why_unusable():
-            await until(self._adopted, ADOPT_TIMEOUT_SECONDS)
         return [id for id, config in self.wanted.items() if config.service_id]
 
     def host_ports(self, task_id: str) -> tuple[Port, ...]:
@@ -127,7 +123,6 @@ class Endpoints:
             for task_id in self._applied.keys() - held.keys():
                 del self._applied[task_id]
                 self._unsent.add(task_id)
-            self._adopted.set()
         self._synced.set()
         self._synced = asyncio.Event()
         for task_id in list(self._unsent):
@@ -135,7 +130,7 @@ class Endpoints:
 
     def forget(self) -> None:
         """Drop all tasks: the node has left its swarm, and the service has removed them."""
-        for known in (self.wanted, self._applied, self._unsent, self._drained_at, self._adopted):
+        for known in (self.wanted, self._applied, self._unsent, self._drained_at):
             known.clear()
 
     async def _try_send(self, task_id: str) -> None:

@@ -113,6 +113,7 @@ class EngineExecutor:
             changed("")
             async with aclosing(calls.lines("GET", target)) as events:
                 async for event in events:
+                    self._networks.attachments.on_event(event)
                     if id := task_of((event.get("Actor") or {}).get("Attributes") or {}):
                         changed(id)
 
@@ -123,6 +124,9 @@ class EngineExecutor:
         """
         if self._find() is None:
             raise TaskFailed(NO_EXECUTOR)
+        if task.spec.HasField("attachment"):
+            self._networks.attachments.look(task)
+            return
         try:
             with translated():
                 head, _ = await self._calls().link.call("GET", "/_ping")
@@ -135,6 +139,8 @@ class EngineExecutor:
 
     async def look(self, task: api.Task) -> Container | None:
         """Return the state of the task's container; None without one."""
+        if task.spec.HasField("attachment"):
+            return self._networks.attachments.look(task)
         if task.status.state > api.TaskState.RUNNING:  # also while the engine does not respond
             await self._networks.endpoints.withdraw(task.id)
         info = await self._inspect(task)
@@ -213,6 +219,7 @@ class EngineExecutor:
         Only what this executor has a record of is touched. Networks that were created for tasks
         go with their last container.
         """
+        self._networks.attachments.forget(task_id)
         record = self._records.get(task_id)
         if record is None:
             with translated():
@@ -244,7 +251,8 @@ class EngineExecutor:
                 task_id = task_by_name(listed)
                 if task_id and self._records.get(task_id) is None:
                     self._records.put(task_id, ContainerRecord(listed["Names"][0], listed["Id"]))
-        return sorted({*self._records.all(), *await self._networks.endpoints.task_ids()})
+        self._networks.attachments.sweep()
+        return sorted({*self._records.all(), *self._networks.endpoints.task_ids()})
 
     async def abandon(self, node_id: str) -> None:
         """Note on disk that all tasks are to be removed. This needs no engine."""

@@ -21,6 +21,7 @@ class LocalEndpoint(Struct, frozen=True):
     create: Json | None = None  # the body of POST /networks/create; None if every engine has it
     settings: Json = {}  # the container's EndpointSettings
     interface: ContainerInterface | None = None  # for an overlay network
+    embedded_dns: bool = True  # whether the engine's resolver is asked first, as in Docker
 
 
 def is_supported(network: api.Network) -> bool:
@@ -66,7 +67,7 @@ def overlay_endpoints(
         # Always with a MAC: since version 28 the engine would draw one that no peer knows.
         address = {"IPv4Address": str(interface.address)}
         endpoint = {"IPAMConfig": address, "MacAddress": interface.mac}
-        found.append(LocalEndpoint(request["Name"], request, endpoint, interface))
+        found.append(LocalEndpoint(request["Name"], request, endpoint, interface, not podman))
     return found
 
 
@@ -85,6 +86,9 @@ def with_networks(body: Json, endpoints: Sequence[LocalEndpoint]) -> Json:
         body["NetworkingConfig"] = {"EndpointsConfig": {first.name: first.settings}}
     if gateways := [one.interface.gateway for one in endpoints if one.interface]:
         host |= {"Dns": [str(gateways[0])], "PortBindings": {}}
+        options = host.get("DnsOptions") or []
+        if not (all(one.embedded_dns for one in endpoints) or any("ndots:" in o for o in options)):
+            host["DnsOptions"] = [*options, "ndots:0"]  # or search domains would come first
         if len(endpoints) > 1:  # a reply may leave by another interface than the request came in
             host["Sysctls"] = {"net.ipv4.conf.all.rp_filter": "2"} | (host.get("Sysctls") or {})
     return body

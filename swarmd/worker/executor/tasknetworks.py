@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.http.calls import Calls
+from swarmd.worker.executor.attachments import Attachments
 from swarmd.worker.executor.base import Container, Health, Phase
 from swarmd.worker.executor.copies import NetworkCopies
 from swarmd.worker.executor.endpoints import Endpoints
@@ -28,6 +29,7 @@ class TaskNetworks:
     def __init__(self, calls: Callable[[], Calls], endpoints: Endpoints) -> None:
         self.endpoints = endpoints
         self.copies = NetworkCopies(calls, endpoints)
+        self.attachments = Attachments(calls, endpoints, self.copies)
 
     @asynccontextmanager
     async def prepared(
@@ -74,6 +76,12 @@ class TaskNetworks:
         """Free the addresses and ports of a task whose container has ended."""
         if await self.endpoints.delete(task_id):
             await self.copies.remove_unused()
+
+    async def leave(self) -> None:
+        """Remove the engine's copies of the networks of a swarm that this node has left."""
+        self.endpoints.forget()
+        await self.attachments.disconnect_all()
+        await self.copies.remove_unused()
 
     async def _require(self, task: api.Task, spec: api.ContainerSpec) -> list[LocalEndpoint]:
         found = node_endpoints(one.network for one in task.networks)

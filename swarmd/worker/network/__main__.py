@@ -85,6 +85,9 @@ def _claim(run_dir: Path) -> socket.socket | None:
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(name)
     listener.listen(1024)
+    if os.geteuid() == 0:  # under systemd, swarmd runs as the owner of the run directory
+        for path in (".", name):
+            os.chown(path, run_dir.stat().st_uid, -1, follow_symlinks=False)
     Path("state").mkdir(exist_ok=True)
     os.chdir("state")
     uid, gid = privileges.unprivileged_user()

@@ -7,6 +7,14 @@ from __future__ import annotations
 
 from urllib.parse import unquote
 
+from aiohttp import web
+
+from swarmd.faces.engineapi import texts
+from swarmd.faces.engineapi.call import RestCall
+from swarmd.faces.engineapi.context import Context
+from swarmd.faces.engineapi.errors import Refusal, unavailable
+from swarmd.http.relay import relay
+
 _GET = """
 /containers/json /containers/*/export /containers/*/changes /containers/*/json
 /containers/*/top /containers/*/logs /containers/*/stats /containers/*/attach/ws
@@ -82,3 +90,16 @@ def missing_text(method: str, path: str) -> str:
         if method == "GET" and f"{before}{name}{after}" == path and name:
             return text.format(unquote(name))
     return ""
+
+
+async def pass_on(context: Context, call: RestCall) -> web.StreamResponse:
+    """Handle a path that is not about the cluster: pass it to the engine, if there is one."""
+    if call.request.method == "OPTIONS":
+        return call.replies.empty()
+    if context.engine is not None:
+        return await relay(call.request, context.engine)
+    if missing := missing_text(call.request.method, call.path):
+        raise Refusal(404, missing)
+    if is_engine_path(call.request.method, call.path):
+        raise unavailable(texts.NO_ENGINE)
+    raise Refusal(404, texts.PAGE_NOT_FOUND)

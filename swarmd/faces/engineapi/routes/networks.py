@@ -1,14 +1,15 @@
 """/networks: the networks of the cluster and of the local engine in one list.
 
-Swarm-scoped networks are created and removed through Control, all others by the engine. Both know
-an overlay network that is in use on this node. Inspecting it shows the engine's answer, which
-includes containers and peers; lists show the cluster's (moby network_routes.go).
+Swarm-scoped networks are created and removed through Control, all others by the engine. Inspecting
+one that is in use on this node shows its containers and peers; lists show the cluster's view
+(moby network_routes.go). The engine's copies of swarm networks appear as their originals.
 """
 
 from __future__ import annotations
 
 import logging
 import re
+from collections.abc import Sequence
 from typing import Any
 
 from aiohttp import web
@@ -16,7 +17,7 @@ from aiohttp import web
 from swarmd import api
 from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.base.timestamps import nanoseconds
-from swarmd.cluster.model.networks import is_ingress, is_predefined
+from swarmd.cluster.model.networks import is_ingress, is_predefined, original_of
 from swarmd.faces.engineapi import texts
 from swarmd.faces.engineapi.call import RestCall
 from swarmd.faces.engineapi.context import Context, why_no_manager
@@ -37,6 +38,12 @@ from swarmd.faces.engineapi.errors import (
     unavailable,
 )
 from swarmd.faces.engineapi.filters import NETWORK_PRUNE_KEYS, NetworkFilter
+from swarmd.faces.engineapi.localnetworks import (
+    as_original,
+    balancer_endpoint,
+    container_entries,
+    show_container,
+)
 from swarmd.faces.engineapi.lookups import NETWORK, find
 from swarmd.faces.engineapi.routes import Table
 from swarmd.faces.engineapi.timestamps import moment_nanos
@@ -57,19 +64,25 @@ _IN_USE = re.compile(r"network [0-9A-Za-z]+ is in use")
 async def list_networks(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the cluster's networks, if a manager answers, and the engine's other networks."""
     wanted = NetworkFilter(call.filters())
+    networks = {one.network.id: one.network for one in _attachments(context)}
+    networks |= {network.id: network for network in await _cluster_networks(context)}
     out = [
         network_json(network, call.version, listed=True)
-        for network in await _cluster_networks(context)
+        for network in networks.values()
         if wanted.includes(network)
     ]
     if context.engine is not None:
-        known = {network["Id"] for network in out}
         try:
             local = await context.engine.get_json(call.request.raw_path)
         except Unreachable:  # without the engine, the cluster's networks are still shown
             local = []
-        out += [network for network in local or [] if network["Id"] not in known]
+        shown = {one["Id"]: one for one in map(as_original, local or [])}
+        out += [one for id, one in shown.items() if id not in networks]
     return call.replies.json(out)
+
+
+def _attachments(context: Context) -> Sequence[api.NetworkAttachment]:
+    return context.networks.attachments() if context.networks is not None else ()
 
 
 async def _cluster_networks(context: Context) -> list[api.Network]:
@@ -96,14 +109,13 @@ async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
     call.checked_flag("verbose")
     scope = call.query.get("scope", "")
     term = call.ident
-    local = [
-        network
-        for network in await _local_networks(context.engine)
-        if not scope or network.get("Scope") == scope
-    ]
+    on_engine = await _local_networks(context.engine)
+    here = [*map(as_original, on_engine)]
+    here += [network_json(one.network, call.version) for one in _attachments(context)]
+    local = [network for network in here if not scope or network.get("Scope") == scope]
     local_ids = {network["Id"] for network in local}
-    if term in local_ids:
-        return await _local(context, call, term)
+    if any(network["Id"] == term for network in on_engine) and term in local_ids:
+        return call.replies.json(await _local(context, call, term, on_engine))
     found = await _cluster_match(context, term)
     if found is not None and (found.id.startswith(term) or scope == "swarm"):
         chosen: str | api.Network = found.id if found.id in local_ids else found
@@ -118,10 +130,11 @@ async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
         )
         chosen = id if id in local_ids else cluster[id]
     if isinstance(chosen, str):
-        return await _local(context, call, chosen)
-    out = network_json(chosen, call.version)
-    if call.version >= _STATUS_SINCE and chosen.ipam.configs:
-        out["Status"] = status_json(context.backend.subnet_usage(chosen.id))
+        out = await _local(context, call, chosen, on_engine)
+    else:
+        out = network_json(chosen, call.version)
+    if call.version >= _STATUS_SINCE and found and found.id == out["Id"] and found.ipam.configs:
+        out["Status"] = status_json(context.backend.subnet_usage(found.id))
     return call.replies.json(out)
 
 
@@ -149,13 +162,28 @@ def _unique(names: dict[str, str], term: str, ambiguous: str) -> str:
     raise not_found(f"network {term} not found")
 
 
-async def _local(context: Context, call: RestCall, id: str) -> web.StreamResponse:
-    """Return the engine's answer to an inspection of its network `id`."""
+async def _local(
+    context: Context, call: RestCall, id: str, on_engine: list[Json]
+) -> Json:
+    """Return the network `id`, which is in use on this node, with its containers."""
     if context.engine is None:
         raise not_found(f"network {call.ident} not found")
-    query = f"?{call.query_text}" if call.query_text else ""
-    target = f"/v{call.version[0]}.{call.version[1]}/networks/{id}{query}"
-    return call.replies.json(await context.engine.get_json(target))
+    prefix = f"/v{call.version[0]}.{call.version[1]}"
+    attachment = next((one for one in _attachments(context) if one.network.id == id), None)
+    if attachment is not None and context.networks is not None:
+        containers = await context.engine.get_json(f"{prefix}/containers/json") or []
+        for container in containers:
+            show_container(container, context.networks)
+        out = network_json(attachment.network, call.version)
+        entries = container_entries(containers, id)
+        if entries or is_ingress(attachment.network):
+            out["Containers"] = entries | balancer_endpoint(attachment)
+            out |= await context.networks.gossip(id, verbose=call.checked_flag("verbose"))
+        return out
+    own_id = next((one["Id"] for one in on_engine if as_original(one)["Id"] == id), id)
+    query = f"?{call.query_text}" if call.query_text and own_id == id else ""
+    found = await context.engine.get_json(f"{prefix}/networks/{own_id}{query}")
+    return as_original(found)
 
 
 async def create(context: Context, call: RestCall) -> web.StreamResponse:
@@ -264,6 +292,8 @@ async def remove(context: Context, call: RestCall) -> web.StreamResponse:
         if context.engine is None:
             raise not_found(f"network {call.ident} not found")
         return await relay(call.request, context.engine)
+    if context.networks is not None:
+        await context.networks.attacher.settle()
     request = api.RemoveNetworkRequest(network_id=id)
     await context.ask("Control/RemoveNetwork", request)
     return call.replies.empty(204)
@@ -277,7 +307,7 @@ async def prune(context: Context, call: RestCall) -> web.StreamResponse:
     if context.engine is not None:
         head, data = await context.engine.call("POST", call.request.raw_path)
         report: Any = context.engine.decode(head, data) or {}
-        deleted += report.get("NetworksDeleted") or []
+        deleted += [name for name in report.get("NetworksDeleted") or [] if not original_of(name)]
     if context.backend.local().control_available:
         deleted += await _prune_cluster(context, filters, _until(context, filters))
     return call.replies.json({"NetworksDeleted": deleted or None})

@@ -1,0 +1,397 @@
+"""Attaches containers of `docker run` and `network connect` to the swarm's networks.
+
+An attachment is a task without a service, which a manager creates on request and assigns here with
+an address. `_settle` is level-triggered: from the container as the engine has it, it decides which
+attachments stay, and what the network service holds. Calls raise `Refusal` for the REST client.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from http import HTTPStatus
+from typing import Any
+from weakref import WeakValueDictionary
+
+from google.protobuf.message import Message
+
+from swarmd import api
+from swarmd.base.aio import until
+from swarmd.base.entropy import SystemEntropy, new_id
+from swarmd.base.errors import NotFound, SwarmError
+from swarmd.cluster.model.networks import ATTACHMENT_LABEL, original_of
+from swarmd.http.calls import Calls, segment
+from swarmd.http.refusal import Refusal, not_found
+from swarmd.worker.executor import standalone
+from swarmd.worker.executor.base import Container, Phase, TaskFailed
+from swarmd.worker.executor.container import task_of
+from swarmd.worker.executor.copies import NetworkCopies
+from swarmd.worker.executor.endpoints import Endpoints
+from swarmd.worker.executor.networks import (
+    Json,
+    LocalEndpoint,
+    is_supported,
+    node_endpoints,
+    overlay_endpoints,
+)
+from swarmd.worker.executor.overlay import SHORT_ID_LENGTH
+
+log = logging.getLogger(__name__)
+
+CallManager = Callable[[str, Message], Awaitable[Any]]
+ASSIGNMENT_TIMEOUT_SECONDS = 20.0
+SETTLE_INTERVAL_SECONDS = 30.0
+_ACTIONS = ("start", "die", "died", "destroy", "remove", "rename")
+NO_ADDRESS = (
+    "attaching to network failed, make sure your network options are correct and check manager "
+    "logs: the manager gave out no address; it may be in use, or the network may be full"
+)
+
+
+class Attachments:
+    """The attachments of this node. Implements `engineapi.Attacher`."""
+
+    def __init__(
+        self, calls: Callable[[], Calls], endpoints: Endpoints, copies: NetworkCopies
+    ) -> None:
+        self._calls = calls
+        self._endpoints = endpoints
+        self._copies = copies
+        self._call_manager: CallManager | None = None
+        self._tasks: dict[str, api.Task] = {}  # as assigned, by id
+        self._released: set[str] = set()  # detached, but still assigned
+        self._arrived = asyncio.Event()
+        self._due: set[str] = set()  # keys of containers to settle
+        self._changed = asyncio.Event()
+        self._restarted: set[str] = set()
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    @property
+    def active(self) -> bool:
+        """True while this node is in a swarm."""
+        return self._call_manager is not None
+
+    async def run(self, call_manager: CallManager) -> None:
+        """Follow the containers while this node is in a swarm, until cancelled."""
+        self._call_manager = call_manager
+        try:
+            while True:
+                if not await until(self._changed, SETTLE_INTERVAL_SECONDS):
+                    self._due |= self._keys()
+                self._changed.clear()
+                while self._due:
+                    await self._settle_quietly(self._due.pop())
+        finally:
+            self._call_manager = None
+            self._tasks.clear()
+            self._released.clear()
+
+    # For the executor
+
+    def look(self, task: api.Task) -> Container:
+        """Note an assigned attachment. Returns it as a container that runs while it is wanted."""
+        if task.desired_state > api.TaskState.RUNNING or not task.networks:
+            self.forget(task.id)
+            return Container(Phase.ENDED)
+        if task.id not in self._tasks and task.id not in self._released:
+            self._tasks[task.id] = task
+            self._arrived.set()
+            self._arrived = asyncio.Event()
+            self._mark(_key(task))
+        return Container(Phase.RUNNING)
+
+    def forget(self, task_id: str) -> None:
+        """Note that a task is no longer assigned."""
+        self._released.discard(task_id)
+        if task := self._tasks.pop(task_id, None):
+            self._mark(_key(task))
+
+    def on_event(self, event: Json) -> None:
+        """Note an event of any container."""
+        if self._tasks and event.get("Action") in _ACTIONS:
+            actor = event.get("Actor") or {}
+            key = (actor.get("Attributes") or {}).get(ATTACHMENT_LABEL) or actor.get("ID")
+            if key in self._keys():
+                self._mark(key)
+
+    def sweep(self) -> None:
+        """Settle all containers. Call it only once all assigned attachments were looked at."""
+        held = (id for id, config in self._endpoints.wanted.items() if not config.service_id)
+        for key in {*held, *self._keys()}:
+            self._mark(key)
+
+    # For the REST API
+
+    @asynccontextmanager
+    async def creating(self, body: Json) -> AsyncIterator[Json | None]:
+        """Yield the request with which the block creates a container; None if `body` will do."""
+        named = standalone.named_networks(body)
+        local = await self._calls().get("/networks") if named else []
+        key = new_id(SystemEntropy())
+        tasks = {}
+        async with self._changing(key):
+            for name, settings in named.items():
+                if target := _swarm_target(name, local):
+                    with suppress(NotFound):  # the engine says so
+                        tasks[name] = await self._attach(key, target, settings)
+            if not tasks:
+                yield None
+                return
+            primary = {"MacAddress": body.get("MacAddress")}
+            macs = {
+                _network_id(task): standalone.own_mac(named[name])
+                or (standalone.own_mac(primary) if name == next(iter(named)) else None)
+                for name, task in tasks.items()
+            }
+            found = await self._require(key, list(tasks.values()), None, macs)
+            endpoints = {
+                name: standalone.with_user_settings(found[_network_id(task)], named[name])
+                for name, task in tasks.items()
+            }
+            with self._copies.pinned(list(endpoints.values())):
+                await self._copies.ensure(list(endpoints.values()))
+                yield standalone.create_request(body, key, endpoints)
+
+    async def start(self, container: str, start: Callable[[], Awaitable[object]]) -> bool:
+        """Call `start` once a container has its addresses. False if it is in no swarm network."""
+        info = await self._inspect(container)
+        if info is None or not standalone.copies_of(info) or _is_task(info):
+            return False
+        key = standalone.key_of(info)
+        async with self._changing(key):
+            await self._start(key, await self._inspect(info["Id"]) or info, start)
+        return True
+
+    async def connect(self, network: str, container: str, settings: Json) -> bool:
+        """Connect a container to a network. False if that is not the swarm's."""
+        target = _swarm_target(network, await self._calls().get("/networks"))
+        if not target:
+            return False
+        info = await self._inspect(container)
+        if info is None:
+            raise not_found(f"No such container: {container}")
+        key = standalone.key_of(info)
+        async with self._changing(key):
+            others = self._of(key)
+            try:
+                task = await self._attach(key, target, settings)
+            except NotFound:
+                return False
+            network_id, name = _network_id(task), task.networks[0].network.spec.annotations.name
+            if network_id in standalone.copies_of(info):
+                await self._detach(task)
+                text = f"endpoint with name {info['Name'][1:]} already exists in network {name}"
+                raise Refusal(HTTPStatus.FORBIDDEN, text)
+            macs = {network_id: standalone.own_mac(settings)}
+            found = await self._require(key, [*others, task], info, macs)
+            endpoint = standalone.with_user_settings(found[network_id], settings)
+            await self._copies.start(info, [endpoint], partial(asyncio.sleep, 0))
+            if endpoint.interface and key == info["Id"] and not _is_task(info):
+                text = "%s was created without an overlay network: it cannot resolve names of %s"
+                log.warning(text, info["Name"][1:], name)
+        return True
+
+    async def disconnect(self, network: str, container: str) -> bool:
+        """Disconnect a container from a network. False if it is in no such network of the swarm."""
+        info = await self._inspect(container)
+        for network_id, (copy, _) in standalone.copies_of(info).items() if info else ():
+            named = network in (copy, (original_of(copy) or [""])[0])
+            if info and (named or network_id.startswith(network)):
+                async with self._changing(standalone.key_of(info)):
+                    await self._copies.disconnect(info["Id"], copy)
+                return True
+        return False
+
+    async def settle(self) -> None:
+        """Give back the addresses of containers that have just ended, without further delay."""
+        for key in self._keys():
+            await self._settle_quietly(key)
+
+    async def disconnect_all(self) -> None:
+        """Take all containers out of the swarm's networks, which this node has left."""
+        for one in await self._calls().get("/containers/json") or []:
+            for copy, _ in standalone.copies_of(one).values():
+                await self._copies.disconnect(one["Id"], copy)
+
+    # Parts
+
+    def _keys(self) -> set[str]:
+        return {_key(task) for task in self._tasks.values()}
+
+    def _of(self, key: str) -> list[api.Task]:
+        return [task for task in self._tasks.values() if _key(task) == key]
+
+    def _mark(self, key: str) -> None:
+        self._due.add(key)
+        self._changed.set()
+
+    @asynccontextmanager
+    async def _changing(self, key: str) -> AsyncIterator[None]:
+        """Let one request at a time change a container, and settle it whatever the outcome."""
+        async with self._locks.setdefault(key, asyncio.Lock()):
+            try:
+                yield
+            except (TaskFailed, ValueError) as error:
+                raise Refusal(HTTPStatus.INTERNAL_SERVER_ERROR, str(error)) from error
+            finally:
+                if self._of(key) or key in self._endpoints.wanted:
+                    self._mark(key)  # in case the client goes away now
+                    with suppress(SwarmError, Refusal):
+                        await self._settle(key)
+
+    async def _attach(self, key: str, target: str, settings: Json) -> api.Task:
+        """Ask for an attachment and wait for it. Raises `NotFound` if there is no such network."""
+        request = api.AttachNetworkRequest(container_id=key)
+        request.config.target = target
+        request.config.addresses.extend(standalone.static_addresses(settings))
+        try:
+            response = await self._manager("ResourceAllocator/AttachNetwork", request)
+        except NotFound:
+            raise
+        except SwarmError as error:
+            text = f"Could not attach to network {target}: {error.status_text}"
+            raise Refusal(HTTPStatus.INTERNAL_SERVER_ERROR, text) from error
+        task_id = response.attachment_id
+        try:
+            async with asyncio.timeout(ASSIGNMENT_TIMEOUT_SECONDS):
+                while task_id not in self._tasks:
+                    await self._arrived.wait()
+        except BaseException as error:  # one that never gets an address is never assigned
+            with suppress(SwarmError):
+                await self._detach(api.Task(id=task_id))
+            if isinstance(error, TimeoutError):
+                raise Refusal(HTTPStatus.INTERNAL_SERVER_ERROR, NO_ADDRESS) from None
+            raise
+        task = self._tasks[task_id]
+        if not is_supported(task.networks[0].network):
+            raise TaskFailed(f"this node cannot connect containers to the swarm's network {target}")
+        return task
+
+    async def _detach(self, task: api.Task) -> None:
+        with suppress(NotFound):
+            request = api.DetachNetworkRequest(attachment_id=task.id)
+            await self._manager("ResourceAllocator/DetachNetwork", request)
+        if self._tasks.pop(task.id, None):
+            self._released.add(task.id)
+
+    async def _manager(self, method: str, request: Message) -> Any:
+        if self._call_manager is None:
+            raise NotFound("this node is in no swarm")
+        return await self._call_manager(method, request)
+
+    async def _require(
+        self,
+        key: str,
+        tasks: Sequence[api.Task],
+        info: Json | None,
+        macs: Mapping[str, str | None],
+        *,
+        starting: bool = False,
+    ) -> dict[str, LocalEndpoint]:
+        """Put a container into the network service. Returns its endpoints by network id."""
+        found = node_endpoints(task.networks[0].network for task in tasks)
+        if config := standalone.container_config(key, tasks, info, macs, starting=starting):
+            result = await self._endpoints.require(config)
+            found += overlay_endpoints(config, result, podman=await self._copies.is_podman())
+        return {(original_of(one.name) or ("", ""))[1]: one for one in found}
+
+    async def _start(self, key: str, info: Json, start: Callable[[], Awaitable[object]]) -> None:
+        held = {_network_id(t): t for t in self._of(key) if standalone.is_needed(t, info)}
+        tasks, given = [], {}
+        for network_id, (copy, settings) in standalone.copies_of(info).items():
+            task = held.get(network_id) or await self._attach_again(key, copy)
+            tasks.append(task)
+            given[_network_id(task)] = (copy, settings)
+        macs = {id: standalone.own_mac(settings) for id, (_, settings) in given.items()}
+        endpoints = []
+        for id, endpoint in (await self._require(key, tasks, info, macs, starting=True)).items():
+            copy, settings = given[id]
+            endpoints.append(standalone.with_user_settings(endpoint, settings))
+            if endpoint.name != copy:
+                await self._copies.disconnect(info["Id"], copy)
+        await self._copies.start(info, endpoints, start)
+
+    async def _attach_again(self, key: str, copy: str) -> api.Task:
+        """Attach to the original of `copy` or, if that was removed, to a network of its name."""
+        name, network_id = original_of(copy) or (copy, copy)
+        for target in (network_id, name):
+            with suppress(NotFound):
+                return await self._attach(key, target, {})
+        raise not_found(f"network {name} not found")
+
+    async def _settle_quietly(self, key: str) -> None:
+        try:
+            async with self._locks.setdefault(key, asyncio.Lock()):
+                if info := await self._settle(key):
+                    await self._restart(key, info)
+        except (SwarmError, Refusal) as error:  # the next round tries again
+            log.info("the attachments of container %s are left as they are: %s", key, error)
+        except Exception:  # no container may end the daemon
+            log.exception("settling the attachments of container %s", key)
+
+    async def _settle(self, key: str) -> Json | None:
+        """Bring the service and the managers in line with a container. Returns its inspection."""
+        info = await self._find(key)
+        tasks = self._of(key)
+        kept = [task for task in tasks if info and standalone.is_needed(task, info)]
+        if config := standalone.container_config(key, kept, info, {}):
+            await self._endpoints.update(config)
+        else:
+            await self._endpoints.delete(key)
+        for task in tasks:
+            if task not in kept:
+                await self._detach(task)
+        if len(kept) < len(tasks) or info is None:
+            await self._copies.remove_unused()
+        return info if kept else None
+
+    async def _restart(self, key: str, info: Json) -> None:
+        """Start, once, a container that the engine failed to restart without our devices."""
+        state = info["State"]
+        failed = not state.get("Running") and "network" in (state.get("Error") or "")
+        if failed and standalone.restart_policy(info) != "no" and key not in self._restarted:
+            self._restarted.add(key)
+            path = f"/containers/{segment(info['Id'])}/start"
+            await self._start(key, info, partial(self._calls().post, path))
+
+    async def _find(self, key: str) -> Json | None:
+        filters = {"label": [f"{ATTACHMENT_LABEL}={key}"]}
+        found = await self._calls().get("/containers/json", all=True, filters=filters)
+        # The oldest: the label is copied to containers made from a commit of it.
+        return await self._inspect(found[-1]["Id"] if found else key)
+
+    async def _inspect(self, container: str) -> Json | None:
+        try:
+            return dict(await self._calls().get(f"/containers/{segment(container)}/json"))
+        except Refusal as error:
+            if error.status == HTTPStatus.NOT_FOUND:
+                return None
+            raise
+
+
+def _key(task: api.Task) -> str:
+    return task.spec.attachment.container_id
+
+
+def _network_id(task: api.Task) -> str:
+    return task.networks[0].network.id
+
+
+def _is_task(info: Json) -> bool:
+    task_id = task_of(info["Config"].get("Labels") or {})
+    return bool(task_id) and str(info["Name"]).endswith(task_id)
+
+
+def _swarm_target(name: str, local: Sequence[Json] | None) -> str:
+    """Return under which name or id to ask the managers for a network; "" if the engine has it."""
+    found = next((one for one in local or () if one["Name"] == name), None)
+    found = found or next((one for one in local or () if one["Id"].startswith(name)), None)
+    if found is None:
+        return name
+    if original := original_of(found["Name"]):
+        return original[1]
+    # A short name such as "db" may begin an id by chance.
+    return name if found["Name"] != name and len(name) < SHORT_ID_LENGTH else ""

@@ -1,0 +1,194 @@
+"""Containers of `docker run` in swarm networks: their requests and their state. Pure functions.
+
+Nothing is stored but two labels of the container. `info` is always its inspection by the engine.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from ipaddress import IPv4Address
+
+from msgspec.structs import replace
+
+from swarmd import api
+from swarmd.cluster.model.networks import (
+    ATTACHMENT_LABEL,
+    REQUESTED_LABEL,
+    is_overlay,
+    original_of,
+)
+from swarmd.worker.executor.networks import Json, LocalEndpoint, with_networks
+from swarmd.worker.executor.overlay import SHORT_ID_LENGTH, task_attachment
+from swarmd.worker.network.protocol import Port, TaskConfig, TaskState, mac_of
+
+_ENGINE_MODES = ("", "default", "bridge", "host", "none")
+
+
+def named_networks(body: Json) -> dict[str, Json]:
+    """Return the endpoint settings in a request to create a container, by the network's name or id.
+
+    The networks that every engine has are left out.
+    """
+    mode = (body.get("HostConfig") or {}).get("NetworkMode") or ""
+    named = {mode: {}} | ((body.get("NetworkingConfig") or {}).get("EndpointsConfig") or {})
+    return {
+        name: settings or {}
+        for name, settings in named.items()
+        if name not in _ENGINE_MODES and ":" not in name
+    }
+
+
+def static_addresses(settings: Json) -> list[str]:
+    """Return the address that `--ip` asks for, as AttachNetwork takes it."""
+    address = (settings.get("IPAMConfig") or {}).get("IPv4Address")
+    return [address] if address else []
+
+
+def with_user_settings(endpoint: LocalEndpoint, settings: Json) -> LocalEndpoint:
+    """Add the user's aliases, links and the like to an endpoint; in an overlay not the address."""
+    kept = ["Aliases", "Links", "DriverOpts", "GwPriority"]
+    if endpoint.interface is None:
+        kept += ["IPAMConfig", "MacAddress"]
+    own = {name: settings[name] for name in kept if settings.get(name)}
+    return replace(endpoint, settings=endpoint.settings | own)
+
+
+def create_request(body: Json, key: str, endpoints: Mapping[str, LocalEndpoint]) -> Json:
+    """Return the request `body` with copies in the place of the swarm's networks that it names.
+
+    `key` is what the managers know the container by, since it has no id yet.
+    """
+    host = body.get("HostConfig") or {}
+    given = (body.get("NetworkingConfig") or {}).get("EndpointsConfig") or {}
+    configs = {name: settings for name, settings in given.items() if name not in endpoints}
+    configs |= {one.name: one.settings for one in endpoints.values()}
+    requested = {name: host.get(name) for name in ("Dns", "PortBindings")}
+    labels = {ATTACHMENT_LABEL: key, REQUESTED_LABEL: json.dumps(requested)}
+    mode = host.get("NetworkMode") or ""
+    changed = with_networks(body, list(endpoints.values()))["HostConfig"] | {
+        "NetworkMode": endpoints[mode].name if mode in endpoints else mode,
+        "PortBindings": host.get("PortBindings"),  # the engine publishes them on a bridge
+    }
+    return body | {
+        "Labels": (body.get("Labels") or {}) | labels,
+        "HostConfig": changed,
+        "NetworkingConfig": {"EndpointsConfig": configs},
+    }
+
+
+def key_of(info: Json) -> str:
+    """Return what the container's attachments name as their container."""
+    return str((info["Config"].get("Labels") or {}).get(ATTACHMENT_LABEL) or info["Id"])
+
+
+def copies_of(info: Json) -> dict[str, tuple[str, Json]]:
+    """Return the copy's name and the container's endpoint there, by id of the swarm's network."""
+    networks = (info.get("NetworkSettings") or {}).get("Networks") or {}
+    return {
+        original[1]: (name, settings or {})
+        for name, settings in networks.items()
+        if (original := original_of(name))
+    }
+
+
+def address_of(settings: Json) -> str:
+    """Return the IPv4 address of an endpoint, also while its container is stopped; or ""."""
+    return next(iter(static_addresses(settings)), settings.get("IPAddress") or "")
+
+
+def own_mac(settings: Json) -> str | None:
+    """Return an endpoint's MAC if the user chose it; None if it follows from the address."""
+    mac, address = str(settings.get("MacAddress") or "").lower(), address_of(settings)
+    return mac if mac and not (address and mac == mac_of(IPv4Address(address))) else None
+
+
+def is_needed(task: api.Task, info: Json) -> bool:
+    """True if a container has the attachment `task`, and is to keep it.
+
+    A stopped container gives its address back, unless the user chose that, or the engine may start
+    the container by itself.
+    """
+    attachment = task.networks[0]
+    _, settings = copies_of(info).get(attachment.network.id, ("", None))
+    if settings is None:
+        return False
+    addresses = ["", *(one.partition("/")[0] for one in attachment.addresses)]
+    if is_overlay(attachment.network) and address_of(settings) not in addresses:
+        return False
+    static = any(one.addresses for one in task.spec.networks)
+    return static or restart_policy(info) != "no" or info["State"]["Status"] != "exited"
+
+
+def restart_policy(info: Json) -> str:
+    """Return the name of the container's restart policy."""
+    return str((info["HostConfig"].get("RestartPolicy") or {}).get("Name") or "no")
+
+
+def container_config(
+    key: str,
+    tasks: Sequence[api.Task],
+    info: Json | None,
+    macs: Mapping[str, str | None],
+    *,
+    starting: bool = False,
+) -> TaskConfig | None:
+    """Return a container with these attachments; None if none is to an overlay network.
+
+    `info` is None before its creation. `macs` has the MACs that the user chose, by network id.
+    """
+    overlays = [task.networks[0] for task in tasks if is_overlay(task.networks[0].network)]
+    if not overlays:
+        return None
+    present = copies_of(info) if info else {}
+    attachments = []
+    for one in overlays:
+        _, settings = present.get(one.network.id, ("", {}))
+        mac = macs.get(one.network.id, own_mac(settings))
+        attachments.append(replace(task_attachment(one), mac=mac))
+    config = TaskConfig(key, TaskState.PREPARED, key, tuple(attachments))
+    if info is None:
+        return config
+    running = bool(info["State"].get("Running")) and not info["State"].get("Restarting")
+    ours = {present[one.network.id][0] for one in overlays if one.network.id in present}
+    alone = ours >= set(info["NetworkSettings"].get("Networks") or ())
+    aliases = [info["Id"][:SHORT_ID_LENGTH], info["Config"].get("Hostname")]
+    requested = _requested(info)
+    publishes = alone and (starting or info["State"].get("Running"))
+    return replace(
+        config,
+        state=TaskState.SERVING if running else TaskState.PREPARED,
+        container_name=info["Name"].removeprefix("/"),
+        attachments=tuple(
+            replace(
+                one, aliases=tuple(present.get(one.network.id, ("", {}))[1].get("Aliases") or ())
+            )
+            for one in attachments
+        ),
+        task_aliases=tuple(dict.fromkeys(filter(None, aliases))),
+        ports=tuple(_ports(info, requested)) if publishes else (),
+        dns_servers=tuple(requested.get("Dns") or ()),
+        client_address=alone,
+    )
+
+
+def _requested(info: Json) -> Json:
+    """Return the fields of the HostConfig as the user asked for them."""
+    with suppress(ValueError, TypeError, KeyError):
+        return dict(json.loads(info["Config"]["Labels"][REQUESTED_LABEL]))
+    return dict(info["HostConfig"])
+
+
+def _ports(info: Json, requested: Json) -> Iterator[Port]:
+    bindings = dict(requested.get("PortBindings") or {})
+    if info["HostConfig"].get("PublishAllPorts"):
+        bindings = {name: [{}] for name in info["Config"].get("ExposedPorts") or ()} | bindings
+    for name, found in bindings.items():
+        target, _, transport = name.partition("/")
+        for one in found or ():
+            host = one.get("HostIp") or "0.0.0.0"
+            if ":" not in host:  # overlay networks have no IPv6
+                address = None if host == "0.0.0.0" else IPv4Address(host)
+                published = int((one.get("HostPort") or "0").partition("-")[0])
+                yield Port(transport or "tcp", int(target), published, "host", "", address)
