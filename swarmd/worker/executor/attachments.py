@@ -51,7 +51,7 @@ NO_ADDRESS = (
 )
 
 
-class Attachments:
+class ContainerAttacher:
     """The attachments of this node. Implements `engineapi.Attacher`."""
 
     def __init__(

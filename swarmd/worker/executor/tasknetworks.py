@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.http.calls import Calls
-from swarmd.worker.executor.attachments import Attachments
+from swarmd.worker.executor.attachments import ContainerAttacher
 from swarmd.worker.executor.base import Container, Health, Phase
 from swarmd.worker.executor.copies import NetworkCopies
 from swarmd.worker.executor.endpoints import Endpoints
@@ -29,7 +29,7 @@ class TaskNetworks:
     def __init__(self, calls: Callable[[], Calls], endpoints: Endpoints) -> None:
         self.endpoints = endpoints
         self.copies = NetworkCopies(calls, endpoints)
-        self.attachments = Attachments(calls, endpoints, self.copies)
+        self.attachments = ContainerAttacher(calls, endpoints, self.copies)
 
     @asynccontextmanager
     async def prepared(

@@ -162,9 +162,7 @@ def _unique(names: dict[str, str], term: str, ambiguous: str) -> str:
     raise not_found(f"network {term} not found")
 
 
-async def _local(
-    context: Context, call: RestCall, id: str, on_engine: list[Json]
-) -> Json:
+async def _local(context: Context, call: RestCall, id: str, on_engine: list[Json]) -> Json:
     """Return the network `id`, which is in use on this node, with its containers."""
     if context.engine is None:
         raise not_found(f"network {call.ident} not found")

@@ -1,0 +1,325 @@
+"""Networks on swarmd nodes under load and failures, with other leaders, engines and programs.
+
+Needs podman, traefik (conda-forge) and docker-compose besides what the other engine tests need.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import socket
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from tests.harness.engines import require_engine, wait_until
+from tests.harness.lan import Host
+from tests.harness.overlay import CASES, PROGRAMS, WEB, Lab
+
+pytestmark = [pytest.mark.engine, pytest.mark.timeout(900)]
+
+REQUESTS = 10_000
+REQUESTS_MAX = 200_000
+CLIENTS = 4
+RECOVERY_SECONDS = 10
+HEALTH = ("--health-cmd=wget -qO- 127.0.0.1", "--health-interval=1s", "--health-timeout=10s")
+
+
+@pytest.fixture
+def lab() -> Iterator[Lab]:
+    require_engine(*PROGRAMS)
+    with Lab() as made:
+        yield made
+
+
+def pair(lab: Lab) -> None:
+    """Start the manager m and the worker w, with the attachable overlay network `back`."""
+    lab.start_engines("m", "w")
+    lab.node("m", manager=True).docker("network", "create", "-d=overlay", "--attachable", "back")
+    lab.node("w")
+
+
+def get(client: Host, address: str, port: int, path: str = "/", host: str = "x") -> str:
+    """Return the body of a response with status 200 on a new connection, else "!" and the error."""
+    try:
+        with client.inside():
+            connection = socket.socket()
+        with connection:
+            connection.settimeout(10)
+            connection.connect((address, port))
+            connection.sendall(f"GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n".encode())
+            head, _, body = connection.makefile("rb").read().decode().partition("\r\n\r\n")
+    except OSError as error:
+        return f"!{error}"
+    return body.strip() if " 200 " in head.partition("\r")[0] else f"!{head[:30]}"
+
+
+def responders(client: Host, address: str, port: int, host: str = "x") -> set[str]:
+    return {get(client, address, port, host=host) for _ in range(8)}
+
+
+def all_respond(client: Host, address: str, port: int, count: int, host: str = "x") -> None:
+    """Wait until exactly `count` tasks respond at this address."""
+
+    def respond() -> bool:
+        found = responders(client, address, port, host)
+        return len(found) == count and not any(one.startswith("!") for one in found)
+
+    wait_until(f"{count} tasks respond at {address}:{port}", respond, 90)
+
+
+def run_cases(lab: Lab, cases: tuple[str, ...] = CASES) -> None:
+    lab.manager.docker("network", "create", "-d=overlay", "--attachable", "edge")
+    for name in ("left", "right"):
+        lab.manager.docker("network", "create", "-d=bridge", "--scope=swarm", name)
+    for case in cases:
+        lab.deploy(case)
+    assert {case: lab.verdict(case) for case in cases} == dict.fromkeys(cases, "PASS")
+
+
+def test_stack_files_on_swarmd_nodes_alone(lab: Lab) -> None:
+    pair(lab)
+    run_cases(lab)
+
+
+def test_stack_files_whose_worker_is_stock(lab: Lab) -> None:
+    lab.start_engines("m", "s")
+    lab.node("m", manager=True)
+    lab.stock("s")
+    run_cases(lab)
+
+
+def test_stack_files_under_a_stock_leader(lab: Lab) -> None:
+    lab.start_engines("s", "m", "w")
+    leader = lab.stock("s", manager=True)
+    leader.docker("node", "update", "--availability=drain", "s")
+    lab.node("m", manager=True)
+    lab.node("w")
+    run_cases(lab)
+    assert leader.json("node", "inspect", "s")[0]["ManagerStatus"]["Leader"]
+    ping = ("run", "--rm", "--network=edge", "busybox", "ping", "-c1", "-W3", "app")
+    lab.nodes["w"].docker(*ping)
+
+
+def test_stack_files_and_the_mesh_with_podman(lab: Lab) -> None:
+    require_engine("podman")
+    manager = lab.node("m", manager=True, podman=True)
+    lab.node("w", podman=True)
+    run_cases(lab)
+    client = lab.lan.host("client")
+    lab.service("web", "--publish=8080:80", "--network=edge", "--mode=global")
+    all_respond(client, manager.ip, 8080, 2)
+    assert {get(client, manager.ip, 8080, "/cgi-bin/peer") for _ in range(4)} == {client.ip}
+    assert manager.docker("run", "--rm", "--network=edge", "busybox", "wget", "-qO-", "web").stdout
+    socket_mount = "--mount=type=bind,src=/var/run/docker.sock,dst=/var/run/docker.sock"
+    program = f"--mount=type=bind,src={shutil.which('docker')},dst=/bin/docker"
+    lab.service("dash", socket_mount, program, on="m", script="sleep 999")
+    lab.wait_running("dash")
+    manager.kill()
+    manager.start()
+    wait_until(
+        "the socket works", lambda: "dash" in lab.inside("m", "dash", "docker service ls").stdout
+    )
+    manager.docker("stack", "rm", *CASES)
+    manager.docker("service", "rm", "web")
+    for engine in lab.engines.values():
+        listing = lambda engine=engine: engine.docker("network", "ls").stdout  # noqa: E731
+        wait_until("no copy is left", lambda listing=listing: ".swarmd-" not in listing(), 60)
+
+
+def test_traefik_routes_to_another_node_and_follows_scaling(lab: Lab) -> None:
+    require_engine("traefik")
+    pair(lab)
+    labels = ("traefik.enable=true", "traefik.http.routers.web.rule=Host(`shop`)")
+    port = "traefik.http.services.web.loadbalancer.server.port=80"
+    lab.service("web", "--network=back", *(f"--label={one}" for one in (*labels, port)), on="w")
+    lab.service(
+        "traefik",
+        *("--network=back", "--publish=80:80", "--cap-drop=ALL", "--cap-add=NET_BIND_SERVICE"),
+        "--mount=type=bind,src=/var/run/docker.sock,dst=/var/run/docker.sock,readonly",
+        f"--mount=type=bind,src={shutil.which('traefik')},dst=/bin/traefik",
+        on="m",
+        script="exec /bin/traefik --providers.swarm.exposedbydefault=false "
+        "--providers.swarm.refreshseconds=1s --entrypoints.web.address=:80 "
+        "--global.checknewversion=false",
+    )
+    client, address = lab.lan.host("client"), lab.nodes["w"].ip
+    all_respond(client, address, 80, 1, "shop")
+    lab.manager.docker("service", "scale", "--detach", "web=3")
+    all_respond(client, address, 80, 3, "shop")
+    [proxy] = lab.wait_running("traefik")
+    lab.manager.kill()
+    lab.manager.start()
+    lab.manager.docker("service", "scale", "--detach", "web=2")
+    all_respond(client, address, 80, 2, "shop")
+    assert lab.wait_running("traefik")[0]["ID"] == proxy["ID"]
+
+
+def test_compose_in_an_attachable_network(lab: Lab, tmp_path: Path) -> None:
+    require_engine("docker-compose")
+    pair(lab)
+    lab.service("web", "--network=back", on="w")
+    lab.wait_running("web")
+    common = {
+        "image": "busybox",
+        "stop_grace_period": "0s",
+        "command": ["sh", "-c", WEB.replace("$", "$$")],
+    }
+    model = {
+        "services": {
+            "app": common | {"networks": ["own", "back"], "ports": ["8088:80"]},
+            "db": common | {"networks": ["own"], "hostname": "store"},
+        },
+        "networks": {"back": {"external": True}, "own": {"driver": "overlay", "attachable": True}},
+    }
+    (tmp_path / "compose.yml").write_text(json.dumps(model))
+
+    def compose(*words: str) -> str:
+        target = ["-H", f"unix://{lab.manager.socket}", "-p", "c", "-f", f"{tmp_path}/compose.yml"]
+        return lab.manager.run(["docker-compose", *target, *words]).stdout
+
+    compose("up", "--detach", "--wait")
+    assert compose("exec", "-T", "app", "wget", "-qO-", "db") == "store\n"
+    assert compose("exec", "-T", "app", "wget", "-qO-", "web")
+    all_respond(lab.lan.host("w"), lab.manager.ip, 8088, 1)
+    before = compose("ps", "-q")
+    compose("up", "--detach")
+    assert compose("ps", "-q") == before, "nothing is created anew"
+    compose("restart")
+    assert compose("exec", "-T", "app", "wget", "-qO-", "db") == "store\n"
+    compose("down")
+    assert "c_own" not in lab.manager.docker("network", "ls").stdout
+
+
+def failures_during(lab: Lab, action: Callable[[], object]) -> Counter[str]:
+    """Send requests to both nodes from before `action` until after it; count the failed ones."""
+    client, addresses = lab.lan.host("client"), [lab.nodes[name].ip for name in ("m", "w")]
+    results: list[str] = []
+    done = False
+
+    def send(address: str) -> None:
+        while len(results) < (REQUESTS if done else REQUESTS_MAX):
+            results.append(get(client, address, 8080))
+
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        sending = [pool.submit(send, addresses[number % 2]) for number in range(CLIENTS)]
+        try:
+            wait_until("requests flow", lambda: len(results) > 100)
+            action()
+            after = len(results) + 500
+            wait_until("requests still flow", lambda: len(results) > after, 60)
+        finally:
+            done = True
+        for future in sending:
+            future.result()
+    print(len(results), "requests")
+    return Counter(one for one in results if one.startswith("!"))
+
+
+@pytest.mark.parametrize("event", ["update", "drain", "kill"])
+def test_no_request_is_lost(lab: Lab, event: str) -> None:
+    pair(lab)
+    manager, worker = lab.manager, lab.nodes["w"]
+    options = ("--network=back", "--publish=8080:80", "--replicas=4", "--update-monitor=1s")
+    lab.service("web", *options, *HEALTH)
+    for node in (manager, worker):
+        all_respond(lab.lan.host("client"), node.ip, 8080, 4)
+    first = {task["ID"] for task in lab.wait_running("web", 4)}
+
+    def update() -> None:
+        manager.docker("service", "update", "--force", "--no-resolve-image", "web", timeout=240)
+
+    def drain() -> None:
+        manager.docker("node", "update", "--availability=drain", "w")
+        wait_until("w is empty", lambda: not lab.engines["w"].docker("ps", "-q").stdout, 120)
+        lab.wait_running("web", 4)
+
+    def kill() -> None:
+        for node in (worker, manager):
+            node.kill()
+            node.start()
+        lab.wait_running("web", 4)
+
+    assert not failures_during(lab, {"update": update, "drain": drain, "kill": kill}[event])
+    kept = first & {task["ID"] for task in lab.wait_running("web", 4)}
+    assert len(kept) == {"update": 0, "drain": 2, "kill": 4}[event]
+
+
+def reboot(lab: Lab, name: str) -> None:
+    """End all processes of a host, forget what is in its memory, and start engine and swarmd."""
+    node, engine, host = lab.nodes[name], lab.engines[name], lab.lan.host(name)
+    node.kill()
+    engine.kill()
+    host.kill_all()
+    script = f"""
+        grep -oE '({engine.root}|{node.root})[^ ]*' /proc/mounts | sort -r | xargs -rn1 umount -l
+        rm -rf {engine.root}/exec {engine.root}/pid {node.root}/run
+        for link in $(ip -br link | cut -d' ' -f1 | cut -d@ -f1 | grep -vxE 'lo|eth0'); do
+            ip link delete $link
+        done
+        nft flush ruleset; conntrack -F
+    """
+    host.run(["sh", "-c", script], check=False)
+    engine.start()
+    node.start()
+
+
+@pytest.mark.parametrize("event", ["reboot", "engine", "service", "flush"])
+def test_traffic_returns_by_itself(lab: Lab, event: str) -> None:
+    pair(lab)
+    worker, client = lab.nodes["w"], lab.lan.host("client")
+    lab.service("web", "--network=back", "--publish=8080:80", on="w")
+    lab.service("user", "--network=back", on="m")
+    plain = ("run", "-d", "--name=plain", "--restart=always", "--stop-timeout=0", "--network=back")
+    worker.docker(*plain, "busybox", "sh", "-c", WEB)
+    lab.wait_running("user")
+
+    def works() -> bool:
+        urls = [f"http://{node.ip}:8080" for node in lab.nodes.values()]
+        each = "for url in {}; do busybox timeout 1 busybox wget -qO- $url || exit 1; done"
+        outside = client.run(["sh", "-c", each.format(" ".join(urls))], check=False)
+        return not (
+            outside.returncode or lab.inside("m", "user", each.format("web plain")).returncode
+        )
+
+    wait_until("traffic flows", works, 90)
+    if event == "reboot":
+        reboot(lab, "w")
+    elif event == "engine":
+        lab.engines["w"].restart()
+    elif event == "service":
+        lab.kill_network_service("w")
+    else:
+        lab.lan.host("w").run(["nft", "flush", "ruleset"])
+    began = time.monotonic()
+    wait_until("traffic returns", works, 90)
+    print(f"{event}: traffic returned after {time.monotonic() - began:.1f} s")
+    assert time.monotonic() - began < RECOVERY_SECONDS
+
+
+def test_a_stack_is_deployed_again_at_once_and_leaves_nothing(lab: Lab) -> None:
+    pair(lab)
+
+    def made() -> list[str]:
+        script = "ip -br link | cut -d' ' -f1; nft -s list ruleset"
+        listings = [engine.docker("network", "ls").stdout for engine in lab.engines.values()]
+        return listings + [
+            lab.lan.host(name).run(["sh", "-c", script]).stdout for name in lab.nodes
+        ]
+
+    lab.deploy("routing-mesh")
+    assert lab.verdict("routing-mesh") == "PASS"
+    lab.manager.docker("stack", "rm", "routing-mesh")
+    wait_until("it is gone", lambda: not any(".swarmd-" in x or "18080" in x for x in made()), 60)
+    for _ in range(3):
+        lab.deploy("two-networks")
+        assert lab.verdict("two-networks") == "PASS"
+        lab.manager.docker("stack", "rm", "two-networks")
+    wait_until("no copy is left", lambda: not any(".swarmd-" in x for x in made()), 60)
+    device = re.compile(r"^sw....v[0-9]+", re.MULTILINE)
+    wait_until("only ingress is left", lambda: not any(map(device.search, made())), 30)
