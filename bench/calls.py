@@ -1,7 +1,6 @@
 """Cost of one unary call and of one idle connection at the manager port: CPU time and memory.
 
     python -m bench.calls [--rounds 12] [--calls 1500] [--pause MS] [--connections 200]
-    python -m bench.calls --between-managers [--rounds 6] [--calls 1000]
 
 The server runs in its own process with the real connection handling, role check and metrics. Its
 handlers do almost nothing. The calls are heartbeats of a worker over established TLS connections,
@@ -9,9 +8,6 @@ one in flight at a time, on several connections in turn, as nodes make them. The
 time is read from the kernel. With a pause between calls, caches are cold and the server has gone to
 sleep, as with a real fleet; then calls cost more. An idle connection holds a worker's three
 streams.
-
-With --between-managers the caller is measured too: Raft messages with an entry of 300 bytes, one
-after the other on one connection, sent by gRPC's client and by our own in alternating rounds.
 """
 
 from __future__ import annotations
@@ -24,22 +20,22 @@ import os
 import statistics
 import subprocess
 import sys
-import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import uvloop
+from msgspec.structs import replace
 
 from bench.managers import cpu_seconds, rss_bytes
 from swarmd import api
-from swarmd.api import raftpb
 from swarmd.base.errors import SwarmError
-from swarmd.rpc.client import dial, dial_manager
-from swarmd.rpc.peer import Caller, Peer
+from swarmd.rpc.client import GrpcClient, dial
+from swarmd.rpc.limits import Limits
+from swarmd.rpc.peer import Peer
 from swarmd.rpc.streams import as_generator
 from swarmd.rpc.tls import Credentials
-from swarmd.rpc.wirecaller import WireCaller
+from tests.wire.rpc_kit import Root, dummy_services, serving
 
 ROOT = Path(__file__).resolve().parents[1]
 LANES = 8
@@ -73,22 +69,20 @@ def handlers() -> dict[str, Any]:
 
 async def serve() -> None:
     """Run the server's process: print port and credentials, and end with its standard input."""
-    from swarmd.rpc.front import Limits
-    from tests.wire.rpc_kit import Root, dummy_services, serving
-
     root = Root()
     services = dummy_services([], handlers())
-    limits = Limits(per_node_max=4096)  # all idle connections belong to one node
+    # All idle connections belong to one node.
+    limits = Limits(worker=replace(Limits().worker, per_client_max=4096))
     async with serving(services, root.issue("m1", "swarm-manager"), limits=limits) as server:
-        peers = (root.issue("w1"), root.issue("m2", "swarm-manager"))
-        parts = [part for peer in peers for part in (peer.roots_pem, peer.cert_pem, peer.key_pem)]
+        worker = root.issue("w1")
+        parts = (worker.roots_pem, worker.cert_pem, worker.key_pem)
         told = [server.port, *((part or b"").decode() for part in parts)]
         print(json.dumps(told), flush=True)
         await asyncio.get_running_loop().run_in_executor(None, sys.stdin.read)
 
 
 async def cost_of_calls(
-    pid: int, callers: list[WireCaller], given: argparse.Namespace, timeout: float | None
+    pid: int, callers: list[GrpcClient], given: argparse.Namespace, timeout: float | None
 ) -> float:
     """Return the server's CPU time per call in microseconds."""
     request = api.HeartbeatRequest(session_id="a-session-id-of-25-letters")
@@ -129,32 +123,6 @@ async def cost_of_idling(pid: int, address: str, worker: Credentials, connection
     return (after - before) / connections / 1000
 
 
-async def between_managers(pid: int, address: str, manager: Credentials, given: Any) -> None:
-    """Measure what a Raft message costs its sender and its receiver, and how long it takes."""
-    message = raftpb.Message(type=raftpb.MsgApp, to=2, term=4, index=7, commit=7)
-    message.entries.add(Term=4, Index=8, Data=bytes(300))
-    ways: dict[str, Caller] = {
-        "grpcio": await dial(address, manager),
-        "our own": await dial_manager(address, manager),
-    }
-    found: dict[str, list[tuple[float, float, float]]] = {name: [] for name in ways}
-    for number in range(given.rounds + 1):
-        for name, caller in ways.items():
-            loop = asyncio.get_running_loop()
-            before = (time.process_time(), cpu_seconds(pid), loop.time())
-            for _ in range(given.calls):
-                request = api.ProcessRaftMessageRequest(message=message)
-                await caller.unary("Raft/ProcessRaftMessage", request, timeout=2.0)
-            after = (time.process_time(), cpu_seconds(pid), loop.time())
-            used = [(b - a) / given.calls * 1e6 for a, b in zip(before, after, strict=True)]
-            if number:  # the first round only warms up
-                found[name].append((used[0], used[1], used[2]))
-    for name, caller in ways.items():
-        await caller.close()
-        for at, what in enumerate(("us CPU of the sender", "us CPU of the receiver", "us in all")):
-            spread(f"Raft message by {name}", what, [values[at] for values in found[name]])
-
-
 def spread(name: str, unit: str, values: list[float]) -> None:
     """Print one line: median, smallest, largest, number of values."""
     middle = statistics.median(values)
@@ -176,12 +144,8 @@ async def measure(given: argparse.Namespace) -> None:
     assert server.stdin is not None and server.stdout is not None
     try:
         port, *parts = json.loads(server.stdout.readline())
-        worker = Credentials(*(part.encode() for part in parts[:3]))
+        worker = Credentials(*(part.encode() for part in parts))
         address = f"127.0.0.1:{port}"
-        if given.between_managers:
-            manager = Credentials(*(part.encode() for part in parts[3:]))
-            await between_managers(server.pid, address, manager, given)
-            return
         callers = [await dial(address, worker) for _ in range(LANES)]
         await cost_of_calls(server.pid, callers, given, 5.0)
         with_limit, without = [], []
@@ -207,7 +171,6 @@ def main() -> None:
     parser.add_argument("--calls", type=int, default=1500)
     parser.add_argument("--pause", type=float, default=0.0, help="ms between calls")
     parser.add_argument("--connections", type=int, default=200)
-    parser.add_argument("--between-managers", action="store_true")
     parser.add_argument("--serve", action="store_true", help=argparse.SUPPRESS)
     given = parser.parse_args()
     work = serve() if given.serve else measure(given)

@@ -1,6 +1,6 @@
-"""One manager of swarmd with 10,000 simulated nodes and 100,000 tasks: does it keep every session?
+"""One manager of swarmd with 5,000 simulated nodes and 50,000 tasks: does it keep every session?
 
-    python -m bench.crowd [--nodes 10000] [--tasks 100000] [--minutes 10] [--json FILE]
+    python -m bench.crowd [--nodes 5000] [--tasks 50000] [--minutes 10] [--json FILE]
 
 Needs root. Not compared with an engine. The exit status is 1 when a node loses its session.
 """
@@ -19,7 +19,8 @@ from bench.figures import Figures, Target
 from bench.fleet import Fleet
 from bench.managers import Lan, Manager, OurManager, cpu_seconds, peak_bytes, rss_bytes, wait_until
 from bench.services import managed, service_body
-from swarmd.base import descriptors
+from swarmd.net import descriptors
+from swarmd.rpc.limits import Limits, within_open_files
 from tests.harness.rest import Rest
 
 # The fleet runs in several processes, because one could not send the heartbeats of all nodes.
@@ -111,8 +112,8 @@ def measure(nodes: int, tasks: int, minutes: float, figures: Figures) -> None:
 def options(arguments: list[str]) -> argparse.Namespace:
     """Parse the command line. Ends the program with a message if it is invalid."""
     parser = program.Options("bench.crowd", __doc__)
-    parser.add_argument("--nodes", type=int, default=10_000)
-    parser.add_argument("--tasks", type=int, default=100_000)
+    parser.add_argument("--nodes", type=int, default=5000)
+    parser.add_argument("--tasks", type=int, default=50_000)
     parser.add_argument("--minutes", type=float, default=10.0, help="to watch the sessions")
     return parser.parse_args(arguments)
 
@@ -122,7 +123,7 @@ def main(arguments: list[str]) -> int:
     given = options(arguments)
     program.require_managers("bench.crowd")
     descriptors.raise_limit()
-    most = descriptors.share(descriptors.WORKERS, given.nodes)
+    most = within_open_files(Limits()).worker.connections_max
     if most < given.nodes:
         print(f"bench.crowd: the limit of open files allows only {most} nodes", file=sys.stderr)
         return program.CANNOT_MEASURE

@@ -19,7 +19,6 @@ import uvloop
 from swarmd import COMMIT, VERSION
 from swarmd.base.aio import Tasks, first_of
 from swarmd.base.clock import SystemClock
-from swarmd.base.descriptors import raise_limit
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import SwarmError
 from swarmd.classic.discovery.server import DiscoveryServer, parse_listen
@@ -39,6 +38,7 @@ from swarmd.faces.engineapi.app import EngineAPI
 from swarmd.faces.engineapi.host import read_host_facts
 from swarmd.faces.engineapi.interfaces import system_interfaces
 from swarmd.faces.engineapi.server import APIServer, TcpListen
+from swarmd.net.descriptors import raise_limit
 from swarmd.node.netservice import ServiceProcess
 from swarmd.node.network import SUBJECT, TURNED_OFF, NodeNetwork
 from swarmd.node.outfit import Outfit

@@ -7,12 +7,12 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import cast
 
-from swarmd.base.places import Places, network_of, peer_of
 from swarmd.base.ratelimit import LogThrottle
 from swarmd.gossip import limits
 from swarmd.gossip.errors import BadMessage
 from swarmd.gossip.keys import OVERHEAD, KeyRing
 from swarmd.gossip.wire import ENCRYPTED, Ack, Address, Ping, read_stream, write
+from swarmd.net.limits import ConnectionLimiter, network_of, peer_of
 
 log = logging.getLogger(__name__)
 log.addFilter(LogThrottle())
@@ -83,7 +83,7 @@ class Streams:
 
     def __init__(self, serve: Callable[[Incoming, bytearray], None]) -> None:
         self.serve = serve
-        self.places = Places[Incoming](limits.STREAMS_MAX, limits.STREAMS_MAX // 2)
+        self.places = ConnectionLimiter[Incoming](limits.STREAMS_MAX, limits.STREAMS_MAX // 2)
         self.unfinished = 0
         """Bytes of messages that are incomplete or not yet handled."""
 

@@ -1,4 +1,4 @@
-"""Limits how many clients are connected to a REST listener, and how often strangers connect.
+"""Limits how many clients are connected to a REST listener.
 
 At the limit, a connection without a request is closed for the new one: the oldest of the address
 that has the most. So idle connections can neither lock clients out nor use up the open files.
@@ -8,20 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import socket
 import ssl
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from functools import partial
 from typing import Any, cast
 
-from swarmd.base.aio import Tasks
-from swarmd.base.delays import Delays
 from swarmd.base.errors import invariant
-from swarmd.base.places import Places, network_of, peer_of
 from swarmd.base.ratelimit import LogThrottle
 from swarmd.http.hijack import Handler
 from swarmd.http.tls import TLSLayer, secured
+from swarmd.net.limits import ConnectionLimiter, network_of, peer_of
 
 # At most one line a minute, even if a client takes all connections on purpose.
 log = logging.getLogger("http.guests")
@@ -36,7 +32,7 @@ def limited(
     At most `clients_max` are open in all, and `per_address_max` from one address. For a further
     connection, another one is closed.
     """
-    places = Places[Guest](clients_max, per_address_max, lambda guest: guest.is_idle)
+    places = ConnectionLimiter[Guest](clients_max, per_address_max, lambda guest: guest.is_idle)
     return lambda: Guest(places, factory())
 
 
@@ -50,43 +46,21 @@ async def listen_mutual(
 ) -> asyncio.Server:
     """Listen with mutual TLS and the limits of `limited` until `stack` closes. Raises `OSError`.
 
-    New connections wait if many handshakes of their address have failed. Those in progress are not
-    counted, because an honest client may begin hundreds at once. `where` is for `create_server`.
+    `where` is for `create_server`.
     """
     invariant(context.verify_mode == ssl.CERT_REQUIRED, "a handshake must prove a certificate")
-    places = Places[Guest](clients_max, per_address_max, lambda guest: guest.is_idle)
-    factory, tasks, sockets = secured(server, context), Tasks(), list[socket.socket]()
-
-    def guest() -> Guest:
-        return Guest(places, factory(), delays)
-
-    delays = Delays(lambda: sockets, guest, tasks.spawn)
-    listener = await asyncio.get_running_loop().create_server(guest, **where)
+    factory = limited(secured(server, context), clients_max, per_address_max)
+    listener = await asyncio.get_running_loop().create_server(factory, **where)
     stack.callback(listener.close)
-    await stack.enter_async_context(tasks)
-    sockets += listener.sockets
-    stack.callback(delays.suspend)
-    stack.callback(sockets.clear)
     return listener
-
-
-def _count_handshake(delays: Delays, layer: TLSLayer, ip: str, _: object) -> None:
-    if layer.shaken:
-        delays.proved(ip)
-    else:
-        delays.count(ip)
-        delays.charge(ip, layer.handshake_cpu_seconds)
 
 
 class Guest(asyncio.Protocol):
     """A client connection that counts towards the limit; the protocol `inner` serves it."""
 
-    def __init__(
-        self, places: Places[Guest], inner: asyncio.Protocol, delays: Delays | None = None
-    ) -> None:
+    def __init__(self, places: ConnectionLimiter[Guest], inner: asyncio.Protocol) -> None:
         self._places = places
         self._inner = inner
-        self._delays = delays
         self._transport: asyncio.Transport | None = None
 
     @property
@@ -112,9 +86,6 @@ class Guest(asyncio.Protocol):
         if dropped is not None:
             log.warning("%d connections are open: the oldest is closed", len(self._places))
             dropped.drop()
-        if self._delays is not None and isinstance(self._inner, TLSLayer):
-            count = partial(_count_handshake, self._delays, self._inner, ip)
-            self._inner.ready.add_done_callback(count)
         self._inner.connection_made(transport)
 
     def drop(self) -> None:

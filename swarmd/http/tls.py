@@ -10,17 +10,13 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable
-from functools import partial
 from typing import Any, cast
 
-from swarmd.base.clock import SystemClock
-from swarmd.base.tlslink import TlsLink
-from swarmd.base.turns import ReadingTurns
+from swarmd.net.limits import network_of, peer_of
+from swarmd.net.throttle import Throttle
+from swarmd.net.tlslink import TlsLink
 
 HANDSHAKE_SECONDS = 20.0
-# Maximum pieces in which a client's handshake may arrive. Then the connection is closed. Usually
-# there are two or three; each costs processor time, even if it is a single byte.
-handshake_reads_max = 40
 
 
 class TLSLayer(TlsLink):
@@ -191,32 +187,33 @@ class TLSTransport(asyncio.Transport):
 
 
 class _ServerLayer(TLSLayer):
-    """A server's connection. The handshakes of one listener take turns with all other work."""
+    """A server's connection. The handshakes of one listener share a `Throttle`."""
 
-    def __init__(self, context: ssl.SSLContext, app: asyncio.Protocol, turns: ReadingTurns) -> None:
+    def __init__(self, context: ssl.SSLContext, app: asyncio.Protocol, throttle: Throttle) -> None:
         super().__init__(context, app)
-        self._turns = turns
-        self._reads = 0
+        self._throttle = throttle
+        self._pending = b""
 
     def data_received(self, data: bytes) -> None:
-        """Process received bytes now, or in one of the next turns (called by the event loop)."""
+        """Process received bytes now, or when the throttle allows it (called by the event loop)."""
         if self.shaken:
             super().data_received(data)
-        elif not self._turns.run(self._read_handshake, data):
+            return
+        ip, _ = peer_of(cast(asyncio.Transport, self._transport)) or ("", 0)
+        self._pending = data
+        if not self._throttle.run(network_of(ip), self._continue):
             self.hold()
-            self._turns.wait(partial(self._continue, data))
 
-    def _read_handshake(self, data: bytes) -> None:
-        self._reads += 1
-        if self._reads > handshake_reads_max:
-            self.abort()
-        else:
-            super().data_received(data)
-
-    def _continue(self, data: bytes) -> None:
+    def _continue(self) -> None:
+        data, self._pending = self._pending, b""
         if not self.closing:
             self.release()
-            self.data_received(data)
+            super().data_received(data)
+
+    def closed(self, error: Exception | None) -> None:
+        """Free the data that still waits."""
+        self._pending = b""
+        super().closed(error)
 
 
 def secured(
@@ -225,8 +222,8 @@ def secured(
     """Return `factory` with TLS added to its connections, or unchanged if `context` is None."""
     if context is None:
         return factory
-    turns = ReadingTurns(SystemClock().monotonic)
-    return lambda: _ServerLayer(context, factory(), turns)
+    throttle = Throttle()
+    return lambda: _ServerLayer(context, factory(), throttle)
 
 
 async def open_secured(

@@ -51,7 +51,7 @@ from swarmd.manager.services.health import HealthService
 from swarmd.manager.services.resource import ResourceAllocator
 from swarmd.manager.services.watchapi import Watch
 from swarmd.manager.watch import StoreWatch
-from swarmd.rpc.client import dial_manager
+from swarmd.rpc.client import dial
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Caller, Peer
 from swarmd.rpc.server import Credentials, Server
@@ -291,7 +291,7 @@ class Manager:
 
     async def _dial_manager(self, addr: str, node_id: str = "") -> Caller:
         """Connect to the manager at `addr`. With a node id, it must be that node."""
-        return await dial_manager(
+        return await dial(
             addr,
             self.credentials(),
             server_name=node_id or MANAGER_ROLE,

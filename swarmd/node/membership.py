@@ -38,7 +38,7 @@ from swarmd.node.picker import ManagerPicker
 from swarmd.node.remotes import NoRemotes, Remotes
 from swarmd.node.renewer import Renewed, Renewer
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
-from swarmd.rpc.authorize import BAD_FORWARDER, REMOVED
+from swarmd.rpc.auth import BAD_FORWARDER, REMOVED
 from swarmd.rpc.peer import Caller
 from swarmd.rpc.tls import Credentials
 from swarmd.worker.agent import Agent

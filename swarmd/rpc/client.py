@@ -1,27 +1,33 @@
-"""Connects to managers: `dial` returns a `Caller`; managers use `dial_manager` for each other.
-
-gRPC's library is loaded only with the first connection that needs it. A process without such
-connections starts faster and takes less memory.
-"""
+"""The client for all calls to a manager: grpcio over our TLS connection, with our errors."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+import asyncio
+from collections.abc import AsyncIterable, AsyncIterator, Callable
+from contextlib import suppress
+from typing import Any
+
+import grpc
+from google.protobuf.message import Message
 
 from swarmd.base.clock import Clock, SystemClock
+from swarmd.base.errors import Code, SwarmError, Unavailable, error_for
 from swarmd.cluster.model.names import MANAGER_ROLE
-from swarmd.rpc.peer import Caller, Metadata
+from swarmd.rpc import methods
+from swarmd.rpc.methods import Method
+from swarmd.rpc.peer import Caller, ClosedHere, Disconnected, Metadata
+from swarmd.rpc.reconnect import CLOSING, Reconnecting
+from swarmd.rpc.streams import being_cancelled
+from swarmd.rpc.tls import Credentials
+from swarmd.rpc.tunnel import Tunnel, open_link, unreachable
 
-if TYPE_CHECKING:
-    from swarmd.rpc.reconnect import Reconnecting
-    from swarmd.rpc.tls import Credentials
-    from swarmd.rpc.unarycaller import UnaryCaller
-    from swarmd.rpc.wirecaller import WireCaller
+__all__ = ["Caller", "GrpcClient", "Metadata", "dial"]
 
-__all__ = ["Caller", "Metadata", "dial", "dial_manager"]
-
-AnyCaller = TypeVar("AnyCaller", bound="Reconnecting[Any]")
+_NEVER_MS = 2**31 - 1
+# Maximum size in bytes of an answer from a manager that is not verified: a few root certificates.
+_UNVERIFIED_BYTES_MAX = 1 << 20
+_UNLIMITED = -1
+_UP = (grpc.ChannelConnectivity.READY, grpc.ChannelConnectivity.CONNECTING)
 
 
 async def dial(
@@ -31,7 +37,7 @@ async def dial(
     server_name: str = MANAGER_ROLE,
     timeout: float = 5.0,
     clock: Clock | None = None,
-) -> WireCaller:
+) -> GrpcClient:
     """Connect to the manager at "host:port" and verify it as `server_name`.
 
     `server_name` is "swarm-manager", "swarm-ca" (asking for a certificate without having one,
@@ -39,36 +45,213 @@ async def dial(
     every later reconnection. `clock` gives the time at which certificates must be valid, by default
     the system's. Raises `Disconnected`.
     """
-    from swarmd.rpc.wirecaller import WireCaller
-
-    return await _connected(WireCaller, addr, credentials, server_name, timeout, clock)
-
-
-async def dial_manager(
-    addr: str,
-    credentials: Credentials,
-    *,
-    server_name: str = MANAGER_ROLE,
-    timeout: float = 5.0,
-    clock: Clock | None = None,
-) -> UnaryCaller:
-    """Connect as `dial` does, but return a caller that is faster for unary calls.
-
-    Managers use it for each other: they make many unary calls and few streams.
-    """
-    from swarmd.rpc.unarycaller import UnaryCaller
-
-    return await _connected(UnaryCaller, addr, credentials, server_name, timeout, clock)
-
-
-async def _connected(
-    make: Callable[[str, Credentials, str, float, Clock], AnyCaller],
-    addr: str,
-    credentials: Credentials,
-    server_name: str,
-    timeout: float,
-    clock: Clock | None,
-) -> AnyCaller:
-    caller = make(addr, credentials, server_name, timeout, clock or SystemClock())
+    caller = GrpcClient(addr, credentials, server_name, timeout, clock or SystemClock())
     await caller.connect()
     return caller
+
+
+class GrpcClient(Reconnecting["_Connection"]):
+    """Implements `Caller`. Made by `dial`."""
+
+    async def unary(
+        self,
+        method: str,
+        request: Message,
+        *,
+        timeout: float | None = None,
+        metadata: Metadata = (),
+    ) -> Any:
+        """Send one message and return the answer."""
+        found = methods.find(method)
+        async with self._under_way():
+            connection, call = await self._start(found, timeout, metadata, request)
+            with _Translated(connection):
+                return found.parse(await call)
+
+    async def server_stream(
+        self,
+        method: str,
+        request: Message,
+        *,
+        timeout: float | None = None,
+        metadata: Metadata = (),
+    ) -> AsyncIterator[Any]:
+        """Send one message and iterate over the answers; `aclose()` cancels the call."""
+        found = methods.find(method)
+        async with self._under_way():
+            connection, call = await self._start(found, timeout, metadata, request)
+            try:
+                while True:
+                    with _Translated(connection):
+                        raw = await call.read()
+                    if raw is grpc.aio.EOF:
+                        break
+                    yield found.parse(raw)
+                with _Translated(connection):
+                    await _finished(call)
+            finally:
+                call.cancel()
+
+    async def client_stream(
+        self,
+        method: str,
+        requests: AsyncIterable[Any],
+        *,
+        timeout: float | None = None,
+        metadata: Metadata = (),
+    ) -> Any:
+        """Send all of `requests` and return the one answer.
+
+        If the server answers early, the rest is not sent.
+        """
+        found = methods.find(method)
+        async with self._under_way():
+            connection, call = await self._start(found, timeout, metadata)
+            try:
+                async for request in requests:
+                    with _Translated(connection):
+                        more = await _written(call, request.SerializeToString())
+                    if not more:
+                        break
+                    del request  # the next one may take hours
+                with _Translated(connection):
+                    if not call.done():
+                        await call.done_writing()
+                    return found.parse(await call)
+            finally:
+                call.cancel()
+
+    async def _start(
+        self, method: Method, timeout: float | None, metadata: Metadata, *request: Message
+    ) -> tuple[_Connection, Any]:
+        """Begin a call. The time to connect counts towards `timeout`."""
+        begun = self._clock.monotonic()
+        connection = await self._get_connection(timeout)
+        if timeout is not None:
+            timeout -= self._clock.monotonic() - begun
+        raw = [message.SerializeToString() for message in request]
+        with _Translated(connection):
+            start = connection.callable(method)
+            return connection, start(*raw, timeout=timeout, metadata=tuple(metadata))
+
+    async def _open(self) -> _Connection:
+        link = await open_link(self.addr, self.credentials, self._server_name, self._clock)
+        try:
+            tunnel = await Tunnel.open(link)
+        except OSError as error:
+            raise Disconnected(unreachable(self.addr, f"no private socket: {error}")) from error
+        verified = self.credentials.roots_pem is not None
+        return _Connection(
+            tunnel, self._authority, _UNLIMITED if verified else _UNVERIFIED_BYTES_MAX
+        )
+
+
+class _Connection:
+    """A TLS connection to a manager (`Tunnel`), and the gRPC channel that uses it.
+
+    Implements `reconnect.ClientConnection`.
+    """
+
+    def __init__(self, tunnel: Tunnel, authority: str, receive_bytes_max: int) -> None:
+        self.tunnel = tunnel
+        self._callables: dict[str, Callable[..., Any]] = {}
+        self._channel = grpc.aio.insecure_channel(
+            tunnel.target,
+            options=[
+                ("grpc.default_authority", authority),
+                ("grpc.max_receive_message_length", receive_bytes_max),
+                ("grpc.max_send_message_length", _UNLIMITED),
+                ("grpc.use_local_subchannel_pool", 1),
+                ("grpc.enable_retries", 0),
+                ("grpc.enable_http_proxy", 0),
+                # The tunnel serves only one connection, so gRPC must not close it when it is idle.
+                ("grpc.client_idle_timeout_ms", _NEVER_MS),
+                ("grpc.enable_channelz", 0),
+            ],
+        )
+        # Without this it connects with its first call, and servers close silent connections.
+        self._channel.get_state(try_to_connect=True)
+
+    @property
+    def usable(self) -> bool:
+        """False once the connection has ended, or its server has sent GOAWAY.
+
+        gRPC would then connect again, which is not possible here: a `Tunnel` is a single
+        connection.
+        """
+        if self.tunnel.link.closing:
+            return False
+        return not self.tunnel.taken or self._channel.get_state() in _UP
+
+    @property
+    def lost(self) -> bool:
+        """True once the connection has ended."""
+        return self.tunnel.link.closing
+
+    def callable(self, method: Method) -> Callable[..., Any]:
+        """Return gRPC's function that starts calls of `method`; messages are passed as bytes."""
+        found = self._callables.get(method.path)
+        if found is None:
+            sides = (method.client_streaming, method.server_streaming)
+            kind = "_".join("stream" if is_stream else "unary" for is_stream in sides)
+            found = getattr(self._channel, kind)(method.path)
+            self._callables[method.path] = found
+        return found
+
+    async def close(self) -> None:
+        """Cancel the calls in progress and close the connection."""
+        try:
+            await self._channel.close()
+        finally:
+            self.tunnel.close()
+
+
+class _Translated:
+    """Converts errors of the gRPC library, raised in its `with` block, into ours."""
+
+    def __init__(self, connection: _Connection) -> None:
+        self._connection = connection
+
+    def __enter__(self) -> None:
+        return None
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if isinstance(error, grpc.aio.AioRpcError):
+            meant = error_of(error)
+            if isinstance(meant, Unavailable) and not self._connection.usable:
+                reason = self._connection.tunnel.link.reason
+                meant = Disconnected(f'connection error: desc = "{reason}"')
+            raise meant from error
+        if isinstance(error, grpc.aio.UsageError | asyncio.InvalidStateError):
+            raise Disconnected(CLOSING) from error
+        if isinstance(error, asyncio.CancelledError) and not being_cancelled():
+            # Another task has called `close()`: that cancelled the call, not this task.
+            raise ClosedHere(CLOSING) from error
+
+
+def error_of(failure: grpc.aio.AioRpcError) -> SwarmError:
+    """Convert gRPC's exception to the error that the server has sent."""
+    code, text = failure.code().value[0], failure.details() or ""
+    if code == Code.DEADLINE_EXCEEDED and text.startswith(("Deadline Exceeded", "Stream removed")):
+        text = "context deadline exceeded"  # as Go says it
+    return error_for(code, text)
+
+
+async def _finished(call: Any) -> None:
+    """Wait for the end of a call; raise its error, if it failed."""
+    code = await call.code()
+    if code is not grpc.StatusCode.OK:
+        raise error_for(code.value[0], await call.details() or "")
+
+
+async def _written(call: Any, raw: bytes) -> bool:
+    """Send one message of a stream. Returns False when the server accepts no more.
+
+    The call's result then tells why.
+    """
+    if call.done():
+        return False
+    with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
+        await call.write(raw)
+        return True
+    return False

@@ -30,7 +30,7 @@ from swarmd.base.errors import (
     error_for,
 )
 from swarmd.rpc import methods
-from swarmd.rpc.authorize import authorize
+from swarmd.rpc.auth import authorize
 from swarmd.rpc.identity import ShownSubject
 from swarmd.rpc.leaderproxy import LeaderProxy, Origin
 from swarmd.rpc.methods import Bound, Method

@@ -14,6 +14,7 @@ See docs/reference/protocol.md#forwarding-to-the-leader.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import aclosing
 from typing import Any
@@ -56,6 +57,7 @@ _OWN = frozenset(
         identity.REDIRECT,
     )
 )
+_KEY = re.compile(r"[0-9a-z_.-]+")
 _RESERVED = frozenset(("user-agent", "content-type", "te", "accept-encoding"))
 
 
@@ -276,9 +278,16 @@ class LeaderProxy:
 
 
 def told(metadata: Iterable[tuple[str, Any]]) -> list[tuple[str, str]]:
-    """Return the metadata that the caller itself has set, without that of its gRPC library."""
-    return [(key, value) for key, value in metadata if isinstance(value, str) and _is_told(key)]
+    """Return the metadata that the caller itself has set, without that of its gRPC library.
+
+    Binary values are left out, and so is whatever gRPC would refuse to forward.
+    """
+    return [(key, value) for key, value in metadata if _is_told(key) and _is_text(value)]
 
 
 def _is_told(key: str) -> bool:
-    return key not in _RESERVED and not key.startswith((":", "grpc-"))
+    return key not in _RESERVED and not key.startswith("grpc-") and bool(_KEY.fullmatch(key))
+
+
+def _is_text(value: object) -> bool:
+    return isinstance(value, str) and value.isascii() and value.isprintable()

@@ -154,20 +154,13 @@ class Bound(Struct, frozen=True):
 
     method: Method
     handler: Callable[..., Any]
-    at_once: Callable[..., Any] | None = None
-    """The same handler as a plain function that never waits, if the service has one.
-
-    If it returns None, `handler` is called instead. If the method is open to everybody, that also
-    happens after a large answer, so it must change nothing.
-    """
 
 
 def bind(service_objects: Sequence[object]) -> dict[str, Bound]:
     """Match service objects with the method table; returns the methods by path.
 
     Each object names its service in `SERVICE` and must have every method of that service, so that a
-    missing one is noticed at start. A unary method that never waits may also exist as a plain
-    function `NAME_at_once`.
+    missing one is noticed at start.
     """
     bound: dict[str, Bound] = {}
     for item in service_objects:
@@ -180,6 +173,5 @@ def bind(service_objects: Sequence[object]) -> dict[str, Bound]:
                 raise InvariantViolation(f"{type(item).__name__} lacks {method.short}")
             if method.path in bound:
                 raise InvariantViolation(f"two objects serve {method.short}")
-            at_once = None if method.streaming else getattr(item, f"{name}_at_once", None)
-            bound[method.path] = Bound(method, handler, at_once)
+            bound[method.path] = Bound(method, handler)
     return bound

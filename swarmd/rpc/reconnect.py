@@ -1,4 +1,4 @@
-"""The base of the clients: makes a new connection when the old one has broken.
+"""The base of the client: makes a new connection when the old one has broken.
 
 When a connection breaks, its calls fail with `Disconnected`. The next call connects and verifies
 again, within its own task. No call is repeated here. The credentials never change: after a renewal,
@@ -16,9 +16,9 @@ from typing import Generic, Protocol, TypeVar
 from swarmd.base.clock import Clock
 from swarmd.base.errors import DeadlineExceeded
 from swarmd.cluster.model.names import CA_ROLE
-from swarmd.rpc.dialled import unreachable
 from swarmd.rpc.peer import Disconnected
 from swarmd.rpc.tls import Credentials
+from swarmd.rpc.tunnel import unreachable
 
 CLOSING = "grpc: the client connection is closing"
 """The error text after we have closed the connection ourselves."""

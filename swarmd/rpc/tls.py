@@ -21,8 +21,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
 from swarmd.base.confidential import Confidential
-from swarmd.base.tls import new_context
 from swarmd.cluster.ca import chains
+from swarmd.net.tls import new_context
 
 # The cipher suites that stock nodes offer and accept below TLS 1.3. For TLS 1.3 OpenSSL's defaults
 # apply.
@@ -46,20 +46,17 @@ class Credentials(Confidential, frozen=True):
     key_pem: bytes = b""
 
 
-def server_context(
-    credentials: Credentials, now: float, *, any_group: bool = False
-) -> ssl.SSLContext:
+def server_context(credentials: Credentials, now: float) -> ssl.SSLContext:
     """Return the settings of port 2377: optional client certificate, ALPN h2, no session tickets.
 
     Raises `ValueError` or `ssl.SSLError` for certificates or keys that cannot be used.
-    `any_group`: see `new_context`.
     """
     if not credentials.roots_pem or not credentials.cert_pem:
         raise ValueError("a server needs roots and a certificate")
     complete = replace(
         credentials, cert_pem=_with_root(credentials.cert_pem, credentials.roots_pem)
     )
-    context = _prepared(new_context(ssl.PROTOCOL_TLS_SERVER, any_group=any_group), complete)
+    context = _prepared(new_context(ssl.PROTOCOL_TLS_SERVER), complete)
     context.verify_mode = ssl.CERT_OPTIONAL
     context.options |= ssl.OP_CIPHER_SERVER_PREFERENCE
     context.load_verify_locations(cadata=trusted(credentials, now).decode("ascii"))

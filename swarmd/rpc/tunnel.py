@@ -1,158 +1,217 @@
-"""Connects the gRPC library's channel with a verified TLS connection, by a private unix socket."""
+"""The TLS connection of a client to a manager; it is verified before any data is sent.
+
+gRPC's own client cannot skip the verification (to download the root), nor work without ALPN
+(managers before 28.0 after a renewal), nor follow a root rotation. So its channel reaches our TLS
+connection through a private unix socket.
+
+See docs/reference/protocol.md#tls.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
-import shutil
 import socket
-import tempfile
-from collections.abc import Callable
+import ssl
+from collections.abc import Sequence
+from contextlib import ExitStack
+
+from cryptography import x509
+from msgspec.structs import replace
 
 from swarmd.base.clock import Clock
-from swarmd.base.tlslink import TransportLink
-from swarmd.rpc.dialled import Dialled, open_link
-from swarmd.rpc.tls import Credentials
+from swarmd.cluster.ca import chains
+from swarmd.cluster.ca.errors import CertificateExpired, ChainError
+from swarmd.net.relay import PrivateSocket, Relay
+from swarmd.net.tlslink import UNANSWERED_SECONDS, TlsLink, keep_alive
+from swarmd.rpc import address
+from swarmd.rpc.peer import Disconnected
+from swarmd.rpc.tls import (
+    Credentials,
+    client_context,
+    peer_chain,
+    probing_context,
+    promoted,
+    trusted,
+)
 
-# Directory for the socket. It is in memory, because a node whose disk is full must still reach its
-# manager.
-SOCKET_DIRECTORY = "/dev/shm"
+# OpenSSL's X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN, which it also reports for a cross-signed
+# intermediate.
+_SELF_SIGNED_IN_CHAIN = 19
+# X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED. OpenSSL does not name the time.
+_OUT_OF_DATE = (9, 10)
 
 
-class Tunnel:
-    """A verified TLS connection to a manager, for one gRPC channel.
+class ClientLink(TlsLink):
+    """A client's TLS connection to a manager.
 
-    The channel uses it by connecting to the unix socket `target`.
+    The future `ready` gets the result of the handshake.
     """
 
-    def __init__(
-        self, link: Dialled, listener: asyncio.Server, inside: list[_Inside], handle: int
-    ) -> None:
-        """`handle`: an open file that leads to the listening socket; closed with the tunnel.
+    __slots__ = ("ready",)
 
-        `inside` contains the gRPC channel's connection, once there is one.
-        """
-        self._link = link
-        self._listener = listener
-        self._inside = inside
-        self._handle: int | None = handle
-        self.target = f"unix:/proc/self/fd/{handle}"
-
-    @property
-    def lost(self) -> bool:
-        """True once the connection has ended. Then a new tunnel is needed."""
-        return self._link.closing
-
-    @property
-    def taken(self) -> bool:
-        """True once the gRPC channel has connected."""
-        return self._link.partner is not None
+    def __init__(self, context: ssl.SSLContext, server_name: str | None) -> None:
+        super().__init__()
+        self.use(context, server_side=False, server_name=server_name)
+        self.ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     @property
     def reason(self) -> str:
         """Why the connection has ended, for example because the server refused our certificate."""
-        return self._link.reason
+        return str(self._error or "transport is closing")
+
+    def opened(self) -> None:
+        """Complete the future `ready`, because the server is verified."""
+        if not self.ready.done():
+            self.ready.set_result(None)
+
+    def closed(self, error: Exception | None) -> None:
+        """Fail the future `ready`, if the connection has ended before the server was verified."""
+        if not self.ready.done():
+            self.ready.set_exception(error or ConnectionError("connection closed"))
+
+
+class Tunnel:
+    """A verified TLS connection to a manager, for one gRPC channel that connects to `target`."""
+
+    def __init__(self, link: ClientLink, sock: socket.socket) -> None:
+        self.link = link
+        self._socket = PrivateSocket(sock.bind)
+        self._listener: asyncio.Server | None = None
+        self._relay: Relay | None = None
+        self.target = f"unix:{self._socket.path}"
+
+    @classmethod
+    async def open(cls, link: ClientLink) -> Tunnel:
+        """Listen for the channel. Closes `link` if that fails. Raises `OSError`."""
+        with ExitStack() as undo:
+            undo.callback(link.abort)
+            sock = undo.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
+            tunnel = cls(link, sock)
+            undo.callback(tunnel.close)
+            loop = asyncio.get_running_loop()
+            tunnel._listener = await loop.create_unix_server(tunnel._accept, sock=sock, backlog=1)
+            undo.pop_all()
+        return tunnel
+
+    def _accept(self) -> asyncio.Protocol:
+        if self._relay is not None:
+            return _Rejected()
+        self._relay = Relay(self.link)
+        return self._relay
+
+    @property
+    def taken(self) -> bool:
+        """True once the gRPC channel has connected."""
+        return self._relay is not None
 
     def close(self) -> None:
         """Close the connection. The caller must have closed the gRPC channel before."""
-        self._listener.close()
-        if self._handle is not None:
-            os.close(self._handle)
-            self._handle = None
-        self._link.finish()
-        for inside in self._inside:
-            inside.abort()  # its unsent data is not needed
+        if self._listener is not None:
+            self._listener.close()
+        self._socket.close()
+        self.link.finish()
+        if self._relay is not None:
+            self._relay.abort()  # its unsent data is not needed
 
 
-async def open_tunnel(
+class _Rejected(asyncio.Protocol):
+    """A second connection of the channel. A tunnel is a single connection."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
+
+
+async def open_link(
     addr: str, credentials: Credentials, server_name: str, clock: Clock
-) -> Tunnel:
+) -> ClientLink:
     """Connect to the manager at `addr` and verify it as `server_name`.
 
-    Raises `Disconnected`, as `open_link`. The caller sets the time limit.
+    No application data is read until the caller calls `attach` on the result. Raises `Disconnected`
+    when the manager cannot be reached or verified. The caller sets the time limit.
     """
-    link = await open_link(addr, credentials, server_name, clock)
+    host, port = address.split(addr)
     try:
-        return await _listen(link)
+        return await _verified(host, port, credentials, server_name, clock)
+    except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
+        raise Disconnected(unreachable(addr, error)) from error
+
+
+def unreachable(addr: str, reason: Exception | str) -> str:
+    """Return the text that stock clients show for a manager they cannot reach or verify."""
+    if isinstance(reason, ssl.SSLError):
+        detail = f"authentication handshake failed: {reason}"
+    elif isinstance(reason, socket.gaierror):
+        detail = f"Error while dialing dial tcp: lookup {addr.rpartition(':')[0]}: no such host"
+    elif isinstance(reason, OSError) and reason.errno:
+        why = os.strerror(reason.errno).lower()
+        detail = f"Error while dialing dial tcp {addr}: connect: {why}"
+    else:
+        detail = f"Error while dialing dial tcp {addr}: {reason}"
+    return f'connection error: desc = "transport: {detail}"'
+
+
+async def _verified(
+    host: str, port: int, credentials: Credentials, server_name: str, clock: Clock
+) -> ClientLink:
+    if credentials.roots_pem is None:
+        return await _handshake(host, port, client_context(credentials), None)
+    roots = trusted(credentials, clock.now())
+    credentials = replace(credentials, roots_pem=roots)
+    try:
+        return await _handshake(host, port, client_context(credentials), server_name)
+    except ssl.SSLCertVerificationError as error:
+        if error.verify_code not in (_SELF_SIGNED_IN_CHAIN, *_OUT_OF_DATE):
+            raise
+        rejection = error
+    # This may be a root rotation. Read the certificate chain on a connection that sends nothing,
+    # select the intermediates that a trusted root has signed, and let OpenSSL verify everything
+    # again on a new connection.
+    probe = await _handshake(host, port, probing_context(), server_name)
+    try:
+        chain = peer_chain(probe.tls)
+    finally:
+        probe.abort()
+    if rejection.verify_code in _OUT_OF_DATE:
+        raise _with_times(rejection, chain, roots, clock.now())
+    anchors = promoted(chain[1:], roots, clock.now())
+    if not anchors:
+        raise rejection
+    credentials = replace(credentials, roots_pem=b"\n".join([roots, *anchors]))
+    return await _handshake(host, port, client_context(credentials), server_name)
+
+
+def _with_times(
+    rejection: ssl.SSLError, chain: Sequence[x509.Certificate], roots_pem: bytes, now: float
+) -> ssl.SSLError:
+    """Return `rejection`, with the stock text that names the time if a certificate is outdated."""
+    if not chain:
+        return rejection
+    try:
+        chains.find_path(chain, x509.load_pem_x509_certificates(roots_pem), now)
+    except CertificateExpired as expired:
+        return ssl.SSLError(rejection.errno, expired.message)
+    except (ChainError, *chains.PARSE_ERRORS):
+        pass  # an unverified chain may contain anything
+    return rejection
+
+
+async def _handshake(
+    host: str, port: int, context: ssl.SSLContext, server_name: str | None
+) -> ClientLink:
+    """Open a TCP connection, and do a TLS handshake that verifies the server as `context` says.
+
+    `server_name` is the name to verify, or None if the server is not verified.
+    """
+    loop = asyncio.get_running_loop()
+    transport, link = await loop.create_connection(
+        lambda: ClientLink(context, server_name), host, port
+    )
+    keep_alive(transport.get_extra_info("socket"), UNANSWERED_SECONDS)
+    try:
+        link.begin()
+        await link.ready
     except BaseException:
         link.abort()
         raise
-
-
-async def _listen(link: Dialled) -> Tunnel:
-    """Wrap the TLS connection `link`, and listen for the one gRPC channel that will use it."""
-    with contextlib.ExitStack() as undo:
-        sock = undo.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
-        handle = _bound(sock)
-        undo.callback(os.close, handle)
-        holder: list[asyncio.Server] = []
-        inside: list[_Inside] = []
-
-        def taken(by: _Inside) -> None:
-            inside.append(by)
-            holder[0].close()
-
-        loop = asyncio.get_running_loop()
-        server = await loop.create_unix_server(lambda: _Inside(link, taken), sock=sock, backlog=1)
-        holder.append(server)
-        undo.pop_all()
-    return Tunnel(link, server, inside, handle)
-
-
-def _bound(sock: socket.socket) -> int:
-    """Bind the unix socket `sock` where only this process finds it.
-
-    Returns an open file that leads there.
-
-    Every user of the host could connect to an abstract socket name and fill the listener's queue.
-    So the socket is created in a private directory, which is removed immediately. After that it can
-    only be reached through /proc/self/fd.
-    """
-    directory = _private_directory()
-    try:
-        path = f"{directory}/tunnel"
-        sock.bind(path)
-        return os.open(path, os.O_PATH | os.O_CLOEXEC)
-    finally:
-        shutil.rmtree(directory)
-
-
-def _private_directory() -> str:
-    with contextlib.suppress(OSError):
-        return tempfile.mkdtemp(prefix="swarmd-", dir=SOCKET_DIRECTORY)
-    return tempfile.mkdtemp(prefix="swarmd-")
-
-
-class _Inside(TransportLink):
-    """The unix socket between the gRPC channel and the TLS connection.
-
-    Only the first connection to it is accepted.
-    """
-
-    __slots__ = ("_link", "_taken")
-
-    def __init__(self, link: Dialled, taken: Callable[[_Inside], None]) -> None:
-        super().__init__()
-        self._link = link
-        self._taken = taken
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Join the gRPC channel's connection with the TLS connection (called by the event loop)."""
-        super().connection_made(transport)
-        if self._link.partner is not None:
-            self.abort()
-            return
-        self._taken(self)
-        self.partner = self._link
-        self._link.attach(self)
-
-    def data_received(self, data: bytes) -> None:
-        """Pass bytes from the gRPC library to `partner` (called by the event loop)."""
-        if self.partner is not None:
-            self.partner.send(data)
-
-    def send(self, data: bytes) -> None:
-        """Send decrypted bytes to the gRPC library."""
-        if self._transport is not None and not self._transport.is_closing():
-            self._transport.write(data)
+    return link

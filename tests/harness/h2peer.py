@@ -1,12 +1,8 @@
-"""An HTTP/2 client that uses no code of swarmd: frames by hand, headers by `hpack`."""
+"""HTTP/2 frames written by hand, for what no gRPC library would send."""
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-
-from hpack import Decoder, Encoder
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 KINDS = (
@@ -24,28 +20,11 @@ KINDS = (
 CALL = (
     (":method", "POST"),
     (":scheme", "https"),
-    (":path", "/docker.swarmkit.v1.Dispatcher/Heartbeat"),
     (":authority", "10.0.0.1:2377"),
     ("content-type", "application/grpc"),
     ("user-agent", "grpc-go/1.33.3"),
     ("te", "trailers"),
 )
-
-
-@dataclass(frozen=True)
-class Frame:
-    """One received frame."""
-
-    kind: str
-    flags: int
-    stream: int
-    payload: bytes
-
-    @property
-    def number(self) -> int:
-        """The number in a WINDOW_UPDATE or RST_STREAM, or the error code of a GOAWAY."""
-        start = 4 if self.kind == "GOAWAY" else 0
-        return int.from_bytes(self.payload[start : start + 4], "big")
 
 
 def frame(kind: str, stream: int = 0, payload: bytes = b"", flags: int = 0) -> bytes:
@@ -69,44 +48,20 @@ def message(body: bytes, flag: int = 0) -> bytes:
     return bytes((flag,)) + struct.pack(">L", len(body)) + body
 
 
-def frames(data: bytes) -> Iterator[Frame]:
-    """Split the data that a server sent into frames. An incomplete frame at the end is an error."""
-    while data:
-        size = int.from_bytes(data[:3], "big")
-        payload = data[9 : 9 + size]
-        if len(payload) != size:
-            raise ValueError("half a frame")
-        stream = int.from_bytes(data[5:9], "big")
-        yield Frame(KINDS[data[3]], data[4], stream, payload)
-        data = data[9 + size :]
+HELLO = PREFACE + settings() + frame("SETTINGS", flags=1)
+"""The bytes that open a connection, and accept the server's settings."""
 
 
-class Peer:
-    """An HTTP/2 client: it builds the frames to send, and decodes the server's headers."""
+def headers(stream: int, method: str, *more: tuple[str, str]) -> bytes:
+    """Return the HEADERS frame of a call of "Service/Method". Texts must be below 127 bytes."""
+    fields = [*CALL[:2], (":path", f"/docker.swarmkit.v1.{method}"), *CALL[2:], *more]
+    block = b"".join(
+        b"\0" + b"".join(bytes([len(text)]) + text.encode("latin-1") for text in field)
+        for field in fields
+    )
+    return frame("HEADERS", stream, block, 4)
 
-    def __init__(self) -> None:
-        self.encoder = Encoder()
-        self.decoder = Decoder()
 
-    def begin(self, *pairs: tuple[int, int]) -> bytes:
-        """Return the bytes that open an HTTP/2 connection: preface and settings."""
-        return PREFACE + settings(*pairs)
-
-    def headers(
-        self,
-        stream: int,
-        *more: tuple[str, str],
-        end: bool = False,
-        call: Sequence[tuple[str, str]] = CALL,
-    ) -> bytes:
-        """Return a HEADERS frame with the fields `call` and `more`. With `end` no body follows."""
-        block = self.encoder.encode([*call, *more])
-        return frame("HEADERS", stream, block, 4 | end)
-
-    def call(self, stream: int, body: bytes, *more: tuple[str, str]) -> bytes:
-        """Return the frames of a complete unary gRPC call with the message `body`."""
-        return self.headers(stream, *more) + frame("DATA", stream, message(body), 1)
-
-    def read(self, block: bytes) -> dict[str, str]:
-        """Return the header fields in a header block that the server sent."""
-        return {str(name): str(value) for name, value in self.decoder.decode(block)}
+def call(stream: int, method: str, body: bytes = b"", *more: tuple[str, str]) -> bytes:
+    """Return the frames of a whole unary call."""
+    return headers(stream, method, *more) + frame("DATA", stream, message(body), 1)

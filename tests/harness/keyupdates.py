@@ -57,14 +57,6 @@ class Stubborn:
             if self._lib.SSL_do_handshake(self._ssl) != 1:
                 return
 
-    def ask_between(self, data: bytes) -> None:
-        """Send `data` twice, with one request for new keys between, all in one packet."""
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, True)
-        assert self._lib.SSL_write(self._ssl, data, len(data)) == len(data)
-        assert self._lib.SSL_key_update(self._ssl, 1) == 1
-        assert self._lib.SSL_write(self._ssl, data, len(data)) == len(data)
-        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, False)
-
     def close(self) -> None:
         """Close the connection."""
         self._socket.close()

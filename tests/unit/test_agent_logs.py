@@ -9,7 +9,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Unavailable
-from swarmd.rpc.crowd import WORKER_ALLOWANCE
+from swarmd.rpc.limits import Limits
 from swarmd.worker.agent import logs
 from swarmd.worker.agent.logs import Outlet, collect
 from swarmd.worker.agent.tasks import TaskBook
@@ -126,5 +126,5 @@ def test_long_lines_make_no_message_that_a_manager_refuses() -> None:
         return [message async for message in outlet.messages()]
 
     messages = run_virtual(work())
-    assert max(message.ByteSize() for message in messages) <= WORKER_ALLOWANCE.message_bytes_max
+    assert max(message.ByteSize() for message in messages) <= Limits().worker.message_bytes_max
     assert sum(len(message.messages) for message in messages) == 100

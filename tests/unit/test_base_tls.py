@@ -6,7 +6,7 @@ import ssl
 
 import pytest
 
-from swarmd.base.tls import new_context
+from swarmd.net.tls import new_context
 from swarmd.rpc.tls import server_context
 from tests.wire.rpc_kit import Root
 

@@ -290,7 +290,7 @@ def test_where_few_files_are_granted_few_connections_are_taken(
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (256, 256))
     lowered = granted(DoorLimits())
-    assert (lowered.connections_max, lowered.per_address_max) == (16, 4)
+    assert (lowered.connections_max, lowered.per_address_max) == (8, 2)
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1 << 20, 1 << 20))
     assert granted(DoorLimits()) == DoorLimits()
 

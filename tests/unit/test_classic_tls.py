@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from swarmd.base import tlslink
 from swarmd.http.tls import open_secured, secured
+from swarmd.net import tlslink
 from tests.harness.keyupdates import Stubborn, needs_library
 from tests.harness.tlsfiles import Authority
 

@@ -126,10 +126,6 @@ async def test_no_node_speaks_for_another_member_even_without_a_leader(
     desk.node.leads = False
     with pytest.raises(PermissionDenied, match="node joiner is not raft member 2"):
         await desk.take(message(kind), way, PEER)
-    with pytest.raises(PermissionDenied):
-        desk.service.process_raft_message_at_once(
-            api.ProcessRaftMessageRequest(message=message(kind)), PEER
-        )
     assert desk.node.stepped == []
 
 
@@ -141,7 +137,6 @@ async def test_without_a_leader_a_node_that_no_member_knows_sends_in_vain(way: s
     desk.former.add("joiner")
     desk.checks.healthy = False
     request = api.ProcessRaftMessageRequest(message=message(raftpb.MsgSnap, sender=77))
-    assert desk.service.process_raft_message_at_once(request, PEER) is None, "it has to wait"
     await desk.take(request.message, way, PEER)
     assert desk.node.stepped == []
     desk.checks.healthy = True
@@ -241,6 +236,12 @@ def test_the_first_words_of_a_leader_wait_for_the_log_to_open() -> None:
 # Snapshots in pieces
 
 
+def state(size: int) -> bytes:
+    """Return a valid encoded snapshot, with a secret of `size` bytes."""
+    secret = api.Secret(spec=api.SecretSpec(data=(bytes(range(251)) * (size // 251 + 1))[:size]))
+    return api.Snapshot(store=api.StoreSnapshot(secrets=[secret])).SerializeToString()
+
+
 def snapshot(data: bytes) -> raftpb.Message:
     made = message(raftpb.MsgSnap)
     made.snapshot.data = data
@@ -252,7 +253,7 @@ def snapshot(data: bytes) -> raftpb.Message:
 @pytest.mark.parametrize("size", [0, 10, 999, 1000, 4500])
 async def test_a_snapshot_in_pieces_is_one_message(size: int) -> None:
     desk = Desk()
-    whole = snapshot(bytes(n % 256 for n in range(size)))
+    whole = snapshot(state(size) if size else b"")
     pieces = list(requests_for(whole, 500))
     await desk.service.stream_raft_message(stream(pieces), SENDER)
     assert desk.node.stepped == [whole]

@@ -13,14 +13,14 @@ from swarmd.manager.raftnet import raft
 from swarmd.manager.raftnode import NotMember
 from swarmd.rpc.peer import Peer
 from tests.harness.virtual import run_virtual
-from tests.unit.test_raftservice import PEER, SENDER, Desk, message, snapshot
+from tests.unit.test_raftservice import PEER, SENDER, Desk, message, snapshot, state
 
 
 class Pieces:
     """Sends a snapshot in pieces of 1,000 bytes, and counts those that were read."""
 
     def __init__(self, sender: int, count: int, between: Callable[[], object] = int) -> None:
-        self._request = api.StreamRaftMessageRequest(message=snapshot(bytes(1000)))
+        self._request = api.StreamRaftMessageRequest(message=snapshot(state(988)))
         setattr(self._request.message, "from", sender)
         self._count, self._between = count, between
         self.read = 0

@@ -9,7 +9,7 @@ import ssl
 
 import pytest
 
-from swarmd.rpc.dialled import unreachable
+from swarmd.rpc.tunnel import unreachable
 
 
 def os_error(number: int) -> OSError:

@@ -17,7 +17,6 @@ from swarmd.cluster.ca import chains
 from swarmd.rpc import address, identity
 from swarmd.rpc.identity import Forwarded, ShownSubject
 from swarmd.rpc.leaderproxy import Origin, told
-from swarmd.rpc.registry import Registry
 
 END = datetime.datetime(2030, 1, 2, 3, 4, 5, tzinfo=datetime.UTC)
 
@@ -151,16 +150,3 @@ def test_what_is_no_address(text: str) -> None:
 )
 def test_socket_names_are_written_as_go_does(name: object, text: str) -> None:
     assert address.of_socket(name) == text
-
-
-def test_registry_knows_who_is_connected() -> None:
-    registry = Registry()
-    subject = ShownSubject("n", "c", (), 0.0)
-    connection = registry.add(subject, "192.0.2.1:2")
-    twin = registry.add(subject, "192.0.2.1:2")
-    registry.add(None, "192.0.2.1:1")
-    assert registry.addresses() == ["192.0.2.1:1", "192.0.2.1:2", "192.0.2.1:2"]
-    registry.drop(connection)
-    registry.drop(connection)
-    assert len(registry) == 2
-    assert twin in registry and connection not in registry

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator
 from contextlib import aclosing
 from typing import Any
@@ -11,7 +10,6 @@ from typing import Any
 import pytest
 
 from swarmd import api
-from swarmd.base.clock import ManualClock
 from swarmd.base.errors import (
     Aborted,
     Code,
@@ -26,7 +24,6 @@ from swarmd.base.errors import (
 from swarmd.rpc import methods
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Caller, Peer
-from swarmd.rpc.refusals import Refusals
 from swarmd.rpc.streams import ActiveCalls, as_generator
 from tests.harness.virtual import run_virtual
 from tests.wire.rpc_kit import Seen, call, dummy_services
@@ -294,21 +291,3 @@ async def test_real_cancellation_stays_cancellation() -> None:
         with pytest.raises(asyncio.CancelledError):
             await task
     assert len(calls) == 0
-
-
-def test_refusals_are_capped_per_minute_and_say_how_many_were_left_out(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    caplog.set_level(logging.INFO)
-    clock = ManualClock()
-    refusals = Refusals(3, 60, clock)
-    for number in range(10):
-        refusals.note("tls", f"192.0.2.{number}:1", "bad")
-    assert len(caplog.records) == 3
-    assert caplog.records[0].getMessage() == "refused connection from 192.0.2.0:1: tls (bad)"
-    clock.advance(61)
-    refusals.note("tls", "192.0.2.77:1", "bad")
-    assert [record.getMessage() for record in caplog.records[3:]] == [
-        "7 more refusals were not logged",
-        "refused connection from 192.0.2.77:1: tls (bad)",
-    ]

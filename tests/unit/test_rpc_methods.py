@@ -97,7 +97,7 @@ def test_unknown_method_is_a_key_error() -> None:
         methods.find("CA/Nonsense")
 
 
-@pytest.mark.parametrize("module", ["peer", "methods", "authorize", "leaderproxy", "inprocess"])
+@pytest.mark.parametrize("module", ["peer", "methods", "auth", "leaderproxy", "inprocess"])
 def test_rooms_that_do_not_talk_do_not_pay_for_grpc(module: str) -> None:
     code = f"import sys, swarmd.rpc.{module}; sys.exit('grpc' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

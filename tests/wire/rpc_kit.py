@@ -12,7 +12,6 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any
 
-import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -20,12 +19,12 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from swarmd import api
 from swarmd.rpc import methods
-from swarmd.rpc.client import dial, dial_manager
-from swarmd.rpc.front import Limits
+from swarmd.rpc.client import dial
+from swarmd.rpc.limits import Limits
 from swarmd.rpc.peer import Caller, Leadership, Peer
 from swarmd.rpc.server import Server
 from swarmd.rpc.streams import as_generator
-from swarmd.rpc.tls import Credentials
+from swarmd.rpc.tls import Credentials, client_context
 
 ORGANIZATION = "clusterid0000000000000000"
 PEM = serialization.Encoding.PEM
@@ -243,7 +242,7 @@ async def serving(
 ) -> AsyncIterator[Server]:
     """Run a server on a free loopback port while the block runs."""
     source = credentials if callable(credentials) else lambda: credentials
-    server = Server(services, source, cluster or Cluster(), leadership, front_limits=limits)
+    server = Server(services, source, cluster or Cluster(), leadership, limits=limits)
     ready = asyncio.Event()
     running = asyncio.create_task(server.run(ready, [listen]))
     waiting = asyncio.create_task(ready.wait())
@@ -259,24 +258,33 @@ async def serving(
 
 
 @contextlib.asynccontextmanager
-async def dialled(
-    server: Server, credentials: Credentials, by: Any = dial, **how: Any
-) -> AsyncIterator[Any]:
+async def dialled(server: Server, credentials: Credentials, **how: Any) -> AsyncIterator[Any]:
     """Yield a caller that is connected to `server` while the block runs."""
-    caller = await by(f"127.0.0.1:{server.port}", credentials, **how)
+    caller = await dial(f"127.0.0.1:{server.port}", credentials, **how)
     try:
         yield caller
     finally:
         await caller.close()
 
 
-both = pytest.mark.parametrize("by", [dial, dial_manager], ids=["grpc", "own"])
-"""For tests that apply to both callers."""
+async def raw_connection(
+    port: int, credentials: Credentials
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Open a TLS connection to a loopback port, for frames that the test writes by hand."""
+    context = client_context(credentials)
+    return await asyncio.open_connection(
+        "127.0.0.1", port, ssl=context, server_hostname="swarm-manager"
+    )
+
+
+def calls_in_progress(server: Server) -> int:
+    """Return how many calls have reached the server's handlers and not ended."""
+    return sum(client.calls for client in server.clients)
 
 
 def link_of(caller: Any) -> Any:
     """Return the TLS connection of a caller."""
-    return getattr(caller._connection, "link", None) or caller._connection.tunnel._link
+    return caller._connection.tunnel.link
 
 
 HEARTBEAT = api.HeartbeatRequest(session_id="s")

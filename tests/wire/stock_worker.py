@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from swarmd import api
 from swarmd.base.errors import PermissionDenied
 from swarmd.rpc.client import dial
-from swarmd.rpc.dialled import _shake
 from swarmd.rpc.tls import Credentials, peer_chain, probing_context
+from swarmd.rpc.tunnel import _handshake
 
 PEM = serialization.Encoding.PEM
 
@@ -69,7 +69,7 @@ class Worker:
 
     async def look(self) -> str:
         host, _, port = self.addr.rpartition(":")
-        link = await _shake(host, int(port), probing_context(), "swarm-manager")
+        link = await _handshake(host, int(port), probing_context(), "swarm-manager")
         seen = f"{link.tls.selected_alpn_protocol()} {len(peer_chain(link.tls))}"
         link.abort()
         return seen

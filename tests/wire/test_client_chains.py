@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from swarmd.base import clientchain, turns
-from swarmd.base.clientchain import ChainCheck, certificates_max, parts_max
-from swarmd.base.tls import new_context
-from swarmd.base.tlslink import TlsLink
 from swarmd.http.tls import secured
+from swarmd.net import clientchain, throttle
+from swarmd.net.clientchain import ChainCheck, certificates_max, parts_max
+from swarmd.net.tls import new_context
+from swarmd.net.tlslink import TlsLink
 from swarmd.rpc.tls import load_pair
 from tests.wire.rpc_kit import Root, serving
 
@@ -125,7 +125,7 @@ async def test_a_client_with_a_large_certificate_can_come_again(
 async def test_handshakes_take_turns_with_other_work(
     monkeypatch: pytest.MonkeyPatch, listener: str
 ) -> None:
-    """With turns that end immediately, each iteration of the loop has one step of a handshake."""
+    """With the smallest bucket, each iteration of the loop has one step of a handshake."""
     loop, root, in_a_row = asyncio.get_running_loop(), Root(), [0]
     step = TlsLink._step
 
@@ -136,7 +136,7 @@ async def test_handshakes_take_turns_with_other_work(
         step(link, received)
 
     monkeypatch.setattr(TlsLink, "_step", counted)
-    monkeypatch.setattr(turns, "TURN_SECONDS", 0.0)
+    monkeypatch.setattr(throttle, "BURST_MILLISECONDS", 1)
     client, own = ssl.create_default_context(cadata=root.pem.decode()), root.issue("w1")
     load_pair(client, own.cert_pem, own.key_pem)
     async with AsyncExitStack() as stack:

@@ -8,45 +8,45 @@ import datetime
 import errno
 import gc
 import logging
+import re
 import resource
 import socket
 import ssl
 import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any
+from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.base import tls
 from swarmd.base.errors import ResourceExhausted, SwarmError, Unavailable, Unimplemented
+from swarmd.net import tls
+from swarmd.net.tlslink import TlsLink
 from swarmd.rpc.client import dial
-from swarmd.rpc.front import Limits, Visitor, granted
-from swarmd.rpc.http2.connection import ServerEndpoint as Http2
-from swarmd.rpc.http2.line import ServerConnection
+from swarmd.rpc.limits import FILES_PER_CONNECTION, Limits, within_open_files
 from swarmd.rpc.server import Server
 from swarmd.rpc.tls import Credentials
-from tests.harness.h2peer import CALL, Peer, frame, message, number
+from tests.harness import h2peer
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (
     HEARTBEAT,
+    Cluster,
     Root,
     Seen,
-    both,
     call,
+    calls_in_progress,
     dialled,
     dummy_services,
     link_of,
+    raw_connection,
     serving,
 )
 
 # For clients that never finish. Good handshakes on a busy machine may take a while too.
 SHORT = Limits(handshake_seconds=1.0)
-GET_ROOT = [
-    (name, "/docker.swarmkit.v1.CA/GetRootCACertificate" if name == ":path" else value)
-    for name, value in CALL
-]
+TWO_ANONYMOUS = Limits(anonymous=replace(Limits().anonymous, connections_max=2))
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 
@@ -215,10 +215,7 @@ REASON = {
     silent: "timeout",
     drip: "timeout",
     old_tls: "tls",
-    other_alpn: "preface",
-    garbage_inside: "preface",
     garbage_outside: "garbage",
-    oversized: "oversized",
     foreign: "certificate",
     expired: "certificate",
 }
@@ -244,11 +241,14 @@ async def test_bad_input_is_refused_once_and_others_go_on(
             stop.set()
         await good.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         assert {call.peer.node_id for call in at.seen} <= {"w1", "w2"}
-        await eventually(lambda: len(at.server.registry) == 1)  # only the good connection remains
-    lines = [record.getMessage() for record in caplog.records if record.name.endswith("refusals")]
-    (line,) = lines
-    what = "request" if bad is oversized else "connection"
-    assert f": {REASON[bad]} (" in line and line.startswith(f"refused {what} from 127.0.0.1:")
+        await eventually(lambda: len(at.server.clients) == 1)  # only the good connection remains
+    lines = [record.getMessage() for record in caplog.records if record.name.endswith("listener")]
+    if bad in REASON:  # the others are refused by gRPC
+        (line,) = lines
+        assert f": {REASON[bad]} (" in line and line.startswith(
+            "refused connection from 127.0.0.1:"
+        )
+    assert not [record for record in caplog.records if record.levelno > logging.INFO]
 
 
 async def test_a_client_without_alpn_is_served() -> None:
@@ -271,18 +271,10 @@ async def test_a_crowd_of_silent_clients_does_not_delay_others() -> None:
             writer.close()
 
 
-@pytest.mark.parametrize(
-    "limits",
-    [
-        Limits(handshake_seconds=30, silent_per_address_max=3),
-        Limits(handshake_seconds=30, silent_max=3),
-    ],
-    ids=["of its own address", "of any address"],
-)
-async def test_silent_connections_do_not_keep_a_node_out(limits: Limits) -> None:
-    async with house(limits) as at:
+async def test_silent_connections_do_not_keep_a_node_out() -> None:
+    async with house(Limits(handshake_seconds=30, handshakes_max=3)) as at:
         crowd = [await at.raw() for _ in range(3)]
-        await eventually(lambda: len(at.server._front.silent) == 3)
+        await eventually(lambda: len(at.server._listener._connections) == 3)
         async with dialled(at.server, at.root.issue("w1")) as caller:
             await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
             (oldest, _), *others = crowd
@@ -290,13 +282,12 @@ async def test_silent_connections_do_not_keep_a_node_out(limits: Limits) -> None
             assert not any(reader.at_eof() for reader, _ in others)
         for _, writer in crowd:
             writer.close()
-        front = at.server._front
-        await eventually(lambda: not front._links and not front.silent and not front._shaking)
+        await eventually(lambda: not at.server._listener._connections)
 
 
 async def test_silent_connections_do_not_interrupt_a_handshake() -> None:
     """However many of them come between the two halves of the handshake."""
-    async with house(Limits(handshake_seconds=30, silent_max=2)) as at:
+    async with house(Limits(handshake_seconds=30, handshakes_max=2)) as at:
         incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         context = at.context("h2")
         context.set_ecdh_curve(tls.GROUP)  # another group needs one more round trip
@@ -310,16 +301,13 @@ async def test_silent_connections_do_not_interrupt_a_handshake() -> None:
         await ended(crowd[0][0])
         client.do_handshake()
         writer.write(outgoing.read())
-        await eventually(lambda: len(at.server.registry) == 1)
+        await eventually(lambda: len(at.server.clients) == 1)
         for _, one in [(reader, writer), *crowd]:
             one.close()
 
 
-@pytest.mark.parametrize(
-    "limits", [Limits(strangers_per_address_max=2), Limits(strangers_max=2)], ids=["address", "all"]
-)
-async def test_idle_strangers_do_not_keep_others_out(limits: Limits) -> None:
-    async with house(limits) as at, dialled(at.server, at.root.issue("w1")) as known:
+async def test_idle_anonymous_connections_do_not_keep_others_out() -> None:
+    async with house(TWO_ANONYMOUS) as at, dialled(at.server, at.root.issue("w1")) as known:
         await known.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         crowd = [await at.raw(at.context("h2")) for _ in range(2)]
         async with dialled(at.server, Credentials(at.root.pem)) as joiner:
@@ -334,7 +322,7 @@ async def test_idle_strangers_do_not_keep_others_out(limits: Limits) -> None:
 async def test_the_kernel_probes_idle_clients() -> None:
     async with house(Limits()) as at:
         _, writer = await at.raw(at.context("h2"))
-        [link] = at.server._front._links
+        [link] = at.server._listener._connections
         assert link._transport is not None
         sock = link._transport.get_extra_info("socket")
         assert sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
@@ -344,13 +332,10 @@ async def test_the_kernel_probes_idle_clients() -> None:
 
 
 async def test_a_call_under_way_is_spared_for_idle_connections() -> None:
-    async with house(Limits(strangers_per_address_max=2)) as at:
+    async with house(TWO_ANONYMOUS) as at:
         reader, writer = await at.raw(at.context("h2"))
-        peer = Peer()
-        writer.write(peer.begin() + peer.headers(1, call=GET_ROOT))
-        await eventually(
-            lambda: any(link.line and link.line.calls for link in at.server._front._links)
-        )
+        writer.write(h2peer.HELLO + h2peer.headers(1, "CA/GetRootCACertificate"))
+        await eventually(lambda: calls_in_progress(at.server))
         idle = [await at.raw(at.context("h2")) for _ in range(4)]
         for one, _ in idle[:3]:
             await ended(one)
@@ -360,75 +345,22 @@ async def test_a_call_under_way_is_spared_for_idle_connections() -> None:
 
 
 async def test_one_node_does_not_take_all_connections() -> None:
-    async with house(Limits(per_node_max=2)) as at:
+    async with house(Limits(worker=replace(Limits().worker, per_client_max=2))) as at:
         w1 = at.root.issue("w1")
         async with dialled(at.server, at.root.issue("w2")) as other:
             await other.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
             async with dialled(at.server, w1), dialled(at.server, w1), dialled(at.server, w1) as c:
                 await c.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-                await eventually(lambda: len(at.server.registry) == 3)
+                await eventually(lambda: len(at.server.clients) == 3)
                 await other.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-        await eventually(lambda: not len(at.server._front._workers.places))
-
-
-async def test_unfinished_requests_fill_only_a_little_memory() -> None:
-    """Unauthenticated clients open many connections and stop each request before its end."""
-    async with house(Limits(strangers_bytes_max=200_000)) as at:
-        part = b"\0" + (100_000).to_bytes(4, "big") + bytes(12_000)
-        crowd = []
-        for _ in range(10):
-            peer, (reader, writer) = Peer(), await at.raw(at.context("h2"))
-            requests = [
-                peer.headers(stream, call=GET_ROOT) + frame("DATA", stream, part)
-                for stream in range(1, 8, 2)
-            ]
-            writer.write(peer.begin() + b"".join(requests))
-            crowd.append((reader, writer))
-        front = at.server._front
-        await eventually(lambda: len(front._strangers.places) < 6)
-        assert 100_000 < front._strangers.unread_bytes <= 200_000
-        async with dialled(at.server, Credentials(at.root.pem)) as joiner:
-            await call(joiner, "CA/GetRootCACertificate", timeout=5)
-        for _, writer in crowd:
-            writer.close()
-        await eventually(lambda: not front._strangers.unread_bytes)
-
-
-async def test_unread_answers_fill_only_a_little_memory() -> None:
-    """A client without a certificate makes calls and reads no answer."""
-
-    async def certificate(request: Any, peer: Any) -> Any:
-        return api.GetRootCACertificateResponse(certificate=bytes(4000))
-
-    root = Root()
-    services = dummy_services([], {"CA/GetRootCACertificate": certificate})
-    async with serving(services, root.issue("m1", "swarm-manager")) as server:
-        at, sock = House(server, root, []), socket.create_connection(("127.0.0.1", server.port))
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)  # the kernel's minimum
-        _, writer = await asyncio.open_connection(
-            sock=sock, ssl=at.context("h2"), server_hostname="swarm-manager", limit=1
-        )
-        await eventually(lambda: len(server.registry) == 1)
-        (link,) = server._front._links
-        transport = link._transport
-        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
-        peer, kept = Peer(), 0
-        writer.write(peer.begin() + number("WINDOW_UPDATE", 0, 1 << 30))
-        for stream in range(1, 160, 2):
-            if link.closing:
-                break
-            body = frame("DATA", stream, message(b""), 1)
-            writer.write(peer.headers(stream, call=GET_ROOT) + body)
-            await asyncio.sleep(0.001)
-            unsent = transport.get_write_buffer_size()
-            kept = max(kept, unsent + link.line._protocol.sender.untaken)
-        assert 4000 < kept < 24_000
-        writer.transport.abort()
+        await eventually(lambda: not at.server.clients)
 
 
 def _connections_in_memory() -> list[object]:
-    kinds = Visitor | ServerConnection | Http2
-    return [item for item in gc.get_objects() if isinstance(item, kinds)]
+    """Return the server's ends of connections."""
+    return [
+        item for item in gc.get_objects() if isinstance(item, TlsLink) and hasattr(item, "group")
+    ]
 
 
 @pytest.mark.parametrize("secure", [True, False])
@@ -442,9 +374,8 @@ async def test_a_connection_closed_for_a_fault_leaves_no_garbage(secure: bool) -
             writer.write(PREFACE + b"\xff" * 300)
             await ended(reader)
             writer.close()
-            await eventually(lambda: not at.server._front._links)
-            await asyncio.sleep(0)
-            assert not _connections_in_memory()
+            await eventually(lambda: not at.server._listener._connections)
+            await eventually(lambda: not _connections_in_memory())
         finally:
             gc.enable()
 
@@ -457,9 +388,9 @@ async def test_a_connection_that_ended_leaves_no_garbage() -> None:
         try:
             async with dialled(at.server, at.root.issue("w1")) as caller:
                 await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-                await eventually(lambda: len(at.server.registry) == 1)
-            await eventually(lambda: not at.server._front._links)
-            assert not _connections_in_memory()
+                await eventually(lambda: len(at.server.clients) == 1)
+            await eventually(lambda: not at.server._listener._connections)
+            await eventually(lambda: not _connections_in_memory())
         finally:
             gc.enable()
 
@@ -497,12 +428,12 @@ def test_limits_follow_the_open_files_granted() -> None:
     try:
         for files in (256, 1024, min(hard, 20_000)):
             resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
-            found = granted(Limits())
-            port = found.silent_max + found.handshakes_max + found.strangers_max
-            port += found.workers_max + found.managers_max
-            assert port <= files * 11 // 16
-            assert found.managers_max >= files // 16 or found.managers_max == Limits().managers_max
-            assert found.per_node_max >= 2
+            found = within_open_files(Limits())
+            roles = found.anonymous, found.worker, found.manager
+            relayed = FILES_PER_CONNECTION * sum(role.connections_max for role in roles)
+            assert 2 * found.handshakes_max + relayed <= files * 27 // 32
+            assert found.manager.connections_max >= files // 128
+            assert all(role.per_client_max >= 2 for role in roles)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
@@ -512,7 +443,7 @@ async def test_refusals_are_not_logged_without_end(caplog: pytest.LogCaptureFixt
     async with house() as at:
         for _ in range(20):
             await plain_http(at)
-    lines = [record for record in caplog.records if record.name.endswith("refusals")]
+    lines = [record for record in caplog.records if record.name.endswith("listener")]
     assert len(lines) == 1, "the same host for the same reason"
 
 
@@ -607,8 +538,77 @@ async def test_a_wildcard_covers_every_address_of_both_families() -> None:
         assert not await server.listen_also(f"[::1]:{server.port}")
 
 
-@both
-async def test_a_manager_that_acknowledges_nothing_is_given_up(by: Any) -> None:
-    async with house() as at, dialled(at.server, at.root.issue("w1"), by) as caller:
+async def test_a_manager_that_acknowledges_nothing_is_given_up() -> None:
+    async with house() as at, dialled(at.server, at.root.issue("w1")) as caller:
         sock = link_of(caller)._transport.get_extra_info("socket")
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 20_000
+
+
+@pytest.mark.parametrize(
+    ("node_id", "wanted"), [("w1", ["s\ufffd"]), ("removed", []), ("", [])], ids=str
+)
+async def test_invalid_text_is_mended_only_for_nodes_of_the_swarm(
+    node_id: str, wanted: list[str]
+) -> None:
+    root, seen = Root(), list[Seen]()
+    own, node = root.issue("m1", "swarm-manager"), root.issue(node_id) if node_id else None
+    async with (
+        serving(dummy_services(seen), own, cluster=Cluster({"removed"})) as server,
+        dialled(server, node or Credentials(root.pem)) as caller,
+    ):
+        request = api.GetRootCACertificateResponse(certificate=b"s\xfc")  # the same field number
+        with contextlib.nullcontext() if wanted else pytest.raises(SwarmError, match="unmarshal"):
+            await caller.unary("NodeCA/NodeCertificateStatus", request, timeout=5)
+    assert [one.request.node_id for one in seen] == wanted
+
+
+@pytest.mark.parametrize(
+    ("limits", "data"),
+    [
+        (Limits(preface_seconds=0.2), b""),
+        (Limits(anonymous=replace(Limits().anonymous, age_seconds=0.2)), h2peer.HELLO),
+        (
+            Limits(anonymous=replace(Limits().anonymous, age_seconds=0.2)),
+            h2peer.HELLO + h2peer.headers(1, "CA/GetRootCACertificate"),
+        ),
+        (Limits(), h2peer.HELLO + h2peer.frame("PRIORITY", 1, bytes(5)) * 20_000),
+    ],
+    ids=["no preface", "idle", "unfinished call", "too many bytes"],
+)
+async def test_an_anonymous_connection_does_not_last(limits: Limits, data: bytes) -> None:
+    async with house(limits) as at:
+        reader, writer = await raw_connection(at.server.port, Credentials(at.root.pem))
+        writer.write(data)
+        await ended(reader)
+        writer.close()
+
+
+@pytest.mark.parametrize("role", ["", "swarm-worker"])
+async def test_a_message_that_is_too_large_is_refused_by_its_length(role: str) -> None:
+    """Otherwise the server would hold all of it in memory first."""
+    async with house() as at:
+        who = at.root.issue("w1") if role else Credentials(at.root.pem)
+        reader, writer = await raw_connection(at.server.port, who)
+        writer.write(h2peer.HELLO + h2peer.headers(1, "CA/GetRootCACertificate"))
+        writer.write(h2peer.frame("DATA", 1, b"\0" + (1 << 30).to_bytes(4) + bytes(100)))
+        await asyncio.wait_for(reader.readuntil(b"grpc-status"), 5)
+        writer.close()
+
+
+async def test_no_header_changes_the_identity_of_a_caller() -> None:
+    """The names by which gRPC knows its peers are no secret to users of the host."""
+    async with house() as at, dialled(at.server, at.root.issue("m2", "swarm-manager")) as manager:
+        await call(manager, "Health/Check", timeout=5)
+        table = await asyncio.to_thread(Path("/proc/net/unix").read_text)
+        names = set(re.findall(r"@(swarmd-\w+)", table))
+        assert names
+        _, writer = await raw_connection(at.server.port, Credentials(at.root.pem))
+        writer.write(h2peer.HELLO)
+        keys = ("peer", "peerstring", "PeerString", "grpc-peer", "x-forwarded-for", "host")
+        forged = [(key, f"unix-abstract:{name}") for name in sorted(names)[:3] for key in keys]
+        for number, field in enumerate([*forged, ("x", "\xff"), ("x", "y")]):
+            writer.write(h2peer.call(2 * number + 1, "CA/GetRootCACertificate", b"", field))
+            await call(manager, "Health/Check", timeout=5)
+        await eventually(lambda: any(one.method.startswith("CA/") for one in at.seen))
+        assert {one.peer.node_id for one in at.seen if one.method.startswith("CA/")} == {""}
+        writer.close()

@@ -16,12 +16,12 @@ import grpc
 
 from swarmd import api
 from swarmd.base.errors import Unavailable
+from swarmd.rpc.client import dial
 from swarmd.rpc.streams import as_generator
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (
     HEARTBEAT,
     Root,
-    both,
     dialled,
     dummy_services,
     link_of,
@@ -56,15 +56,14 @@ class Backend:
         return grpc.unary_unary_rpc_method_handler(beat)
 
 
-@both
-async def test_new_calls_leave_a_manager_that_said_goodbye_and_old_streams_finish(by: Any) -> None:
+async def test_new_calls_leave_a_manager_that_said_goodbye_and_old_streams_finish() -> None:
     root = Root()
     first, second = Backend(), Backend()
     await first.server.start()
     await second.server.start()
     inner = [first.port]
     async with tls_door(root.issue("m1", "swarm-manager"), inner, alpn=True) as port:
-        caller = await by(f"127.0.0.1:{port}", root.issue("w1"))
+        caller = await dial(f"127.0.0.1:{port}", root.issue("w1"))
         stream = as_generator(caller.server_stream("Dispatcher/Session", SESSION))
         assert (await anext(stream)).session_id == "1"
         await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
@@ -81,15 +80,14 @@ async def test_new_calls_leave_a_manager_that_said_goodbye_and_old_streams_finis
         await second.server.stop(0)
 
 
-@both
-async def test_connections_leave_nothing_behind(by: Any) -> None:
+async def test_connections_leave_nothing_behind() -> None:
     """After good, refused and broken connections no descriptors or entries remain."""
     root, foreign = Root(), Root()
     house = Endless()
     services = dummy_services([], {"Dispatcher/Session": house.session})
 
     async def one(number: int) -> None:
-        async with dialled(server, root.issue(f"w{number}"), by) as caller:
+        async with dialled(server, root.issue(f"w{number}")) as caller:
             stream = caller.server_stream("Dispatcher/Session", SESSION)
             await anext(stream)
             await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
@@ -100,16 +98,16 @@ async def test_connections_leave_nothing_behind(by: Any) -> None:
         writer.close()
         with contextlib.suppress(Unavailable):
             stranger = foreign.issue("w1", roots=root.pem)
-            async with dialled(server, stranger, by) as caller:
+            async with dialled(server, stranger) as caller:
                 await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
 
     async with serving(services, root.issue("m1", "swarm-manager")) as server:
         counts = []
         for _ in range(4):
             await asyncio.gather(*(one(number) for number in range(10)))
-            await eventually(lambda: not len(server.registry) and not house.open)
+            await eventually(lambda: not len(server.clients) and not house.open)
             gc.collect()
             await asyncio.sleep(0.1)
             counts.append(len(os.listdir("/proc/self/fd")))
-        assert not len(server.registry) and not len(server.calls) and not house.open
+        assert not len(server.clients) and not len(server.calls) and not house.open
     assert counts[-1] <= counts[0] + 3, counts

@@ -2,48 +2,46 @@
 
 from __future__ import annotations
 
-import asyncio
-from pathlib import Path
-
 import pytest
 
 from swarmd.base.errors import PermissionDenied, Unavailable
 from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.rpc import leaderproxy
-from swarmd.rpc.client import dial_manager
 from swarmd.rpc.peer import Caller
 from tests.harness import h2peer
 from tests.harness.waiting import eventually
-from tests.wire.rpc_kit import Cluster, Root, Seen, call, dialled, dummy_services, serving
+from tests.wire.rpc_kit import (
+    Cluster,
+    Root,
+    Seen,
+    call,
+    calls_in_progress,
+    dialled,
+    dummy_services,
+    raw_connection,
+    serving,
+)
 from tests.wire.test_front_leader import Follower
-from tests.wire.test_front_turns import HELLO, connect
 
 
 @pytest.mark.parametrize("path", ["CA/GetUnlockKey", "Watch/Watch"])
 @pytest.mark.parametrize("how", ["removed", "demoted"])
 async def test_a_request_that_ends_after_its_node_was_removed_or_demoted(
-    path: str, how: str, tmp_path: Path
+    path: str, how: str
 ) -> None:
     """A manager begins a call, and sends its message when it is a manager no more."""
-    root, seen, cluster, client = Root(), list[Seen](), Cluster(), h2peer.Peer()
-    fields = [*h2peer.CALL[:2], (":path", f"/docker.swarmkit.v1.{path}"), *h2peer.CALL[3:]]
-    begun = HELLO + client.headers(1, call=fields)
-    rest = h2peer.frame("DATA", 1, h2peer.message(b""), 1)
+    root, seen, cluster = Root(), list[Seen](), Cluster()
     one, other = root.issue("m1", "swarm-manager"), root.issue("m2", "swarm-manager")
     async with serving(dummy_services(seen), one, cluster=cluster) as server:
-        writer, data = await connect(server.port, other, tmp_path / "m2", [begun, rest])
-        first = 5 + int.from_bytes(data[3:5])
-        writer.write(data[:first])
-        assert server._front is not None
-        (link,) = server._front._links
-        await eventually(lambda: link.line is not None and link.line.calls)
-        await asyncio.sleep(0)  # its task has checked the caller, and waits for the message
+        _, writer = await raw_connection(server.port, other)
+        writer.write(h2peer.HELLO + h2peer.headers(1, path))
+        await eventually(lambda: calls_in_progress(server))  # checked; it waits for the message
         if how == "removed":
             cluster.removed.add("m2")
         else:
             cluster.stored["m2"] = WORKER_ROLE
-        writer.write(data[first:])
-        await eventually(lambda: link.line is not None and not link.line.calls)
+        writer.write(h2peer.frame("DATA", 1, h2peer.message(b""), 1))
+        await eventually(lambda: not calls_in_progress(server))
         writer.close()
     assert not seen
 
@@ -73,7 +71,7 @@ async def test_a_new_leader_checks_the_calls_that_it_accepted_as_a_follower(
     one = root.issue("m1", "swarm-manager")
     async with (
         serving(dummy_services(seen), one, cluster=cluster, leadership=Successor(cluster)) as at,
-        dialled(at, root.issue("m3", "swarm-manager"), dial_manager) as demoted,
+        dialled(at, root.issue("m3", "swarm-manager")) as demoted,
     ):
         with pytest.raises(PermissionDenied, match="node m3 is not a manager any more"):
             await call(demoted, short, timeout=5)

@@ -23,12 +23,11 @@ from swarmd.base.errors import (
     Unavailable,
 )
 from swarmd.rpc import leaderproxy, methods
-from swarmd.rpc.client import dial, dial_manager
+from swarmd.rpc.client import GrpcClient, dial
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Caller, ClosedHere, Disconnected, Peer
 from swarmd.rpc.server import Server
 from swarmd.rpc.tls import Credentials
-from swarmd.rpc.unarycaller import UnaryCaller
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (
     HEARTBEAT,
@@ -36,7 +35,6 @@ from tests.wire.rpc_kit import (
     Cluster,
     Root,
     Seen,
-    both,
     call,
     dialled,
     dummy_services,
@@ -99,7 +97,7 @@ class Pair:
         self.leadership = Follower()
         self.leader: Server
         self.follower: Server
-        self.to_leader: UnaryCaller
+        self.to_leader: GrpcClient
 
 
 @contextlib.asynccontextmanager
@@ -116,7 +114,7 @@ async def cluster(overrides: dict[str, Any] | None = None) -> AsyncIterator[Pair
         serving(
             dummy_services(pair.at_follower), two, cluster=pair.cluster, leadership=pair.leadership
         ) as pair.follower,
-        dialled(pair.leader, two, dial_manager) as pair.to_leader,
+        dialled(pair.leader, two) as pair.to_leader,
     ):
         pair.leadership.caller = pair.to_leader
         yield pair
@@ -146,7 +144,9 @@ async def test_each_service_is_answered_where_the_tables_say() -> None:
 async def test_callers_address_is_the_callers_not_the_followers() -> None:
     async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as caller:
         await call(caller, "Dispatcher/Heartbeat", timeout=5)
-        assert at.follower.registry.addresses() == [at.at_leader[0].peer.remote_addr]
+        assert [one.remote_addr for one in at.follower.clients] == [
+            at.at_leader[0].peer.remote_addr
+        ]
 
 
 async def test_metadata_of_a_forwarded_call() -> None:
@@ -358,18 +358,17 @@ async def test_unary_calls_are_repeated_once_on_the_next_leader(
             await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=0.3)
 
 
-@both
-async def test_real_lost_connection_counts_as_disconnected(by: Any) -> None:
+async def test_real_lost_connection_counts_as_disconnected() -> None:
     root = Root()
     manager = root.issue("m1", "swarm-manager")
     async with serving(dummy_services([]), manager) as server:
-        caller = await by(f"127.0.0.1:{server.port}", manager)
+        caller = await dial(f"127.0.0.1:{server.port}", manager)
         await call(caller, "Health/Check", timeout=5)
     with pytest.raises(Disconnected):
         await call(caller, "Health/Check", timeout=5)
     await caller.close()
     with pytest.raises(Disconnected):
-        await by(f"127.0.0.1:{server.port}", manager)
+        await dial(f"127.0.0.1:{server.port}", manager)
 
 
 async def test_own_calls_go_on_as_this_managers_own() -> None:

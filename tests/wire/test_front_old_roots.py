@@ -11,7 +11,6 @@ from swarmd.base.errors import Unavailable
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.store import edit
 from swarmd.manager.removals import Removals
-from swarmd.rpc.client import dial_manager
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import Root, call, dialled, dummy_services, serving
 from tests.wire.test_front_removals import a_store, watch
@@ -55,7 +54,7 @@ async def test_a_replaced_rotation_keeps_connections_until_the_first_root_is_dro
     shown = trusting(second.issue("m2", MANAGER_ROLE, chain=first.cross(second)), third)
     async with (
         serving(dummy_services([]), lambda: current[0]) as server,
-        dialled(server, shown, dial_manager) as caller,
+        dialled(server, shown) as caller,
     ):
         await call(caller, "Health/Check", timeout=5)
         current[0] = trusting(own, first, third)
@@ -79,7 +78,7 @@ async def test_a_handshake_that_began_before_the_root_was_dropped(
             current[0] = own
             server.check_roots()
 
-        monkeypatch.setattr(server._front, "greeted", drop_the_root)
+        monkeypatch.setattr(server._listener, "greeted", drop_the_root)
         with pytest.raises(Unavailable):
             async with dialled(server, trusting(old.issue("w1"), new)) as forged:
                 await beat(forged)

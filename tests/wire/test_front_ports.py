@@ -14,7 +14,7 @@ import pytest
 import uvloop
 
 from swarmd.base.errors import Unavailable
-from swarmd.rpc import ports
+from swarmd.net import sockets
 from swarmd.rpc.client import dial
 from swarmd.rpc.peer import Caller
 from swarmd.rpc.server import Server
@@ -167,7 +167,7 @@ def test_a_wildcard_stays_if_what_it_replaced_cannot_be_had(
         async with manager("127.0.0.1") as (server, worker):
             everywhere = f"0.0.0.0:{server.port}"
             assert await server.listen_also(everywhere)
-            monkeypatch.setattr(ports, "_listening", gone)
+            monkeypatch.setattr(sockets, "_listening", gone)
             await server.stop_listening(everywhere)
             assert server.addresses == [everywhere]
             await answers_at(f"127.0.0.1:{server.port}", worker)

@@ -11,7 +11,8 @@ from swarmd import api
 from swarmd.base.errors import ResourceExhausted
 from swarmd.cluster.store import Transaction, edit
 from swarmd.manager.manager import Manager
-from swarmd.rpc import crowd, front
+from swarmd.rpc import listener
+from swarmd.rpc.limits import Limits
 from swarmd.rpc.peer import Caller
 from tests.harness.waiting import eventually
 from tests.wire.test_front_removals import as_m2
@@ -19,7 +20,7 @@ from tests.wire.test_front_removals import as_m2
 
 @pytest.fixture(autouse=True)
 def no_delay(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(front, "REGROUP_SECONDS", 0.0)
+    monkeypatch.setattr(listener, "REGROUP_SECONDS", 0.0)
 
 
 async def send(caller: Caller, size: int) -> None:
@@ -43,7 +44,7 @@ async def replaced(caller: Any) -> None:
 
 
 async def test_a_removed_manager_has_the_limits_of_a_stranger(tmp_path: Path) -> None:
-    size = crowd.STRANGER_ALLOWANCE.message_bytes_max
+    size = Limits().anonymous.message_bytes_max
     async with as_m2(tmp_path) as (manager, caller):
         await send(caller, size)
         request = api.RemoveNodeRequest(node_id="m2", force=True)
@@ -57,7 +58,7 @@ async def test_a_removed_manager_has_the_limits_of_a_stranger(tmp_path: Path) ->
 async def test_a_demoted_manager_has_the_limits_of_a_worker_until_it_is_promoted(
     tmp_path: Path,
 ) -> None:
-    size = crowd.WORKER_ALLOWANCE.message_bytes_max
+    size = Limits().worker.message_bytes_max
     async with as_m2(tmp_path) as (manager, caller):
         await send(caller, size)
         await set_role(manager, api.NodeRole.WORKER)
@@ -73,7 +74,7 @@ async def test_a_demoted_manager_has_the_limits_of_a_worker_until_it_is_promoted
 async def test_without_a_leader_a_stored_worker_may_send_as_much_as_a_leader_does(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    size = crowd.WORKER_ALLOWANCE.message_bytes_max
+    size = Limits().worker.message_bytes_max
     async with as_m2(tmp_path) as (manager, caller):
         await send(caller, 1)
         await set_role(manager, api.NodeRole.WORKER)

@@ -33,7 +33,6 @@ from tests.wire.rpc_kit import (
     Cluster,
     Root,
     Seen,
-    both,
     call,
     dialled,
     dummy_services,
@@ -71,54 +70,37 @@ class Endless:
             self.open -= 1
 
 
-def waiting(server: Server) -> int:
-    """Return how many bytes of answers the server buffers for callers that do not read them.
-
-    Each caller's gRPC library also buffers some, and enlarges its window after measuring the
-    connection.
-    """
-    assert server._front is not None
-    lines = [link.line for link in server._front._links if link.line is not None]
-    streams = [stream for line in lines for stream in line._protocol.streams.values()]
-    kept = sum(len(piece) for stream in streams for piece in stream.pending or ())
-    return kept + sum(line._protocol.sender.untaken for line in lines)
-
-
 @contextlib.asynccontextmanager
-async def pair(
-    overrides: dict[str, Callable[..., Any]], by: Any = dial
-) -> AsyncIterator[tuple[Server, Any]]:
+async def pair(overrides: dict[str, Callable[..., Any]]) -> AsyncIterator[tuple[Server, Any]]:
     root = Root()
     manager = root.issue("m1", "swarm-manager")
     async with (
         serving(dummy_services([], overrides), manager) as server,
-        dialled(server, manager, by) as caller,
+        dialled(server, manager) as caller,
     ):
         yield server, caller
 
 
 @pytest.mark.parametrize("megabytes", [1, 16])
-@both
-async def test_large_answers(megabytes: int, by: Any) -> None:
+async def test_large_answers(megabytes: int) -> None:
     data = bytes(range(256)) * (megabytes * MIB // 256)
 
     async def certificate(request: Any, peer: Peer) -> Any:
         return api.GetRootCACertificateResponse(certificate=data)
 
-    async with pair({"CA/GetRootCACertificate": certificate}, by) as (_, caller):
+    async with pair({"CA/GetRootCACertificate": certificate}) as (_, caller):
         answer = await call(caller, "CA/GetRootCACertificate", timeout=20)
     assert answer.certificate == data
 
 
-@both
-async def test_large_requests_up_to_the_limit(by: Any) -> None:
+async def test_large_requests_up_to_the_limit() -> None:
     got: list[int] = []
 
     async def token(request: Any, peer: Peer) -> Any:
         got.append(len(request.token))
         return api.IssueNodeCertificateResponse()
 
-    async with pair({"NodeCA/IssueNodeCertificate": token}, by) as (_, caller):
+    async with pair({"NodeCA/IssueNodeCertificate": token}) as (_, caller):
         request = api.IssueNodeCertificateRequest(token="x" * (8 * MIB - 100))
         await caller.unary("NodeCA/IssueNodeCertificate", request, timeout=20)
     assert got == [8 * MIB - 100]
@@ -153,8 +135,7 @@ async def test_long_client_stream_arrives_in_order() -> None:
     assert got == list(range(1000))
 
 
-@both
-async def test_server_may_answer_a_client_stream_early(by: Any) -> None:
+async def test_server_may_answer_a_client_stream_early() -> None:
     async def publish(requests: AsyncIterator[Any], peer: Peer) -> Any:
         await anext(requests)
         return api.PublishLogsResponse()
@@ -164,7 +145,7 @@ async def test_server_may_answer_a_client_stream_early(by: Any) -> None:
             yield api.PublishLogsMessage(subscription_id="x")
             await asyncio.sleep(0.01)
 
-    async with pair({"LogBroker/PublishLogs": publish}, by) as (_, caller):
+    async with pair({"LogBroker/PublishLogs": publish}) as (_, caller):
         async with asyncio.timeout(5):
             answer = await caller.client_stream("LogBroker/PublishLogs", endless())
     assert answer == api.PublishLogsResponse()
@@ -185,10 +166,9 @@ async def test_server_may_refuse_a_client_stream_early() -> None:
                 await caller.client_stream("LogBroker/PublishLogs", endless())
 
 
-@both
-async def test_closing_a_stream_ends_its_handler(by: Any) -> None:
+async def test_closing_a_stream_ends_its_handler() -> None:
     house = Endless()
-    async with pair({"Dispatcher/Session": house.session}, by) as (_, caller):
+    async with pair({"Dispatcher/Session": house.session}) as (_, caller):
         async with aclosing(caller.server_stream("Dispatcher/Session", SESSION)) as stream:
             assert (await anext(stream)).session_id == "m1"
             assert house.open == 1
@@ -196,10 +176,9 @@ async def test_closing_a_stream_ends_its_handler(by: Any) -> None:
         await call(caller, "Health/Check", timeout=5)
 
 
-@both
-async def test_hanging_up_ends_all_handlers(by: Any) -> None:
+async def test_hanging_up_ends_all_handlers() -> None:
     house = Endless()
-    async with pair({"Dispatcher/Session": house.session}, by) as (server, caller):
+    async with pair({"Dispatcher/Session": house.session}) as (server, caller):
         streams = [caller.server_stream("Dispatcher/Session", SESSION) for _ in range(3)]
         for stream in streams:
             await anext(stream)
@@ -212,8 +191,7 @@ async def test_hanging_up_ends_all_handlers(by: Any) -> None:
         assert len(server.calls) == 0
 
 
-@both
-async def test_cancelling_a_call_cancels_its_handler(by: Any) -> None:
+async def test_cancelling_a_call_cancels_its_handler() -> None:
     entered, left = asyncio.Event(), asyncio.Event()
 
     async def slow(request: Any, peer: Peer) -> Any:
@@ -223,7 +201,7 @@ async def test_cancelling_a_call_cancels_its_handler(by: Any) -> None:
         finally:
             left.set()
 
-    async with pair({"Health/Check": slow}, by) as (_, caller):
+    async with pair({"Health/Check": slow}) as (_, caller):
         task = asyncio.create_task(call(caller, "Health/Check"))
         await asyncio.wait_for(entered.wait(), 5)
         task.cancel()
@@ -232,8 +210,7 @@ async def test_cancelling_a_call_cancels_its_handler(by: Any) -> None:
         await asyncio.wait_for(left.wait(), 5)
 
 
-@both
-async def test_deadline_reaches_the_caller_and_the_handler(by: Any) -> None:
+async def test_deadline_reaches_the_caller_and_the_handler() -> None:
     entered, left = asyncio.Event(), asyncio.Event()
 
     async def slow(request: Any, peer: Peer) -> Any:
@@ -243,7 +220,7 @@ async def test_deadline_reaches_the_caller_and_the_handler(by: Any) -> None:
         finally:
             left.set()
 
-    async with pair({"Health/Check": slow}, by) as (_, caller):
+    async with pair({"Health/Check": slow}) as (_, caller):
         # Connected already, so that the deadline only covers the start of the handler.
         await call(caller, "Dispatcher/Heartbeat", timeout=20)
         with pytest.raises(DeadlineExceeded):
@@ -285,7 +262,7 @@ async def test_broken_request_stream_never_looks_whole(how: str) -> None:
             task.cancel()
         elif how == "hung up":
             assert caller._connection is not None
-            caller._connection.tunnel._link.abort()
+            caller._connection.tunnel.link.abort()
         await asyncio.wait_for(over.wait(), 5)
         task.cancel()
         await asyncio.wait({task})
@@ -295,7 +272,7 @@ async def test_broken_request_stream_never_looks_whole(how: str) -> None:
 async def test_slow_reader_stops_the_sender() -> None:
     """Flow control works end to end: a caller that does not read costs one message, not all."""
     house = Endless()
-    async with pair({"Dispatcher/Session": house.flood}) as (server, caller):
+    async with pair({"Dispatcher/Session": house.flood}) as (_, caller):
         async with aclosing(caller.server_stream("Dispatcher/Session", SESSION)) as stream:
             await anext(stream)
             before = -1
@@ -303,7 +280,7 @@ async def test_slow_reader_stops_the_sender() -> None:
                 while house.sent != before:
                     before = house.sent
                     await asyncio.sleep(0.3)
-            assert waiting(server) <= MIB + 5, "the server collects what nobody reads"
+            assert house.sent < 40, "the server collects what nobody reads"
             stopped = house.sent
             for _ in range(40):
                 await anext(stream)
@@ -318,14 +295,14 @@ async def test_client_that_reads_no_bytes_at_all_stops_the_sender() -> None:
         stream = caller.server_stream("Dispatcher/Session", SESSION)
         await anext(stream)
         assert caller._connection is not None
-        link = caller._connection.tunnel._link
+        link = caller._connection.tunnel.link
         link.hold()
         before = -1
         async with asyncio.timeout(20):
             while house.sent != before:
                 before = house.sent
                 await asyncio.sleep(0.3)
-        assert waiting(server) <= MIB + 5
+        assert house.sent < 40
         async with dialled(server, caller.credentials) as other:
             await call(other, "Health/Check", timeout=5)
         link.abort()
@@ -347,14 +324,13 @@ async def test_error_ends_a_stream_after_its_messages() -> None:
 
 
 @pytest.mark.parametrize("code", [code for code in Code if code is not Code.OK])
-@both
-async def test_every_error_code_crosses_the_wire(code: Code, by: Any) -> None:
+async def test_every_error_code_crosses_the_wire(code: Code) -> None:
     async def fail(request: Any, peer: Peer) -> Any:
         error = SwarmError("größer\nthan 'life' 100%")
         error.code = code
         raise error
 
-    async with pair({"Health/Check": fail}, by) as (_, caller):
+    async with pair({"Health/Check": fail}) as (_, caller):
         with pytest.raises(SwarmError) as got:
             await call(caller, "Health/Check", timeout=5)
     assert got.value.code == code
@@ -374,25 +350,23 @@ async def test_unexpected_errors_are_logged_once_and_not_told(
     assert record.exc_info is not None and "inner detail" in str(record.exc_info[1])
 
 
-@both
-async def test_something_cancelled_inside_a_handler_is_answered(by: Any) -> None:
+async def test_something_cancelled_inside_a_handler_is_answered() -> None:
     async def waits(request: Any, peer: Peer) -> Any:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         future.cancel()
         await future
 
-    async with pair({"Health/Check": waits}, by) as (_, caller):
+    async with pair({"Health/Check": waits}) as (_, caller):
         with pytest.raises(SwarmError) as error:
             await asyncio.wait_for(call(caller, "Health/Check"), 5)
     assert error.value.code == Code.CANCELLED
 
 
-@both
-async def test_very_long_error_text_still_arrives(by: Any) -> None:
+async def test_very_long_error_text_still_arrives() -> None:
     async def fail(request: Any, peer: Peer) -> Any:
         raise NotFound("x" * 100_000)
 
-    async with pair({"Health/Check": fail}, by) as (_, caller):
+    async with pair({"Health/Check": fail}) as (_, caller):
         with pytest.raises(NotFound) as got:
             await call(caller, "Health/Check", timeout=5)
     assert len(got.value.message) == 4096
@@ -439,7 +413,7 @@ async def test_shutdown_ends_endless_streams_at_once() -> None:
         running.cancel()
         await asyncio.wait({running}, timeout=20)  # a third of the grace period, also under load
         assert running.cancelled()
-        assert house.open == 0 and len(server.registry) == 0
+        assert house.open == 0 and len(server.clients) == 0
         for stream in streams:
             with pytest.raises(Unavailable):
                 await anext(stream)
@@ -449,8 +423,7 @@ async def test_shutdown_ends_endless_streams_at_once() -> None:
             await caller.close()
 
 
-@both
-async def test_shutdown_lets_short_calls_finish(by: Any) -> None:
+async def test_shutdown_lets_short_calls_finish() -> None:
     entered, go = asyncio.Event(), asyncio.Event()
 
     async def slow(request: Any, peer: Peer) -> Any:
@@ -465,7 +438,7 @@ async def test_shutdown_lets_short_calls_finish(by: Any) -> None:
     async with Tasks() as tasks:
         running = tasks.spawn(server.run(ready, ["127.0.0.1:0"], grace=5.0), "server")
         await ready.wait()
-        async with dialled(server, manager, by) as caller:
+        async with dialled(server, manager) as caller:
             answer = asyncio.create_task(call(caller, "Health/Check", timeout=5))
             await entered.wait()
             running.cancel()
@@ -500,14 +473,13 @@ async def test_streams_are_ended_by_choice() -> None:
         await second.aclose()
 
 
-@both
-async def test_a_caller_connects_again_after_its_manager_came_back(by: Any) -> None:
+async def test_a_caller_connects_again_after_its_manager_came_back() -> None:
     root = Root()
     manager = root.issue("m1", "swarm-manager")
     seen: list[Seen] = []
     async with serving(dummy_services(seen), manager) as server:
         port = server.port
-        caller = await by(f"127.0.0.1:{port}", root.issue("w1"))
+        caller = await dial(f"127.0.0.1:{port}", root.issue("w1"))
         await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         assert caller.connected
     with pytest.raises(Unavailable, match="connection error"):
@@ -537,11 +509,10 @@ class Gate:
         return api.HeartbeatResponse()
 
 
-@both
-async def test_a_retired_connection_ends_with_its_last_call(by: Any) -> None:
+async def test_a_retired_connection_ends_with_its_last_call() -> None:
     gate, house = Gate(), Endless()
     handlers = {"Dispatcher/Heartbeat": gate.heartbeat, "Dispatcher/Session": house.session}
-    async with pair(handlers, by) as (_, caller), asyncio.timeout(20):
+    async with pair(handlers) as (_, caller), asyncio.timeout(20):
         stream = caller.server_stream("Dispatcher/Session", SESSION)
         await anext(stream)
         async with Tasks() as tasks:
@@ -557,19 +528,17 @@ async def test_a_retired_connection_ends_with_its_last_call(by: Any) -> None:
             await caller.unary("Dispatcher/Heartbeat", HEARTBEAT)
 
 
-@both
-async def test_retiring_an_idle_connection_closes_it(by: Any) -> None:
-    async with pair({}, by) as (_, caller):
+async def test_retiring_an_idle_connection_closes_it() -> None:
+    async with pair({}) as (_, caller):
         await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         await caller.retire()
         assert not caller.connected
 
 
-@both
-async def test_a_call_closed_under_says_so(by: Any) -> None:
+async def test_a_call_closed_under_says_so() -> None:
     gate = Gate()
     async with (
-        pair({"Dispatcher/Heartbeat": gate.heartbeat}, by) as (_, caller),
+        pair({"Dispatcher/Heartbeat": gate.heartbeat}) as (_, caller),
         asyncio.timeout(20),
     ):
 

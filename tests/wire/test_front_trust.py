@@ -26,7 +26,6 @@ from tests.wire.rpc_kit import (
     Cluster,
     Root,
     Seen,
-    both,
     call,
     dialled,
     dummy_services,
@@ -105,8 +104,7 @@ async def test_unusable_new_credentials_keep_the_old(caplog: pytest.LogCaptureFi
     assert "PRIVATE" not in caplog.text
 
 
-@both
-async def test_client_follows_a_rotation_it_has_not_heard_of(by: Any) -> None:
+async def test_client_follows_a_rotation_it_has_not_heard_of() -> None:
     """The manager shows [leaf by the new root, new root signed by the old].
 
     The client trusts the old.
@@ -116,7 +114,7 @@ async def test_client_follows_a_rotation_it_has_not_heard_of(by: Any) -> None:
     seen: list[Seen] = []
     async with (
         serving(dummy_services(seen), manager) as server,
-        dialled(server, old.issue("w1"), by) as caller,
+        dialled(server, old.issue("w1")) as caller,
     ):
         await beat(caller)
     assert seen[0].peer.node_id == "w1"
@@ -224,9 +222,8 @@ def _signed_in_an_unknown_way(old: Root, new: Root) -> bytes:
     ],
     ids=lambda forge: forge.__name__,
 )
-@both
 async def test_intermediates_no_root_vouches_for_are_refused_before_a_byte_is_said(
-    forge: Callable[[Root, Root], bytes], by: Any
+    forge: Callable[[Root, Root], bytes],
 ) -> None:
     old, new = Root(), Root()
     manager = new.issue("m1", "swarm-manager", chain=forge(old, new), roots=old.pem + new.pem)
@@ -234,16 +231,13 @@ async def test_intermediates_no_root_vouches_for_are_refused_before_a_byte_is_sa
     refused = r"(?i)authentication handshake failed: .*certificate[ _]verify"
     async with serving(dummy_services(seen), manager) as server:
         with pytest.raises(Unavailable, match=refused):
-            async with dialled(server, old.issue("w1"), by) as caller:
+            async with dialled(server, old.issue("w1")) as caller:
                 await beat(caller)
-        await eventually(lambda: not len(server.registry))
+        await eventually(lambda: not len(server.clients))
     assert not seen
 
 
-@both
-async def test_a_stranger_with_certificates_nobody_can_read_is_refused_as_any_other(
-    by: Any,
-) -> None:
+async def test_a_stranger_with_certificates_nobody_can_read_is_refused_as_any_other() -> None:
     """For these certificates the library raised another exception, which ended the calling task."""
     old, new = Root(), Root()
     shown = new.issue("m1", "swarm-manager", chain=_signed_in_an_unknown_way(old, new))
@@ -258,7 +252,7 @@ async def test_a_stranger_with_certificates_nobody_can_read_is_refused_as_any_ot
     async with server:
         port = server.sockets[0].getsockname()[1]
         with pytest.raises(Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
-            await by(f"127.0.0.1:{port}", old.issue("w1"))
+            await dial(f"127.0.0.1:{port}", old.issue("w1"))
 
 
 async def test_a_good_intermediate_does_not_help_a_bad_leaf() -> None:
@@ -301,16 +295,15 @@ def test_promotion_refuses_roots_that_may_not_delegate_and_weak_signatures() -> 
         ("swarm-worker", "swarm-ca", False),
     ],
 )
-@both
-async def test_server_name_is_checked(role: str, name: str, fine: bool, by: Any) -> None:
+async def test_server_name_is_checked(role: str, name: str, fine: bool) -> None:
     root = Root()
     async with serving(dummy_services([]), root.issue("m1", role)) as server:
         if fine:
-            async with dialled(server, root.issue("w1"), by, server_name=name) as caller:
+            async with dialled(server, root.issue("w1"), server_name=name) as caller:
                 await beat(caller)
         else:
             with pytest.raises(Unavailable, match=r"(?i)hostname mismatch"):
-                await by(f"127.0.0.1:{server.port}", root.issue("w1"), server_name=name)
+                await dial(f"127.0.0.1:{server.port}", root.issue("w1"), server_name=name)
 
 
 async def test_common_name_is_no_server_name() -> None:
@@ -321,14 +314,13 @@ async def test_common_name_is_no_server_name() -> None:
             await dial(f"127.0.0.1:{server.port}", root.issue("w1"))
 
 
-@both
-async def test_foreign_and_expired_servers_are_refused(by: Any) -> None:
+async def test_foreign_and_expired_servers_are_refused() -> None:
     root, foreign = Root(), Root()
     late = root.issue("m1", "swarm-manager", ends=datetime.timedelta(hours=-1))
     for manager in (foreign.issue("m1", "swarm-manager"), late):
         async with serving(dummy_services([]), manager) as server:
             with pytest.raises(Unavailable):
-                await by(f"127.0.0.1:{server.port}", root.issue("w1"))
+                await dial(f"127.0.0.1:{server.port}", root.issue("w1"))
 
 
 async def test_certificate_that_expires_on_an_open_connection_is_worth_nothing() -> None:
@@ -358,8 +350,7 @@ async def running(server: Server) -> AsyncIterator[None]:
         await asyncio.wait({task})
 
 
-@both
-async def test_client_copes_with_managers_that_select_no_alpn(by: Any) -> None:
+async def test_client_copes_with_managers_that_select_no_alpn() -> None:
     """Managers of 20.10 to 27.x do so after a renewal."""
     root = Root()
     backend = Backend()
@@ -367,7 +358,7 @@ async def test_client_copes_with_managers_that_select_no_alpn(by: Any) -> None:
     manager = root.issue("m1", "swarm-manager")
     async with tls_door(manager, [backend.port], alpn=False) as port:
         for credentials in (root.issue("w1"), Credentials(root.pem), Credentials(None)):
-            caller = await by(f"127.0.0.1:{port}", credentials)
+            caller = await dial(f"127.0.0.1:{port}", credentials)
             await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
             await caller.close()
     await backend.server.stop(0)
@@ -375,14 +366,12 @@ async def test_client_copes_with_managers_that_select_no_alpn(by: Any) -> None:
 
 
 @pytest.mark.parametrize("addr", ["127.0.0.1", "127.0.0.1:x", "::1:2377", "127.0.0.1:70000", ""])
-@both
-async def test_addresses_that_are_none(addr: str, by: Any) -> None:
+async def test_addresses_that_are_none(addr: str) -> None:
     with pytest.raises(SwarmError):
-        await by(addr, Credentials(None))
+        await dial(addr, Credentials(None))
 
 
-@both
-async def test_a_manager_whose_certificate_expired_is_refused_with_the_times(by: Any) -> None:
+async def test_a_manager_whose_certificate_expired_is_refused_with_the_times() -> None:
     root = Root()
     old = root.issue("m1", "swarm-manager", ends=-datetime.timedelta(hours=1))
     words = (
@@ -391,5 +380,5 @@ async def test_a_manager_whose_certificate_expired_is_refused_with_the_times(by:
     )
     async with serving(dummy_services([]), old) as server:
         with pytest.raises(Unavailable, match=words):
-            async with dialled(server, root.issue(), by) as caller:
+            async with dialled(server, root.issue()) as caller:
                 await beat(caller)

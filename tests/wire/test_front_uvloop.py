@@ -12,11 +12,11 @@ import uvloop
 
 from swarmd import api
 from swarmd.base.errors import ResourceExhausted, Unavailable
-from swarmd.rpc.front import Limits
+from swarmd.rpc.limits import Limits
 from swarmd.rpc.tls import Credentials
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import HEARTBEAT, Root, Seen, call, dialled, dummy_services, serving
-from tests.wire.test_front_streams import MIB, SESSION, Endless, waiting
+from tests.wire.test_front_streams import SESSION, Endless
 
 
 def on_uvloop(work: Coroutine[Any, Any, None]) -> None:
@@ -37,7 +37,7 @@ async def everything() -> None:
         seen, {"Dispatcher/Session": house.session, "CA/GetRootCACertificate": certificate}
     )
     current = [root.issue("m1", "swarm-manager")]
-    limits = Limits(handshake_seconds=1.0, strangers_bytes_max=2 * len(data))
+    limits = Limits(handshake_seconds=1.0)
     async with serving(services, lambda: current[0], limits=limits) as server:
         async with dialled(server, Credentials(None)) as nobody:
             with pytest.raises(ResourceExhausted):
@@ -84,14 +84,14 @@ def test_slow_reader_stops_the_sender_on_uvloop() -> None:
         ):
             async with aclosing(caller.server_stream("Dispatcher/Session", SESSION)) as stream:
                 await anext(stream)
-                caller._connection.tunnel._link.hold()
+                caller._connection.tunnel.link.hold()
                 before = -1
                 async with asyncio.timeout(20):
                     while house.sent != before:
                         before = house.sent
                         await asyncio.sleep(0.3)
-                assert waiting(server) <= MIB + 5, "more than one message waits here"
-                caller._connection.tunnel._link.release()
+                assert house.sent < 40, "the server collects what nobody reads"
+                caller._connection.tunnel.link.release()
                 for _ in range(60):
                     await anext(stream)
             await eventually(lambda: house.open == 0)

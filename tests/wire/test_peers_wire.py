@@ -12,7 +12,8 @@ from swarmd.base.errors import Unimplemented
 from swarmd.manager.raftnet import RaftService
 from swarmd.manager.raftnet.link import PeerLink, Reports
 from swarmd.manager.raftnode.members import Members, raft_member
-from swarmd.rpc.client import dial_manager
+from swarmd.rpc.client import dial
+from tests.unit.test_raftservice import state
 from tests.wire.rpc_kit import Root, dummy_services, serving
 
 
@@ -85,9 +86,7 @@ async def with_line(receiver: Receiver, work: Any, **overrides: Any) -> Ends:
     manager = root.issue("m1", "swarm-manager")
     async with serving(services(receiver, **overrides), manager) as server:
         addr = f"127.0.0.1:{server.port}"
-        link = PeerLink(
-            2, addr, lambda to: dial_manager(to, manager), ends.reports(), SeededEntropy(1)
-        )
+        link = PeerLink(2, addr, lambda to: dial(to, manager), ends.reports(), SeededEntropy(1))
         async with asyncio.TaskGroup() as group, asyncio.timeout(30):
             running = group.create_task(link.run())
             await work(link, ends)
@@ -97,7 +96,7 @@ async def with_line(receiver: Receiver, work: Any, **overrides: Any) -> Ends:
 
 async def test_a_snapshot_of_many_megabytes_arrives_whole() -> None:
     receiver = Receiver()
-    sent = message(raftpb.MsgSnap, bytes(range(256)) * (11 << 12) + b"tail")  # 11 MiB
+    sent = message(raftpb.MsgSnap, state(11 << 20))
 
     async def work(link: PeerLink, ends: Ends) -> None:
         link.put(message(raftpb.MsgHeartbeat))
@@ -119,7 +118,7 @@ async def test_a_manager_without_streams_gets_single_calls() -> None:
 
     async def work(link: PeerLink, ends: Ends) -> None:
         for _ in range(3):
-            link.put(message(raftpb.MsgSnap, b"state"))
+            link.put(message(raftpb.MsgSnap, state(5)))
         for _ in range(3):
             await receiver.got.get()
             assert await ends.snapshots.get() is True

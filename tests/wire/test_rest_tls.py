@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -18,7 +17,6 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from swarmd.base import delays, newcomers, slowqueue
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.daemon.page import OwnLink
@@ -28,7 +26,6 @@ from swarmd.faces.page.app import PageFacts
 from swarmd.faces.page.server import PagePlace, serving
 from swarmd.http import tls
 from tests.harness.tlsfiles import trusting
-from tests.harness.waiting import eventually
 from tests.wire.rest_kit import HOST, FakeBackend
 
 STRANGER = ("127.0.0.9", 0)
@@ -140,75 +137,11 @@ async def page(folder: Path) -> AsyncIterator[tuple[int, Callable[..., ssl.SSLCo
             yield shown.port, client
 
 
-@pytest.fixture
-def queues(monkeypatch: pytest.MonkeyPatch) -> list[slowqueue.SlowQueue]:
-    """Let five handshakes of an address fail. Returns the queues in which connections wait."""
-    opened: list[slowqueue.SlowQueue] = []
-
-    def queue(*arguments: Any) -> slowqueue.SlowQueue:
-        opened.append(slowqueue.SlowQueue(*arguments))
-        return opened[-1]
-
-    monkeypatch.setattr(delays, "SlowQueue", queue)
-    monkeypatch.setattr(newcomers, "connections_burst", 5)
-    monkeypatch.setattr(newcomers, "CONNECTION_SECONDS", 3600.0)
-    monkeypatch.setattr(slowqueue, "WAIT_SECONDS", 3600.0)
-    return opened
-
-
 @pytest.mark.parametrize("server", [listening, page])
-@pytest.mark.parametrize(("failures", "cpu_seconds"), [(5, 3600.0), (1, 1e-7)])
-async def test_only_an_address_whose_handshakes_fail_has_to_wait(
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    queues: list[slowqueue.SlowQueue],
-    server: Any,
-    failures: int,
-    cpu_seconds: float,
-) -> None:
-    monkeypatch.setattr(delays, "HANDSHAKE_CPU_SECONDS", cpu_seconds)
-    monkeypatch.setattr(slowqueue, "DEBT_MAX", 0)
-
-    async def fail() -> None:
-        reader, writer = await asyncio.open_connection("127.0.0.1", port, local_addr=STRANGER)
-        writer.write(b"GET / HTTP/1.1\r\n\r\n")
-        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
-            await reader.read()
-
-    async with server(tmp_path) as (port, client), asyncio.timeout(30):
-        for _ in range(failures):
-            await fail()
-        await eventually(lambda: queues)
-        late = asyncio.create_task(fail())
-        for _ in range(10):
-            assert (await ping(port, client("client"))).startswith(b"HTTP/1.1")
-        assert not late.done()
-        queues[0]._empty()
-        await late
-    socket.create_server(("127.0.0.1", port)).close()  # the queue has ended with the listener
-
-
-async def test_many_honest_clients_at_once_do_not_wait(
-    tmp_path: Path, queues: list[slowqueue.SlowQueue]
-) -> None:
-    async with listening(tmp_path) as (port, client):
+async def test_many_honest_clients_at_once_are_served(tmp_path: Path, server: Any) -> None:
+    async with server(tmp_path) as (port, client):
         answers = await asyncio.gather(*(ping(port, client("client")) for _ in range(30)))
-    assert set(answers) == {b"HTTP/1.1 200 OK\r\n"} and not queues
-
-
-async def test_a_handshake_that_comes_byte_by_byte_is_ended(tmp_path: Path) -> None:
-    async with listening(tmp_path) as (port, _), asyncio.timeout(10):
-        reader, writer = await asyncio.open_connection("127.0.0.1", port)
-        writer.write(b"\x16\x03\x01\x3f\xff")  # the head of a long record
-        sent = 0
-        with contextlib.suppress(ConnectionError):
-            while not reader.at_eof() and sent < 5000:
-                writer.write(b"\0")
-                await writer.drain()
-                await asyncio.sleep(0.001)
-                sent += 1
-        writer.close()
-    assert tls.handshake_reads_max - 1 <= sent < 5000
+    assert all(answer.startswith(b"HTTP/1.1") for answer in answers)
 
 
 @pytest.mark.parametrize(

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+import re
 import socket
+import subprocess
 import threading
 from pathlib import Path
 
+import pytest
+import uvloop
+
+from swarmd.net import relay
 from tests.wire.rpc_kit import HEARTBEAT, Root, dialled, dummy_services, serving
 
 
@@ -43,6 +50,45 @@ async def test_a_local_user_cannot_make_connections_to_managers_fail() -> None:
             attacker.join()
 
 
+async def test_private_sockets_work_in_a_directory_with_a_long_path(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The path of a unix socket may have 107 bytes. Nothing is left in the directory."""
+    directory = tmp_path / ("x" * 200)
+    directory.mkdir()
+    monkeypatch.setattr(relay, "SOCKET_DIRECTORY", str(directory))
+    root = Root()
+    async with (
+        serving(dummy_services([]), root.issue("m1", "swarm-manager")) as server,
+        dialled(server, root.issue("w1")) as caller,
+    ):
+        await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
+        assert not list(directory.iterdir())
+
+
+def test_calls_go_on_while_the_process_starts_children() -> None:
+    """uvloop forks, which gRPC's threads must survive. A child inherits none of our sockets."""
+
+    async def work() -> None:
+        root = Root()
+        async with (
+            serving(dummy_services([]), root.issue("m1", "swarm-manager")) as server,
+            dialled(server, root.issue("w1")) as caller,
+        ):
+            for _ in range(20):
+                beat = asyncio.create_task(
+                    caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
+                )
+                command = ("ls", "-l", "/proc/self/fd/")
+                child = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
+                files, _ = await child.communicate()
+                assert child.returncode == 0
+                assert not re.search(rb" (?![012] )\d+ -> .*(socket|swarmd-)", files)
+                await beat
+
+    uvloop.run(work())
+
+
 async def test_a_tunnel_has_no_name_on_the_host() -> None:
     root = Root()
     async with (
@@ -50,5 +96,5 @@ async def test_a_tunnel_has_no_name_on_the_host() -> None:
         dialled(server, root.issue("w1")) as caller,
     ):
         line = await caller._get_connection()
-        assert where(line.tunnel.target).endswith("/tunnel (deleted)")
+        assert where(line.tunnel.target).endswith(" (deleted)")
         await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)

@@ -8,8 +8,6 @@ import ssl
 from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 
-from swarmd.base import descriptors
-from swarmd.base.descriptors import share
 from swarmd.base.errors import InvalidArgument
 from swarmd.base.go.hostport import split_address
 from swarmd.classic.api.app import ClassicAPI
@@ -18,6 +16,8 @@ from swarmd.http.pages import PageGuard, is_loopback
 from swarmd.http.server import RawServer
 from swarmd.http.tls import secured
 from swarmd.http.unixsocket import listen_unix
+from swarmd.net import descriptors
+from swarmd.net.descriptors import share
 
 log = logging.getLogger("classic")
 

@@ -11,7 +11,6 @@ import click
 
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import SystemClock
-from swarmd.base.descriptors import raise_limit
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import InvalidArgument, Unimplemented
 from swarmd.classic.api.app import ClassicAPI
@@ -37,6 +36,7 @@ from swarmd.classic.engines.watchdog import Watchdog
 from swarmd.classic.scheduler.filters import FILTERS
 from swarmd.classic.scheduler.select import ContainerScheduler
 from swarmd.classic.scheduler.strategies import STRATEGIES
+from swarmd.net.descriptors import raise_limit
 
 SOCKET_NAME = "swarm-manage.sock"
 

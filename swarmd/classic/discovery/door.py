@@ -12,9 +12,9 @@ from collections.abc import Callable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from swarmd.base.descriptors import DISCOVERY, share
-from swarmd.base.places import Places
 from swarmd.http.guests import Guest
+from swarmd.net.descriptors import DISCOVERY, share
+from swarmd.net.limits import ConnectionLimiter
 
 
 class DoorLimits(Struct, frozen=True):
@@ -42,7 +42,9 @@ def granted(limits: DoorLimits) -> DoorLimits:
 class Visit(Guest):
     """A client connection, which is closed if the client is too slow."""
 
-    def __init__(self, places: Places[Guest], inner: asyncio.Protocol, limits: DoorLimits) -> None:
+    def __init__(
+        self, places: ConnectionLimiter[Guest], inner: asyncio.Protocol, limits: DoorLimits
+    ) -> None:
         super().__init__(places, inner)
         self._limits = limits
         self._timer: asyncio.TimerHandle | None = None

@@ -13,12 +13,9 @@ from msgspec import Struct
 
 from swarmd.base.aio import Lane, Tasks
 from swarmd.base.clock import Clock
-from swarmd.base.descriptors import DISCOVERY, share
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.base.go.hostport import split_address
-from swarmd.base.places import Places
-from swarmd.base.tls import new_context
 from swarmd.classic.discovery.door import DoorLimits, Visit, granted
 from swarmd.classic.discovery.registry import TokenRegistry
 from swarmd.classic.discovery.service import DiscoveryService
@@ -26,6 +23,9 @@ from swarmd.http.guests import Guest
 from swarmd.http.pages import is_loopback
 from swarmd.http.server import RawServer
 from swarmd.http.tls import secured
+from swarmd.net.descriptors import DISCOVERY, share
+from swarmd.net.limits import ConnectionLimiter
+from swarmd.net.tls import new_context
 
 log = logging.getLogger("discovery")
 
@@ -86,7 +86,7 @@ class DiscoveryServer:
     ) -> None:
         self._listen = listen
         self._door = granted(door or DoorLimits())
-        self.places = Places[Guest](
+        self.places = ConnectionLimiter[Guest](
             self._door.connections_max, self._door.per_address_max, lambda guest: guest.is_idle
         )
         self._registry = TokenRegistry(path, entropy)

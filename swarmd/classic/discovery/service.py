@@ -16,9 +16,9 @@ from aiohttp import web
 from swarmd.base.aio import Lane
 from swarmd.base.clock import Clock
 from swarmd.base.errors import InvalidArgument, NotFound, ResourceExhausted, SwarmError
-from swarmd.base.places import network_of
 from swarmd.base.ratelimit import LogThrottle, TokenBucket
 from swarmd.classic.discovery.registry import DEFAULT_TTL_SECONDS, TokenRegistry, is_token
+from swarmd.net.limits import network_of
 
 # Clients can cause one of these lines per request, so most are left out.
 log = logging.getLogger("discovery.requests")

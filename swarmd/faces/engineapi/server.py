@@ -13,14 +13,14 @@ from contextlib import AsyncExitStack, contextmanager
 
 from msgspec import Struct
 
-from swarmd.base import descriptors
 from swarmd.base.aio import Tasks
-from swarmd.base.descriptors import share
-from swarmd.base.tls import new_context
 from swarmd.faces.engineapi.app import EngineAPI
 from swarmd.http.guests import limited, listen_mutual
 from swarmd.http.server import RawServer
 from swarmd.http.unixsocket import listen_unix
+from swarmd.net import descriptors
+from swarmd.net.descriptors import share
+from swarmd.net.tls import new_context
 
 logger = logging.getLogger("engineapi")
 

@@ -6,13 +6,13 @@ import asyncio
 
 from swarmd import api
 from swarmd.base import metrics
-from swarmd.base.places import network_of
 from swarmd.base.ratelimit import TokenBucket
 from swarmd.cluster.admission.nodes import TOKEN_LABEL
 from swarmd.cluster.audit import REFUSED
 from swarmd.manager.auditlog import AuditLog
 from swarmd.manager.auditrate import EntryRate
 from swarmd.manager.caserver.jointokens import OTHER_HOST, WRONG, JoinRefused
+from swarmd.net.limits import network_of
 
 _joins = metrics.counter("joins", "Nodes that asked to join the swarm", "result", "reason")
 

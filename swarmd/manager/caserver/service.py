@@ -25,13 +25,13 @@ from swarmd.base.errors import (
     NotFound,
     ResourceExhausted,
 )
+from swarmd.base.ratelimit import TokenBucket
 from swarmd.cluster.ca.certificates import csr_bytes_max
 from swarmd.cluster.housekeeping.signer import is_final
 from swarmd.cluster.model.names import MANAGER_KEYS, MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.model.nodes import PROBE_NODE_ID
 from swarmd.cluster.store import Action, Batch, Store, Transaction, edit
 from swarmd.manager.auditlog import AuditLog
-from swarmd.manager.budgets import NodeBudgets
 from swarmd.manager.caserver.jointokens import JoinRefused, shown_token
 from swarmd.manager.caserver.refusals import RefusedJoins, admitted
 from swarmd.manager.ports import StoreWriter
@@ -74,7 +74,7 @@ class CAServer:
         self._running = False
         self._waiting: dict[str, dict[int, asyncio.Event]] = {}
         self._waiters = 0
-        self.renewals = NodeBudgets(renewals_burst, renewals_per_second)
+        self.renewals = TokenBucket(renewals_burst, renewals_per_second)
         self.audit = audit
         self.refusals = RefusedJoins(self.audit)
 
@@ -152,12 +152,6 @@ class CA:
         self, request: api.GetRootCACertificateRequest, peer: Peer
     ) -> api.GetRootCACertificateResponse:
         """Return the root certificates; callers check them against the digest in their token."""
-        return self.get_root_ca_certificate_at_once(request, peer)
-
-    def get_root_ca_certificate_at_once(
-        self, request: api.GetRootCACertificateRequest, peer: Peer
-    ) -> api.GetRootCACertificateResponse:
-        """Do the same as `get_root_ca_certificate` without a coroutine."""
         return api.GetRootCACertificateResponse(certificate=self._server.root_pem())
 
     async def get_unlock_key(
@@ -221,7 +215,7 @@ class NodeCA:
 
     async def _renew(self, node_id: str, csr: bytes) -> api.IssueNodeCertificateResponse:
         now = asyncio.get_running_loop().time()
-        if not self._server.renewals.spend(node_id, now, 1):
+        if not self._server.renewals.take(now, node_id):
             raise ResourceExhausted("too many certificate requests of this node")
 
         def change(tx: Transaction) -> api.Node:
@@ -300,13 +294,13 @@ class NodeCA:
         the certificate in the answer is not secret.
         """
         with self._server.watching(request.node_id) as moved:
-            while (status := self.node_certificate_status_at_once(request, peer)) is None:
+            while (status := self._final_status(request)) is None:
                 await moved.wait()
                 moved.clear()
             return status
 
-    def node_certificate_status_at_once(
-        self, request: api.NodeCertificateStatusRequest, peer: Peer
+    def _final_status(
+        self, request: api.NodeCertificateStatusRequest
     ) -> api.NodeCertificateStatusResponse | None:
         """Return the state of a node's certificate if it is final already, otherwise None."""
         if not request.node_id:

@@ -171,10 +171,6 @@ class Dispatcher:
 
     async def heartbeat(self, request: api.HeartbeatRequest, peer: Peer) -> api.HeartbeatResponse:
         """Note that the node is alive; answer with the seconds until its next heartbeat."""
-        return self.heartbeat_at_once(request, peer)
-
-    def heartbeat_at_once(self, request: api.HeartbeatRequest, peer: Peer) -> api.HeartbeatResponse:
-        """Do the same as `heartbeat` without a coroutine, because most calls are heartbeats."""
         table = self._require().table
         period = table.heartbeat(peer.node_id, request.session_id, self._clock.monotonic())
         return api.HeartbeatResponse(period=duration(round(period * 1e9)))
@@ -183,12 +179,6 @@ class Dispatcher:
         self, request: api.UpdateTaskStatusRequest, peer: Peer
     ) -> api.UpdateTaskStatusResponse:
         """Receive a node's reports on its tasks. The answer is sent before they are written."""
-        return self.update_task_status_at_once(request, peer)
-
-    def update_task_status_at_once(
-        self, request: api.UpdateTaskStatusRequest, peer: Peer
-    ) -> api.UpdateTaskStatusResponse:
-        """Do the same as `update_task_status` without a coroutine, because such calls are many."""
         tenure = self._require()
         tenure.table.check(peer.node_id, request.session_id)
         tenure.admit_updates(peer.node_id, len(request.updates))

@@ -20,8 +20,8 @@ SESSION_INVALID = "session invalid"
 
 heartbeat_seconds_default = 5.0
 heartbeat_jitter_seconds = 0.5
-# Of all nodes together, since each costs some 0.4 ms. The period of very many nodes is longer.
-heartbeats_per_second_max = 400
+# Of all nodes together, since each costs some 2 ms. The period of very many nodes is longer.
+heartbeats_per_second_max = 200
 grace_periods = 3
 grace_periods_unknown = 6
 # Minimum seconds that a new node has for its first session; then it is down. The time that a join

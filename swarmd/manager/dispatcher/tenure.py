@@ -24,7 +24,6 @@ from swarmd.cluster.admission import name_refusal
 from swarmd.cluster.model.nodes import is_stopping
 from swarmd.cluster.store import Batch, Store, Transaction, View
 from swarmd.cluster.store.kinds import number
-from swarmd.manager.budgets import NodeBudgets
 from swarmd.manager.dispatcher import budgets, writes
 from swarmd.manager.dispatcher.hub import Hub
 from swarmd.manager.dispatcher.sessions import (
@@ -114,8 +113,8 @@ class Tenure:
         self._statuses: dict[str, api.TaskStatus] = {}
         self._task_changed_at = float("-inf")
         self._held = 0  # how many of them wait because their nodes have used up their limit
-        self._updates = NodeBudgets(budgets.updates_burst, budgets.updates_per_second)
-        self._bytes = NodeBudgets(budgets.report_bytes_burst, budgets.report_bytes_per_second)
+        self._updates = TokenBucket(budgets.updates_burst, budgets.updates_per_second)
+        self._bytes = TokenBucket(budgets.report_bytes_burst, budgets.report_bytes_per_second)
         self._descriptions = TokenBucket(
             budgets.DESCRIPTIONS_BURST, budgets.DESCRIPTIONS_PER_SECOND
         )
@@ -328,7 +327,7 @@ class Tenure:
         """Count status updates that a node sends. Raises ResourceExhausted if they are too many."""
         if count > budgets.updates_per_call_max:
             raise ResourceExhausted(f"more than {budgets.updates_per_call_max} updates in one call")
-        if not self._updates.spend(node_id, self._clock.monotonic(), max(count, 1)):
+        if not self._updates.take(self._clock.monotonic(), node_id, max(count, 1)):
             raise ResourceExhausted("too many updates of this node")
 
     def queue_statuses(self, reports: Iterable[tuple[str, api.TaskStatus]]) -> None:
@@ -444,7 +443,7 @@ class Tenure:
             if task.node_id in spent:
                 waiting.append(task_id)
             elif writes.says_more(task, status):
-                if self._bytes.spend(task.node_id, now, task.ByteSize() + status.ByteSize()):
+                if self._bytes.take(now, task.node_id, task.ByteSize() + status.ByteSize()):
                     fresh.append(task_id)
                     weights[task.node_id] += (
                         1 + len(status.port_status.ports) // budgets.ports_per_report

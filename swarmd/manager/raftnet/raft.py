@@ -14,6 +14,8 @@ from collections import Counter
 from collections.abc import AsyncIterable, Callable
 from contextlib import aclosing
 
+from google.protobuf.message import DecodeError
+
 from swarmd import api
 from swarmd.api import raftpb
 from swarmd.base.aio import until
@@ -26,6 +28,7 @@ from swarmd.base.errors import (
     SwarmError,
 )
 from swarmd.base.limits import MIB
+from swarmd.base.parsing import parse
 from swarmd.manager.raftnet.transport import Peers
 from swarmd.manager.raftnode import NotMember, RaftNode
 from swarmd.rpc.peer import Peer
@@ -76,23 +79,13 @@ class RaftService:
             await self._take_when_open(request.message)
         return api.ProcessRaftMessageResponse()
 
-    def process_raft_message_at_once(
-        self, request: api.ProcessRaftMessageRequest, peer: Peer
-    ) -> api.ProcessRaftMessageResponse | None:
-        """Receive one Raft message if that needs no waiting; else do nothing and return None."""
-        if request.HasField("message"):
-            if not self._opened.is_set() or self._needs_search(request.message, peer):
-                return None
-            self._take(request.message)
-        return api.ProcessRaftMessageResponse()
-
     async def stream_raft_message(
         self, requests: AsyncIterable[api.StreamRaftMessageRequest], peer: Peer
     ) -> api.StreamRaftMessageResponse:
         """Receive one Raft message, which may be a snapshot in several pieces.
 
         The sender is checked before a second piece is read. Raises `InvalidArgument` if the pieces
-        do not match, `ResourceExhausted` if streams hold too much memory.
+        do not match or are no whole snapshot, `ResourceExhausted` if streams hold too much.
         """
         async with aclosing(as_generator(requests)) as received:
             async for request in received:
@@ -207,6 +200,8 @@ class RaftService:
         if not self._node.id or message.to != self._node.id:
             log.debug("raft message for %x from %x ignored", message.to, sender)
             return
+        if message.type == raftpb.MsgSnap:
+            _check_snapshot(message.snapshot)
         try:
             self._node.step(message)
         except NotMember:
@@ -228,6 +223,14 @@ class RaftService:
             log.info("raft message of %x ignored, it cannot be reached: %s", sender, error)
             return False
         return True
+
+
+def _check_snapshot(snapshot: raftpb.Snapshot) -> None:
+    """Raise `InvalidArgument` if a snapshot is cut off. Raft would save it before it reads it."""
+    try:
+        parse(api.Snapshot, snapshot.data)
+    except DecodeError as error:
+        raise InvalidArgument("raft: the snapshot is incomplete or damaged") from error
 
 
 def _check_piece(piece: raftpb.Message, first: raftpb.Message) -> None:

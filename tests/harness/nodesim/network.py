@@ -10,24 +10,23 @@ import asyncio
 import contextvars
 import random
 from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import lru_cache, partial
 from typing import Any
 
 from google.protobuf.message import Message
 
-from swarmd.base.errors import Code, DeadlineExceeded, SwarmError, error_for
-from swarmd.base.tlslink import UNANSWERED_SECONDS
+from swarmd.base.aio import Tasks
+from swarmd.base.errors import Code, DeadlineExceeded, SwarmError, Unimplemented, error_for
 from swarmd.cluster.ca import certificates, chains, pem
-from swarmd.rpc import methods, tls
-from swarmd.rpc.dialled import unreachable
-from swarmd.rpc.http2.request import Refused
+from swarmd.net.tlslink import UNANSWERED_SECONDS
+from swarmd.rpc import backend, methods, tls
 from swarmd.rpc.identity import ShownSubject, subject_of
 from swarmd.rpc.peer import ClosedHere, Disconnected, Metadata
 from swarmd.rpc.reconnect import CLOSING, Reconnecting
-from swarmd.rpc.registry import PeerConnection
 from swarmd.rpc.tls import Credentials
+from swarmd.rpc.tunnel import unreachable
 from tests.harness.nodesim.hosts import PROCESS, Host, Process
 from tests.harness.virtual import LoopClock
 
@@ -82,7 +81,7 @@ class Network:
     async def dial(
         self, addr: str, credentials: Credentials, *, server_name: str, timeout: float, **_: object
     ) -> Client:
-        """Connect as `rpc.client.dial` and `dial_manager` do."""
+        """Connect as `rpc.client.dial` does."""
         client = Client(addr, credentials, server_name, timeout, self.clock)
         client.network, client.process = self, PROCESS.get()
         await client.connect()
@@ -90,7 +89,7 @@ class Network:
 
 
 class Port:
-    """Takes the place of `rpc.front.Front`. It listens on all addresses of its host."""
+    """Takes the place of `rpc.listener.TlsListener`. It listens on all addresses of its host."""
 
     def __init__(
         self,
@@ -102,14 +101,22 @@ class Port:
     ) -> None:
         self.network, self.handlers, self.credentials = network, handlers, credentials
         self.process, self.context = PROCESS.get(), contextvars.copy_context()
-        self.ports = _Sockets(self.process)
+        self.sockets, self.tasks = _Sockets(self), Tasks()
         self._roots_pem = credentials().roots_pem
 
-    async def listen(self, addresses: Sequence[str]) -> None:
-        self.process.port, self.ports.addresses = self, addresses
-
-    def changed(self) -> None:
-        """Do nothing: `finish_calls` does not wait for the end of calls."""
+    @asynccontextmanager
+    async def running(self, grace_seconds: float) -> AsyncIterator[None]:
+        async with self.tasks:
+            try:
+                yield
+            finally:
+                self.process.port = None
+                try:
+                    await asyncio.sleep(self.network.latency())
+                finally:
+                    for connection in self.network.connections:
+                        if connection.port is self:
+                            connection.end_server()
 
     def check_roots(self) -> None:
         """Close the connections whose certificates the current roots do not verify."""
@@ -126,25 +133,21 @@ class Port:
     def regroup(self, removed: object) -> None:
         """Do nothing: connections have no limits here."""
 
-    async def finish_calls(self, seconds: float) -> None:
-        await asyncio.sleep(self.network.latency())
-
-    async def close(self, seconds: float) -> None:
-        for connection in self.network.connections:
-            if connection.port is self:
-                connection.end_server()
-
 
 class _Sockets:
-    def __init__(self, process: Process) -> None:
-        self._process = process
-        self.addresses: Sequence[str] = ()
+    def __init__(self, port: Port) -> None:
+        self._port = port
+        self.addresses: list[tuple[str, int]] = []
 
-    def serves(self, addr: str) -> bool:
+    async def open(self, host: str, number: int) -> None:
+        self._port.process.port = self._port
+        self.addresses.append((host, number))
+
+    def serves(self, host: str, number: int) -> bool:
         return True
 
-    def close(self) -> None:
-        self._process.port = None
+    async def quit(self, host: str, number: int) -> None:
+        """Do nothing: no further address was opened."""
 
 
 class Client(Reconnecting["Connection"]):
@@ -169,7 +172,7 @@ class Client(Reconnecting["Connection"]):
             if self._server_name not in certificates.hosts(server.node_id, server.roles[0]):
                 raise Disconnected(unreachable(self.addr, "certificate for another name"))
         subject = _verified(ours.cert_pem, theirs, now) if ours.cert_pem else None
-        return Connection(self, port, PeerConnection(subject, self.process.host.addr))
+        return Connection(self, port, backend.ClientInfo(subject, self.process.host.addr))
 
     @asynccontextmanager
     async def _call(
@@ -243,7 +246,7 @@ class Pipe:
 class Connection:
     """Both ends of a connection. Implements `reconnect.ClientConnection`."""
 
-    def __init__(self, client: Client, port: Port, peer: PeerConnection) -> None:
+    def __init__(self, client: Client, port: Port, peer: backend.ClientInfo) -> None:
         self.network, self.client, self._addr = client.network, client.process, client.addr
         self.port, self.peer, self.cert_pem = port, peer, client.credentials.cert_pem
         self.loop, self.latency = asyncio.get_running_loop(), self.network.latency()
@@ -296,12 +299,13 @@ class Connection:
 
 
 class Call:
-    """Both ends of one call. For its handler it takes the place of `http2.call.ServerCall`."""
+    """Both ends of one call. For its handler it takes the place of `handlers.ServerCall`."""
 
     def __init__(
         self, line: Connection, method: str, deadline: float | None, metadata: Metadata
     ) -> None:
-        self.line, self.connection, self.metadata = line, line.peer, metadata
+        self.line, self.metadata = line, metadata
+        self.subject, self.remote_addr = line.peer.subject, line.peer.remote_addr
         self._method, self._deadline = methods.find(method), deadline
         self.code: Code | None = None
         self.answers: asyncio.Queue[bytes | SwarmError | None] = asyncio.Queue()
@@ -328,25 +332,29 @@ class Call:
     # The server's end
 
     def begin(self, *requests: bytes) -> None:
-        line, handlers, path = self.line, self.line.port.handlers, self._method.path.encode()
+        line = self.line
         if not line.served or line.port.process.port is not line.port:
             line.end_server()
             return
         self._requests = iter(requests)
+        task = line.serving[self] = line.port.tasks.spawn(self._serve(), "call")
+        task.add_done_callback(lambda _: line.serving.pop(self))
+
+    async def _serve(self) -> None:
+        handlers = self.line.port.handlers
         try:
-            at_once = handlers.find_at_once(path)
-            if at_once and (reply := at_once(line.peer, self.metadata, *requests)) is not None:
-                self.answer(reply)
-            else:
-                task = line.serving[self] = handlers.spawn(handlers.find(path)(self), "call")
-                task.add_done_callback(lambda _: line.serving.pop(self))
-        except Refused as refusal:
-            self.end(refusal.code, str(refusal))
+            if self._method.path not in handlers.bound:
+                raise Unimplemented(f"unknown service {self._method.service}")
+            response = await handlers.handle(handlers.bound[self._method.path], self)
+        except SwarmError as error:
+            self._reply(error_for(error.code, error.message), error.code)
+        else:
+            self._reply(response, Code.OK)
 
     def cancel(self) -> None:
         if self.code is None and self in self.line.serving:
             self.code = Code.CANCELLED
-            self.line.port.handlers.cancel(self.line.serving[self])
+            self.line.loop.call_soon(self.line.serving[self].cancel)
 
     def time_remaining(self) -> float | None:
         return None if self._deadline is None else max(0, self._deadline - self.line.loop.time())
@@ -356,12 +364,6 @@ class Call:
 
     async def write(self, message: bytes) -> None:
         self._reply(message, None)
-
-    def answer(self, message: bytes) -> None:
-        self._reply(message, Code.OK)
-
-    def end(self, code: Code, text: str = "") -> None:
-        self._reply(None if code is Code.OK else error_for(code, text), code)
 
     def _reply(self, answer: bytes | SwarmError | None, code: Code | None) -> None:
         if self.code is None:

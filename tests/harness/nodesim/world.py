@@ -71,8 +71,8 @@ class World(logging.Handler):
         numbers: dict[bytes, bytes] = defaultdict(partial(self.chance.randbytes, 8))
         joining_id = NodeCA._joining_id
         replaced = {
-            "swarmd.rpc.server.Front": partial(Port, self.network),
-            "swarmd.manager.manager.dial_manager": self.network.dial,
+            "swarmd.rpc.server.TlsListener": partial(Port, self.network),
+            "swarmd.manager.manager.dial": self.network.dial,
             "swarmd.base.aio.Lane.run": hosts.run_in_lane,
             "socket.socket.connect": lambda _, to: self.demand(False, "bug", f"a socket to {to}"),
             "os.fsync": hosts.sync,

@@ -1,0 +1,1 @@
+"""What all listeners share: sockets, TLS on memory buffers, and limits for connections."""

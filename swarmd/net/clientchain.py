@@ -1,0 +1,202 @@
+"""Checks the certificates that a TLS client sends, before OpenSSL reads them.
+
+OpenSSL decodes all keys in a chain before it verifies anything. For a key that describes its own
+curve that can take a quarter of a second, and Python offers no hook before it. So the client's side
+of the handshake is read here first, and decrypted with the secret from OpenSSL's key log.
+
+See docs/decisions/0076-client-chains-are-read-first.md.
+"""
+
+from __future__ import annotations
+
+import hmac
+import os
+import re
+import ssl
+import weakref
+from collections.abc import Iterator
+
+from swarmd.net.tls import RECORD_HEAD_BYTES, record_size
+
+# Limits of a client's chain. A node sends one or two certificates of about 600 bytes.
+certificates_max = 5
+chain_bytes_max = 10 * 1024
+# Maximum records and messages of a client's handshake together. A usual one has about ten.
+parts_max = 64
+# Maximum bytes of a client's first message. A browser's has about 2 KiB.
+hello_bytes_max = 6 * 1024
+# So many encrypted bytes pass unread. A client without a certificate sends no more, and no key that
+# takes long to read fits in.
+_HARMLESS_BYTES = 100
+
+# Numbers in TLS: of records, and of messages of the handshake.
+_HANDSHAKE, _ENCRYPTED = 22, 23
+_HELLO, _CERTIFICATE, _KEY_EXCHANGE, _FINISHED, _COMPRESSED_CERTIFICATE = 1, 11, 16, 20, 25
+# OpenSSL's option SSL_OP_NO_RX_CERTIFICATE_COMPRESSION, which Python does not name.
+_NO_COMPRESSED_CERTIFICATES = 1 << 34
+# Begins the object identifiers of all kinds of field (1.2.840.10045.1). Only the description of a
+# curve names one. It has no other encoding, so the certificates need not be parsed.
+_FIELD_TYPE = bytes.fromhex("2a8648ce3d01")
+# A line of the key log: the client's secret in TLS 1.3, or the last secret of TLS 1.2.
+_SECRET = re.compile(rb"^(CLIENT_HANDSHAKE_TRAFFIC_SECRET|CLIENT_RANDOM) \w+ (\w+)$", re.M)
+_LOG_BYTES = 4096  # more than one step of a handshake writes
+
+_key_logs: weakref.WeakKeyDictionary[ssl.SSLContext, int] = weakref.WeakKeyDictionary()
+
+
+class ChainCheck:
+    """Follows the client's side of one handshake. Create it before the connection's `SSLObject`."""
+
+    __slots__ = ("_key", "_log", "_messages", "_over", "_parts", "_records", "_sealed")
+
+    def __init__(self, context: ssl.SSLContext) -> None:
+        """Raises `OSError` if the context has no key log yet, and no file can be opened."""
+        self._log = _key_log(context)
+        self._key: _RecordKey | None = None
+        self._records = b""  # the beginning of a record
+        self._messages = b""  # the beginning of a message
+        self._sealed: list[tuple[bytes, bytes]] = []  # head and body of records not decrypted yet
+        self._parts = 0
+        self._over = False  # no certificates can follow
+
+    def note_step(self, tls: ssl.SSLObject) -> None:
+        """Empty the key log. Call this after each `do_handshake`, also if it fails.
+
+        The connections of a context share its log, so each must find only its own secrets there.
+        """
+        if self._key is not None:  # later secrets are not needed
+            os.ftruncate(self._log, 0)
+            return
+        size = os.lseek(self._log, 0, os.SEEK_END)
+        if not size:
+            return
+        lines = os.pread(self._log, _LOG_BYTES, max(0, size - _LOG_BYTES))
+        os.ftruncate(self._log, 0)
+        found, cipher = _SECRET.search(lines), tls.cipher()
+        if found is not None and found[1] == b"CLIENT_RANDOM":
+            self._over = True
+        elif found is not None and cipher is not None:
+            self._key = _RecordKey(cipher[0], bytes.fromhex(found[2].decode()))
+
+    def read(self, data: bytes) -> None:
+        """Look at received bytes. Raises `ssl.SSLError` if OpenSSL must not get them."""
+        if self._over:
+            return
+        data = self._records + data
+        while data and not self._over:
+            if data[0] & 0x80:  # OpenSSL would find the records elsewhere than we do
+                raise _refusal("a greeting in the format of SSL 2")
+            end = record_size(data)
+            if len(data) < end:
+                break
+            self._read_record(data[:RECORD_HEAD_BYTES], data[RECORD_HEAD_BYTES:end])
+            data = data[end:]
+        self._records = data
+
+    def _read_record(self, head: bytes, body: bytes) -> None:
+        self._count_part()
+        key = self._key
+        if head[0] == _HANDSHAKE:
+            if key is not None:
+                raise _refusal("a message of the handshake without encryption")
+            self._read_messages(body)
+        elif head[0] == _ENCRYPTED:
+            if key is None:
+                raise _refusal("data before the end of the handshake")
+            self._sealed.append((head, body))
+            if key.count or sum(len(one) for _, one in self._sealed) > _HARMLESS_BYTES:
+                self._read_sealed(key)
+
+    def _read_sealed(self, key: _RecordKey) -> None:
+        while self._sealed and not self._over:
+            plain = key.open(*self._sealed.pop(0)).rstrip(b"\0")
+            if plain and plain[-1] == _HANDSHAKE:
+                self._read_messages(plain[:-1])
+
+    def _read_messages(self, body: bytes) -> None:
+        data = self._messages + body
+        while len(data) >= (end := 4 + int.from_bytes(data[1:4])) and not self._over:
+            self._count_part()
+            if data[0] == _CERTIFICATE:
+                _check_chain(data[4:end], is_tls13=self._key is not None)
+            elif data[0] == _HELLO and end > hello_bytes_max:
+                raise _refusal(f"a first message of more than {hello_bytes_max} bytes")
+            elif data[0] == _COMPRESSED_CERTIFICATE:
+                raise _refusal("compressed certificates")
+            self._over = data[0] in (_KEY_EXCHANGE, _FINISHED)
+            data = data[end:]
+        self._messages = data
+
+    def _count_part(self) -> None:
+        self._parts += 1
+        if self._parts > parts_max:
+            raise _refusal(f"a handshake of more than {parts_max} records and messages")
+
+
+class _RecordKey:
+    """Decrypts the client's records of a TLS 1.3 handshake, in their order."""
+
+    __slots__ = ("_secret", "_suite", "count")
+
+    def __init__(self, suite: str, secret: bytes) -> None:
+        self._suite = suite
+        self._secret = secret
+        self.count = 0
+        """How many records were decrypted."""
+
+    def open(self, head: bytes, body: bytes) -> bytes:
+        """Return the content of the next record. Raises `ssl.SSLError`."""
+        # Imported here, because a daemon without a swarm starts faster without it.
+        from cryptography.exceptions import InvalidTag
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+
+        key = self._derive(b"key", 16 if "AES_128" in self._suite else 32)
+        nonce = (int.from_bytes(self._derive(b"iv", 12)) ^ self.count).to_bytes(12)
+        self.count += 1
+        cipher = ChaCha20Poly1305(key) if "CHACHA20" in self._suite else AESGCM(key)
+        try:
+            return cipher.decrypt(nonce, body, head)
+        except InvalidTag:
+            raise _refusal("a record that cannot be decrypted") from None
+
+    def _derive(self, name: bytes, size: int) -> bytes:
+        """HKDF-Expand-Label of RFC 8446, for no more than one block."""
+        label = b"tls13 " + name
+        info = size.to_bytes(2) + bytes([len(label)]) + label + b"\0"
+        digest = "sha384" if self._suite.endswith("SHA384") else "sha256"
+        return hmac.digest(self._secret, info + b"\1", digest)[:size]
+
+
+def _check_chain(message: bytes, *, is_tls13: bool) -> None:
+    if len(message) > chain_bytes_max:
+        raise _refusal(f"certificates of more than {chain_bytes_max} bytes")
+    if _FIELD_TYPE in message:
+        raise _refusal("a certificate that describes its own curve")
+    if sum(1 for _ in _offsets(message, is_tls13)) > certificates_max:
+        raise _refusal(f"more than {certificates_max} certificates")
+
+
+def _offsets(message: bytes, is_tls13: bool) -> Iterator[int]:
+    """Yield where each certificate begins. TLS 1.3 adds a context, and extensions behind each."""
+    at = 3 + (1 + int.from_bytes(message[:1]) if is_tls13 else 0)
+    while at < len(message):
+        yield at
+        at += 3 + int.from_bytes(message[at : at + 3])
+        if is_tls13:
+            at += 2 + int.from_bytes(message[at : at + 2])
+
+
+def _key_log(context: ssl.SSLContext) -> int:
+    """Return the descriptor of a context's key log, a file in memory that ends with the context."""
+    fd = _key_logs.get(context)
+    if fd is None:
+        fd = os.memfd_create("swarmd-handshake", os.MFD_CLOEXEC)
+        weakref.finalize(context, os.close, fd)
+        context.keylog_filename = f"/proc/self/fd/{fd}"
+        context.options |= _NO_COMPRESSED_CERTIFICATES
+        _key_logs[context] = fd
+    return fd
+
+
+def _refusal(what: str) -> ssl.SSLError:
+    return ssl.SSLError(1, what)

@@ -1,0 +1,222 @@
+"""The steps that every call to port 2377 passes: identity, role, leader proxy, errors, metrics.
+
+Requests are read and parsed only after the role check. Nothing here depends on the transport.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import logging
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing, nullcontext, suppress
+from typing import Any, Protocol
+
+from google.protobuf.message import DecodeError
+from msgspec.structs import replace
+
+from swarmd.base import metrics, parsing
+from swarmd.base.clock import Clock
+from swarmd.base.errors import Code, Internal, InvariantViolation, SwarmError, error_for
+from swarmd.rpc import identity, methods
+from swarmd.rpc.auth import authorize
+from swarmd.rpc.identity import ShownSubject
+from swarmd.rpc.leaderproxy import LeaderProxy, Origin
+from swarmd.rpc.methods import Bound, Method
+from swarmd.rpc.peer import Authorizer, Leadership, Metadata, Peer
+from swarmd.rpc.streams import ActiveCalls, as_generator, being_cancelled
+
+log = logging.getLogger(__name__)
+
+_CALLS = metrics.counter("rpc_calls", "Calls answered on the manager port", "method", "code")
+_SECONDS = metrics.histogram("rpc_unary_seconds", "Time to answer one unary call", "method")
+# Larger requests are decoded one in each iteration of the event loop. The largest of a worker takes
+# up to 30 ms, and it can complete hundreds of them at the same moment.
+LARGE_MESSAGE_BYTES = 16 << 10
+# Calls of unauthenticated clients that a follower forwards at a time; further ones wait here. At
+# the leader they queue with Raft's messages.
+ANONYMOUS_FORWARDS_MAX = 32
+
+
+class ServerCall(Protocol):
+    """One call, as the transport presents it. If it breaks, its task is cancelled."""
+
+    subject: ShownSubject | None
+    """From the verified certificate of the connection; None without one."""
+    remote_addr: str
+    """ "ip:port" of the TCP peer."""
+    metadata: Metadata
+    """What the caller has set, unchecked."""
+
+    def time_remaining(self) -> float | None:
+        """Return the seconds until the caller's deadline; None if it has none."""
+        ...
+
+    async def read(self) -> bytes | None:
+        """Return the next request; None only when the sender has ended its stream on purpose."""
+        ...
+
+    async def write(self, message: bytes) -> None:
+        """Send one response of a stream. Waits while the caller reads slowly."""
+        ...
+
+
+class Handlers:
+    """Lets service objects handle calls."""
+
+    def __init__(
+        self,
+        services: Sequence[object],
+        authorizer: Authorizer,
+        leadership: Leadership | None,
+        clock: Clock,
+        on_bug: Callable[[InvariantViolation], None],
+    ) -> None:
+        """Raises `InvariantViolation` if a service lacks a method."""
+        self.bound = methods.bind(services)
+        """The methods that are served, by path."""
+        self.streams = ActiveCalls()
+        self._authorizer = authorizer
+        self._proxy = LeaderProxy(leadership)
+        self._clock = clock
+        self._on_bug = on_bug
+        self._decoding = asyncio.Lock()
+        self._anonymous_forwards = asyncio.Semaphore(ANONYMOUS_FORWARDS_MAX)
+
+    async def handle(self, bound: Bound, call: ServerCall) -> bytes | None:
+        """Handle one call. Returns the encoded response, or None after a stream of responses.
+
+        Raises `SwarmError` with the status for the caller. Other errors are logged here.
+        """
+        method, code, begun = bound.method, Code.CANCELLED, self._clock.monotonic()
+        try:
+            response = await self._dispatch(bound, call)
+            code = Code.OK
+            return response
+        except asyncio.CancelledError:
+            if being_cancelled():
+                raise
+            # Something that the handler waited for was cancelled, not the call itself. Without a
+            # status its caller would wait forever.
+            raise error_for(Code.CANCELLED, "context canceled") from None
+        except SwarmError as error:
+            code = error.code
+            raise
+        except TimeoutError as error:
+            code = Code.DEADLINE_EXCEEDED
+            raise error_for(code, "context deadline exceeded") from error
+        except Exception as error:
+            if isinstance(error, InvariantViolation):
+                self._on_bug(error)
+            else:
+                log.exception("%s failed", method.short)
+            code = Code.INTERNAL
+            raise Internal(f"internal error in {method.short}") from error
+        finally:
+            _counter(method.short, code).inc()
+            if not method.streaming:
+                _histogram(method.short).observe(self._clock.monotonic() - begun)
+
+    async def _dispatch(self, bound: Bound, call: ServerCall) -> bytes | None:
+        method, proxy = bound.method, self._proxy
+        peer = self._admit(method, call)
+        origin = Origin(call.metadata, call.subject, call.remote_addr, call.time_remaining)
+
+        def local() -> Any:
+            # The caller is checked again. Since the call began, its node may have been removed or
+            # demoted, or this manager has become the leader, which checks more than a follower.
+            return bound.handler(request, self._admit(method, call))
+
+        request: Any
+        if method.client_streaming:
+            with self.streams.ending(method, peer):
+                async with aclosing(self._requests(method, call, peer)) as request:
+                    if self._needs_proxy(method, call):
+                        response = await proxy.client_stream(method, request, origin, local)
+                    else:
+                        response = await local()
+            return bytes(response.SerializeToString())
+        request = await self._decode(method, peer, await call.read())
+        needs_proxy = self._needs_proxy(method, call)
+        if method.server_streaming:
+            stream = proxy.server_stream(method, request, origin, local) if needs_proxy else local()
+            with self.streams.ending(method, peer):
+                async with aclosing(as_generator(stream)) as responses:
+                    async for response in responses:
+                        await call.write(response.SerializeToString())
+                        del response  # the next one may take hours, and every node has streams
+            return None
+        if needs_proxy:
+            async with nullcontext() if peer.node_id else self._anonymous_forwards:
+                response = await proxy.unary(method, request, origin, local)
+        else:
+            await proxy.be_certain(method)
+            response = await local()
+        return bytes(response.SerializeToString())
+
+    def _needs_proxy(self, method: Method, call: ServerCall) -> bool:
+        """True if the call is for the leader, and this manager is not sure to be it.
+
+        A control call with `redirect` comes from a manager that takes this one for the leader. It
+        is refused here, so that its sender looks for the new leader.
+        """
+        is_for_leader = method.proxied or (
+            method.proxied_in_process and all(key != identity.REDIRECT for key, _ in call.metadata)
+        )
+        return is_for_leader and not self._proxy.answers_at_once(method)
+
+    def _admit(self, method: Method, call: ServerCall) -> Peer:
+        """Check identity and role, and return the caller. Raises `PermissionDenied`.
+
+        A call may name another node as its original caller only if managers forward calls of this
+        method. For all other methods that claim is ignored.
+        """
+        claims = call.metadata if method.proxied or method.proxied_in_process else ()
+        peer = authorize(
+            method,
+            call.subject,
+            identity.forwarded(claims) if claims else None,
+            call.remote_addr,
+            self._authorizer,
+            self._clock.now(),
+        )
+        if claims and method.short == "RaftMembership/Join":
+            return replace(peer, known_managers=identity.known_managers(claims))
+        return peer
+
+    async def _requests(
+        self, method: Method, call: ServerCall, peer: Peer
+    ) -> AsyncGenerator[Any, None]:
+        while (raw := await call.read()) is not None:
+            yield await self._decode(method, peer, raw)
+            del raw  # the next one may take hours
+
+    async def _decode(self, method: Method, peer: Peer, raw: bytes | None) -> Any:
+        """Decode a request. Invalid UTF-8 is replaced for nodes of the swarm, else refused."""
+        if raw is None:
+            raise Internal(f"{method.short}: no request message")
+        if len(raw) <= LARGE_MESSAGE_BYTES:
+            with suppress(DecodeError):
+                return method.request.FromString(raw)
+        async with self._decoding:
+            await asyncio.sleep(0)
+        try:
+            if peer.node_id:
+                with suppress(DecodeError):
+                    return method.request.FromString(raw)
+                raw = parsing.mend(method.request, raw, parsing.FIELDS_MAX)
+            return method.request.FromString(raw)
+        except DecodeError as error:
+            # The code and the start of the text are those of grpc-go.
+            raise Internal(f"grpc: error unmarshalling request: {error}") from error
+
+
+# Finding a metric by its labels takes as long as a handler.
+@functools.cache
+def _counter(short: str, code: Code) -> Any:
+    return _CALLS.labels(short, code.name)
+
+
+@functools.cache
+def _histogram(short: str) -> Any:
+    return _SECONDS.labels(short)
