@@ -121,6 +121,7 @@ bench: setup ## Measure one and three managers against stock engines, alternatel
 	$(BIN)/python -m bench.manager
 	$(BIN)/python -m bench.services
 	$(BIN)/python -m bench.quorum
+	$(BIN)/python -m bench.stalls
 
 proto: setup ## Generate swarmd/api from proto/
 	$(BIN)/python -m grpc_tools.protoc -Iproto --python_out=. --pyi_out=. $(PROTOS)

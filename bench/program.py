@@ -16,7 +16,7 @@ from types import FrameType
 from bench.figures import ROOT, Figures, machine
 from tests.harness.lan import missing
 
-OPEN_FILES = 8192  # for a TLS connection per simulated node, at both ends
+OPEN_FILES = 8192  # for a TLS connection per simulated node; a daemon raises its own limit
 CANNOT_MEASURE = 2  # exit status; argparse uses it too, for an invalid command line
 
 
@@ -66,7 +66,7 @@ def require_managers(program: str) -> None:
     if reason is not None:
         print(f"{program}: cannot measure here: {reason}", file=sys.stderr)
         sys.exit(CANNOT_MEASURE)
-    for folder in ("swarmd", "bench", "tests/harness"):
+    for folder in ("swarmd", "swarmctl", "bench", "tests/harness"):
         if not compileall.compile_dir(str(ROOT / folder), quiet=1):
             sys.exit(f"bench: {folder} does not compile")
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

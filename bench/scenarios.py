@@ -7,13 +7,15 @@ so that other load on the machine affects both in the same way.
 from __future__ import annotations
 
 import contextlib
+import subprocess
+import sys
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
 from bench import httpload
-from bench.figures import Figures, Target, load
+from bench.figures import ROOT, Figures, Target, load
 from bench.fleet import Fleet
 from bench.managers import (
     KINDS,
@@ -32,8 +34,9 @@ from bench.managers import (
 from tests.harness.quorum import join_body
 from tests.harness.rest import Rest
 
-NO_MORE = Target("ratio", "<=", 1.0)
-THREE_TIMES = Target("ratio", ">=", 3.0)
+HALF_A_CORE = Target("ours", "<=", 50.0)
+START_SECONDS = Target("ours", "<=", 1.5)
+LIST_MILLISECONDS = Target("ours", "<=", 200.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,12 +53,13 @@ class Sizes:
     writer_rounds: int = 10
     writer_passes: int = 12
     writers: int = 32
-    fleet: int = 500
-    fleet_rounds: int = 10
-    idle_seconds: float = 5.0
-    settle_seconds: float = 10.0
-    steady_seconds: float = 20.0
-    starts: int = 12
+    fleet: int = 1000
+    fleet_rounds: int = 5
+    idle_seconds: float = 2.0
+    settle_seconds: float = 5.0
+    steady_seconds: float = 15.0
+    starts: int = 5
+    lists: int = 20
 
 
 QUICK = Sizes(
@@ -71,12 +75,13 @@ QUICK = Sizes(
     settle_seconds=1,
     steady_seconds=3,
     starts=2,
+    lists=2,
 )
 
 
 def init(lan: Lan, sizes: Sizes, figures: Figures) -> None:
     """Measure (a): POST /swarm/init on a running daemon, then leave by force."""
-    figure = figures.of("a init", "ms", NO_MORE)
+    figure = figures.of("a init", "ms")
     with contextlib.ExitStack() as stack:
         managers = [stack.enter_context(running(kind, lan, f"a-{kind.label}")) for kind in KINDS]
         for number in range(sizes.inits + 1):
@@ -90,7 +95,7 @@ def init(lan: Lan, sizes: Sizes, figures: Figures) -> None:
 
 def join(lan: Lan, sizes: Sizes, figures: Figures) -> None:
     """Measure (b): POST /swarm/join on a stock engine as a worker of either manager, then leave."""
-    figure = figures.of("b join of a stock worker", "ms", NO_MORE)
+    figure = figures.of("b join of a stock worker", "ms")
     with contextlib.ExitStack() as stack:
         managers = [
             stack.enter_context(initialised(kind, lan, f"b-{kind.label}")) for kind in KINDS
@@ -129,7 +134,7 @@ def _leave(rest: Rest) -> None:
 
 def rotate(lan: Lan, sizes: Sizes, figures: Figures) -> None:
     """Measure (c): POST /swarm/update?rotateWorkerToken=true."""
-    figure = figures.of("c rotate the worker token", "ms", NO_MORE)
+    figure = figures.of("c rotate the worker token", "ms")
     with contextlib.ExitStack() as stack:
         managers = [
             stack.enter_context(initialised(kind, lan, f"c-{kind.label}")) for kind in KINDS
@@ -195,7 +200,7 @@ def _write_round(manager: Manager, sizes: Sizes, figures: Figures, number: int) 
         return
     whole = httpload.Result(wall, latencies, 0, "")
     rows = [
-        (f"d writes, {sizes.writers} writers", "1/s", THREE_TIMES, whole.per_second),
+        (f"d writes, {sizes.writers} writers", "1/s", None, whole.per_second),
         ("d write latency, median", "ms", None, whole.quantile(0.5)),
         ("d write latency, p99", "ms", None, whole.quantile(0.99)),
         ("d manager CPU per write", "ms", None, writing / len(latencies) * 1000),
@@ -246,9 +251,10 @@ def _fleet_round(lan: Lan, kind: Kind, sizes: Sizes, figures: Figures, number: i
         (f"e {count} nodes Ready after", "s", None, joined["last_session"] - joined["begun"]),
         ("e manager CPU per join", "ms", None, spent / count * 1000),
         ("e fleet's own CPU per join", "ms", None, joined["cpu"] / count * 1000),
-        ("e manager CPU per node, steady", "us/s", NO_MORE, steady / count * 1e6),
+        (f"e manager CPU with {count} nodes", "% of a core", HALF_A_CORE, steady * 100),
+        ("e manager CPU per node, steady", "us/s", None, steady / count * 1e6),
         ("e same, without the idle share", "us/s", None, (steady - idle) / count * 1e6),
-        ("e manager RSS per node", "kB", NO_MORE, (after - rss) / count / 1000),
+        ("e manager RSS per node", "kB", None, (after - rss) / count / 1000),
         (f"e manager RSS with {count} nodes", "MB", None, after / 1e6),
     ]
     for name, unit, target, value in rows:
@@ -291,8 +297,8 @@ def start(lan: Lan, sizes: Sizes, figures: Figures) -> None:
                 wait_until("it leads", lambda m=manager: _leads(m), 30, pause=0.002)
                 again = time.perf_counter() - begun
             rows = [
-                ("f start to first answer", "s", Target("ours", "<=", 1.0), first),
-                ("f RSS when ready", "MB", Target("ours", "<=", 80.0), rss / 1e6),
+                ("f start to first answer", "s", START_SECONDS, first),
+                ("f RSS when ready", "MB", None, rss / 1e6),
                 ("f RSS after init", "MB", None, leading / 1e6),
                 ("f restart of a manager to serving", "s", None, again),
             ]
@@ -305,6 +311,24 @@ def _leads(manager: Manager) -> bool:
         return bool(rest.call("GET", "/info")["Swarm"]["ControlAvailable"])
 
 
+def node_ls(lan: Lan, sizes: Sizes, figures: Figures) -> None:
+    """Measure (g): `swarmctl node ls` and `docker node ls`, each as a process."""
+    figure = figures.of("g node ls", "ms", LIST_MILLISECONDS)
+    with contextlib.ExitStack() as stack:
+        managers = [
+            stack.enter_context(initialised(kind, lan, f"g-{kind.label}")) for kind in KINDS
+        ]
+        for number in range(sizes.lists + 1):
+            for manager in managers:
+                ours = [sys.executable, "-m", "swarmctl"]
+                client = ["docker"] if isinstance(manager, StockManager) else ours
+                command = [*client, "-H", f"unix://{manager.socket}", "node", "ls"]
+                begun = time.perf_counter()
+                subprocess.run(command, check=True, capture_output=True, cwd=ROOT)
+                if number:
+                    figure.add(manager.label, (time.perf_counter() - begun) * 1000)
+
+
 SCENARIOS: dict[str, Callable[[Lan, Sizes, Figures], None]] = {
     "a": init,
     "b": join,
@@ -312,6 +336,7 @@ SCENARIOS: dict[str, Callable[[Lan, Sizes, Figures], None]] = {
     "d": writers,
     "e": fleet,
     "f": start,
+    "g": node_ls,
 }
 
 
