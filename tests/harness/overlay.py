@@ -66,7 +66,7 @@ def import_image(engine: Engine, name: str = "busybox") -> None:
         add("bin/busybox", tarfile.REGTYPE, data=BUSYBOX.read_bytes())
         for command in sorted(set(listed.stdout.split()) - {"busybox"}):
             add(f"bin/{command}", tarfile.SYMTYPE, "busybox")
-        for library in _libraries_of("docker"):  # tasks that mount the program need them
+        for library in {*_libraries_of("docker"), *_libraries_of("sh")}:  # for mounted programs
             add(library.lstrip("/"), tarfile.REGTYPE, data=Path(library).read_bytes())
     engine.docker("import", "--change", "ENV PATH=/bin", str(image), f"{name}:latest")
 
@@ -104,6 +104,10 @@ class Lab(ExitStack):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        for node in self.nodes.values():  # a fixture is not told that its test has failed
+            if isinstance(node, Swarmd):
+                lines = [line for line in node.log.splitlines() if "pulling" not in line]
+                print(f"--- log of {node.name}", *lines[-40:], sep="\n")
         super().__exit__(kind, error, trace)
 
     @property

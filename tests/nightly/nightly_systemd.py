@@ -1,12 +1,13 @@
-"""The shipped unit under a real systemd, which systemd-nspawn boots from this machine's /usr.
+"""The shipped units under a real systemd, which systemd-nspawn boots from this machine's /usr.
 
-The engine runs outside; both see the same /run/swarmd. The booted system has no network.
+The engine runs outside; both see the same /run/swarmd, and the network of a host without a LAN.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -17,15 +18,18 @@ import pytest
 
 from tests.harness.engines import Engine, import_busybox, require_engine, wait_until
 from tests.harness.lan import Host
+from tests.harness.overlay import WEB, import_image
 from tests.harness.process import ROOT
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 
-SWARMD_ID = 997
+SWARMD_ID, SERVICE_ID = 997, 996
+UNITS = ROOT / "swarmd/daemon"
+LOG = "[Service]\nStandardOutput=append:/log\n"
 SOCKET = "unix:///run/swarmd/swarmd.sock"
 PROGRAM = """#!/bin/sh
 export LD_LIBRARY_PATH=/opt/python/lib PYTHONPATH=/opt/source:/opt/packages
-exec /opt/python/bin/python{}.{} -m swarmd "$@"
+exec /opt/python/bin/python{}.{} -m MODULE "$@"
 """.format(*sys.version_info)
 
 
@@ -36,14 +40,20 @@ def write_root(root: Path, docker_gid: int) -> None:
         "etc/machine-id": "1" * 32 + "\n",
         "etc/passwd": f"root:x:0:0::/:/bin/sh\nswarmd:x:{SWARMD_ID}:{SWARMD_ID}::/:/bin/false\n",
         "etc/group": f"root:x:0:\nswarmd:x:{SWARMD_ID}:\ndocker:x:{docker_gid}:swarmd\n",
-        "etc/systemd/system/swarmd.service": (ROOT / "swarmd/daemon/swarmd.service").read_text(),
-        "etc/systemd/system/swarmd.service.d/log.conf": "[Service]\nStandardOutput=file:/log\n",
-        "programs/swarmd": PROGRAM,
+        "etc/systemd/system/swarmd.service": (UNITS / "swarmd.service").read_text(),
+        "etc/systemd/system/swarmd.service.d/log.conf": LOG,
+        "etc/systemd/system/swarmd-net.service": (UNITS / "swarmd-net.service").read_text(),
+        "etc/systemd/system/swarmd-net.service.d/log.conf": LOG,
+        "etc/systemd/system/both.target": "[Unit]\nWants=swarmd.service swarmd-net.service\n",
+        "programs/swarmd": PROGRAM.replace("MODULE", "swarmd"),
+        "programs/swarmd-net": PROGRAM.replace("MODULE", "swarmd.worker.network"),
     }
+    files["etc/passwd"] += f"swarmd-net:x:{SERVICE_ID}:{SERVICE_ID}::/:/bin/false\n"
     for name, text in files.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(text)
-    (root / "programs/swarmd").chmod(0o755)
+    for program in (root / "programs").iterdir():
+        program.chmod(0o755)
     (root / "usr").mkdir()
     for name in ("bin", "sbin", "lib", "lib64"):
         (root / name).symlink_to(f"usr/{name}")
@@ -76,6 +86,7 @@ def engine(tmp_path: Path) -> Iterator[Engine]:
             write_root(root, made.socket.stat().st_gid)
             shared = {
                 "/usr": "/usr",
+                "/etc/alternatives": "/etc/alternatives",
                 root / "programs": "/usr/local/bin",
                 sys.base_prefix: "/opt/python",
                 sysconfig.get_path("purelib"): "/opt/packages",
@@ -83,10 +94,15 @@ def engine(tmp_path: Path) -> Iterator[Engine]:
                 made.socket: "/run/docker.sock",
             }
             boot = [
-                *("systemd-nspawn", "--directory", str(root), "--private-network"),
+                *(
+                    "systemd-nspawn",
+                    "--directory",
+                    str(root),
+                    f"--network-namespace-path=/proc/{host.holder}/ns/net",
+                ),
                 *("--register=no", "--keep-unit", "--link-journal=no", "--console=pipe"),
                 *(f"--bind-ro={source}:{target}" for source, target in shared.items()),
-                *("--bind=/run/swarmd", "/usr/lib/systemd/systemd", "--unit=swarmd.service"),
+                *("--bind=/run/swarmd", "/usr/lib/systemd/systemd", "--unit=both.target"),
             ]
             enter = "".join(f"echo $$ >{group}/cgroup.procs; " for group in groups)
             host.popen(["sh", "-ec", f'{enter}exec "$@"', "-", *boot], stdin=subprocess.DEVNULL)
@@ -138,3 +154,55 @@ def test_secrets_have_their_owners_under_the_unit(engine: Engine) -> None:
     assert has_secret()
     swarm("node", "update", "--availability", "drain", swarm("node", "ls", "-q").strip())
     wait_until("the secrets are erased", lambda: not has_secret(), 60)
+
+
+def test_the_mesh_and_the_docker_socket_outlive_restarts_of_the_units(engine: Engine) -> None:
+    host = engine.host
+
+    def swarm(*words: str) -> str:
+        return host.run(["docker", "-H", SOCKET, *words]).stdout
+
+    def responds() -> bool:
+        fetch = ["busybox", "timeout", "2", "busybox", "wget", "-qO-", "http://127.0.0.1:8080"]
+        return not host.run(fetch, check=False).returncode
+
+    def service() -> int:
+        return host.processes("swarmd.worker.network")[0]
+
+    def systemctl(*words: str) -> None:
+        [init] = (pid for pid in host.processes("--unit=both") if _is_init(pid))
+        subprocess.run(["nsenter", "-t", str(init), "-m", "-p", "systemctl", *words], check=True)
+
+    import_image(engine)
+    swarm("swarm", "init", "--advertise-addr", "127.0.0.1")
+    swarm("network", "create", "--driver=overlay", "back")
+    mounts = ("/var/run/docker.sock", shutil.which("docker"))
+    swarm(
+        *("service", "create", "-d", "--no-resolve-image", "--stop-grace-period=0s", "--name=web"),
+        *(f"--mount=type=bind,src={path},dst={path}" for path in mounts),
+        *("--network=back", "--publish=8080:80", "--cap-drop=ALL", "busybox", "sh", "-c", WEB),
+    )
+    wait_until("the mesh responds", responds, 90)
+    status = Path(f"/proc/{service()}/status").read_text()
+    assert f"Uid:\t{SERVICE_ID}\t" in status and "CapBnd:\t0000000000201400" in status
+    container = engine.docker("ps", "-q").stdout.strip()
+
+    systemctl("stop", "swarmd", "swarmd-net")
+    assert responds(), "the kernel goes on"
+    systemctl("start", "swarmd", "swarmd-net")
+    assert "web" in engine.docker("exec", container, str(mounts[1]), "service", "ls").stdout
+    lookup = ("exec", container, "timeout", "2", "wget", "-qO-", "web")
+    os.kill(wait_until("it runs", lambda: host.processes("swarmd.worker.network"))[0], 9)
+    wait_until("names are back", lambda: not engine.docker(*lookup, check=False).returncode)
+    assert "overlay networks" not in swarm("info", "--format={{.Warnings}}")
+
+    swarm("swarm", "leave", "--force")
+    assert "swarmd" not in host.run(["nft", "list", "ruleset"]).stdout
+    swarm("swarm", "init", "--advertise-addr", "127.0.0.1")
+    again = ("service", "create", "-d", "--no-resolve-image", "--publish=8080:80", "busybox")
+    swarm(*again, "sh", "-c", WEB)
+    wait_until("the next swarm's mesh responds", responds, 90)
+
+
+def _is_init(pid: int) -> bool:
+    return Path(f"/proc/{pid}/comm").read_text() == "systemd\n"
