@@ -169,6 +169,8 @@ class NodeNetwork:
         self._failure = "; ".join(requirements.missing_requirements())
         if not self._failure or self._process.was_there:
             self._be_patient()
+        if self._obstacle().startswith(TURNED_OFF):  # since the last run
+            await self._end_service()
         async with Tasks() as tasks:
             tasks.spawn(self.tasks.attachments.run(agent.call), "attachments")
             await self._keep_supervising(agent)
@@ -200,15 +202,15 @@ class NodeNetwork:
                 await self.client.leave()  # left over from another swarm
                 await self._process.ended()
                 status = await self._process.find_or_start()
-            restarted = before is None or before.pid != status.pid
-            self.status, self._failure = status, ""
-            self._decided.set()
+            restarted = not before or (before.pid, before.instance) != (status.pid, status.instance)
+            self.status = status
             config = self._config()
             if config is not None and (restarted or config != self._sent):
                 self._sent = None
                 await self.client.put_node(config)
                 self._sent = config
             await self.endpoints.sync(restarted=restarted)
+            self._failure = ""
         except SwarmError as error:
             failure = error.message
             if not failure.startswith(SUBJECT):
@@ -275,6 +277,12 @@ class NodeNetwork:
                 await self.tasks.leave()
             except (SwarmError, Refusal) as error:
                 log.warning("networks of the swarm may be left on the engine: %s", error)
+        await self._end_service()
+        self.endpoints.forget()
+        self._on_leave()
+        self._reset()
+
+    async def _end_service(self) -> None:
         try:
             if self.status is not None or self._sent is not None:
                 await self._process.find_or_start()
@@ -285,10 +293,6 @@ class NodeNetwork:
         except Unavailable as error:
             level = logging.ERROR if self._sent is not None else logging.DEBUG
             log.log(level, "devices and rules of the swarm may be left behind: %s", error)
-        finally:
-            self.endpoints.forget()
-            self._on_leave()
-            self._reset()
 
 
 def _host(address: str) -> str:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import shutil
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -184,11 +186,20 @@ def test_the_service_outlives_swarmd_and_is_started_again(lab: Lab) -> None:
     assert {task["ID"] for task in lab.wait_running("web", 3)} == tasks
 
 
-def test_leave_removes_all(lab: Lab) -> None:
-    lab.node("last").docker("run", "-d", "--network=back", "busybox", "sleep", "999")
+def test_a_node_says_what_to_install_and_removes_all_when_it_leaves(lab: Lab) -> None:
+    host, program = lab.lan.host("last"), str(shutil.which("conntrack"))
+    host.run(["mount", "--bind", "/dev/null", program])
+    node = lab.node("last")
+    assert "apt install conntrack" in node.ctl("info").stderr
+    error = wait_until("its task waits", lambda: lab.error_of("web", "pending"))
+    assert "no overlay networks on 1 node (they need root" in error
+    why = [sys.executable, "-m", "swarmctl", "-H", f"unix://{lab.manager.socket}", "task", "why"]
+    assert "apt install conntrack" in lab.manager.run([*why, "web"]).stdout
+    host.run(["umount", program])
     lab.wait_running("web", 4)
-    lab.nodes["last"].docker("swarm", "leave")
-    host = lab.lan.host("last")
+
+    node.docker("run", "-d", "--network=back", "busybox", "sleep", "999")
+    node.docker("swarm", "leave")
     wait_until("the service has ended", lambda: not lab.network_services("last"))
     links = json.loads(host.run(["ip", "-j", "link"]).stdout)
     assert not [link["ifname"] for link in links if link["ifname"].startswith("sw")]

@@ -9,6 +9,8 @@ import json
 import re
 import shutil
 import socket
+import subprocess
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -116,6 +118,15 @@ def test_stack_files_and_the_mesh_with_podman(lab: Lab) -> None:
     all_respond(client, manager.ip, 8080, 2)
     assert {get(client, manager.ip, 8080, "/cgi-bin/peer") for _ in range(4)} == {client.ip}
     assert manager.docker("run", "--rm", "--network=edge", "busybox", "wget", "-qO-", "web").stdout
+    manager.docker(
+        "run", "-d", "--name=plain", "--network=edge", "-p=8099:80", "busybox", "sh", "-c", WEB
+    )
+    manager.docker("stop", "-t=0", "plain")
+    manager.docker("run", "--rm", "--network=edge", "busybox", "true")
+    manager.docker("start", "plain")
+    wait_until("it is found", lambda: lab.inside("w", "web", "timeout 2 wget -qO- plain").stdout)
+    all_respond(client, manager.ip, 8099, 1)
+    manager.docker("rm", "-f", "plain")
     socket_mount = "--mount=type=bind,src=/var/run/docker.sock,dst=/var/run/docker.sock"
     program = f"--mount=type=bind,src={shutil.which('docker')},dst=/bin/docker"
     lab.service("dash", socket_mount, program, on="m", script="sleep 999")
@@ -196,6 +207,51 @@ def test_compose_in_an_attachable_network(lab: Lab, tmp_path: Path) -> None:
     assert "c_own" not in lab.manager.docker("network", "ls").stdout
 
 
+def test_names_resolve_at_the_first_instruction_on_a_node_new_to_the_network(lab: Lab) -> None:
+    pair(lab)
+    for number in range(5):
+        lab.manager.docker("network", "create", "-d=overlay", "--attachable", f"net{number}")
+        lab.service(f"web{number}", f"--network=net{number}", on="w")
+    for number in range(5):
+        lab.wait_running(f"web{number}")
+        fetch = ("busybox", "timeout", "5", "wget", "-qO-", f"web{number}")
+        assert lab.manager.docker("run", "--rm", f"--network=net{number}", *fetch).stdout
+
+
+def test_unusual_combinations_of_networks_and_ports(lab: Lab) -> None:
+    pair(lab)
+    create, client = ("network", "create", "-d=overlay"), lab.lan.host("client")
+    lab.manager.docker(*create, "--subnet=192.168.50.0/29", "--subnet=192.168.51.0/29", "Split.Net")
+    lab.manager.docker(*create, "--opt=com.docker.network.driver.mtu=1400", "small")
+    lab.manager.docker("network", "create", "-d=bridge", "--scope=swarm", "local")
+    ports = {
+        8001: ("--publish=8001:80",),
+        8002: ("--publish=8002:80", "--network=bridge"),
+        8003: ("--publish=8003:80", "--network=local", "--network=back"),
+        8004: ("--publish=mode=host,published=8004,target=80", "--network=small", "--network=back"),
+        8005: ("--publish=mode=host,published=8005,target=80", "--network=local", "--network=back"),
+        8006: ("--publish=mode=host,published=8006,target=80", "--publish=8106:80"),
+    }
+    for port, options in ports.items():
+        lab.service(f"s{port}", *options, on="w")
+    lab.service("split", "--network=Split.Net", "--replicas=4", "--publish=8007:80")
+    for port in (*ports, 8106):
+        all_respond(client, lab.nodes["w"].ip, port, 1)
+    for port in (8001, 8002, 8003, 8106):
+        all_respond(client, lab.manager.ip, port, 1)
+    all_respond(client, lab.manager.ip, 8007, 4)
+    script = "for i in 1 2 3 4; do timeout 3 wget -qO- split; done"
+    assert len(set(lab.inside("m", "split", script).stdout.split())) == 4
+    assert "mtu 1350" in lab.inside("w", "s8004", "ip link").stdout
+    assert lab.inside("w", "s8003", "timeout 3 wget -qO- s8004").stdout
+    # The successor is prepared while the old task has the host's port.
+    lab.manager.docker(
+        "service", "update", "--force", "--no-resolve-image", "--update-monitor=1s", "s8004"
+    )
+    assert len(lab.tasks("s8004")) == 2
+    all_respond(client, lab.nodes["w"].ip, 8004, 1)
+
+
 def failures_during(lab: Lab, action: Callable[[], object]) -> Counter[str]:
     """Send requests to both nodes from before `action` until after it; count the failed ones."""
     client, addresses = lab.lan.host("client"), [lab.nodes[name].ip for name in ("m", "w")]
@@ -248,6 +304,30 @@ def test_no_request_is_lost(lab: Lab, event: str) -> None:
     assert not failures_during(lab, {"update": update, "drain": drain, "kill": kill}[event])
     kept = first & {task["ID"] for task in lab.wait_running("web", 4)}
     assert len(kept) == {"update": 0, "drain": 2, "kill": 4}[event]
+
+
+def test_a_service_of_another_version_is_replaced(lab: Lab) -> None:
+    node = lab.node("m", manager=True)
+    lab.service("web", "--publish=8080:80")
+    all_respond(lab.lan.host("client"), node.ip, 8080, 1)
+    [task] = lab.wait_running("web")
+    node.stop()
+    lab.kill_network_service("m")
+    wait_until("it has ended", lambda: not lab.network_services("m"))
+    code = (
+        "from swarmd.worker.network import protocol; protocol.SERVICE_VERSION = 'old'; "
+        "from swarmd.worker.network.__main__ import main; main()"
+    )
+    command = [sys.executable, "-c", code, "--run-dir", str(node.socket.parent)]
+    old = lab.lan.host("m").popen(
+        command, env=node.environment(), stderr=subprocess.PIPE, text=True
+    )
+    assert old.stderr is not None and any("is ready" in line for line in old.stderr)
+    node.start()
+    assert old.wait(30) == 0
+    wait_until("another runs", lambda: lab.network_services("m"))
+    all_respond(lab.lan.host("client"), node.ip, 8080, 1)
+    assert lab.wait_running("web")[0]["ID"] == task["ID"]
 
 
 def reboot(lab: Lab, name: str) -> None:

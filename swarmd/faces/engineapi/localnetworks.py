@@ -104,7 +104,7 @@ class LocalNetworks(Protocol):
 
 def show_container(container: Json, networks: LocalNetworks) -> None:
     """Change a container, as the engine lists or inspects it, to what a stock node shows."""
-    listed = "Config" not in container
+    listed = "Names" in container
     labels = (container if listed else container["Config"]).get("Labels") or {}
     key = labels.pop(ATTACHMENT_LABEL, "") or labels.get(TASK_LABEL) or container["Id"]
     host, settings = container.get("HostConfig") or {}, container.get("NetworkSettings") or {}

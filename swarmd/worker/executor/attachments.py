@@ -310,9 +310,9 @@ class ContainerAttacher:
         for id, endpoint in (await self._require(key, tasks, info, macs, starting=True)).items():
             copy, settings = given[id]
             endpoints.append(standalone.with_user_settings(endpoint, settings))
-            if endpoint.name != copy:
+            if id not in held:  # Podman would not tell that it has the old address
                 await self._copies.disconnect(info["Id"], copy)
-        await self._copies.start(info, endpoints, start)
+        await self._copies.start(await self._inspect(info["Id"]) or info, endpoints, start)
 
     async def _attach_again(self, key: str, copy: str) -> api.Task:
         """Attach to the original of `copy` or, if that was removed, to a network of its name."""
