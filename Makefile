@@ -77,6 +77,7 @@ check: setup ## Format, lint, types, import contracts, wire facts, generated cod
 WORKERS ?= $(shell expr $$(nproc) + 1)
 
 test: setup ## Run every test; engine tests skip with a reason where there is no root or dockerd
+	$(BIN)/python -m compileall -q swarmd swarmctl
 	$(BIN)/pytest -q -n $(WORKERS) --dist worksteal
 
 # An environment of its own for each, as an installation in the wild may have it.
