@@ -12,6 +12,7 @@ import itertools
 import json
 import selectors
 import socket
+import struct
 import subprocess
 import threading
 from collections.abc import Iterator, Sequence
@@ -43,6 +44,7 @@ from tests.harness.engines import gate, require_netns
 from tests.harness.lan import Host, Lan, wait_until
 
 PORT = 80
+_ETH_P_ALL, _ETH_P_IP, _SO_RCVBUFFORCE = 3, 0x800, 33
 
 
 def overlay(name: str, *numbers: int, **options: Any) -> Network:
@@ -106,6 +108,20 @@ def who(client: Host, address: str, port: int = PORT, udp: bool = False) -> str:
         return ask(client, address, port, udp, timeout=0.5)[0]
     except OSError:
         return ""
+
+
+def udp_packet(source: str, destination: str, payload: bytes) -> bytes:
+    """Return an IPv4 packet to `PORT`."""
+    addresses = IPv4Address(source).packed + IPv4Address(destination).packed
+    header = struct.pack("!BBHIBBH", 0x45, 0, 28 + len(payload), 0, 64, 17, 0) + addresses
+    checksum = 0xFFFF - sum(struct.unpack("!10H", header)) % 0xFFFF
+    udp = struct.pack("!HHHH", 5555, PORT, 8 + len(payload), 0)
+    return header[:10] + struct.pack("!H", checksum) + header[12:] + udp + payload
+
+
+def frame(source_mac: str, destination_mac: str, packet: bytes) -> bytes:
+    """Return an Ethernet frame."""
+    return bytes.fromhex((destination_mac + source_mac).replace(":", "") + "0800") + packet
 
 
 class Responder:
@@ -326,3 +342,32 @@ def service_lab(*networks: Network) -> Iterator[ServiceLab]:
             for node in lab.nodes:
                 for container in node.containers.values():
                     container.close()
+
+
+class Wiretap:
+    """Sorts the IPv4 packets that pass a host's eth0 by whether they are encrypted."""
+
+    def __init__(self, host: Host) -> None:
+        with host.inside():
+            self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM)
+        self._socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 16 << 20)
+        self._socket.bind(("eth0", _ETH_P_ALL))
+        self._socket.setblocking(False)
+
+    def close(self) -> None:
+        """Stop listening."""
+        self._socket.close()
+
+    def take(self) -> tuple[set[int], set[int]]:
+        """Return the SPIs of ESP packets, and the ids of plain VXLAN, since the last call."""
+        spis, vnis = set(), set()
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                packet, (_, kind, *_) = self._socket.recvfrom(64)
+                if kind != _ETH_P_IP:
+                    continue
+                if packet[9] == socket.IPPROTO_ESP:
+                    spis.add(int.from_bytes(packet[20:24]))
+                elif packet[9] == socket.IPPROTO_UDP and int.from_bytes(packet[22:24]) == 4789:
+                    vnis.add(int.from_bytes(packet[32:35]))
+        return spis, vnis

@@ -6,7 +6,6 @@ import asyncio
 import fcntl
 import logging
 import os
-import resource
 import signal
 import socket
 from pathlib import Path
@@ -17,6 +16,7 @@ from aiohttp import web
 from swarmd import VERSION
 from swarmd.base import logs
 from swarmd.base.aio import Tasks
+from swarmd.net import descriptors
 from swarmd.worker.network import privileges, protocol
 from swarmd.worker.network.layout import Layout
 from swarmd.worker.network.namespaces import KernelError, NetworkNamespace
@@ -70,34 +70,42 @@ def _claim(run_dir: Path) -> socket.socket | None:
     Afterwards the working directory is net/state, the only one that the service's user may write.
     Its parent stays closed, so other processes of that user reach neither it nor the socket.
     """
-    directory = protocol.service_directory(run_dir)
     run_dir.mkdir(parents=True, exist_ok=True)
     os.umask(0o077)
-    directory.mkdir(exist_ok=True)
-    os.chdir(directory)
+    # Under systemd, swarmd is not root but the owner of the run directory.
+    _enter_directory(protocol.service_directory(run_dir), run_dir.stat().st_uid)
     try:
         # Never closed: the lock ends with the process.
-        fcntl.flock(os.open("lock", os.O_RDWR | os.O_CREAT), fcntl.LOCK_EX | fcntl.LOCK_NB)
+        lock = os.open("lock", os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         return None
     name = protocol.socket_path(run_dir).name
     Path(name).unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX)
+    os.umask(0o111)  # the directory says who may connect
     listener.bind(name)
+    os.umask(0o077)
     listener.listen(1024)
-    if os.geteuid() == 0:  # under systemd, swarmd runs as the owner of the run directory
-        for path in (".", name):
-            os.chown(path, run_dir.stat().st_uid, -1, follow_symlinks=False)
-    Path("state").mkdir(exist_ok=True)
-    os.chdir("state")
     uid, gid = privileges.unprivileged_user()
-    if os.geteuid() == 0:
-        os.chown(".", uid, gid)
-    # Each published port takes a socket.
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    _enter_directory(Path("state"), uid)
+    descriptors.raise_limit()  # each published port and each forwarded query takes a socket
     privileges.drop_privileges(uid, gid)
     return listener
+
+
+def _enter_directory(path: Path, owner: int) -> None:
+    """Follows no link: whoever may write the parent could have root give any directory away."""
+    path.mkdir(exist_ok=True)
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        if os.fstat(descriptor).st_mode & 0o077:
+            os.fchmod(descriptor, 0o700)
+        if os.geteuid() == 0:
+            os.fchown(descriptor, owner, -1)
+        os.fchdir(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 async def _serve(service: NetworkService, listener: socket.socket) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmd.worker.network.protocol import (
     BackendStatus,
-    GossipPeer,
+    MemberStatus,
     NetworkStatus,
     Port,
     ServiceStatus,
@@ -12,7 +12,7 @@ from swarmd.worker.network.protocol import (
 from swarmd.worker.network.records import EndpointRecord, NetworkRecords
 
 
-def network_status(members: tuple[GossipPeer, ...], records: NetworkRecords) -> NetworkStatus:
+def network_status(members: tuple[MemberStatus, ...], records: NetworkRecords) -> NetworkStatus:
     """Group the endpoints by service. Containers without one have the name "", as in Docker."""
     hosts = {peer.ip: str(peer.host) for peer in records.peers}
     groups: dict[str, list[EndpointRecord]] = {}

@@ -60,11 +60,15 @@ class _NamespaceApplier:
         listing = await self.namespace.run("ip", "-json", "-batch", "-", stdin=_lines(queries))
         fdb = await self.namespace.run("bridge", "-json", "fdb", "show")
         self.found = listings.parse_namespace(listing, fdb, prefix)
+        await self.notice_other_rules()
+        return listing
+
+    async def notice_other_rules(self) -> None:
+        """If another program has changed the ruleset, our tables may hold anything."""
         generation = await self.namespace.ruleset_generation()
         if generation != self._generation:
             self._generation = generation
             self.forget_tables()
-        return listing
 
     def forget_tables(self) -> None:
         self._tables.clear()
@@ -347,6 +351,7 @@ class Kernel:
                 if (f"-A {rule}" in present) != allowed:
                     await host.run("iptables", "-w", "5", "-A" if allowed else "-D", *rule.split())
                     _APPLIED.labels("iptables").inc()
+                    await self._host.notice_other_rules()
             self.firewall_warning = ""
         except KernelError as error:
             commands = " and ".join(f"`iptables -A {rule}`" for rule in rules)

@@ -28,8 +28,7 @@ from swarmd.worker.network.objects import (
 HOST_QUERIES = ("link show", "address show", "neighbour show nud permanent")
 ROUTER_QUERIES = (*HOST_QUERIES, "route show table all proto static", "rule show")
 
-_FIRST_DEFAULT_RULE_PRIORITY = 32766
-_TABLE_NAMES = {"254": "main", "255": "local"}
+_TABLE_NAMES = {"253": "default", "254": "main", "255": "local"}
 _ENGINE_BRIDGE = re.compile(r"docker0|docker_gwbridge|br-[0-9a-f]{12}|(cni-)?podman[0-9]+")
 _ESP = r"src (\S+) dst (\S+)\s+proto esp spi (0x[0-9a-f]+) reqid (\d+)"
 _POLICY = re.compile(
@@ -132,8 +131,7 @@ def _routing(routes: list[Any], rules: list[Any]) -> Iterator[KernelEntry]:
             destination += "/32"
         yield StaticRoute(row.get("dev", ""), destination, row.get("gateway", ""), _table(row))
     for row in rules:
-        if row["priority"] < _FIRST_DEFAULT_RULE_PRIORITY:
-            yield RoutingRule(row["priority"], _table(row), int(row.get("fwmark", "0"), 16))
+        yield RoutingRule(row["priority"], _table(row), int(row.get("fwmark", "0"), 16))
 
 
 def _table(row: Any) -> str:

@@ -19,7 +19,7 @@ from swarmd.gossip.cluster import SavedCluster, new_name
 from swarmd.gossip.keys import SUBSYSTEM
 from swarmd.gossip.memberlist import ClusterMember
 from swarmd.gossip.tables import EntryKey, EntryValue
-from swarmd.worker.network.protocol import GossipPeer, Network, NodeConfig, TaskConfig
+from swarmd.worker.network.protocol import MemberStatus, Network, NodeConfig, TaskConfig
 from swarmd.worker.network.records import (
     ENDPOINT_TABLE,
     PEER_TABLE,
@@ -124,14 +124,14 @@ class GossipMember:
                     break
                 await asyncio.sleep(_SYNC_POLL_SECONDS)
 
-    def members(self, network_id: str = "") -> tuple[GossipPeer, ...]:
+    def members(self, network_id: str = "") -> tuple[MemberStatus, ...]:
         """Return the live members of the cluster, or of one network, this node included."""
         cluster = self.cluster
         if cluster is None:
             return ()
         others = cluster.networkdb.peers(network_id) if network_id else cluster.members.others()
         found: list[ClusterMember] = [cluster.members.own, *others]
-        return tuple(GossipPeer(one.name, one.address.ip) for one in found)
+        return tuple(MemberStatus(one.name, one.address.ip) for one in found)
 
     def leave(self) -> None:
         """Leave the cluster for good: the others drop this node's records at once."""

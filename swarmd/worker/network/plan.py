@@ -38,6 +38,7 @@ from swarmd.worker.network.topology import Overlay, container_mtu
 _UPLINK_MTU = 1500
 _MARKED_PRIORITY = 100
 _LOCAL_PRIORITY = 200
+_MAIN_PRIORITY = 32766
 _ROUTER_SYSCTLS = {
     "ipv4/ip_forward": "1",
     "ipv6/conf/all/disable_ipv6": "1",
@@ -147,6 +148,7 @@ def _add_uplink(state: KernelState, layout: Layout) -> None:
         RoutingRule(_MARKED_PRIORITY, egress, rules.EGRESS_MARK),
         # After the marks, so that no container reaches the router's addresses in other networks.
         RoutingRule(_LOCAL_PRIORITY, "local"),
+        RoutingRule(_MAIN_PRIORITY, "main"),
     }
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import importlib
 import os
 import pwd
 from collections.abc import Iterable
@@ -12,6 +13,8 @@ from swarmd.worker.network.namespaces import call_libc
 from swarmd.worker.network.requirements import CAPABILITIES
 
 DEFAULT_USERS = ("swarmd-net", "nobody")
+# The standard library imports these on first use, and Python may lie where only root can read.
+_LATE_IMPORTS = ("ast", "unicodedata", "encodings.ascii", "encodings.idna", "encodings.latin_1")
 _OVERFLOW_ID = 65534
 _CAPABILITY_VERSION_3 = 0x20080522
 _PR_SET_KEEPCAPS = 8
@@ -38,6 +41,8 @@ def drop_privileges(uid: int, gid: int) -> None:
     The programs that the service runs get CAP_NET_ADMIN alone.
     """
     if os.geteuid() == 0:
+        for name in _LATE_IMPORTS:
+            importlib.import_module(name)
         last = int(Path("/proc/sys/kernel/cap_last_cap").read_text())
         for number in set(range(last + 1)) - set(CAPABILITIES.values()):
             _prctl(_PR_CAPBSET_DROP, number)

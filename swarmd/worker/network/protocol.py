@@ -212,7 +212,7 @@ class TaskResult(Struct, frozen=True):
     host_ports: tuple[Port, ...] = ()  # the host-mode ports, each with its published number
 
 
-class GossipPeer(Struct, frozen=True):
+class MemberStatus(Struct, frozen=True):
     """A member of the gossip cluster."""
 
     name: str
@@ -239,7 +239,7 @@ class ServiceStatus(Struct, frozen=True):
 class NetworkStatus(Struct, frozen=True):
     """A network that this node takes part in."""
 
-    peers: tuple[GossipPeer, ...] = ()
+    peers: tuple[MemberStatus, ...] = ()
     services: dict[str, ServiceStatus] = {}  # by name
 
 
@@ -252,7 +252,7 @@ class DataplaneStatus(Struct, frozen=True):
     instance: str = ""
     node_id: str = ""  # empty until the first `PUT /node`
     problems: tuple[str, ...] = ()  # sentences for the user: what is missing or fails, what to do
-    members: tuple[GossipPeer, ...] = ()
+    members: tuple[MemberStatus, ...] = ()
     networks: dict[str, NetworkStatus] = {}  # by id
 
 

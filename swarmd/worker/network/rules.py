@@ -84,7 +84,8 @@ class RouterRules:
         self, overlay: Overlay, services: Mapping[IPv4Address, VirtualService]
     ) -> None:
         """Balance each virtual IP, for the containers of its own network only."""
-        devices = [gateway_device(subnet) for subnet in overlay.network.subnets]
+        # "lo" is for the resolver, when a task's `--dns` is the address of a service.
+        devices = ["lo", *(gateway_device(subnet) for subnet in overlay.network.subnets)]
         for virtual_ip, service in services.items():
             if not service.backends:
                 continue
@@ -219,6 +220,8 @@ def _translation(layout: Layout, overlays: Sequence[Overlay]) -> dict[str, NftCh
     )
     source_chain = _chain(
         f"oifname {_UPLINK} snat to {layout.router_address}",
+        # The router's own connections would take a gateway's address, which every node has.
+        _with("fib saddr type local snat to oifname map {}", sources | mesh_sources),
         "ct status ! dnat accept",
         _with(
             f"oifname {{}} ip saddr != {layout.host_address} ip daddr @direct_peers accept", mesh
@@ -228,7 +231,10 @@ def _translation(layout: Layout, overlays: Sequence[Overlay]) -> dict[str, NftCh
         _with("ip daddr @hidden_clients snat to oifname map {}", sources),
         hook=_hook("nat", "postrouting", 100),
     )
-    return {"choose-backend": destination, "choose-source": source_chain}
+    own = _chain(
+        f"{_TRANSPORTS} oifname . ip daddr vmap @virtual_ips", hook=_hook("nat", "output", -100)
+    )
+    return {"choose-backend": destination, "choose-own-backend": own, "choose-source": source_chain}
 
 
 def _filters(node: NodeConfig, overlays: Sequence[Overlay]) -> dict[str, NftChain]:

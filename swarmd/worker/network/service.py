@@ -68,6 +68,7 @@ class NetworkService:
         self._logged: set[str] = set()
         self._adopting_until = 0.0
         self._has_left = False
+        self._named_node: NodeConfig | None = None  # as swarmd sent it
         self.config = SavedConfig(directory, SystemEntropy())
         self.member = GossipMember(directory / "gossip.msgpack", self._changed.set)
         self.resolver = Resolver(router.open_socket)
@@ -101,6 +102,12 @@ class NetworkService:
     async def put_node(self, node: NodeConfig) -> None:
         """Set the node's configuration. What fails in the kernel shows in `status`."""
         self._require_member()
+        self._named_node = node
+        self._store_node(node)
+        await self._settle()
+
+    def _store_node(self, node: NodeConfig) -> None:
+        """Store `node`, with those of the earlier attachments that a task still uses."""
         if old := self.config.node:
             named = {own.network.id for own in node.attachments}
             used = {a.network.id for task in self.config.tasks.values() for a in task.attachments}
@@ -109,7 +116,6 @@ class NetworkService:
         if node != old:
             self.config.put_node(node)
             self._changed.set()
-        await self._settle()
 
     async def put_task(self, task: TaskConfig) -> TaskResult:
         """Add or change a task. If it is rejected, all stays as it was."""
@@ -139,6 +145,8 @@ class NetworkService:
         if task_id in self.config.tasks:
             self.config.delete_task(task_id)
             self._changed.set()
+            if self._named_node and self._named_node != self.config.node:
+                self._store_node(self._named_node)
         await self._settle()
 
     async def leave(self) -> None:
@@ -236,6 +244,7 @@ class NetworkService:
         found = [
             self._failure,
             self.member.error,
+            self.resolver.error,
             self._kernel.firewall_warning,
             *(self._device_problem(own.network) for own in (node.attachments if node else ())),
             *(f"the kernel rejected a change: {error}" for error in self._kernel.errors[:3]),
@@ -291,7 +300,7 @@ class NetworkService:
         _PASS_SECONDS.observe(_now() - began)
 
     def _log_new_problems(self) -> None:
-        problems = set(self._problems()) - {self.member.error}
+        problems = set(self._problems()) - {self.member.error, self.resolver.error}  # log their own
         for problem in sorted(problems - self._logged):
             log.warning("%s", problem)
         self._logged = problems

@@ -1,0 +1,516 @@
+"""The network service against the real kernel: three nodes, and namespaces for containers."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import socket
+import struct
+import subprocess
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from swarmd.base.errors import InvalidArgument, Unavailable
+from swarmd.worker.network.protocol import (
+    Network,
+    NodeAttachment,
+    Port,
+    Subnet,
+    TaskConfig,
+    TaskState,
+    mac_of,
+    socket_path,
+)
+from swarmd.worker.network.requirements import command_line
+from tests.harness.dataplane import (
+    INGRESS,
+    PORT,
+    Responder,
+    ServiceLab,
+    ServiceNode,
+    ask,
+    at,
+    exchange,
+    frame,
+    open_socket,
+    overlay,
+    service_lab,
+    task,
+    udp_packet,
+    who,
+)
+from tests.harness.lan import Host, wait_until
+
+pytestmark = pytest.mark.netns
+
+FRONT = overlay("front", 1)
+BACK = overlay("back", 2)
+CLOSED = overlay("closed", 3, internal=True)
+WIDE = overlay("wide", 4, 5, underlay_mtu=1300)
+SECRET = overlay("secret", 6, encrypted=True)
+VIP = "10.0.1.100"
+PUBLISHED = (Port("tcp", PORT, 8080), Port("udp", PORT, 8080))
+REPAIR_SECONDS = 30  # on a busy machine; bench/ measures it
+
+
+@pytest.fixture(scope="module")
+def shared_lab() -> Iterator[ServiceLab]:
+    with service_lab(INGRESS, FRONT, BACK, CLOSED, WIDE, SECRET) as lab:
+        for name in "abc":
+            # As on a host with Docker.
+            lab.lan.host(name).run(["iptables", "-P", "FORWARD", "DROP"])
+        lab.add_nodes(*"abc")
+        with closing(Responder(lab.lan.host("outside"))):
+            yield lab
+
+
+@pytest.fixture
+def lab(shared_lab: ServiceLab) -> Iterator[ServiceLab]:
+    yield shared_lab
+    for node in shared_lab.nodes:
+        node.remove_all()
+    for node in shared_lab.nodes:
+        wait_until("the records are gone", lambda node=node: not backends(node))
+        assert node.status().problems == ()
+
+
+@pytest.fixture
+def outside(lab: ServiceLab) -> Host:
+    return lab.lan.host("outside")
+
+
+def backends(node: ServiceNode) -> set[str]:
+    networks = node.status().networks.values()
+    return {t.name for n in networks for service in n.services.values() for t in service.tasks}
+
+
+def web(number: int, **fields: object) -> TaskConfig:
+    attachments = at(INGRESS, f"10.0.0.1{number}"), at(FRONT, f"10.0.1.1{number}", VIP)
+    return task(f"web.{number}", *attachments, **({"ports": PUBLISHED} | fields))
+
+
+def wait_for_answers(names: set[str], client: Host, address: str, port: int = PORT) -> None:
+    """Wait until two rounds of connections are answered by exactly `names`."""
+    wait_until(
+        f"{names} answer at {address}",
+        lambda: {who(client, address, port) for _ in range(2 * len(names) + 1)} == names,
+        REPAIR_SECONDS,
+    )
+
+
+def test_containers_reach_each_other_across_hosts_and_subnets(lab: ServiceLab) -> None:
+    a, b, _ = lab.nodes
+    one = a.start(task("one", at(FRONT, "10.0.1.10"), at(WIDE, "10.0.4.10")))
+    own_mac = replace(at(FRONT, "10.0.1.11"), mac="06:00:00:00:00:01")
+    b.start(task("two", own_mac))
+    three = b.start(task("three", at(WIDE, "10.0.5.10", "10.0.4.100")))
+    four = a.start(task("four", at(WIDE, "10.0.5.11")))
+    wait_for_answers({"two"}, one, "10.0.1.11")
+    wait_for_answers({"three"}, four, "10.0.4.100")
+    for udp in (False, True):
+        assert ask(one, "10.0.1.11", udp=udp) == ("two", "10.0.1.10")
+        assert ask(four, "10.0.5.10", udp=udp) == ("three", "10.0.5.11")
+    one.run(["ip", "route", "replace", "default", "via", "10.0.4.1"])
+    for udp in (False, True):
+        assert ask(three, "10.0.4.10", udp=udp) == ("one", "10.0.5.10")
+        assert ask(four, "10.0.4.10", udp=udp) == ("one", "10.0.5.11")
+    assert re.findall(r"eth\d.* mtu (\d+)", one.run(["ip", "link"]).stdout) == ["1450", "1250"]
+
+
+def test_egress_except_from_an_internal_network(lab: ServiceLab, outside: Host) -> None:
+    a = lab.nodes[0]
+    free = a.start(task("free", at(FRONT, "10.0.1.10")))
+    kept = a.start(task("kept", at(CLOSED, "10.0.3.10")))
+    assert ask(free, outside.ip) == ask(free, outside.ip, udp=True) == ("outside", a.host.ip)
+    with pytest.raises(OSError, match="Network is unreachable"):
+        ask(kept, outside.ip)
+
+
+def test_hosts_outside_may_have_addresses_of_an_overlay(lab: ServiceLab, outside: Host) -> None:
+    a = lab.nodes[0]
+    container = a.start(web(1))
+    a.start(task("other", at(BACK, "10.0.2.10")))
+    outside.run(["ip", "address", "add", "10.0.2.1/32", "dev", "eth0"])
+    a.host.run(["ip", "route", "add", "10.0.2.1/32", "dev", "eth0"])
+    try:
+        assert ask(container, "10.0.2.1") == ("outside", a.host.ip)
+        with open_socket(outside, socket.SOCK_STREAM) as connection:
+            connection.bind(("10.0.2.1", 0))
+            connection.connect((a.host.ip, 8080))
+            assert exchange(connection) == ("web.1", "10.0.1.2")
+    finally:
+        outside.run(["ip", "address", "delete", "10.0.2.1/32", "dev", "eth0"])
+        a.host.run(["ip", "route", "delete", "10.0.2.1/32"])
+
+
+def test_virtual_ip_and_mesh_take_turns(lab: ServiceLab, outside: Host) -> None:
+    a, b, c = lab.nodes
+    first = a.start(web(1))
+    a.start(web(2))
+    b.start(web(3))
+    names = {"web.1", "web.2", "web.3"}
+    ways = [(first, VIP, PORT), *((outside, node.host.ip, 8080) for node in lab.nodes)]
+    ways += [(a.host, "127.0.0.1", 8080), (c.host, c.host.ip, 8080), (first, a.host.ip, 8080)]
+    for client, address, port in ways:
+        wait_for_answers(names, client, address, port)
+        for udp in (False, True):
+            counts = Counter(ask(client, address, port, udp)[0] for _ in range(30))
+            assert counts.keys() == names, (address, udp)
+            # A UDP client may draw a port again, and then stays with its task.
+            assert udp or set(counts.values()) == {10}, address
+    first.run(["busybox", "ping", "-c", "1", VIP])
+    # The resolver asks a task's own DNS server from the router.
+    for address in (VIP, VIP, VIP, "10.0.1.13"):
+        assert a.in_router(f"echo | busybox nc {address} {PORT}").endswith(" 10.0.1.2")
+
+
+def test_task_sees_the_client_unless_the_label_forbids_it(lab: ServiceLab, outside: Host) -> None:
+    a, b, c = lab.nodes
+    a.start(web(1))
+    a.start(task("bare", at(INGRESS, "10.0.0.20"), ports=(Port("tcp", PORT, 8081),)))
+    a.start(web(2, ports=(Port("tcp", PORT, 8082),), client_address=False))
+    for node in lab.nodes:
+        for name, port in (("web.1", 8080), ("bare", 8081), ("web.2", 8082)):
+            wait_for_answers({name}, outside, node.host.ip, port)
+        assert ask(outside, node.host.ip, 8080) == ("web.1", outside.ip)
+        assert ask(outside, node.host.ip, 8080, udp=True) == ("web.1", outside.ip)
+        assert ask(outside, node.host.ip, 8081) == ("bare", outside.ip)
+        assert ask(outside, node.host.ip, 8082) == ("web.2", "10.0.1.2")
+    with open_socket(outside, socket.SOCK_DGRAM) as client:
+        for node in (a, b, c, b, a):
+            client.sendto(b"one port, every node", (node.host.ip, 8080))
+            assert client.recvfrom(100)[1] == (node.host.ip, 8080)
+
+
+def test_draining_keeps_connections_and_moves_udp(lab: ServiceLab, outside: Host) -> None:
+    a, b, c = lab.nodes
+    client = c.start(task("client", at(FRONT, "10.0.1.50")))
+    a.start(web(1))
+    ways = [(client, VIP, PORT), (outside, c.host.ip, 8080), (outside, a.host.ip, 8080)]
+    streams, flows = [], []
+    for host, address, port in ways:
+        wait_for_answers({"web.1"}, host, address, port)
+        for kind, sockets in ((socket.SOCK_STREAM, streams), (socket.SOCK_DGRAM, flows)):
+            sockets.append(open_socket(host, kind))
+            sockets[-1].connect((address, port))
+            assert exchange(sockets[-1])[0] == "web.1"
+    b.start(web(2))
+    for way in ways:
+        wait_for_answers({"web.1", "web.2"}, *way)
+    a.put(web(1, state=TaskState.DRAINING))
+    for way, stream, flow in zip(ways, streams, flows, strict=True):
+        with stream, flow:
+            wait_for_answers({"web.2"}, *way)
+            assert exchange(stream)[0] == "web.1"
+            wait_until("the flow moves", lambda flow=flow: exchange(flow)[0] == "web.2")
+    b.put(web(2, state=TaskState.DRAINING))
+    for way in ways:
+        wait_for_answers({""}, *way)
+        with pytest.raises(ConnectionRefusedError):
+            ask(*way)
+
+
+def test_udp_client_that_began_before_the_port_was_published(
+    lab: ServiceLab, outside: Host
+) -> None:
+    a = lab.nodes[0]
+    with open_socket(outside, socket.SOCK_DGRAM) as client:
+        client.sendto(b"too early", (a.host.ip, 8080))
+        a.start(web(1))
+        client.sendto(b"now", (a.host.ip, 8080))
+        assert client.recv(100).startswith(b"web.1 ")
+
+
+def test_host_mode_ports(lab: ServiceLab, outside: Host) -> None:
+    a, b, _ = lab.nodes
+    ports = (
+        Port("tcp", PORT, 0, "host"),
+        Port("udp", PORT, 9000, "host"),
+        Port("tcp", PORT, 9001, "host", host_address=IPv4Address("127.0.0.1")),
+    )
+    config = task("one", at(FRONT, "10.0.1.10"), ports=ports)
+    a.start(config)
+    chosen = a.put(config).host_ports[0].published
+    assert a.put(config).host_ports[0].published == chosen != 0
+    assert ask(outside, a.host.ip, chosen) == ("one", outside.ip)
+    assert ask(outside, a.host.ip, 9000, udp=True) == ("one", outside.ip)
+    assert ask(a.host, "127.0.0.1", 9001)[0] == "one"
+    for address, port in ((a.host.ip, 9001), (b.host.ip, chosen)):
+        with pytest.raises(ConnectionRefusedError):
+            ask(outside, address, port)
+    with a.host.inside(), pytest.raises(OSError, match="in use"):
+        socket.create_server(("", chosen))
+    a.remove("one")
+    with a.host.inside():
+        socket.create_server(("", chosen)).close()
+
+
+def test_spec_that_cannot_work_is_rejected_and_harms_nobody(lab: ServiceLab, outside: Host) -> None:
+    a, b, _ = lab.nodes
+    a.start(web(1))
+    lan = IPv4Network(f"{lab.lan.prefix}.128/25")
+    clash = Network("clash", "clash", (Subnet(lan, lan[1], 5000),))
+    taken = overlay("taken", 9)
+    a.host.run(["ip", "link", "add", "foreign", "type", "vxlan", "id", "4105", "dstport", "4789"])
+    before = a.config.attachments
+    a.configure(attachments=(*before, NodeAttachment(taken, IPv4Address("10.0.9.2"))))
+    front, ingress = at(FRONT, "10.0.1.20"), at(INGRESS, "10.0.0.20")
+    cases = {
+        "overlaps .* on this host's eth0": task("x", at(clash, str(lan[5]))),
+        "option dsr": task("x", at(replace(BACK, dsr=True), "10.0.2.20")),
+        "uses its VXLAN id": task("x", at(taken, "10.0.9.20")),
+        "8080/tcp .* routing mesh": task("x", front, ports=(Port("tcp", 1, 8080, "host"),)),
+        "2222/tcp .* another program": task("x", front, ports=(Port("tcp", 1, 2222, "host"),)),
+        "2222/udp .* another program": task("x", ingress, ports=(Port("udp", 1, 2222),)),
+    }
+    with closing(Responder(a.host, 2222)):
+        for text, config in cases.items():
+            with pytest.raises(InvalidArgument, match=text):
+                a.put(config)
+        assert list(asyncio.run(a.client.tasks())) == ["web.1"]
+        assert ask(outside, a.host.ip, 8080)[0] == "web.1"
+        # Another node's task does not take the port from the program either.
+        b.start(task("late", ingress, ports=(Port("tcp", PORT, 2222),)))
+        wait_until("a problem", lambda: "2222/tcp is already in use" in str(a.status().problems))
+        assert ask(outside, a.host.ip, 2222)[0] == "a"
+    a.host.run(["ip", "link", "delete", "foreign"])
+    a.configure(attachments=before)
+    wait_for_answers({"late"}, outside, a.host.ip, 2222)
+    with pytest.raises(Unavailable, match="no address in the network taken yet"):
+        a.put(task("x", at(taken, "10.0.9.20")))
+
+
+def test_encrypted_network_works_or_is_rejected_with_the_reason(lab: ServiceLab) -> None:
+    a = lab.nodes[0]
+    state = "src 192.0.2.1 dst 192.0.2.2 proto esp spi 256 aead rfc4106(gcm(aes)) 0x" + "00" * 20
+    config = task("one", at(SECRET, "10.0.6.10"))
+    with Host("probe") as probe:
+        has_esp = probe.run(f"ip xfrm state add {state} 64".split(), check=False).returncode == 0
+    if has_esp:
+        assert a.put(config).interfaces[0].mtu == 1424
+    else:
+        with pytest.raises(InvalidArgument, match="secret is encrypted, but this host's kernel"):
+            a.put(config)
+
+
+def test_forged_sources_reach_no_other_network(lab: ServiceLab, outside: Host) -> None:
+    a, b, _ = lab.nodes
+    attacker = a.start(task("attacker", at(FRONT, "10.0.1.10")))
+    both = a.start(task("both", at(FRONT, "10.0.1.11"), at(BACK, "10.0.2.11")))
+    near = a.start(task("db.1", at(BACK, "10.0.2.20", "10.0.2.100")))
+    far = b.start(task("db.2", at(BACK, "10.0.2.21", "10.0.2.100")))
+    bare = a.start(task("bare", at(INGRESS, "10.0.0.20"), ports=PUBLISHED))
+    other_bare = a.start(task("other", at(INGRESS, "10.0.0.21")))
+    wait_for_answers({"db.1", "db.2"}, both, "10.0.2.100")
+    macs = [mac_of(IPv4Address(ip)) for ip in ("10.0.1.10", "10.0.1.11", "10.0.2.11")]
+    router = mac_of(IPv4Address("10.0.1.2"))
+    targets = ("10.0.2.20", "10.0.2.21", "10.0.2.100", "10.0.0.20")
+    with attacker.inside(), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as raw:
+        raw.bind(("eth0", 0))
+        for mac in macs:
+            for source in ("10.0.1.10", "10.0.1.11", "10.0.2.11", "10.0.2.2", outside.ip):
+                for target in targets:
+                    packet = udp_packet(source, target, b"forged")
+                    raw.send(frame(mac, router, packet))
+                    raw.send(frame(mac, mac_of(IPv4Address(target)), packet))
+        # The same frames do arrive where they may.
+        raw.send(frame(macs[0], macs[1], udp_packet("10.0.1.10", "10.0.1.11", b"allowed")))
+    inner = frame(macs[2], "02:42:0a:00:02:15", udp_packet("10.0.2.11", "10.0.2.21", b"wrapped"))
+    wrapped = struct.pack("!II", 0x08000000, BACK.subnets[0].vni << 8) + inner
+    for sender, payload in (
+        (attacker, wrapped),
+        (outside, wrapped.replace(b"wrapped", b"control")),
+    ):
+        with open_socket(sender, socket.SOCK_DGRAM) as udp:
+            udp.sendto(payload, (b.host.ip, 4789))
+    wait_until("the controls", lambda: both.responder.datagrams and far.responder.datagrams)
+    assert who(other_bare, "10.0.0.20") == who(other_bare, "10.0.0.20", 8080) == ""
+    assert who(attacker, "10.0.2.100") == who(bare, "10.0.1.10") == ""
+    assert near.responder.datagrams == bare.responder.datagrams == []
+    assert far.responder.datagrams == [b"control"]
+
+
+def test_taking_a_neighbours_address_gets_no_replies(lab: ServiceLab, outside: Host) -> None:
+    a = lab.nodes[0]
+    attacker = a.start(task("attacker", at(CLOSED, "10.0.3.10")))
+    both = a.start(task("both", at(CLOSED, "10.0.3.11"), at(FRONT, "10.0.1.11")))
+    attacker.run(["ip", "address", "replace", "10.0.3.11/24", "dev", "eth0"])
+    attacker.run(["ip", "route", "replace", "default", "via", "10.0.3.1", "src", "10.0.3.11"])
+    assert who(attacker, outside.ip) == who(attacker, outside.ip, udp=True) == ""
+    assert attacker.run(["busybox", "ping", "-c1", "-W1", "10.0.1.1"], check=False).returncode
+    assert who(both, outside.ip) == "outside"
+
+
+def test_engine_bridge_networks_are_out_of_reach(lab: ServiceLab) -> None:
+    a = lab.nodes[0]
+    container = a.start(task("one", at(FRONT, "10.0.1.10")))
+    with Host("bridged") as bridged, closing(Responder(bridged)):
+        veth = f"ip link add docker0 up type veth peer name eth0 netns {bridged.holder}"
+        a.host.run(["sh", "-c", f"{veth}; ip address add 172.17.0.1/16 dev docker0"])
+        setup = "ip address add 172.17.0.2/16 dev eth0; ip link set eth0 up"
+        bridged.run(["sh", "-c", f"{setup}; ip route add default via 172.17.0.1"])
+        wait_for_answers({"bridged"}, a.host, "172.17.0.2")
+        wait_for_answers({""}, container, "172.17.0.2")
+        a.host.run(["ip", "link", "delete", "docker0"])
+
+
+def test_damage_is_repaired_and_then_nothing_is_written(lab: ServiceLab, outside: Host) -> None:
+    a, b, _ = lab.nodes
+    a.start(web(1))
+    client = b.start(task("client", at(FRONT, "10.0.1.50")))
+    wait_for_answers({"web.1"}, client, VIP)
+    for node in (a, b):
+        node.host.run(["nft", "flush", "ruleset"])
+        node.host.run(["iptables", "-P", "FORWARD", "DROP"])
+        node.host.run(["ip", "link", "set", f"{node.layout.prefix}v4097", "down"])
+        node.host.run(["sysctl", "-qw", "net.ipv4.ip_forward=0"])
+    a.in_router("nft flush ruleset; ip link delete mesh4096; ip rule flush; ip route flush all")
+    b.in_router("nft flush table ip swarmd; ip address flush dev gw4097")
+    wait_for_answers({"web.1"}, client, VIP)
+    for node in lab.nodes:
+        wait_for_answers({"web.1"}, outside, node.host.ip, 8080)
+
+    def counters() -> tuple[float, list[bytes]]:
+        text = asyncio.run(b.client.metrics())
+        passes = re.findall(rb"\nswarmd_network_apply_seconds_count (.*)", text)[0]
+        return float(passes), re.findall(rb"\nswarmd_network_rules_applied_total.*", text)
+
+    def next_repair_is_idle() -> bool:
+        passes, applied = counters()
+        wait_until("another repair", lambda: counters()[0] > passes)
+        return counters()[1] == applied != []
+
+    wait_until("a repair finds nothing to do", next_repair_is_idle, REPAIR_SECONDS)
+
+
+def test_traffic_goes_on_while_the_service_is_down(lab: ServiceLab, outside: Host) -> None:
+    a, b, _ = lab.nodes
+    a.start(web(1))
+    client = b.start(task("client", at(FRONT, "10.0.1.50")))
+    for way in ((client, VIP), (outside, a.host.ip, 8080), (outside, b.host.ip, 8080)):
+        wait_for_answers({"web.1"}, *way)
+    instance = a.status().instance
+    a.kill()
+    a.spawn()
+    assert ask(client, VIP)[0] == ask(outside, a.host.ip, 8080)[0] == "web.1"
+    a.wait_ready()
+    assert a.status().instance == instance
+    assert asyncio.run(a.client.tasks()) == {"web.1": web(1)}
+    a.start(web(2))
+    wait_for_answers({"web.1", "web.2"}, outside, b.host.ip, 8080)
+    # A second process finds the first, and leaves it alone.
+    a.host.run(command_line(a.run_dir))
+    assert a.status().pid == a.process.pid
+
+
+def test_network_outlives_its_attachment_until_the_last_task_is_gone(lab: ServiceLab) -> None:
+    a = lab.nodes[0]
+    a.start(web(1))
+    attachments = a.config.attachments
+    a.configure(attachments=())
+    assert ask(a.host, a.host.ip, 8080)[0] == "web.1"
+    a.remove("web.1")
+    assert a.devices() == ["eth0"]
+    a.configure(attachments=attachments)
+
+
+def test_service_is_not_root_and_has_three_capabilities(lab: ServiceLab) -> None:
+    three = 1 << 10 | 1 << 12 | 1 << 21
+    for thread in Path(f"/proc/{lab.nodes[0].process.pid}/task").iterdir():
+        status = dict(re.findall(r"(\w+):\s(.*)", (thread / "status").read_text()))
+        assert "0" not in status["Uid"].split() + status["Gid"].split()
+        assert int(status["CapBnd"], 16) == three
+        assert int(status["CapPrm"], 16) & ~three == 0
+        assert status["NoNewPrivs"] == "1"
+
+
+def test_only_the_owner_of_the_run_directory_may_connect(lab: ServiceLab) -> None:
+    a = lab.nodes[0]
+    os.chown(a.run_dir, 4242, 4242)
+    a.kill()
+    a.spawn()
+    a.wait_ready()
+    curl = ["curl", "-sf", "--unix-socket", socket_path(a.run_dir), "http://net/tasks"]
+    for user, output in ((4242, b"{}"), (4243, b""), (65534, b"")):
+        assert subprocess.run(curl, user=user, capture_output=True).stdout == output
+
+
+def test_nothing_is_left_after_a_thousand_tasks(lab: ServiceLab) -> None:
+    a, b, _ = lab.nodes
+    cidr = IPv4Network("10.1.0.0/16")
+    large = Network("large", "large", (Subnet(cidr, cidr[1], 5001),))
+    own = [node.config.attachments for node in (a, b)]
+    for number, node in enumerate((a, b)):
+        node.configure(attachments=(*own[number], NodeAttachment(large, cidr[2 + number])))
+    wait_until("the nodes know each other", lambda: b.kernel_state()[1].count(" dst ") == 2)
+    wait_until("the nodes know each other", lambda: a.kernel_state()[1].count(" dst ") == 2)
+    before = [sorted("".join(node.kernel_state()).splitlines()) for node in (a, b)]
+    tasks = [
+        task(
+            f"s{n}.1",
+            at(large, str(cidr[1000 + n]), str(cidr[3000 + n])),
+            ports=(Port("udp", PORT, 20000 + n, "host"),),
+        )
+        for n in range(1000)
+    ]
+
+    async def in_batches(calls: list) -> None:
+        for start in range(0, len(calls), 200):
+            await asyncio.gather(*calls[start : start + 200])
+
+    b.put(task("watcher", at(large, "10.1.0.9")))
+    asyncio.run(in_batches([a.client.put_task(one) for one in tasks]))
+    wait_until("all are balanced", lambda: b.kernel_state()[1].count("chain vip-") == 1000, 60, 0.5)
+    asyncio.run(in_batches([a.client.delete_task(one.id) for one in tasks]))
+    wait_until("only b's own record is left", lambda: backends(b) == {"watcher"}, 60, 0.5)
+    assert not re.search(r"10\.1\.([3-9]|1\d)\.", "".join(b.kernel_state()))
+    b.remove("watcher")
+    for number, node in enumerate((a, b)):
+        node.configure(attachments=own[number])
+        assert sorted("".join(node.kernel_state()).splitlines()) == before[number]
+    assert not list((a.run_dir / "net/state").glob("task-*"))
+
+
+def test_two_nodes_share_a_host_and_leave_removes_all() -> None:
+    with service_lab(INGRESS, FRONT) as lab:
+        host = lab.lan.host("shared")
+        (first,) = lab.add_nodes("shared")
+        (second,) = lab.add_nodes("shared", vxlan_port=4790, gossip_port=7947, managers=())
+        first.start(web(1))
+        second.start(web(2, ports=(Port("tcp", PORT, 8081),)))
+        assert (who(host, host.ip, 8080), who(host, host.ip, 8081)) == ("web.1", "web.2")
+        asyncio.run(first.client.leave())
+        assert first.process.wait(30) == 0
+        assert (who(host, host.ip, 8080), who(host, host.ip, 8081)) == ("", "web.2")
+
+        # As after a reboot, the files are there and the kernel is empty.
+        instance = second.status().instance
+        second.kill()
+        second.containers.pop("web.2").close()
+        for device in second.devices():
+            if device != "eth0":
+                host.run(["ip", "link", "delete", device], check=False)
+        host.run(["umount", str(second.run_dir / "net/state/router.ns")])
+        host.run(["nft", "flush", "ruleset"])
+        second.spawn()
+        second.wait_ready()
+        assert second.status().instance != instance
+        assert asyncio.run(second.client.tasks()) == {}
+        second.configure()
+        second.start(web(3))
+        assert who(host, host.ip, 8080) == "web.3"
+
+        asyncio.run(second.client.leave())
+        assert second.process.wait(30) == 0
+        assert second.devices() == ["eth0"]
+        left = host.run(["sh", "-c", "nft list ruleset; cat /proc/mounts"]).stdout
+        for node in (first, second):
+            assert node.layout.prefix not in left
+            assert str(node.run_dir) not in left
