@@ -219,12 +219,12 @@ class GossipCluster:
         """Tell members that this node leaves, so that they do not treat it as failed."""
         own = self.members.own
         self.members.leaving = True
-        parts = (
-            write(User(self.networkdb.leave_event())),
-            write(Dead(own.incarnation, own.name, own.name)),
-        )
-        for member in pick(self._entropy, self.members.others(), limits.DIRECT_MEMBERS_MAX):
-            self._outputs.put(Packet(member.address, compound(parts)))
+        members = pick(self._entropy, self.members.others(), limits.DIRECT_MEMBERS_MAX)
+        # Apart: from one packet a stock engine takes `Dead` first, and then ignores the event.
+        event = User(self.networkdb.leave_event())
+        for message in (event, Dead(own.incarnation, own.name, own.name)):
+            for member in members:
+                self._outputs.send(member.address, message)
 
     # Members
 
