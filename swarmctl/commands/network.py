@@ -13,6 +13,7 @@ import click
 from swarmctl.clickext import Group
 from swarmctl.client import Client
 from swarmctl.commands.lookup import network_names, path_of
+from swarmctl.commands.network_check import check
 from swarmctl.commands.peers import peers
 from swarmctl.errors import ApiError, CliError
 from swarmctl.humanize import natural_key, short_id
@@ -327,4 +328,5 @@ def _confirmed(warning: str) -> bool:
     return stdin_text().lower() == "y" if sys.stdin else False
 
 
+network.add_command(check)
 network.add_command(peers)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TypeVar
 
@@ -31,6 +31,7 @@ from swarmd.faces.engineapi.backend import (
     JoinRequest,
     LocalState,
     MoveRequest,
+    NetworkFinding,
     Refusal,
     RestoreRequest,
     TaskChange,
@@ -227,6 +228,16 @@ class NodeBackend:
         view = self._manager().store.view()
         found = await self._network.members(view) if self._network is not None else []
         return [GossipPeer(one.hostname, one.ip, one.state, one.networks) for one in found]
+
+    async def check_network(self, reference: str) -> list[NetworkFinding]:
+        """Test one overlay network, or with "" all, from this node."""
+        if self._network is None:
+            raise Unavailable("this node has no network service")
+        view = None
+        with suppress(Unavailable):
+            view = self._manager().store.view()
+        found = await self._network.check(view, reference)
+        return [NetworkFinding(one.level, one.text, one.network) for one in found]
 
     def gossip_warning(self) -> str:
         """Return what keeps overlay networks from working on this node; "" if nothing does."""

@@ -5,25 +5,29 @@ Metrics `swarm_*` are those of stock engines; `swarmd_*` are ours.
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 from prometheus_client import generate_latest
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.registry import Collector
 
 from swarmd import api
-from swarmd.base.metrics import exposition
+from swarmd.base.errors import SwarmError
+from swarmd.base.metrics import registry
 from swarmd.cluster.model.states import is_wanted
 from swarmd.cluster.model.statuses import live_node_ids, service_status
 from swarmd.cluster.store import Store, View
 from swarmd.cluster.store.kinds import number
-from swarmd.gossip.memberlist import State
+from swarmd.gossip.metrics import GossipMetrics
 from swarmd.manager.manager import Manager
-from swarmd.node.gossip import Ring
 from swarmd.node.swarm import SwarmNode
 
+NETWORK_SERVICE_TIMEOUT_SECONDS = 2.0
 _NUMBER = re.compile(r"\b[0-9]+ nodes?\b|\b[0-9]+\b")
 _TOTALS = (
     ("services", api.Service),
@@ -33,9 +37,36 @@ _TOTALS = (
 )
 
 
-def all_metrics(node: SwarmNode) -> bytes:
-    """Return the metrics of this process and of its swarm in the Prometheus text format."""
-    return exposition() + generate_latest(SwarmMetrics(node))
+async def all_metrics(node: SwarmNode) -> bytes:
+    """Return the metrics of this process, its swarm and its network service, as Prometheus text."""
+    service = None
+    if node.network is not None and node.network.status is not None:
+        with suppress(SwarmError, TimeoutError):
+            async with asyncio.timeout(NETWORK_SERVICE_TIMEOUT_SECONDS):
+                service = await node.network.client.metrics()
+    return generate_latest(WithNetworkService([registry, SwarmMetrics(node)], service))
+
+
+class WithNetworkService(Collector):
+    """The metrics of `own`, and those in the text `service` (None if it did not respond).
+
+    The service has the gossip port where it runs, so its gossip metrics replace this process's.
+    """
+
+    def __init__(self, own: Iterable[Collector], service: bytes | None) -> None:
+        self._own = own
+        self._service = service
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield each family once."""
+        families = {one.name: one for collector in self._own for one in collector.collect()}
+        text = re.sub(r"\bprocess_", "swarmd_network_process_", (self._service or b"").decode())
+        for one in text_string_to_metric_families(text):
+            if one.name.startswith(("swarmd_network_", "swarmd_gossip_")):
+                families[one.name] = one
+        yield from families.values()
+        is_up = self._service is not None
+        yield _gauge("swarmd_network_up", "1 if the network service responds", is_up)
 
 
 class SwarmMetrics(Collector):
@@ -56,7 +87,8 @@ class SwarmMetrics(Collector):
         manager = membership.manager if membership is not None else None
         yield _gauge("swarm_node_manager", "1 if this node is a manager", manager is not None)
         yield from _of_manager(manager)
-        yield from gossip(self._node.network.relay if self._node.network else None)
+        relay = self._node.network.relay if self._node.network else None
+        yield from GossipMetrics(lambda: relay.cluster if relay else None).collect()
 
 
 def _of_manager(manager: Manager | None) -> Iterator[Metric]:
@@ -71,22 +103,6 @@ def _of_manager(manager: Manager | None) -> Iterator[Metric]:
         yield _gauge(f"swarm_manager_{name}_total", f"{name} in the store", view.count(kind))
     yield replicas(view)
     yield waiting(view)
-
-
-def gossip(ring: Ring | None) -> Iterator[Metric]:
-    """Yield metrics of the gossip by which nodes exchange the state of overlay networks.
-
-    If `ring` is None or takes no part in the gossip, they are zero.
-    """
-    core = ring.cluster if ring is not None else None
-    states = Counter(int(one.state) for one in core.members) if core is not None else Counter[int]()
-    names = [(state.name, int(state)) for state in State]
-    yield _by_state("swarmd_gossip_members", "Nodes in the gossip ring by state", names, states)
-    waiting = core.queued if core is not None else 0
-    yield _gauge("swarmd_gossip_broadcasts_queued", "Gossip events waiting to be sent", waiting)
-    syncs = core.networkdb.bulk_syncs if core is not None else 0
-    text = "Requests for records of networks that were answered"
-    yield CounterMetricFamily("swarmd_gossip_bulk_syncs", text, value=syncs)
 
 
 def replicas(view: View) -> GaugeMetricFamily:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
@@ -20,7 +20,7 @@ readers_max = 16
 class MetricsPage:
     """Serves /metrics at one address, or at none."""
 
-    def __init__(self, metrics: Callable[[], bytes]) -> None:
+    def __init__(self, metrics: Callable[[], Awaitable[bytes]]) -> None:
         """`metrics` returns the page's text. It is called at each request."""
         self._metrics = metrics
         self._server = RawServer(self._page)
@@ -63,4 +63,4 @@ class MetricsPage:
             return web.Response(status=error.status, text=f"{error.message}\n")
         if request.path != "/metrics":
             return web.Response(status=404, text="see /metrics\n")
-        return web.Response(body=self._metrics(), content_type="text/plain", charset="utf-8")
+        return web.Response(body=await self._metrics(), content_type="text/plain", charset="utf-8")

@@ -39,6 +39,7 @@ class ClusterMember(Struct):
     meta: bytes = b""
     versions: bytes = VERSIONS
     accusers: set[str] = field(default_factory=set)
+    bulk_syncs: int = 0  # received from it
 
     @property
     def is_live(self) -> bool:

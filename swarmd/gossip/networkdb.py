@@ -397,6 +397,7 @@ class NetworkDB:
         sender = self._members.get(message.node_name)
         if sender is None or not sender.is_live or sender is self._members.own:
             return
+        sender.bulk_syncs += 1
         networks = list(dict.fromkeys(message.networks))
         if networks:
             self._syncs.discard(now, sender.name, networks)

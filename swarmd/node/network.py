@@ -22,6 +22,7 @@ from swarmd.http.calls import Calls
 from swarmd.http.refusal import Refusal
 from swarmd.manager.manager import Manager
 from swarmd.node.gossip import Ring, RingNode
+from swarmd.node.netcheck import check_request
 from swarmd.node.netservice import OTHER_VERSION, ServiceProcess
 from swarmd.node.statedir import NodeSettings
 from swarmd.rpc.address import split
@@ -30,7 +31,13 @@ from swarmd.worker.executor.endpoints import Endpoints
 from swarmd.worker.executor.overlay import node_attachment
 from swarmd.worker.executor.tasknetworks import TaskNetworks
 from swarmd.worker.network import protocol, requirements
-from swarmd.worker.network.protocol import DataplaneStatus, NetworkKey, NodeConfig
+from swarmd.worker.network.protocol import (
+    CheckRequest,
+    DataplaneStatus,
+    Finding,
+    NetworkKey,
+    NodeConfig,
+)
 
 log = logging.getLogger(__name__)
 
@@ -38,6 +45,7 @@ log = logging.getLogger(__name__)
 SUBJECT = "overlay networks and published ports"
 TURNED_OFF = f"{SUBJECT} are turned off by swarmd's option "
 NEEDS_IPV4 = f"{SUBJECT} need an IPv4 address to advertise"
+NO_ENGINE = "this node has no container engine: run the check on a node that runs tasks"
 # A service that is away for less than this is restarting, and the node keeps its driver.
 GRACE_SECONDS = 30.0
 RETRY_SECONDS = 1.0
@@ -130,6 +138,17 @@ class NodeNetwork:
             for one in status.members
         ]
         return sorted(found, key=lambda one: (one.hostname, one.ip))
+
+    async def check(self, view: View | None, reference: str) -> list[Finding]:
+        """Test one network, or with "" all, from this node. `view` is the store of a manager.
+
+        Raises `NotFound`, `InvalidArgument`, `Unavailable`.
+        """
+        request = CheckRequest(reference) if view is None else check_request(view, reference)
+        if not self.uses_service:
+            why = self.why_unusable() if self._has_engine else NO_ENGINE
+            return [Finding("fault", why)]
+        return await self.client.check(request)
 
     def describe(self, description: api.NodeDescription) -> None:
         """Add the driver `overlay` to a node's description, or a label that says why not.

@@ -14,7 +14,7 @@ from swarmd.http.link import TcpLink
 
 @pytest.fixture
 async def page() -> AsyncIterator[MetricsPage]:
-    page = MetricsPage(exposition)
+    page = MetricsPage(lambda: asyncio.to_thread(exposition))
     await page.listen("127.0.0.1:0")
     yield page
     await page.aclose()

@@ -29,7 +29,14 @@ from swarmd.faces.engineapi import (
     LocalState,
     registry,
 )
-from swarmd.faces.engineapi.backend import Changes, Explained, GossipPeer, Refusal, TaskChange
+from swarmd.faces.engineapi.backend import (
+    Changes,
+    Explained,
+    GossipPeer,
+    NetworkFinding,
+    Refusal,
+    TaskChange,
+)
 from swarmd.faces.engineapi.engine import EngineLink, Head
 from swarmd.faces.engineapi.interfaces import Interface
 
@@ -192,6 +199,11 @@ class FakeBackend:
     def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
         """Return the counts of a network without tasks."""
         return {"10.0.1.0/24": (3, 253)}
+
+    async def check_network(self, reference: str) -> Sequence[NetworkFinding]:
+        """Return one fault."""
+        self._do("check_network", reference)
+        return [NetworkFinding("fault", "a port is closed", reference)]
 
     async def gossip_peers(self) -> Sequence[GossipPeer]:
         """Return the nodes set by the test."""

@@ -88,6 +88,14 @@ class Explained(Struct, frozen=True):
     nodes: Sequence[Verdict]
 
 
+class NetworkFinding(Struct, frozen=True):
+    """One result of `swarmctl network check`."""
+
+    level: str  # ok, warning, fault
+    text: str
+    network: str  # its name; empty if the finding concerns the node
+
+
 class GossipPeer(Struct, frozen=True):
     """One node in the gossip of overlay networks.
 
@@ -258,6 +266,13 @@ class Backend(Protocol):
 
     def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
         """Return subnet -> (addresses in use, addresses left for tasks) of a cluster network."""
+        ...
+
+    async def check_network(self, reference: str) -> Sequence[NetworkFinding]:
+        """Test an overlay network (a name or the start of an id), or with "" all, from this node.
+
+        Raises `NotFound`, `InvalidArgument`, `Unavailable`.
+        """
         ...
 
     async def gossip_peers(self) -> Sequence[GossipPeer]:

@@ -10,6 +10,7 @@ import aiohttp
 from swarmd.base.errors import InvalidArgument, Unavailable
 from swarmd.worker.network import protocol
 from swarmd.worker.network.protocol import (
+    CheckRequest,
     DataplaneStatus,
     Finding,
     NodeConfig,
@@ -55,9 +56,9 @@ class NetworkClient:
         """Return the service's version, problems, members and networks."""
         return protocol.decode(await self._call("GET", "/status"), DataplaneStatus)
 
-    async def check(self, network_id: str = "") -> list[Finding]:
+    async def check(self, request: CheckRequest) -> list[Finding]:
         """Test what usually breaks, in one network or in all."""
-        body = await self._call("GET", "/check", query={"network": network_id})
+        body = await self._call("POST", "/check", request)
         return protocol.decode(body, list[Finding])
 
     async def metrics(self) -> bytes:
@@ -68,9 +69,7 @@ class NetworkClient:
         """Remove all that the service made. It ends after its response."""
         await self._call("POST", "/leave")
 
-    async def _call(
-        self, method: str, path: str, body: object = None, query: dict[str, str] | None = None
-    ) -> bytes:
+    async def _call(self, method: str, path: str, body: object = None) -> bytes:
         data = None if body is None else protocol.encode(body)
         try:
             async with (
@@ -79,7 +78,7 @@ class NetworkClient:
                     connector=aiohttp.UnixConnector(str(self._socket), force_close=True),
                     timeout=aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_SECONDS),
                 ) as session,
-                session.request(method, path, data=data, params=query) as response,
+                session.request(method, path, data=data) as response,
             ):
                 status, content = response.status, await response.read()
         except (aiohttp.ClientError, OSError) as error:

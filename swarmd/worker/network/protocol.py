@@ -5,7 +5,7 @@
     DELETE /tasks/ID
     GET    /tasks      -> {ID: TaskConfig}, with the host ports that were chosen
     GET    /status     -> DataplaneStatus
-    GET    /check      -> [Finding]; `?network=ID` for one network
+    POST   /check      CheckRequest -> [Finding]
     GET    /metrics    -> Prometheus text
     POST   /leave      removes all that the service made, and ends it
 
@@ -256,10 +256,28 @@ class DataplaneStatus(Struct, frozen=True):
     networks: dict[str, NetworkStatus] = {}  # by id
 
 
+class ExpectedService(Struct, frozen=True):
+    """A service that should have a running task in a network."""
+
+    network_id: str
+    name: str
+    tasks: dict[str, str]  # of those that run: the host's address by the task's address
+
+
+class CheckRequest(Struct, frozen=True):
+    """What `POST /check` is to test. Only a manager can give more than `network`."""
+
+    network: str = ""  # a name or the start of an id; empty for all networks
+    network_name: str = ""  # if it is known that the network exists
+    hostnames: dict[str, str] = {}  # of the nodes that are ready, by address
+    expected_members: tuple[str, ...] = ()  # the addresses of those that should gossip
+    services: tuple[ExpectedService, ...] = ()
+
+
 class Finding(Struct, frozen=True):
     """One result of `swarmctl network check`, in words."""
 
-    ok: bool
+    level: Literal["ok", "warning", "fault"]
     text: str
     network: str = ""  # the network's name; empty if it concerns the node
 

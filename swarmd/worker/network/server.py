@@ -7,11 +7,13 @@ from http import HTTPStatus
 
 from aiohttp import web
 from aiohttp.typedefs import Handler
+from prometheus_client import generate_latest
 
 from swarmd.base import metrics
 from swarmd.base.errors import InvalidArgument, Unavailable
+from swarmd.gossip.metrics import GossipMetrics
 from swarmd.worker.network import protocol
-from swarmd.worker.network.protocol import ErrorBody, NodeConfig, TaskConfig
+from swarmd.worker.network.protocol import CheckRequest, ErrorBody, NodeConfig, TaskConfig
 from swarmd.worker.network.service import NetworkService
 
 REQUEST_SIZE_MAX_BYTES = 16 << 20
@@ -40,8 +42,12 @@ def control_application(service: NetworkService, on_left: Callable[[], None]) ->
     async def get_status(_: web.Request) -> web.Response:
         return _json(service.status())
 
+    async def check(request: web.Request) -> web.Response:
+        return _json(await service.check(protocol.decode(await request.read(), CheckRequest)))
+
     async def get_metrics(_: web.Request) -> web.Response:
-        return web.Response(body=metrics.exposition(), content_type="text/plain")
+        gossip = generate_latest(GossipMetrics(lambda: service.member.cluster))
+        return web.Response(body=metrics.exposition() + gossip, content_type="text/plain")
 
     async def leave(_: web.Request) -> web.Response:
         await service.leave()
@@ -56,6 +62,7 @@ def control_application(service: NetworkService, on_left: Callable[[], None]) ->
             web.delete("/tasks/{id}", delete_task),
             web.get("/tasks", get_tasks),
             web.get("/status", get_status),
+            web.post("/check", check),
             web.get("/metrics", get_metrics),
             web.post("/leave", leave),
         ]

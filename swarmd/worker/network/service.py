@@ -15,6 +15,7 @@ from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import InvalidArgument, SwarmError, Unavailable
 from swarmd.worker.network import admission, topology
 from swarmd.worker.network.balancing import HostPort, published_ports
+from swarmd.worker.network.check import NetworkCheck
 from swarmd.worker.network.inspection import network_status
 from swarmd.worker.network.kernel import Kernel
 from swarmd.worker.network.layout import Layout
@@ -25,7 +26,9 @@ from swarmd.worker.network.plan import container_interfaces, devices_of, plan
 from swarmd.worker.network.ports import PortHolder, describe_failure
 from swarmd.worker.network.protocol import (
     SERVICE_VERSION,
+    CheckRequest,
     DataplaneStatus,
+    Finding,
     Network,
     NodeConfig,
     Port,
@@ -181,6 +184,17 @@ class NetworkService:
                 for network_id, found in records.items()
             },
         )
+
+    async def check(self, request: CheckRequest) -> list[Finding]:
+        """Test the networks from this node. Raises `InvalidArgument` for an unknown network."""
+        await self._settle(repair=True)
+        node = self.config.node
+        if node is None:
+            raise Unavailable("the network service does not know its node yet")
+        found = [Finding("fault", text) for text in self.status().problems]
+        tasks = list(self.config.tasks.values())
+        check = NetworkCheck(request, node, tasks, self.member, self.resolver, self._router)
+        return found + await check.run()
 
     def _require_member(self) -> None:
         if self._has_left:

@@ -1,4 +1,4 @@
-"""The nodes in the gossip of overlay networks, as this manager sees them. Not a stock path."""
+"""The nodes in the gossip of overlay networks, and tests of these networks. No stock paths."""
 
 from __future__ import annotations
 
@@ -33,4 +33,18 @@ async def peers(context: Context, call: RestCall) -> web.StreamResponse:
     )
 
 
-ROUTES: Table = {("GET", "/swarmd/gossip"): peers}
+async def check(context: Context, call: RestCall) -> web.StreamResponse:
+    """Test the overlay network `?network=`, or all, from this node, which may be a worker."""
+    local = context.backend.local()
+    if local.state != "active":
+        raise why_no_manager(local)
+    try:
+        found = await context.backend.check_network(call.query.get("network", ""))
+    except SwarmError as error:
+        raise plain(error) from error
+    return call.replies.json(
+        [{"Level": one.level, "Network": one.network, "Text": one.text} for one in found]
+    )
+
+
+ROUTES: Table = {("GET", "/swarmd/gossip"): peers, ("GET", "/swarmd/network/check"): check}

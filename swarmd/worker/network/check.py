@@ -1,0 +1,327 @@
+"""`swarmctl network check`: tests from this node what usually breaks, and says it in words."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from ipaddress import IPv4Address
+from typing import TypeVar
+
+import dns.message
+
+from swarmd.base.aio import Tasks
+from swarmd.base.errors import InvalidArgument
+from swarmd.gossip import Address, GossipCluster, diagnosis
+from swarmd.gossip.diagnosis import ProbeResult
+from swarmd.worker.network import names, probes, topology
+from swarmd.worker.network.member import GossipMember
+from swarmd.worker.network.namespaces import KernelError, NetworkNamespace
+from swarmd.worker.network.protocol import (
+    CheckRequest,
+    ExpectedService,
+    Finding,
+    NodeConfig,
+    TaskConfig,
+    TaskState,
+)
+from swarmd.worker.network.records import NetworkRecords
+from swarmd.worker.network.resolver import Resolver
+from swarmd.worker.network.topology import Overlay
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+CONCURRENT_PROBES_MAX = 200
+_ASKED_BACK_MAX = 3  # members that are asked to reach this node
+_TARGETS_PER_HOST_MAX = 3
+_SMALL_PACKET_BYTES = 100
+_MTU_STEP_BYTES = 10
+_MTU_OPTION = "com.docker.network.driver.mtu"
+_LISTED_MAX = 5
+
+
+class NetworkCheck:
+    """One run of the tests, on the state of the service when it was made."""
+
+    def __init__(
+        self,
+        request: CheckRequest,
+        node: NodeConfig,
+        tasks: Sequence[TaskConfig],
+        member: GossipMember,
+        resolver: Resolver,
+        router: NetworkNamespace,
+    ) -> None:
+        self._request = request
+        self._node = node
+        self._tasks = tasks
+        self._member = member
+        self._resolver = resolver
+        self._router = router
+        self._records = member.records()
+        self._overlays = topology.overlays(node, tasks, self._records)
+        self._slots = asyncio.Semaphore(CONCURRENT_PROBES_MAX)
+
+    async def run(self) -> list[Finding]:
+        """Return the findings; it takes some seconds if there are faults.
+
+        Raises `InvalidArgument` if the request names a network that is not known here.
+        """
+        overlays, found = self._chosen()
+        parts = await self._each(
+            lambda test: test,
+            [self._gossip(), self._upstreams(), *map(self._tunnels, overlays)],
+            limited=False,
+        )
+        found += [one for part in parts for one in part]
+        for overlay in overlays:
+            found += self._tables(overlay)
+        return sorted(found, key=lambda one: one.network)
+
+    def _chosen(self) -> tuple[list[Overlay], list[Finding]]:
+        wanted = self._request.network
+        if not wanted:
+            return self._overlays, []
+        for overlay in self._overlays:
+            if wanted == overlay.network.name or overlay.network.id.startswith(wanted):
+                return [overlay], []
+        if not self._request.network_name:
+            raise InvalidArgument(f"network {wanted} not found: no task on this node uses it")
+        text = (
+            "no task on this node uses the network, so only the ingress network was tested: "
+            "run the check on a node that has one"
+        )
+        ingress = [overlay for overlay in self._overlays if overlay.network.ingress]
+        return ingress, [Finding("warning", text, self._request.network_name)]
+
+    async def _each(
+        self, probe: Callable[[T], Awaitable[R]], items: Iterable[T], *, limited: bool = True
+    ) -> list[R]:
+        async def run(item: T) -> R:
+            if not limited:
+                return await probe(item)
+            async with self._slots:
+                return await probe(item)
+
+        async with Tasks() as tasks:
+            return [await task for task in [tasks.spawn(run(item), "probe") for item in items]]
+
+    def _host(self, address: object) -> str:
+        name = self._request.hostnames.get(str(address))
+        return f"{name} ({address})" if name else str(address)
+
+    # Gossip
+
+    async def _gossip(self) -> list[Finding]:
+        cluster, keys = self._member.cluster, self._member.keys
+        if cluster is None or not keys or self._member.error:
+            return []  # among the service's problems
+        members = {one.address for one in cluster.members.others()}
+        absent = self._absent(cluster)
+        addresses = sorted(members | absent)
+        if not addresses:
+            return [Finding("ok", "this is the only node in the gossip, so no port was tested")]
+
+        async def probe(address: Address) -> list[ProbeResult]:
+            both = [diagnosis.probe_tcp(address, keys), diagnosis.probe_udp(address, keys)]
+            return await self._each(lambda one: one, both, limited=False)
+
+        results = dict(zip(addresses, await self._each(probe, addresses), strict=True))
+        found = [
+            Finding("fault", text)
+            for address, (tcp, udp) in results.items()
+            for text in self._describe_ports(address, tcp, udp, address in absent)
+        ]
+        found += await self._inbound(cluster, results)
+        text = f"port {self._node.gossip_port} is open for TCP and UDP to {_nodes(len(addresses))}"
+        return found or [Finding("ok", text)]
+
+    def _absent(self, cluster: GossipCluster) -> set[Address]:
+        """Return the nodes that should be members and are not."""
+        members = {one.address.ip for one in cluster.members if one.is_live}
+        expected = set(self._request.expected_members)
+        if not expected and len(members) == 1:
+            expected = set(map(str, self._node.managers))
+        elif len(members - self._request.hostnames.keys()) >= len(expected - members):
+            return set()  # a manager may see a node under another address than it advertises
+        return {Address(ip, self._node.gossip_port) for ip in expected - members}
+
+    def _describe_ports(
+        self, address: Address, tcp: ProbeResult, udp: ProbeResult, is_absent: bool
+    ) -> Iterable[str]:
+        host, port = self._host(address.ip), address.port
+        if tcp is ProbeResult.FOREIGN:
+            yield (
+                f"port {port} of {host} belongs to another program or another swarm: stop that, "
+                "then restart swarmd or the Docker Engine there"
+            )
+            return
+        closed = [name for name, one in (("TCP", tcp), ("UDP", udp)) if one is not ProbeResult.OK]
+        if closed:
+            ports = " and ".join(f"{port}/{name.lower()}" for name in closed)
+            advice = f"allow {ports} between all nodes, in both directions"
+            if tcp is ProbeResult.REFUSED and len(closed) == 2:
+                advice = f"see in that node's log whether its gossip runs, and {advice}"
+            yield f"{host} does not respond on port {ports}, which gossip needs: {advice}"
+        elif is_absent:
+            yield (
+                f"{host} responds on port {port} but is no member of the gossip: if that lasts a "
+                "minute, see whether it can reach the address that this node advertises"
+            )
+
+    async def _inbound(
+        self, cluster: GossipCluster, results: dict[Address, list[ProbeResult]]
+    ) -> list[Finding]:
+        """Ask a few members that this node reaches to reach it. One success is enough."""
+        keys, own = self._member.keys, cluster.members.own
+        asked = [
+            one
+            for one in cluster.members.others()
+            if results.get(one.address) == [ProbeResult.OK, ProbeResult.OK]
+        ][:_ASKED_BACK_MAX]
+        tests = [diagnosis.probe_tcp_back(cluster, one, keys) for one in asked]
+        tests += [diagnosis.probe_udp(one.address, keys, own) for one in asked]
+        back = await self._each(lambda test: test, tests)
+        return [
+            Finding(
+                "fault",
+                f"other nodes cannot reach this one at {own.address.ip} on port {port}: "
+                f"allow {port} in this host's firewall, or advertise an address that they reach",
+            )
+            for name, part in (("tcp", back[: len(asked)]), ("udp", back[len(asked) :]))
+            if part and ProbeResult.OK not in part and (port := f"{own.address.port}/{name}")
+        ]
+
+    # Tunnels
+
+    async def _tunnels(self, overlay: Overlay) -> list[Finding]:
+        # A node's balancer address has no endpoint record, and responds to ping.
+        containers = {one.key for one in overlay.endpoints}
+        balancers: dict[str, list[IPv4Address]] = {}
+        for address, peer in overlay.remote.items():
+            if peer.record.key not in containers:
+                balancers.setdefault(str(peer.record.host), []).append(address)
+        name = overlay.network.name
+        if not balancers:
+            return []
+        try:
+            await probes.allow_ping(self._router)
+            texts = await self._each(lambda one: self._tunnel(overlay, *one), balancers.items())
+        except (OSError, KernelError) as error:
+            return [Finding("fault", f"no test packet could be sent: {error}", name)]
+        size, port = topology.container_mtu(overlay.network), self._node.vxlan_port
+        text = f"packets of {size} bytes pass port {port}/udp to {_nodes(len(balancers))} and back"
+        return [Finding("fault", one, name) for one in texts if one] or [Finding("ok", text, name)]
+
+    async def _tunnel(self, overlay: Overlay, host: str, addresses: list[IPv4Address]) -> str:
+        """Return what is wrong with the tunnel to `host`, or ""."""
+        network, port = overlay.network, self._node.vxlan_port
+        size, targets = topology.container_mtu(network), addresses[:_TARGETS_PER_HOST_MAX]
+        sizes = (_SMALL_PACKET_BYTES, size)
+        passed = await probes.largest_echo(self._router, overlay.balancer, targets, sizes)
+        if not passed:
+            needs = f"{port}/udp" + (" and ESP (IP protocol 50)" if network.encrypted else "")
+            return (
+                f"no packet comes back from {self._host(host)} through VXLAN on port {port}/udp: "
+                f"allow {needs} between all nodes, in both directions"
+            )
+        mtu = probes.route_mtu(host, port) or network.underlay_mtu
+        symptom = "packets are fragmented or lost"
+        if passed < size:
+            steps = range(size, _SMALL_PACKET_BYTES - 1, -_MTU_STEP_BYTES)[:150]
+            passed = await probes.largest_echo(self._router, overlay.balancer, targets, steps)
+            mtu = min(mtu, (passed or _SMALL_PACKET_BYTES) + network.underlay_mtu - size)
+            symptom = "large packets are lost, and connections hang"
+        if mtu >= network.underlay_mtu:
+            return ""
+        return (
+            f"the MTU on the way to {self._host(host)} is too small, about {mtu} bytes where the "
+            f"network needs {network.underlay_mtu}, so {symptom}: create the network again with "
+            f"`--opt {_MTU_OPTION}={mtu}`, or raise the MTU between the hosts"
+        )
+
+    # Records and names
+
+    def _tables(self, overlay: Overlay) -> list[Finding]:
+        network = overlay.network
+        records = self._records.get(network.id, NetworkRecords())
+        services = [one for one in self._request.services if one.network_id == network.id]
+        texts = self._missing_records(network.id, records, services)
+        summary = f"this node has the records of {_nodes(len({p.host for p in records.peers}))}"
+        if not network.ingress:
+            zone = names.Zone(records)
+            services += [
+                ExpectedService(network.id, one.task.service_name, {str(address): ""})
+                for address, one in overlay.local.items()
+                if one.task.service_id and one.task.state is TaskState.SERVING
+            ]
+            by_name = {one.name: one for one in reversed(services)}
+            texts += [
+                _describe_name(one)
+                for name, one in sorted(by_name.items())
+                if name.lower() not in zone.addresses
+            ]
+            summary += ", and the names of its services resolve" if services else ""
+        found = [Finding("fault", text, network.name) for text in texts]
+        return found or [Finding("ok", summary, network.name)]
+
+    def _missing_records(
+        self, network_id: str, records: NetworkRecords, services: list[ExpectedService]
+    ) -> list[str]:
+        known = {str(one.ip) for one in records.peers} & {str(one.ip) for one in records.endpoints}
+        missing: dict[str, set[str]] = {}
+        for service in services:
+            for address, host in service.tasks.items():
+                if address not in known:
+                    missing.setdefault(host, set()).add(service.name)
+        owners = {one.owner for one in records.peers}
+        for peer in self._member.members(network_id):
+            if peer.name not in owners:
+                missing.setdefault(peer.address, set())
+        return [
+            f"no records have come from {self._host(host)}"
+            + (f" for its tasks of {_some(services)}" if services else "")
+            + ", so its containers cannot be reached from here: mend the faults of port "
+            f"{self._node.gossip_port} first; if there are none, see that node's log"
+            for host, services in sorted(missing.items())
+        ]
+
+    async def _upstreams(self) -> list[Finding]:
+        """Only warnings: a site without names of the outside world may want it so."""
+        users: dict[tuple[names.Upstream, ...], str] = {}
+        for task in self._tasks:
+            upstreams = names.scope_of(task).upstreams
+            if upstreams is None:
+                users[self._resolver.host_resolvers()] = "this host's /etc/resolv.conf"
+            elif upstreams:
+                users.setdefault(upstreams, f"--dns of {task.service_name or task.container_name}")
+        query = dns.message.make_query(".", "NS").to_wire()
+        responses = await self._each(lambda one: self._resolver.ask_upstreams(one, query), users)
+        return [
+            Finding(
+                "warning",
+                f"no DNS server in {source} responds ({_some(one.address for one in servers)}), "
+                "so containers may resolve only the swarm's own names: name one that does",
+            )
+            for (servers, source), response in zip(users.items(), responses, strict=True)
+            if response is None
+        ]
+
+
+def _describe_name(service: ExpectedService) -> str:
+    if service.tasks:
+        return f"the name {service.name} does not resolve here: its tasks have no records"
+    return (
+        f"the name {service.name} does not resolve, since the service has no running task: "
+        f"see `swarmctl service ps --no-trunc {service.name}`"
+    )
+
+
+def _nodes(count: int) -> str:
+    return "1 node" if count == 1 else f"{count} nodes"
+
+
+def _some(names: Iterable[str]) -> str:
+    listed = sorted(names)
+    more = f" and {len(listed) - _LISTED_MAX} more" if len(listed) > _LISTED_MAX else ""
+    return ", ".join(listed[:_LISTED_MAX]) + more
