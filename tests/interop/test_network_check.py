@@ -26,6 +26,12 @@ def lab() -> Iterator[Lab]:
         made.node("m", manager=True, args=("--metrics-addr", METRICS))
         made.node("w")
         made.stock("s")
+        # An engine that joins two networks at the same moment may wait 30 s for one of them.
+        wait_until(
+            "the stock engine is in the ingress network",
+            lambda: "records of 3" in made.manager.ctl("network", "check", check=False).stdout,
+            90,
+        )
         made.manager.docker("network", "create", "-d", "overlay", "back")
         made.service("web", "--network=back", "--mode=global", "--endpoint-mode=dnsrr")
         made.wait_running("web", 3)

@@ -38,6 +38,7 @@ _SMALL_PACKET_BYTES = 100
 _MTU_STEP_BYTES = 10
 _MTU_OPTION = "com.docker.network.driver.mtu"
 _LISTED_MAX = 5
+_STOCK_INGRESS_BALANCER = "ingress-endpoint"
 
 
 class NetworkCheck:
@@ -195,8 +196,8 @@ class NetworkCheck:
     # Tunnels
 
     async def _tunnels(self, overlay: Overlay) -> list[Finding]:
-        # A node's balancer address has no endpoint record, and responds to ping.
-        containers = {one.key for one in overlay.endpoints}
+        # A node's balancer address responds to ping, and belongs to no container.
+        containers = {one.key for one in overlay.endpoints if one.name != _STOCK_INGRESS_BALANCER}
         balancers: dict[str, list[IPv4Address]] = {}
         for address, peer in overlay.remote.items():
             if peer.record.key not in containers:
