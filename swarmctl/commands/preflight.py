@@ -1,0 +1,284 @@
+"""`preflight`: what would stop working if a stock swarm moved to swarmd. It changes nothing.
+
+The rules mirror what swarmd's executor, allocator and network service reject; see
+docs/guide/containers.md.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shutil
+from collections.abc import Iterator
+from contextlib import suppress
+from ipaddress import IPv4Network, IPv6Network, ip_network
+from typing import Any, NamedTuple
+
+import click
+
+from swarmctl.clickext import Command
+from swarmctl.client import Client
+from swarmctl.commands.lookup import path_of
+from swarmctl.errors import ApiError, CliError
+from swarmctl.humanize import printable
+from swarmctl.options import pass_client
+from swarmctl.output import echo
+
+Json = dict[str, Any]
+
+# Each program of the network service, with the Debian package that holds it.
+PROGRAMS = {"ip": "iproute2", "bridge": "iproute2", "nft": "nftables", "conntrack": "conntrack"}
+_SBIN = "/usr/local/sbin:/usr/sbin:/sbin"
+_OLDEST_ENGINE = (20, 10)
+_SWARMD_DRIVERS = ("overlay", "bridge", "host", "null", "")
+_BUILT_IN_DRIVERS = (*_SWARMD_DRIVERS, "macvlan", "ipvlan")
+_CLIENT_LABEL = "swarmd.client-address"
+_KEEP_STOCK_NODE = "keep a node with a stock engine for it"
+
+
+class SwarmSnapshot(NamedTuple):
+    """What the manager's REST API lists."""
+
+    info: Json
+    nodes: list[Json]
+    networks: list[Json]
+    services: list[Json]
+    secrets: list[Json]
+    volumes: list[Json]
+    containers: list[Json]
+
+
+class Obstacle(NamedTuple):
+    """Something that `stops` working, or else only changes."""
+
+    subject: str
+    text: str
+    stops: bool = True
+
+
+@click.command(cls=Command)
+@pass_client
+def preflight(client: Client) -> None:
+    """List what would stop working if this swarm moved to swarmd.
+
+    Run it on the host that is to move, against the socket of a stock manager. It changes nothing.
+    The exit status is 1 if something would stop.
+    """
+    nodes = client.get("/nodes").json()  # first, for the usual error on a node that is no manager
+    networks, services = client.get("/networks").json(), client.get("/services").json()
+    # A service names the networks host and bridge by ids of the swarm's, which are not listed.
+    listed = {name for one in networks for name in (one["Id"], one["Name"])}
+    for target in sorted({one for service in services for one in _network_ids(service)} - listed):
+        with suppress(ApiError):
+            networks.append(client.get(path_of("network", target)).json() | {"Id": target})
+    swarm = SwarmSnapshot(
+        client.get("/info").json(),
+        nodes,
+        networks,
+        services,
+        client.get("/secrets").json(),
+        client.get("/volumes").json().get("Volumes") or [],
+        client.get("/containers/json", {"all": "1"}).json(),
+    )
+    found = [*_missing_programs(), *obstacles(swarm)]
+    for one in sorted(found, key=lambda one: not one.stops):
+        level = "STOPS" if one.stops else "changes"
+        echo(printable(f"{level:9}{one.subject}: {one.text}", keep=""))
+    if count := sum(one.stops for one in found):
+        raise CliError(f"{count} {'thing' if count == 1 else 'things'} would stop working")
+    echo(f"Nothing would stop working (services: {len(swarm.services)}, nodes: {len(nodes)}).")
+
+
+def obstacles(swarm: SwarmSnapshot) -> Iterator[Obstacle]:
+    """Yield what would stop or change under a swarmd leader, or on a swarmd node."""
+    yield from _of_nodes(swarm)
+    for network in swarm.networks:
+        if network.get("Scope") == "swarm":
+            users = [_name(one) for one in swarm.services if network in _networks(one, swarm)]
+            used = f" (used by {', '.join(sorted(users))})" if users else ""
+            for text in _of_network(network, swarm):
+                yield Obstacle(f"network {network['Name']}{used}", text)
+    for service in swarm.services:
+        for text in (*_of_task(service, swarm), *_too_new(service, swarm)):
+            yield Obstacle(f"service {_name(service)}", text)
+    for secret in swarm.secrets:
+        if driver := _get(secret, "Spec", "Driver", "Name"):
+            text = f"swarmd cannot ask the plugin {driver} for it: create it with its value"
+            yield Obstacle(f"secret {_name(secret)}", text)
+    for volume in swarm.volumes:
+        if volume.get("ClusterVolume"):
+            text = "swarmd runs no CSI plugins, so it stays on the nodes where it is published now"
+            yield Obstacle(f"volume {volume['Name']}", text)
+    yield from _of_containers(swarm)
+    yield from _of_ports(swarm)
+
+
+def _missing_programs() -> Iterator[Obstacle]:
+    missing = [one for one in PROGRAMS if not (shutil.which(one) or shutil.which(one, path=_SBIN))]
+    if missing:
+        packages = " ".join(dict.fromkeys(PROGRAMS[one] for one in missing))
+        yield Obstacle(
+            "this host",
+            f"overlay networks and published ports need {', '.join(missing)}: "
+            f"`apt install {packages}`, or the like",
+        )
+
+
+def _of_nodes(swarm: SwarmSnapshot) -> Iterator[Obstacle]:
+    if "name=rootless" in (swarm.info.get("SecurityOptions") or ()):
+        yield Obstacle("this host", "a rootless engine gets no overlay networks or published ports")
+    for node in swarm.nodes:
+        subject = f"node {_get(node, 'Description', 'Hostname') or node['ID']}"
+        reasons = {
+            "swarmd runs on Linux only": _get(node, "Description", "Platform", "OS") == "windows",
+            "swarmd needs Docker Engine 20.10 or newer": _engine(node) < _OLDEST_ENGINE,
+            "swarmd's overlay networks need an IPv4 address to advertise": ":"
+            in (_get(node, "Status", "Addr") or ""),
+        }
+        is_this = node["ID"] == _get(swarm.info, "Swarm", "NodeID")
+        for reason in (reason for reason, applies in reasons.items() if applies):
+            text = reason if is_this else f"{reason}, so leave this node on its stock engine"
+            yield Obstacle(subject, text, stops=is_this)
+
+
+def _of_network(network: Json, swarm: SwarmSnapshot) -> Iterator[str]:
+    driver = network.get("Driver") or ""
+    if driver not in _BUILT_IN_DRIVERS:
+        yield f"swarmd does not run the network plugin {driver}: use an overlay network"
+    elif driver not in _SWARMD_DRIVERS:
+        yield f"swarmd nodes do not connect tasks to {driver} networks: {_KEEP_STOCK_NODE}"
+    if driver != "overlay":
+        return
+    if (ipam := _get(network, "IPAM", "Driver") or "default") != "default":
+        yield f"swarmd does not run the IPAM plugin {ipam}: create the network without it"
+    if "dsr" in (network.get("Options") or {}):
+        yield "swarmd nodes reject tasks in a network with the option dsr: create it without that"
+    if network.get("EnableIPv6") or any(one.version == 6 for one in _subnets(network)):
+        yield f"tasks on swarmd nodes get only IPv4 addresses: use those, or {_KEEP_STOCK_NODE}"
+    for local in (one for one in swarm.networks if one.get("Scope") == "local"):
+        for subnet in _subnets(network):
+            if any(subnet.overlaps(other) for other in _subnets(local)):
+                yield (
+                    f"its subnet {subnet} overlaps this host's network {local['Name']}, so the "
+                    "engine cannot connect tasks to it: give one of them another subnet"
+                )
+
+
+def _of_task(service: Json, swarm: SwarmSnapshot) -> Iterator[str]:
+    task = service["Spec"].get("TaskTemplate") or {}
+    container = task.get("ContainerSpec") or {}
+    if (runtime := task.get("Runtime") or "container") != "container":
+        yield f"swarmd nodes run only containers, not the runtime {runtime}: {_KEEP_STOCK_NODE}"
+    if any(mount.get("Type") == "cluster" for mount in container.get("Mounts") or ()):
+        yield f"swarmd nodes cannot mount cluster volumes: {_KEEP_STOCK_NODE}"
+    for entry in container.get("Hosts") or ():
+        if len(entry.partition("#")[0].split()) == 1:
+            yield f'swarmd nodes reject the hosts entry "{entry}": write "ADDRESS NAME"'
+    resources = task.get("Resources") or {}
+    if resources.get("SwapBytes") is not None and not _get(resources, "Limits", "MemoryBytes"):
+        yield "swarmd nodes reject a swap limit without a memory limit: set both or none"
+    secrets = _targets(container, "Secrets", "/run/secrets")
+    for target in sorted(secrets & _targets(container, "Configs", "/")):
+        yield f"swarmd nodes reject a secret and a config at the same target {target}"
+    drivers = {network.get("Driver") for network in _networks(service, swarm)}
+    for port in _ports(service, "host") if "host" in drivers else ():
+        if port.get("PublishedPort", 0) not in (0, port.get("TargetPort")):
+            yield (
+                f"swarmd nodes reject port {port['PublishedPort']}:{port.get('TargetPort')} in "
+                "the network host, where it has no effect: remove it"
+            )
+    for server in _get(container, "DNSConfig", "Nameservers") or ():
+        is_own = server == "::1" or (server.startswith("127.") and server != "127.0.0.11")
+        if is_own and "overlay" in drivers:
+            yield f"swarmd cannot ask {server} inside the container for names: use another --dns"
+
+
+def _too_new(service: Json, swarm: SwarmSnapshot) -> Iterator[str]:
+    """A stock node ignores a setting that its engine does not know; swarmd rejects the task."""
+    container = _get(service, "Spec", "TaskTemplate", "ContainerSpec") or {}
+    needs = {}
+    if _get(container, "Healthcheck", "StartInterval"):
+        needs["the start interval of its health check"] = 25
+    for mount in container.get("Mounts") or ():
+        for group, name, version in (
+            ("BindOptions", "ReadOnlyForceRecursive", 25),
+            ("VolumeOptions", "Subpath", 26),
+            ("TmpfsOptions", "Options", 27),
+        ):
+            if _get(mount, group, name):
+                needs[f"{group}.{name} of its mount at {mount.get('Target')}"] = version
+    for what, version in needs.items():
+        old = [_get(n, "Description", "Hostname") for n in swarm.nodes if _engine(n) < (version,)]
+        if old:
+            yield (
+                f"{what} needs Docker Engine {version}, or swarmd rejects the task: "
+                f"upgrade {', '.join(sorted(old))} before they move"
+            )
+
+
+def _of_containers(swarm: SwarmSnapshot) -> Iterator[Obstacle]:
+    overlays = {one["Name"] for one in swarm.networks if one.get("Driver") == "overlay"}
+    for container in swarm.containers:
+        attached = sorted(overlays & set(_get(container, "NetworkSettings", "Networks") or ()))
+        if attached and not _get(container, "Labels", "com.docker.swarm.task.id"):
+            yield Obstacle(
+                f"container {(container.get('Names') or [container['Id']])[0].lstrip('/')}",
+                f"it loses the network {', '.join(attached)} when its engine leaves the swarm: "
+                "create it again through swarmd's socket",
+            )
+
+
+def _of_ports(swarm: SwarmSnapshot) -> Iterator[Obstacle]:
+    for service in swarm.services:
+        subject = f"service {_name(service)}"
+        if _ports(service, "ingress") and not _get(service, "Spec", "Labels", _CLIENT_LABEL):
+            text = (
+                "through the routing mesh it sees the client's address in place of one from the "
+                f"ingress network; the label {_CLIENT_LABEL}=false keeps that as it is"
+            )
+            yield Obstacle(subject, text, stops=False)
+        in_overlay = any(one.get("Driver") == "overlay" for one in _networks(service, swarm))
+        if _ports(service, "host") and (in_overlay or _ports(service, "ingress")):
+            yield Obstacle(subject, "its host-mode ports are published on IPv4 only", stops=False)
+
+
+def _get(value: Any, *path: str) -> Any:
+    for name in path:
+        value = (value or {}).get(name)
+    return value
+
+
+def _name(swarm_object: Json) -> str:
+    return str(swarm_object["Spec"]["Name"])
+
+
+def _engine(node: Json) -> tuple[int, ...]:
+    """Return major and minor version; for an unknown one, a version that lacks nothing."""
+    found = re.match(r"(\d+)\.(\d+)", _get(node, "Description", "Engine", "EngineVersion") or "")
+    return (int(found[1]), int(found[2])) if found else (1_000,)
+
+
+def _network_ids(service: Json) -> set[str]:
+    spec = service["Spec"]
+    attachments = _get(spec, "TaskTemplate", "Networks") or spec.get("Networks") or ()
+    return {one["Target"] for one in attachments if one.get("Target")}
+
+
+def _networks(service: Json, swarm: SwarmSnapshot) -> list[Json]:
+    targets = _network_ids(service)
+    return [one for one in swarm.networks if {one["Id"], one["Name"]} & targets]
+
+
+def _ports(service: Json, mode: str) -> list[Json]:
+    ports = _get(service, "Spec", "EndpointSpec", "Ports") or ()
+    return [port for port in ports if (port.get("PublishMode") or "ingress") == mode]
+
+
+def _subnets(network: Json) -> list[IPv4Network | IPv6Network]:
+    configs = _get(network, "IPAM", "Config") or ()
+    return [ip_network(one["Subnet"], strict=False) for one in configs if one.get("Subnet")]
+
+
+def _targets(container: Json, kind: str, directory: str) -> set[str]:
+    names = (_get(one, "File", "Name") for one in container.get(kind) or ())
+    return {posixpath.normpath(posixpath.join(directory, name)) for name in names if name}
