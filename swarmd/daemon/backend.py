@@ -26,7 +26,7 @@ from swarmd.faces.engineapi.addresses import Resolved, Surroundings, resolve_upd
 from swarmd.faces.engineapi.backend import (
     Changes,
     Explained,
-    GossipPeer,
+    GossipNode,
     InitRequest,
     JoinRequest,
     LocalState,
@@ -223,11 +223,11 @@ class NodeBackend:
         """Count the addresses of a network, in this manager's own copy of the store."""
         return Ledger.of(self._manager().store.view()).usage(network_id)
 
-    async def gossip_peers(self) -> list[GossipPeer]:
+    async def gossip_peers(self) -> list[GossipNode]:
         """Return the nodes that exchange the state of overlay networks by gossip."""
         view = self._manager().store.view()
         found = await self._network.members(view) if self._network is not None else []
-        return [GossipPeer(one.hostname, one.ip, one.state, one.networks) for one in found]
+        return [GossipNode(one.hostname, one.ip, one.state, one.networks) for one in found]
 
     async def check_network(self, reference: str) -> list[NetworkFinding]:
         """Test one overlay network, or with "" all, from this node."""

@@ -32,7 +32,7 @@ from swarmd.faces.engineapi import (
 from swarmd.faces.engineapi.backend import (
     Changes,
     Explained,
-    GossipPeer,
+    GossipNode,
     NetworkFinding,
     Refusal,
     TaskChange,
@@ -153,7 +153,7 @@ class FakeBackend:
     kept: Kept | None = None
     explained: Explained = field(default_factory=lambda: Explained(api.Task(id="t"), ()))
 
-    peers: Sequence[GossipPeer] = ()
+    peers: Sequence[GossipNode] = ()
     overlay_warning: str = ""
     new_id: str = NODE_ID  # of the node after `init`
 
@@ -205,7 +205,7 @@ class FakeBackend:
         self._do("check_network", reference)
         return [NetworkFinding("fault", "a port is closed", reference)]
 
-    async def gossip_peers(self) -> Sequence[GossipPeer]:
+    async def gossip_peers(self) -> Sequence[GossipNode]:
         """Return the nodes set by the test."""
         self._do("gossip_peers", None)
         return self.peers

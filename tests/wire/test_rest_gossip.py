@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 
 from swarmd.base.errors import Unavailable
-from swarmd.faces.engineapi.backend import GossipPeer
+from swarmd.faces.engineapi.backend import GossipNode
 from tests.wire.rest_kit import WORKER, FakeBackend, serving
 
 
 async def test_peers(tmp_path: Path) -> None:
-    backend = FakeBackend(peers=[GossipPeer("w1", "10.0.0.1", "alive", ("net",))])
+    backend = FakeBackend(peers=[GossipNode("w1", "10.0.0.1", "alive", ("net",))])
     async with serving(tmp_path, backend) as rest:
         assert await rest.get("/swarmd/gossip") == [
             {"Hostname": "w1", "Addr": "10.0.0.1", "State": "alive", "Networks": ["net"]}

@@ -23,7 +23,7 @@ T = TypeVar("T")
 __all__ = [
     "Backend",
     "Explained",
-    "GossipPeer",
+    "GossipNode",
     "HostFacts",
     "InitRequest",
     "JoinRequest",
@@ -96,7 +96,7 @@ class NetworkFinding(Struct, frozen=True):
     network: str  # its name; empty if the finding concerns the node
 
 
-class GossipPeer(Struct, frozen=True):
+class GossipNode(Struct, frozen=True):
     """One node in the gossip of overlay networks.
 
     `networks` are the ids of its overlay networks.
@@ -275,7 +275,7 @@ class Backend(Protocol):
         """
         ...
 
-    async def gossip_peers(self) -> Sequence[GossipPeer]:
+    async def gossip_peers(self) -> Sequence[GossipNode]:
         """Return the nodes that exchange the state of overlay networks by gossip.
 
         Raises `Unavailable` if the local manager takes no part in it.
