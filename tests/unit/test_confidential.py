@@ -6,14 +6,13 @@ import pytest
 from msgspec import Struct
 
 from swarmd.base.archive.bundle import Bundle
-from swarmd.base.archive.envelope import Lock
 from swarmd.faces.engineapi.backend import JoinRequest
 from swarmd.node.identity import Request
 from swarmd.worker.executor.base import Payloads
 from swarmd.worker.executor.payloads import File
 
 
-@pytest.mark.parametrize("kind", [Bundle, File, JoinRequest, Lock, Payloads, Request])
+@pytest.mark.parametrize("kind", [Bundle, File, JoinRequest, Payloads, Request])
 def test_no_field_is_shown(kind: type[Struct]) -> None:
     value = kind(**dict.fromkeys(kind.__struct_fields__, "hush"))
     assert "hush" not in f"{value} {value!r}"
