@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import signal
 import socket
 import struct
 import subprocess
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
@@ -388,6 +389,36 @@ def test_damage_is_repaired_and_then_nothing_is_written(lab: ServiceLab, outside
         return counters()[1] == applied != []
 
     wait_until("a repair finds nothing to do", next_repair_is_idle, REPAIR_SECONDS)
+
+
+def test_udp_flows_that_began_without_rules_recover(lab: ServiceLab, outside: Host) -> None:
+    a = lab.nodes[0]
+    a.start(web(1))
+    client = a.start(task("client", at(FRONT, "10.0.1.50")))
+    # Another firewall takes over, so conntrack goes on.
+    other = "nft 'flush ruleset; table ip other { chain c { ct state new accept; }; }'"
+    with (
+        open_socket(client, socket.SOCK_DGRAM, 0.2) as inner,
+        open_socket(outside, socket.SOCK_DGRAM, 0.2) as outer,
+    ):
+        flows = {inner: (VIP, PORT), outer: (a.host.ip, 8080)}
+        a.process.send_signal(signal.SIGSTOP)
+        try:
+            a.in_router(other)
+            a.host.run(["sh", "-c", other])
+            for flow, address in flows.items():
+                flow.sendto(b"lost", address)
+        finally:
+            a.process.send_signal(signal.SIGCONT)
+
+        def answered() -> bool:
+            for flow, address in flows.items():
+                flow.sendto(b"again", address)
+            with suppress(TimeoutError):
+                return all(flow.recv(100).startswith(b"web.1 ") for flow in flows)
+            return False
+
+        wait_until("both flows are answered", answered, REPAIR_SECONDS)
 
 
 def test_traffic_goes_on_while_the_service_is_down(lab: ServiceLab, outside: Host) -> None:

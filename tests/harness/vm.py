@@ -43,6 +43,7 @@ chmod +x /run/tools/modprobe; echo /run/tools/modprobe >/proc/sys/kernel/modprob
 modprobe -a esp4 seqiv gcm ip_vs_rr
 ip link set lo up
 cd {root}
+echo "guest booted: $(uname -r)"
 TMPDIR=/run/tmp SWARMD_REQUIRE_ENGINE=1 {command}
 echo "guest exit status $?"
 {busybox} poweroff -f

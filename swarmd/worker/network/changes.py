@@ -16,6 +16,7 @@ from swarmd.worker.network.objects import (
     SecurityAssociation,
     SecurityPolicy,
     StaticRoute,
+    Translation,
 )
 
 # Each kind may refer to those before it, so they are added in this order and deleted in reverse.
@@ -68,6 +69,25 @@ def entry_changes(
 
 def _rank(entry: KernelEntry) -> int:
     return _ORDER.index(type(entry))
+
+
+def misdirected_flows(translated: Set[Translation], wanted: Set[Translation]) -> set[Translation]:
+    """Return the translated UDP flows whose backend no longer serves their destination."""
+    return {
+        flow
+        for flow in translated
+        if flow not in wanted and Translation(flow.destination, 0, flow.backend) not in wanted
+    }
+
+
+def untranslated_flows(flows: Set[Translation], wanted: Set[Translation]) -> set[Translation]:
+    """Return the UDP flows to a virtual IP or a published port that lead to no backend of it."""
+    destinations = {(one.destination, one.port) for one in wanted}
+    return {
+        flow
+        for flow in misdirected_flows(flows, wanted)
+        if {(flow.destination, flow.port), (flow.destination, 0)} & destinations
+    }
 
 
 def table_script(old: NftTable | None, new: NftTable) -> str:

@@ -17,8 +17,10 @@ from swarmd.worker.network import listings
 from swarmd.worker.network.changes import (
     device_settings,
     entry_changes,
+    misdirected_flows,
     outdated_devices,
     table_script,
+    untranslated_flows,
 )
 from swarmd.worker.network.layout import Layout
 from swarmd.worker.network.namespaces import KernelError, NetworkNamespace
@@ -52,6 +54,7 @@ class _NamespaceApplier:
         self.namespace = namespace
         self.found = NamespaceState()
         self.errors: list[str] = []
+        self.replaced_table = False  # flows may have begun while it was missing
         self._table_names = tables
         self._tables: dict[str, NftTable] = {}  # a table that is not here may hold anything
         self._generation = -1  # that of the ruleset, if nobody else has changed it
@@ -112,6 +115,7 @@ class _NamespaceApplier:
                     raise
                 _APPLIED.labels("nft").inc(script.count("\n"))
                 self._generation += 1
+                self.replaced_table |= old is None
             self._tables[name] = new
 
     def possible(self, entries: set[KernelEntry]) -> set[KernelEntry]:
@@ -147,7 +151,7 @@ class Kernel:
         self._router = _NamespaceApplier(router, ["ip swarmd", "netdev swarmd"])
         self._applied: KernelState | None = None  # None if the kernel may hold something else
         self._refreshed = False
-        self._translations: set[Translation] | None = None
+        self._translations: set[Translation] = set()
         self._udp_ports: set[int] = set()
         self._can_encrypt = False
 
@@ -311,20 +315,27 @@ class Kernel:
 
     async def _delete_stale_flows(self, wanted: KernelState) -> None:
         """Conntrack repeats its first decision for as long as a UDP client keeps sending."""
-        if self._translations is None or self._translations - wanted.translations:
-            for flow in await self._udp_flows(self._router.namespace, "--dst-nat"):
-                any_port = Translation(flow.destination, 0, flow.backend)
-                if flow not in wanted.translations and any_port not in wanted.translations:
-                    await self._delete_flows(self._router.namespace, flow)
-        self._translations = wanted.translations
-        if changed := self._udp_ports ^ wanted.udp_ports:
+        host, router = self._host, self._router
+        stale = set()
+        if router.replaced_table or self._translations - wanted.translations:
+            flows = await self._udp_flows(router.namespace, "--dst-nat")
+            stale |= misdirected_flows(flows, wanted.translations)
+        if router.replaced_table and wanted.translations:
+            stale |= untranslated_flows(
+                await self._udp_flows(router.namespace), wanted.translations
+            )
+        for flow in stale:
+            await self._delete_flows(router.namespace, flow)
+        self._translations, router.replaced_table = wanted.translations, False
+        if ports := (self._udp_ports ^ wanted.udp_ports) | (
+            wanted.udp_ports if host.replaced_table else set()
+        ):
             own = {str(address.ip) for _, address in self.facts.addresses}
-            for flow in await self._udp_flows(self._host.namespace):
-                translated = flow.backend != flow.destination
-                stale = translated != (flow.port in wanted.udp_ports)
-                if stale and flow.port in changed and flow.destination in own:
-                    await self._delete_flows(self._host.namespace, flow)
-        self._udp_ports = wanted.udp_ports
+            for flow in await self._udp_flows(host.namespace):
+                wrong = (flow.backend != flow.destination) != (flow.port in wanted.udp_ports)
+                if wrong and flow.port in ports and flow.destination in own:
+                    await self._delete_flows(host.namespace, flow)
+        self._udp_ports, host.replaced_table = wanted.udp_ports, False
 
     async def _udp_flows(self, namespace: NetworkNamespace, *filters: str) -> set[Translation]:
         return listings.parse_flows(await namespace.run("conntrack", "-L", "-p", "udp", *filters))
