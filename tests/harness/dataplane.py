@@ -186,8 +186,10 @@ class StandIn(Host):
         for number, one in enumerate(interfaces):
             where = f"link {one.parent} address {one.mac} netns {self.holder}"
             node.run(
-                f"ip link add eth{number} {where} type macvlan mode {one.macvlan_mode}".split()
+                f"ip link add new{number} {where} type macvlan mode {one.macvlan_mode}".split()
             )
+            # Older kernels would find the name eth0 taken in the node.
+            inside.append(f"link set new{number} name eth{number}")
             inside.append(f"address add {one.address}/{one.subnet.prefixlen} dev eth{number}")
             inside.append(f"link set eth{number} up")
         inside.append(f"route add default via {interfaces[0].gateway}")
