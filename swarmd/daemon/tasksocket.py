@@ -178,10 +178,13 @@ def _listening(path: Path) -> socket.socket:
 def copy_access(model: str, path: str) -> None:
     """Let those users open `path` who may open `model`. Raises `OSError`.
 
-    Only root can give a file away. Others name the owner and the group of `model` in an access
+    Giving a file away takes CAP_CHOWN. Others name the owner and the group of `model` in an access
     list, without which a container's root that has dropped its capabilities would be refused.
     """
-    found = os.stat(model)
+    found, own = os.stat(model), os.stat(path)
+    if (found.st_uid, found.st_gid, found.st_mode) == (own.st_uid, own.st_gid, own.st_mode):
+        return
+    os.chown(path, os.geteuid(), -1)  # with CAP_CHOWN alone, only the owner may change the mode
     os.chmod(path, found.st_mode & 0o777)
     try:
         os.chown(path, found.st_uid, found.st_gid)

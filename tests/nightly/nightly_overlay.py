@@ -55,10 +55,10 @@ def get(client: Host, address: str, port: int, path: str = "/", host: str = "x")
             connection.settimeout(10)
             connection.connect((address, port))
             connection.sendall(f"GET {path} HTTP/1.0\r\nHost: {host}\r\n\r\n".encode())
-            head, _, body = connection.makefile("rb").read().decode().partition("\r\n\r\n")
+            head, _, body = connection.makefile().read().partition("\n\n")
     except OSError as error:
         return f"!{error}"
-    return body.strip() if " 200 " in head.partition("\r")[0] else f"!{head[:30]}"
+    return body.strip() if " 200 " in head.partition("\n")[0] else f"!{head[:30]}"
 
 
 def responders(client: Host, address: str, port: int, host: str = "x") -> set[str]:
@@ -192,7 +192,7 @@ def test_compose_in_an_attachable_network(lab: Lab, tmp_path: Path) -> None:
 
     def compose(*words: str) -> str:
         target = ["-H", f"unix://{lab.manager.socket}", "-p", "c", "-f", f"{tmp_path}/compose.yml"]
-        return lab.manager.run(["docker-compose", *target, *words]).stdout
+        return lab.manager.run(["env", "--chdir=/", "docker-compose", *target, *words]).stdout
 
     compose("up", "--detach", "--wait")
     assert compose("exec", "-T", "app", "wget", "-qO-", "db") == "store\n"
@@ -221,7 +221,7 @@ def test_names_resolve_at_the_first_instruction_on_a_node_new_to_the_network(lab
 def test_unusual_combinations_of_networks_and_ports(lab: Lab) -> None:
     pair(lab)
     create, client = ("network", "create", "-d=overlay"), lab.lan.host("client")
-    lab.manager.docker(*create, "--subnet=192.168.50.0/29", "--subnet=192.168.51.0/29", "Split.Net")
+    lab.manager.docker(*create, "--subnet=192.168.50.0/29", "--subnet=192.168.51.0/29", "Split_Net")
     lab.manager.docker(*create, "--opt=com.docker.network.driver.mtu=1400", "small")
     lab.manager.docker("network", "create", "-d=bridge", "--scope=swarm", "local")
     ports = {
@@ -234,7 +234,7 @@ def test_unusual_combinations_of_networks_and_ports(lab: Lab) -> None:
     }
     for port, options in ports.items():
         lab.service(f"s{port}", *options, on="w")
-    lab.service("split", "--network=Split.Net", "--replicas=4", "--publish=8007:80")
+    lab.service("split", "--network=Split_Net", "--replicas=4", "--publish=8007:80")
     for port in (*ports, 8106):
         all_respond(client, lab.nodes["w"].ip, port, 1)
     for port in (8001, 8002, 8003, 8106):

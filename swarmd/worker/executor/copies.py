@@ -6,6 +6,7 @@ All calls may be repeated, and raise the engine's errors as `Refusal`.
 from __future__ import annotations
 
 import asyncio
+import json
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
@@ -83,12 +84,12 @@ class NetworkCopies:
     async def add(self, container_id: str, endpoint: LocalEndpoint) -> None:
         """Connect a container to one more network, which exists."""
         body = {"Container": container_id, "EndpointConfig": endpoint.settings}
-        await self._calls().post(f"/networks/{segment(endpoint.name)}/connect", body)
+        await self._post(f"/networks/{segment(endpoint.name)}/connect", body)
 
     async def disconnect(self, container_id: str, name: str) -> None:
         """Take a container out of a network, even if that is gone."""
         body = {"Container": container_id, "Force": True}
-        await self._calls().post(f"/networks/{segment(name)}/disconnect", body)
+        await self._post(f"/networks/{segment(name)}/disconnect", body)
 
     async def start(
         self, info: Json, endpoints: Sequence[LocalEndpoint], start: Callable[[], Awaitable[object]]
@@ -168,6 +169,13 @@ class NetworkCopies:
                 except Refusal as failure:  # another task was quicker
                     log.debug("%s: %s", one.name, failure.message)
         return True
+
+    async def _post(self, path: str, body: Json) -> None:
+        """Send a request whose response matters only as an error: Podman's "OK" is no JSON."""
+        link = self._calls().link
+        head, data = await link.call("POST", path, json.dumps(body).encode(), "application/json")
+        if head.status >= HTTPStatus.BAD_REQUEST:
+            link.decode(head, data)
 
     async def _copies(self) -> list[Json]:
         return [
