@@ -212,7 +212,9 @@ def test_a_page_that_may_only_read_names_the_command_that_removes_a_node(
         ((a_task("pending", Err="no suitable node (x on 3 nodes)"),), "No suitable node (x on 3"),
         ((a_task("rejected", Err="No such image: web:9"),), "No such image: web:9."),
         ((a_task("failed", ContainerStatus={"ExitCode": 137}),), "it was killed (SIGKILL)"),
-        ((a_task("preparing"),), "Its node pulls the image"),
+        ((a_task("failed", Err="task: non-zero exit (137): out of memory"),), "ran out of memory"),
+        ((a_task("failed", Err="dockerexec: unhealthy container: no db"),), "check failed: no db."),
+        ((a_task("preparing"),), "A task's node pulls the image"),
         ((a_task("preparing", Err="no address is left in network a"),), "No address is left"),
     ],
     ids=lambda value: value[0]["Status"]["State"] if isinstance(value, tuple) else "",
@@ -243,7 +245,7 @@ def test_a_task_that_runs_is_warned_of_until_its_service_is_changed(page: Page) 
     failed = a_task("failed", "shutdown", Timestamp=times[1], ContainerStatus={"ExitCode": 1})
     tasks = (a_task("running", Timestamp=times[2]), failed)
     (text,) = notices(page, MANAGERS, a_service(UpdatedAt=times[0]), tasks=tasks)
-    assert text.startswith("web runs 1 of 1 tasks. It ended with exit code 1")
+    assert text.startswith("web runs 1 of 1 tasks. A task ended with exit code 1")
     assert notices(page, MANAGERS, a_service(UpdatedAt=times[2]), tasks=tasks) == []
 
 
@@ -255,7 +257,7 @@ def test_a_task_that_is_not_restarted_needs_attention(page: Page, mode: Json) ->
     service = a_service(Spec={"Name": "web", "Mode": mode})
     failed = a_task("failed", "shutdown", ContainerStatus={"ExitCode": 3})
     (text,) = notices(page, MANAGERS, service, tasks=(failed,))
-    assert text.endswith("It ended with exit code 3. It is not started again.")
+    assert text.endswith("A task ended with exit code 3. It is not started again.")
     assert notices(page, MANAGERS, service, tasks=(failed, a_task("running", slot=2))) == []
     assert notices(page, MANAGERS, a_service(0), tasks=(failed,)) == []
 
@@ -265,7 +267,7 @@ def test_exit_code_0_needs_attention_only_if_the_task_is_restarted(page: Page) -
     ended = a_task("complete", "shutdown", Timestamp=at)
     waiting = {**a_task("ready", "ready"), "CreatedAt": at}
     (text,) = notices(page, MANAGERS, a_service(), tasks=(ended, waiting))
-    assert text.endswith("It ended, although it should run. It is started again after a pause.")
+    assert text.endswith("A task ended, although it should run. It is started again after a pause.")
     assert notices(page, MANAGERS, a_service(), tasks=(ended,)) == []
 
 
@@ -478,6 +480,72 @@ def test_the_changes_of_an_update_are_named_without_values_of_variables(page: Pa
     assert stopped == {"setting": "Replicas", "before": "0", "after": "3"}
     (again,) = call(page, "history", "differences", spec("web:1", 3), spec("web:1", 3, digest="b"))
     assert again["after"] == "web:1@sha256:bbbbbbbb"
+
+
+SECRET = {
+    "SecretID": "x" * 25,
+    "SecretName": "pw2",
+    "File": {"Name": "pw", "UID": "7", "Mode": 0o400},
+}
+CONTAINER = {
+    "Secrets": [SECRET],
+    "Configs": [{"ConfigName": "site", "File": {"Name": "site", "UID": "0", "Mode": 0o444}}],
+    "Mounts": [{"Type": "bind", "Source": "/a", "Target": "/b", "ReadOnly": True}],
+    "Healthcheck": {"Test": ["CMD-SHELL", "wget -q localhost"], "Interval": 5 * 10**9},
+    "Env": ["KEY=hush"],
+}
+TEMPLATE = {"ContainerSpec": CONTAINER, "Resources": {"Limits": {"MemoryBytes": 64 << 20}}}
+
+
+def test_settings_are_shown_in_words(page: Page) -> None:
+    port = {"PublishedPort": 81, "TargetPort": 80, "PublishMode": "host"}
+    spec = {"TaskTemplate": TEMPLATE, "EndpointSpec": {"Ports": [port]}}
+    changed = {
+        one["setting"]: one["after"] for one in call(page, "history", "differences", {}, spec)
+    }
+    assert changed == {
+        "Secrets": "pw2 as pw (owner 7:0, mode 0400)",
+        "Configs": "site",
+        "Mounts": "/a at /b (bind, read-only)",
+        "Healthcheck Test": "wget -q localhost",
+        "Healthcheck Interval": "5 s",
+        "Env KEY": "a value",
+        "Resources Limits Memory": "64 MiB",
+        "EndpointSpec Ports": "81 → 80/tcp (only on the task's node)",
+    }
+    shown = dict(call(page, "settings", "taskSettings", spec))
+    assert (shown["Secrets"], shown["Variables"]) == (changed["Secrets"], "KEY")
+    assert shown["Health check"] == "wget -q localhost, every 5 s"
+
+
+def test_events_are_shown_in_words(page: Page) -> None:
+    digest = "@sha256:" + "a" * 64
+    event = {
+        "image.old": f"web:1{digest}",
+        "image.new": f"web:2{digest}",
+        "updatestate.new": "updating",
+    }
+    text = call(page, "history", "eventText", list(map(list, event.items())))
+    assert text == "image web:1 → web:2, an update started"
+
+
+@pytest.mark.parametrize(
+    ("state", "images", "current"),
+    [("completed", "222", 3), ("updating", "221", 2), ("updating", "222", 0)],
+)
+def test_tasks_that_an_update_need_not_replace_count_as_updated(
+    page: Page, state: str, images: str, current: int
+) -> None:
+    update = {"state": state, "started": 5}
+    service = {"mode": "replicated", "replicas": 3, "image": "2", "update": update}
+    tasks = [{"desired": "running", "state": "running", "created": 1, "image": i} for i in images]
+    assert call(page, "facts", "updated", service, tasks) == {"running": current, "wanted": 3}
+
+
+def test_a_finished_job_is_done(page: Page) -> None:
+    job = {"mode": "replicated-job", "replicas": 1, "iteration": 0}
+    tasks = [{"desired": "complete", "state": "complete", "iteration": 0}]
+    assert call(page, "facts", "progressText", job, tasks) == "1 of 1 done"
 
 
 def test_a_log_is_read_whatever_its_pieces(page: Page) -> None:

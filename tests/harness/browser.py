@@ -203,6 +203,8 @@ def faults_of(page: Page, view: str) -> Iterator[str]:
     page.set_viewport_size(PHONE)
     if page.evaluate("document.documentElement.scrollWidth > innerWidth"):
         yield f"{view} is wider than a phone"
+    if page.locator("nav ul").evaluate("tabs => tabs.scrollWidth > tabs.clientWidth"):
+        yield f"{view} has tabs that are out of sight on a phone"
     page.set_viewport_size(DESK)
 
 

@@ -22,6 +22,7 @@ READS = frozenset(
         "/events",
         "/info",
         "/networks",
+        "/networks/*",
         "/nodes",
         "/nodes/*",
         "/services",

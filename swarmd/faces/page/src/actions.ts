@@ -2,7 +2,7 @@
 
 import type { App } from "./app.js";
 import { type Child, type Described, h, patch } from "./dom.js";
-import { quorum, removal } from "./facts.js";
+import { lacksEngine, quorum, removal } from "./facts.js";
 import { differences } from "./history.js";
 import { type Json, type Node, type Service, sub, text } from "./objects.js";
 import { changeList } from "./parts.js";
@@ -155,7 +155,7 @@ async function restart(app: App, service: Service): Promise<void> {
 }
 
 async function rollBack(app: App, service: Service): Promise<void> {
-  const changes = differences(service.spec, service.previous ?? {});
+  const changes = differences(service.spec, service.previous ?? {}, app.swarm.networkName);
   if (!(await ask(`Undo the last change of ${service.name}?`, "Roll back", changeList(changes)))) return;
   const query = { rollback: "previous", registryAuthFrom: "previous-spec" };
   await update(app, `/services/${service.id}`, `${service.name} returns to its previous settings.`, (spec) => spec, query);
@@ -225,8 +225,8 @@ export function nodeActions(app: App, node: Node): Child {
   return h(
     "div.buttons",
     null,
-    isActive && button("Drain", drain),
-    // Without a container engine it would reject every task.
+    // Without a container engine it has no tasks, and gets none.
+    isActive && !lacksEngine(node) && button("Drain", drain),
     !isActive && node.engine && button("Activate", set(`${node.name} takes tasks again.`, { Availability: "active" })),
     node.manager && !isLast && button("Demote to worker", turn("worker", `${node.name} becomes a worker.`)),
     !node.manager && node.state === "ready" && button("Promote to manager", turn("manager", `${node.name} becomes a manager.`)),

@@ -5,7 +5,7 @@ import { type Progress, isOpen, progress, quorum, removal } from "./facts.js";
 import type { Swarm } from "./model.js";
 import { byName } from "./model.js";
 import type { Node } from "./objects.js";
-import { pauseCause, sentence, troubles } from "./reasons.js";
+import { ofTask, pauseCause, sentence, troubles } from "./reasons.js";
 import { count, list, span } from "./words.js";
 
 export interface Notice {
@@ -76,7 +76,7 @@ function aboutNodes(swarm: Swarm, ours: boolean): Notice[] {
     found.push({ level: "warn", text, href: `#/topology${place}` });
   }
   if (nodes.length > 0 && swarm.services.size > 0 && !nodes.some(isOpen)) {
-    const text = "No node takes new tasks: all are down, paused or drained.";
+    const text = "No node takes new tasks: all are down, paused, drained or without a container engine.";
     found.push({ level: "bad", text, href: "#/join" });
   }
   return found;
@@ -95,7 +95,8 @@ function aboutServices(swarm: Swarm, now: number): Notice[] {
       const text = `The ${what} of ${service.name} is paused. ${pauseCause(service, tasks)}`;
       found.push({ level: "bad", text, href: `#/services/${service.id}` });
     } else if (trouble) {
-      const text = `${service.name} runs ${running} of ${wanted} tasks. ${trouble.summary}`;
+      const verb = service.mode.endsWith("job") ? "has completed" : "runs";
+      const text = `${service.name} ${verb} ${running} of ${wanted} tasks. ${ofTask(trouble.summary)}`;
       const level = running === 0 && wanted > 0 ? "bad" : "warn";
       found.push({ level, text, href: `#/why/${service.id}` });
     } else if (state === "rollback_completed") {

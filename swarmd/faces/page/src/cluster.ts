@@ -36,7 +36,7 @@ function figures(app: App): Child {
     "div.figures",
     null,
     figure("Managers", String(managers), lose),
-    figure("Nodes", String(all.length), `${open} take tasks`),
+    figure("Nodes", String(all.length), count(open, "takes tasks", "take tasks")),
     figure("Services", String(swarm.services.size), count(swarm.networks.size, "network")),
     figure("Tasks running", `${tasks.running}`, `of ${tasks.wanted} wanted`),
     h(
@@ -94,6 +94,7 @@ function nodes(app: App): Child {
     { title: "Memory", class: "number wide", cell: (node) => (node.memory ? bytes(node.memory) : "–") },
     { title: "Address", class: "wide", cell: (node) => h("code", null, node.address) },
     { title: "Engine", class: "wide", cell: (node) => node.engine || "–" },
+    { title: "swarmd", class: "wide", cell: (node) => node.swarmd || "–" },
   ];
   return table("Nodes", columns, rows, (node) => node.id);
 }

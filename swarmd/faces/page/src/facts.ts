@@ -43,6 +43,12 @@ export function progress(service: Service, tasks: readonly Task[]): Progress {
   return { running, wanted: new Set(live.map((task) => task.node)).size };
 }
 
+/** Return "2 of 3 run", or for a job "2 of 3 done". */
+export function progressText(service: Service, tasks: readonly Task[]): string {
+  const { running, wanted } = progress(service, tasks);
+  return `${running} of ${wanted} ${service.mode.endsWith("job") ? "done" : "run"}`;
+}
+
 function jobProgress(service: Service, tasks: readonly Task[]): Progress {
   const wanted = tasks.filter((task) => isWanted(task) && task.iteration === service.iteration);
   const done = wanted.filter((task) => task.state === "complete").length;
@@ -62,10 +68,15 @@ export function isSettled(service: Service, tasks: readonly Task[]): boolean {
   return !tasks.some((task) => !isWanted(task) && !hasEnded(task));
 }
 
-/** Return how many slots of a service have a task made since its update began. */
+/** Return how many slots of a service run a task with its current settings. */
 export function updated(service: Service, tasks: readonly Task[]): Progress {
-  const started = service.update?.started ?? 0;
-  const renewed = liveTasks(tasks).live.filter((task) => task.created >= started && task.state === "running");
+  const { live } = liveTasks(tasks);
+  const isOver = service.update?.state.endsWith("completed");
+  // Tasks that had the settings before the update are not replaced. Only their image tells.
+  const byImage = live.some((task) => task.image !== service.image);
+  const isCurrent = (task: Task): boolean =>
+    isOver || task.created >= (service.update?.started ?? 0) || (byImage && task.image === service.image);
+  const renewed = live.filter((task) => task.state === "running" && isCurrent(task));
   return { running: renewed.length, wanted: progress(service, tasks).wanted };
 }
 
@@ -113,9 +124,12 @@ export function capacity(node: Node, tasks: readonly Task[]): Capacity {
   };
 }
 
+/** Whether a node runs swarmd without a container engine. */
+export const lacksEngine = (node: Node): boolean => Boolean(node.swarmd) && !node.engine;
+
 /** Whether a node takes new tasks. */
 export const isOpen = (node: Node): boolean =>
-  node.state === "ready" && node.availability === "active";
+  node.state === "ready" && node.availability === "active" && !lacksEngine(node);
 
 /** Return the capacity of all nodes that take new tasks. */
 export function totalCapacity(swarm: Swarm): Capacity {

@@ -7,6 +7,7 @@
 
 import { Api, Refused, SessionOver, lines } from "./api.js";
 import { isSettled } from "./facts.js";
+import { eventText } from "./history.js";
 import type { Swarm } from "./model.js";
 import * as objects from "./objects.js";
 import type { Json, Task } from "./objects.js";
@@ -327,18 +328,6 @@ function read(event: Json): import("./model.js").Happening {
     action: objects.text(event, "Action"),
     id: objects.text(actor, "ID"),
     name: String(name ?? ""),
-    detail: changes(attributes.filter(([key]) => key !== "name")),
+    detail: eventText(attributes.filter(([key]) => key !== "name")),
   };
-}
-
-/** Join attributes of an event. Pairs like `image.old` and `image.new` become "image a → b". */
-function changes(attributes: readonly (readonly [string, unknown])[]): string {
-  const all = new Map(attributes);
-  const words = attributes.map(([key, value]) => {
-    const name = key.replace(/\.new$/, "");
-    if (key.endsWith(".old") && all.has(key.replace(/old$/, "new"))) return "";
-    const old = name === key ? undefined : all.get(`${name}.old`);
-    return old ? `${name} ${String(old)} → ${String(value)}` : `${name} ${String(value)}`;
-  });
-  return words.filter(Boolean).join(", ");
 }

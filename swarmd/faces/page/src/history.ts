@@ -4,6 +4,7 @@ import { isBroken } from "./facts.js";
 import type { Happening, Swarm } from "./model.js";
 import type { Json, Service } from "./objects.js";
 import { failure } from "./reasons.js";
+import { type NetworkName, setting } from "./settings.js";
 import { image } from "./words.js";
 
 /** One setting of a service that its last update changed. */
@@ -36,9 +37,9 @@ const UNNAMED = ["TaskTemplate", "ContainerSpec", "Mode", "Replicated"];
 const isObject = (value: unknown): value is Json => typeof value === "object" && value !== null;
 
 /** Return the settings in which two specs of a service differ. */
-export function differences(before: Json, after: Json): Difference[] {
+export function differences(before: Json, after: Json, network: NetworkName = (id) => id): Difference[] {
   const found: Difference[] = [];
-  const [old, current] = [leaves(before), leaves(after)];
+  const [old, current] = [leaves(before, network), leaves(after, network)];
   for (const name of new Set([...old.keys(), ...current.keys()])) {
     const [was, is] = [old.get(name) ?? "", current.get(name) ?? ""];
     if (was === is || name === "ForceUpdate") continue; // a counter that only asks for new tasks
@@ -55,13 +56,15 @@ export function differences(before: Json, after: Json): Difference[] {
 /** Shorten the digest of an image. */
 const digest = (name: string): string => name.replace(/(@sha256:[0-9a-f]{8})[0-9a-f]+$/, "$1");
 
-/** Return the settings below an object by their names: "Image", "Limits MemoryBytes". */
-function leaves(value: Json, path: readonly string[] = [], found = new Map<string, string>()): Map<string, string> {
+/** Return the settings below an object by their names: "Image", "Resources Limits Memory". */
+function leaves(value: Json, network: NetworkName, path: readonly string[] = [], found = new Map<string, string>()): Map<string, string> {
   for (const [name, part] of Object.entries(value)) {
     const own = UNNAMED.includes(name) ? path : [...path, name];
     if (name === "Env" && Array.isArray(part)) environment(part, found);
-    else if (isObject(part) && !Array.isArray(part)) leaves(part, own, found);
-    else if (name === "Replicas" || (part !== null && part !== "" && part !== 0)) found.set(own.join(" "), plain(part));
+    else if (isObject(part) && !Array.isArray(part)) leaves(part, network, own, found);
+    else if (name === "Replicas" || (part !== null && part !== "" && part !== 0)) {
+      found.set(own.join(" ").replace("NanoCPUs", "CPUs").replace("MemoryBytes", "Memory"), setting(name, part, network));
+    }
   }
   return found;
 }
@@ -73,10 +76,18 @@ function environment(variables: readonly unknown[], into: Map<string, string>): 
   }
 }
 
-function plain(value: unknown): string {
-  if (typeof value === "string") return value;
-  const isList = Array.isArray(value) && !value.some(isObject);
-  return isList ? value.join(" ") : JSON.stringify(value);
+/** Join attributes of an event. Pairs like `image.old` and `image.new` become "image a → b". */
+export function eventText(attributes: readonly (readonly [string, unknown])[]): string {
+  const all = new Map(attributes.map(([key, value]) => [key, String(value)]));
+  const words = [...all].map(([key, value]) => {
+    const name = key.replace(/\.new$/, "");
+    if (key.endsWith(".old") && all.has(key.replace(/old$/, "new"))) return "";
+    if (name === "updatestate") return UPDATES[value] ?? "";
+    const old = name === key ? "" : (all.get(`${name}.old`) ?? "");
+    const shown = image(old) === image(value) ? digest : image;
+    return `${name === "desiredrole" ? "role" : name} ${old && `${shown(old)} → `}${shown(value)}`;
+  });
+  return words.filter(Boolean).join(", ");
 }
 
 /** Return what happened to a service, the newest first. */
@@ -85,9 +96,8 @@ export function moments(service: Service, swarm: Swarm): Moment[] {
   const saysSomething = (event: Happening): boolean => event.action !== "update" || event.detail !== "";
   const events = swarm.happenings.filter((event) => event.id === service.id && saysSomething(event));
   const found = events.map((event, at): Moment => {
-    const state = /updatestate (?:\w+ → )?(\w+)/.exec(event.detail)?.[1] ?? "";
-    const text = UPDATES[state] ?? (event.action === "update" ? event.detail : `${event.action}d`);
-    return { key: `${event.time} ${at}`, time: event.time, bad: state.endsWith("paused"), text };
+    const text = event.action === "update" ? event.detail : `${event.action}d`;
+    return { key: `${event.time} ${at}`, time: event.time, bad: text.includes("was paused"), text };
   });
   for (const task of swarm.tasksOf(service.id).filter(isBroken)) {
     const node = swarm.nodes.get(task.node)?.name ?? "a removed node";

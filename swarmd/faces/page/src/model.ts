@@ -27,6 +27,10 @@ export class Swarm {
   readonly services = new Map<string, Service>();
   readonly tasks = new Map<string, Task>();
   readonly networks = new Map<string, Network>();
+  /** Names of the networks that services use but no list has: bridge and host. */
+  readonly otherNetworks = new Map<string, string>();
+  /** Return the name of a network, or the start of its id while that is not known. */
+  readonly networkName = (id: string): string => this.networks.get(id)?.name || this.otherNetworks.get(id) || id.slice(0, 12);
   readonly happenings: Happening[] = [];
   cluster: Cluster | null = null;
   /** The nodes' certificates by node id, as far as the daemon tells them. */

@@ -36,7 +36,7 @@ function show(app: App): Child {
     { title: "Subnets", cell: (network) => subnets(network, used(network)) },
     { title: "Services", class: "wide", cell: (network) => services(used(network)) },
     { title: "Tasks", class: "number", cell: (network) => used(network).tasks.size },
-    { title: "Nodes", class: "number wide", cell: (network) => used(network).nodes.size },
+    { title: "Nodes", class: "number wide", cell: (network) => members(swarm, used(network)) },
     { title: "Options", class: "wide", cell: options },
   ];
   const picked = swarm.networks.get(app.path[0] ?? "");
@@ -46,6 +46,10 @@ function show(app: App): Child {
     table("Networks", columns, networks, (network) => network.id),
   ];
 }
+
+/** Count the nodes that take part. In the ingress network all have an address, even those that cannot. */
+const members = (swarm: Swarm, use: Use): number =>
+  [...use.nodes].filter((id) => swarm.nodes.get(id)?.overlay && swarm.nodes.get(id)?.state !== "down").length;
 
 const unused = (): Use => ({ tasks: new Set(), services: [], addresses: [], nodes: new Set() });
 

@@ -21,6 +21,10 @@ export interface Node {
   readonly memory: number;
   readonly platform: string;
   readonly engine: string;
+  /** The version of swarmd; empty on a stock engine. */
+  readonly swarmd: string;
+  /** Whether it can be part of overlay networks. */
+  readonly overlay: boolean;
   readonly labels: Readonly<Record<string, string>>;
   readonly root: string;
   readonly issuer: string;
@@ -109,7 +113,7 @@ export const text = (value: Json, name: string): string => {
   const found = value[name];
   return typeof found === "string" ? found : "";
 };
-const number = (value: Json, name: string): number => {
+export const number = (value: Json, name: string): number => {
   const found = value[name];
   return typeof found === "number" ? found : 0;
 };
@@ -134,6 +138,7 @@ export function node(json: Json): Node {
   const platform = sub(description, "Platform");
   const resources = sub(description, "Resources");
   const tls = sub(description, "TLSInfo");
+  const engine = sub(description, "Engine");
   const id = text(json, "ID");
   return {
     id,
@@ -150,7 +155,9 @@ export function node(json: Json): Node {
     cpus: number(resources, "NanoCPUs"),
     memory: number(resources, "MemoryBytes"),
     platform: [text(platform, "OS"), text(platform, "Architecture")].filter(Boolean).join(" "),
-    engine: text(sub(description, "Engine"), "EngineVersion"),
+    engine: text(engine, "EngineVersion"),
+    swarmd: text(sub(engine, "Labels"), "swarmd.version"),
+    overlay: items(engine, "Plugins").some((plugin) => text(plugin, "Name") === "overlay"),
     labels: sub(spec, "Labels") as Readonly<Record<string, string>>,
     root: text(tls, "TrustRoot"),
     issuer: text(tls, "CertIssuerPublicKey") + text(tls, "CertIssuerSubject"),
@@ -192,10 +199,12 @@ function mode(json: Json): Pick<Service, "mode" | "replicas"> {
   return { mode: "replicated", replicas: number(sub(json, "Replicated"), "Replicas") };
 }
 
-function port(json: Json): string {
+/** Return a published port in words. Without a note, it is a port of the routing mesh. */
+export function port(json: Json): string {
   const published = number(json, "PublishedPort");
   const target = `${number(json, "TargetPort")}/${text(json, "Protocol") || "tcp"}`;
-  return published ? `${published} → ${target}` : target;
+  const where = text(json, "PublishMode") === "host" ? " (only on the task's node)" : "";
+  return (published ? `${published} → ${target}` : target) + where;
 }
 
 function update(json: Json): UpdateStatus | null {

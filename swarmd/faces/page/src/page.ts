@@ -7,6 +7,7 @@ export * as actions from "./actions.js";
 export * as attention from "./attention.js";
 export * as certificate from "./certificate.js";
 export * as dom from "./dom.js";
+export * as facts from "./facts.js";
 export * as history from "./history.js";
 export * as join from "./join.js";
 export * as logs from "./logs.js";
@@ -15,6 +16,7 @@ export * as networks from "./networks.js";
 export * as objects from "./objects.js";
 export * as parts from "./parts.js";
 export * as reasons from "./reasons.js";
+export * as settings from "./settings.js";
 export * as topology from "./topology.js";
 export * as words from "./words.js";
 

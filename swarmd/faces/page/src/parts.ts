@@ -1,6 +1,7 @@
 // Pieces that several views show.
 
 import { type Child, type Described, h } from "./dom.js";
+import { lacksEngine } from "./facts.js";
 import type { Difference } from "./history.js";
 import type { Node, Service, Task } from "./objects.js";
 
@@ -95,7 +96,7 @@ export function nodeState(node: Node): Described {
   }
   if (node.availability === "drain") return state("idle", "drained");
   if (node.availability === "pause") return state("idle", "paused");
-  return state("good", "ready");
+  return lacksEngine(node) ? state("idle", "no engine") : state("good", "ready");
 }
 
 export function taskTone(task: Task): Tone {

@@ -133,17 +133,23 @@ export function reason(task: Task, failed: Task | null, now: number): string {
 /** Say how a task ended. */
 export function failure(task: Task): string {
   if (task.state === "orphaned") return "Its node was away too long.";
+  if (task.error.includes(": out of memory")) return "It was killed because it ran out of memory.";
+  const [, output] = task.error.split("unhealthy container");
+  if (output !== undefined) return sentence(`Its health check failed${output}`);
   const known = EXITS[task.exit];
   if (task.exit !== 0) return `It ended with exit code ${task.exit}${known ? `: ${known}` : ""}.`;
   return task.error ? sentence(task.error) : "It ended, although it should run.";
 }
+
+/** Name the subject of a reason, for places where "it" would be the service or its update. */
+export const ofTask = (why: string): string => why.replace(/^Its /, "A task's ").replace(/^It /, "A task ");
 
 /** Say why an update was paused. Managers only name the task that ended, which may be removed by now. */
 export function pauseCause(service: Service, tasks: readonly Task[]): string {
   const message = service.update?.message ?? "";
   const broken = tasks.filter(isBroken);
   const cause = broken.find(({ id }) => message.includes(id)) ?? broken.find((task) => task.image === service.image);
-  return cause ? failure(cause) : sentence(message);
+  return cause ? ofTask(failure(cause)) : sentence(message);
 }
 
 /** Return an error of a daemon with a capital letter and a full stop. */
@@ -176,14 +182,16 @@ const ADVICE: readonly (readonly [RegExp, string])[] = [
     /no such image|manifest|pull access/i,
     "Check the image's name. If its registry asks for a login, update the service with --with-registry-auth.",
   ],
+  [/no container engine/i, "Start a container engine on a node, and let swarmd use its socket."],
   [/constraint/i, "Give a node the label that the service asks for, or change the service's constraint."],
   [/resources|reserved/i, "Reserve less for the service, or add a node."],
   [/port .*already|address already/i, "The port is taken on every node. Publish another one, or run fewer tasks than there are nodes."],
   [/no overlay networks/i, "A node of swarmd lacks something for overlay networks and published ports. Run swarmctl info there."],
   [/missing plugin/i, "A node lacks a driver for a network, a volume or the log."],
   [/bind source|failed to mount/i, "Create the folder on the nodes, or use a volume."],
+  [/out of memory/, "Raise the service's memory limit, or look in its log for why it needs more."],
   [/code 137/, "Look at the log. If memory ran out, raise the service's limit."],
-  [/exit code|non-zero/i, "Its log tells more."],
+  [/exit code|non-zero|health check/i, "Its log tells more."],
   [/addresses/, "Its network may have no address left."],
 ];
 

@@ -3,13 +3,14 @@
 import { serviceActions } from "./actions.js";
 import type { App, View } from "./app.js";
 import { type Child, type Described, h } from "./dom.js";
-import { hasEnded, isUpdating, isWanted, progress, updated } from "./facts.js";
+import { hasEnded, isUpdating, isWanted, progress, progressText, updated } from "./facts.js";
 import { type Moment, differences, moments } from "./history.js";
 import { Log, type Line } from "./logs.js";
 import { byName } from "./model.js";
-import { type Service, type Task, sub } from "./objects.js";
+import { type Json, type Service, type Task, items, sub, text } from "./objects.js";
 import { type Column, type Tone, changeList, empty, facts, link, meter, state, table, taskPlace, taskTone } from "./parts.js";
 import { pauseCause, sentence, troubles } from "./reasons.js";
+import { taskSettings } from "./settings.js";
 import { ago, clock, count, image } from "./words.js";
 
 const UPDATES: Readonly<Record<string, readonly [Tone, string]>> = {
@@ -40,7 +41,7 @@ function overview(app: App): Child {
   }
   const columns: Column<Service>[] = [
     { title: "Name", cell: (service) => link(`#/services/${service.id}`, service.name) },
-    { title: "Running", cell: (service) => running(app, service) },
+    { title: "Tasks", cell: (service) => running(app, service) },
     { title: "Update", cell: (service) => updateState(app, service) },
     { title: "Image", class: "wide text", cell: (service) => h("code", null, image(service.image)) },
     { title: "Ports", class: "wide", cell: (service) => service.ports.join(", ") || "–" },
@@ -50,8 +51,9 @@ function overview(app: App): Child {
 }
 
 function running(app: App, service: Service): Described {
-  const { running: number, wanted } = progress(service, app.swarm.tasksOf(service.id));
-  return state(toneOf(service, number, wanted), `${number} of ${wanted}`);
+  const tasks = app.swarm.tasksOf(service.id);
+  const { running: number, wanted } = progress(service, tasks);
+  return state(toneOf(service, number, wanted), progressText(service, tasks));
 }
 
 function toneOf(service: Service, number: number, wanted: number): Tone {
@@ -92,7 +94,7 @@ function one(app: App, service: Service): Child {
 }
 
 function details(app: App, service: Service): Child {
-  const names = service.networks.map((id) => app.swarm.networks.get(id)?.name ?? id);
+  const names = service.networks.map(app.swarm.networkName);
   return [
     updateSection(app, service),
     tasks(app, service),
@@ -105,6 +107,7 @@ function details(app: App, service: Service): Child {
         ["Mode", service.mode.replace("-", " ")],
         ["Ports", service.ports.join(", ")],
         ["Networks", [...new Set(names)].join(", ")],
+        ...taskSettings(service.spec, app.swarm.networkName),
         ["Created", ago(service.created, app.now)],
         ["Changed", ago(service.updated, app.now)],
       ),
@@ -119,7 +122,7 @@ function updateSection(app: App, service: Service): Child {
   // Scaling is no update for the manager, whose status is then that of an older one.
   const completed = service.update?.completed ?? 0;
   const update = completed > 0 && service.updated - completed > 2000 ? null : service.update;
-  const changes = previous ? differences(previous, service.spec) : [];
+  const changes = previous ? differences(previous, service.spec, app.swarm.networkName) : [];
   const [tone, words] = UPDATES[update?.state ?? ""] ?? ["idle", "changed"];
   const { running: done, wanted } = updated(service, app.swarm.tasksOf(service.id));
   const time = update?.completed || update?.started || service.updated;
@@ -128,7 +131,7 @@ function updateSection(app: App, service: Service): Child {
     { key: "update", "aria-labelledby": "update" },
     h("h2", { id: "update" }, "Last update"),
     h("p", null, state(tone, words), " ", h("span.quiet", null, ago(time, app.now))),
-    update && meter("New tasks that run", done, wanted, `${done} of ${wanted}`),
+    update && meter("Tasks that run with these settings", done, wanted, `${done} of ${wanted}`),
     update?.state.includes("paused") && h("p.problem", null, pauseCause(service, app.swarm.tasksOf(service.id))),
     previous && changeList(changes),
   );
@@ -226,8 +229,25 @@ function lineOf(app: App, line: Line): Described {
   return shown;
 }
 
+/** Ask once for the name of each network of a service, also of its previous settings, that no list has. */
+function nameNetworks(app: App, service: Service): void {
+  const { networks, otherNetworks } = app.swarm;
+  const former = items(sub(service.previous, "TaskTemplate"), "Networks").map((item) => text(item, "Target"));
+  for (const id of [...service.networks, ...former]) {
+    if (networks.has(id) || otherNetworks.has(id)) continue;
+    otherNetworks.set(id, "");
+    const named = (found: Json): void => {
+      otherNetworks.set(id, text(found, "Name"));
+      app.refresh();
+    };
+    app.api.get(`/networks/${id}`, { scope: "swarm" }).then(named, () => {}); // a removed one keeps its id
+  }
+}
+
 /** Follow the log that the address names, and no other. */
 function follow(app: App): void {
+  const shown = app.swarm.services.get(app.path[0] ?? "");
+  if (shown) nameNetworks(app, shown);
   // A page that is not visible lets go of its connections.
   const isOpen = app.path[1] === "log" && !(document.hidden && app.feed.line !== "live");
   const service = isOpen ? app.swarm.services.get(app.path[0] ?? "") : undefined;

@@ -25,6 +25,7 @@ type Looks = ReadonlyMap<string, Look>;
 const GOLDEN_ANGLE = 137.508; // degrees between the hues of neighbours, so that they differ most
 const BLOCKS_MAX = 100; // blocks of one column
 const COLUMNS_FIRST = 50; // columns of the first view, which fill a large screen
+const LEGEND_WHOLE_MAX = 24; // services of a legend that is shown whole; a longer one scrolls
 const kept = new Map<string, { readonly stamp: string; readonly column: Described }>();
 let columns = COLUMNS_FIRST;
 let seen = "";
@@ -114,7 +115,7 @@ function legend(app: App, services: readonly Service[], looks: Looks, picked: st
   if (services.length === 0) return h("p", null, "There are no services yet. ", link("#/services", "Create one"));
   return h(
     "ul.legend",
-    { "aria-label": "Services" },
+    { "aria-label": "Services", class: services.length > LEGEND_WHOLE_MAX ? "long" : "" },
     services.map((service) => {
       const current = service.id === picked;
       return h(
@@ -164,12 +165,12 @@ function column(app: App, node: Node, looks: Looks, picked: string): Described {
 
 function room(node: Node, tasks: readonly Task[]): Child {
   const { cpus: have, cpusReserved, memory, memoryReserved } = capacity(node, tasks);
-  const free = `${cpus(have - cpusReserved)} free`;
+  const free = `${cpus(have - cpusReserved)} unreserved`;
   return h(
     "div.room",
     null,
     meter("CPU", cpusReserved, have, free),
-    meter("Mem", memoryReserved, memory, `${bytes(Math.max(0, memory - memoryReserved))} free`),
+    meter("Mem", memoryReserved, memory, `${bytes(Math.max(0, memory - memoryReserved))} unreserved`),
   );
 }
 
@@ -255,7 +256,8 @@ function detail(app: App, picked: string): Child {
 function describe(node: Node): string {
   const labels = Object.entries(node.labels).map(([name, value]) => (value ? `${name}=${value}` : name));
   const size = node.cpus ? `${count(Number(cpus(node.cpus)), "CPU")}, ${bytes(node.memory)}` : "";
-  return [node.address, node.platform, size, node.engine ? "" : "no container engine", ...labels].filter(Boolean).join(" · ");
+  const software = [node.swarmd && `swarmd ${node.swarmd}`, node.engine ? `engine ${node.engine}` : "no container engine"];
+  return [node.address, node.platform, size, ...software, node.state !== "ready" && node.message, ...labels].filter(Boolean).join(" · ");
 }
 
 function serviceLink(service: Service | undefined, task: Task): Child {

@@ -2,7 +2,7 @@
 
 import type { App, View } from "./app.js";
 import { type Child, type Described, h } from "./dom.js";
-import { progress } from "./facts.js";
+import { progress, progressText } from "./facts.js";
 import { type Json, items, text } from "./objects.js";
 import { empty, link, state } from "./parts.js";
 import { type Case, type Group, type Trouble, advice, grouped, sentence, troubles } from "./reasons.js";
@@ -46,7 +46,7 @@ function card(app: App, { service, cases, summary }: Trouble): Described {
       "div.title",
       null,
       h("h2", { id }, link(`#/services/${service.id}`, service.name)),
-      state(running === 0 && wanted > 0 ? "bad" : "warn", `${running} of ${wanted} run`),
+      state(running === 0 && wanted > 0 ? "bad" : "warn", progressText(service, app.swarm.tasksOf(service.id))),
     ),
     cases.length === 0 && h("p", null, summary),
     grouped(cases).map((group) => reasonOf(app, service.id, group)),

@@ -202,6 +202,28 @@ function time(data, { tag, start: start2, end }) {
 }
 
 // src/facts.ts
+var facts_exports = {};
+__export(facts_exports, {
+  capacity: () => capacity,
+  codes: () => codes,
+  hasEnded: () => hasEnded,
+  isBroken: () => isBroken,
+  isHeld: () => isHeld,
+  isLeft: () => isLeft,
+  isOpen: () => isOpen,
+  isSettled: () => isSettled,
+  isUpdating: () => isUpdating,
+  isWanted: () => isWanted,
+  lacksEngine: () => lacksEngine,
+  progress: () => progress,
+  progressText: () => progressText,
+  quorum: () => quorum,
+  remembered: () => remembered,
+  removal: () => removal,
+  totalCapacity: () => totalCapacity,
+  updated: () => updated,
+  visibleTasks: () => visibleTasks
+});
 var ENDED = /* @__PURE__ */ new Set(["complete", "shutdown", "failed", "rejected", "remove", "orphaned", "unknown"]);
 var BROKEN = /* @__PURE__ */ new Set(["failed", "rejected", "orphaned"]);
 var hasEnded = (task2) => ENDED.has(task2.state);
@@ -223,6 +245,10 @@ function progress(service2, tasks2) {
   if (service2.mode === "replicated") return { running: running2, wanted: service2.replicas };
   return { running: running2, wanted: new Set(live.map((task2) => task2.node)).size };
 }
+function progressText(service2, tasks2) {
+  const { running: running2, wanted } = progress(service2, tasks2);
+  return `${running2} of ${wanted} ${service2.mode.endsWith("job") ? "done" : "run"}`;
+}
 function jobProgress(service2, tasks2) {
   const wanted = tasks2.filter((task2) => isWanted(task2) && task2.iteration === service2.iteration);
   const done = wanted.filter((task2) => task2.state === "complete").length;
@@ -238,16 +264,19 @@ function isSettled(service2, tasks2) {
   return !tasks2.some((task2) => !isWanted(task2) && !hasEnded(task2));
 }
 function updated(service2, tasks2) {
-  const started = service2.update?.started ?? 0;
-  const renewed = liveTasks(tasks2).live.filter((task2) => task2.created >= started && task2.state === "running");
+  const { live } = liveTasks(tasks2);
+  const isOver = service2.update?.state.endsWith("completed");
+  const byImage = live.some((task2) => task2.image !== service2.image);
+  const isCurrent = (task2) => isOver || task2.created >= (service2.update?.started ?? 0) || byImage && task2.image === service2.image;
+  const renewed = live.filter((task2) => task2.state === "running" && isCurrent(task2));
   return { running: renewed.length, wanted: progress(service2, tasks2).wanted };
 }
 function quorum(nodes2) {
-  const members = [...nodes2].filter((node2) => node2.reachability !== "");
-  const reachable = members.filter((node2) => node2.reachability === "reachable").length;
-  const needed = Math.floor(members.length / 2) + 1;
-  const leader = members.find((node2) => node2.leader) ?? null;
-  return { managers: members.length, reachable, spare: reachable - needed, leader };
+  const members2 = [...nodes2].filter((node2) => node2.reachability !== "");
+  const reachable = members2.filter((node2) => node2.reachability === "reachable").length;
+  const needed = Math.floor(members2.length / 2) + 1;
+  const leader = members2.find((node2) => node2.leader) ?? null;
+  return { managers: members2.length, reachable, spare: reachable - needed, leader };
 }
 function removal(swarm, node2, ours) {
   const program = ours ? "swarmctl node" : "docker node";
@@ -264,7 +293,8 @@ function capacity(node2, tasks2) {
     memoryReserved: held.reduce((sum, task2) => sum + task2.memory, 0)
   };
 }
-var isOpen = (node2) => node2.state === "ready" && node2.availability === "active";
+var lacksEngine = (node2) => Boolean(node2.swarmd) && !node2.engine;
+var isOpen = (node2) => node2.state === "ready" && node2.availability === "active" && !lacksEngine(node2);
 function totalCapacity(swarm) {
   const sum = { cpus: 0, cpusReserved: 0, memory: 0, memoryReserved: 0 };
   for (const node2 of swarm.nodes.values()) {
@@ -309,6 +339,10 @@ var Swarm = class {
   services = /* @__PURE__ */ new Map();
   tasks = /* @__PURE__ */ new Map();
   networks = /* @__PURE__ */ new Map();
+  /** Names of the networks that services use but no list has: bridge and host. */
+  otherNetworks = /* @__PURE__ */ new Map();
+  /** Return the name of a network, or the start of its id while that is not known. */
+  networkName = (id) => this.networks.get(id)?.name || this.otherNetworks.get(id) || id.slice(0, 12);
   happenings = [];
   cluster = null;
   /** The nodes' certificates by node id, as far as the daemon tells them. */
@@ -452,6 +486,7 @@ __export(reasons_exports, {
   advice: () => advice,
   failure: () => failure,
   grouped: () => grouped,
+  ofTask: () => ofTask,
   pauseCause: () => pauseCause,
   reason: () => reason,
   sentence: () => sentence,
@@ -634,15 +669,19 @@ function reason(task2, failed, now) {
 }
 function failure(task2) {
   if (task2.state === "orphaned") return "Its node was away too long.";
+  if (task2.error.includes(": out of memory")) return "It was killed because it ran out of memory.";
+  const [, output] = task2.error.split("unhealthy container");
+  if (output !== void 0) return sentence(`Its health check failed${output}`);
   const known2 = EXITS[task2.exit];
   if (task2.exit !== 0) return `It ended with exit code ${task2.exit}${known2 ? `: ${known2}` : ""}.`;
   return task2.error ? sentence(task2.error) : "It ended, although it should run.";
 }
+var ofTask = (why) => why.replace(/^Its /, "A task's ").replace(/^It /, "A task ");
 function pauseCause(service2, tasks2) {
   const message2 = service2.update?.message ?? "";
   const broken = tasks2.filter(isBroken);
   const cause = broken.find(({ id }) => message2.includes(id)) ?? broken.find((task2) => task2.image === service2.image);
-  return cause ? failure(cause) : sentence(message2);
+  return cause ? ofTask(failure(cause)) : sentence(message2);
 }
 function sentence(text2) {
   const trimmed = text2.trim();
@@ -663,14 +702,16 @@ var ADVICE = [
     /no such image|manifest|pull access/i,
     "Check the image's name. If its registry asks for a login, update the service with --with-registry-auth."
   ],
+  [/no container engine/i, "Start a container engine on a node, and let swarmd use its socket."],
   [/constraint/i, "Give a node the label that the service asks for, or change the service's constraint."],
   [/resources|reserved/i, "Reserve less for the service, or add a node."],
   [/port .*already|address already/i, "The port is taken on every node. Publish another one, or run fewer tasks than there are nodes."],
   [/no overlay networks/i, "A node of swarmd lacks something for overlay networks and published ports. Run swarmctl info there."],
   [/missing plugin/i, "A node lacks a driver for a network, a volume or the log."],
   [/bind source|failed to mount/i, "Create the folder on the nodes, or use a volume."],
+  [/out of memory/, "Raise the service's memory limit, or look in its log for why it needs more."],
   [/code 137/, "Look at the log. If memory ran out, raise the service's limit."],
-  [/exit code|non-zero/i, "Its log tells more."],
+  [/exit code|non-zero|health check/i, "Its log tells more."],
   [/addresses/, "Its network may have no address left."]
 ];
 function advice(why) {
@@ -732,7 +773,7 @@ function aboutNodes(swarm, ours) {
     found.push({ level: "warn", text: text2, href: `#/topology${place}` });
   }
   if (nodes2.length > 0 && swarm.services.size > 0 && !nodes2.some(isOpen)) {
-    const text2 = "No node takes new tasks: all are down, paused or drained.";
+    const text2 = "No node takes new tasks: all are down, paused, drained or without a container engine.";
     found.push({ level: "bad", text: text2, href: "#/join" });
   }
   return found;
@@ -750,7 +791,8 @@ function aboutServices(swarm, now) {
       const text2 = `The ${what} of ${service2.name} is paused. ${pauseCause(service2, tasks2)}`;
       found.push({ level: "bad", text: text2, href: `#/services/${service2.id}` });
     } else if (trouble) {
-      const text2 = `${service2.name} runs ${running2} of ${wanted} tasks. ${trouble.summary}`;
+      const verb = service2.mode.endsWith("job") ? "has completed" : "runs";
+      const text2 = `${service2.name} ${verb} ${running2} of ${wanted} tasks. ${ofTask(trouble.summary)}`;
       const level = running2 === 0 && wanted > 0 ? "bad" : "warn";
       found.push({ level, text: text2, href: `#/why/${service2.id}` });
     } else if (state2 === "rollback_completed") {
@@ -933,6 +975,8 @@ __export(objects_exports, {
   items: () => items,
   network: () => network,
   node: () => node,
+  number: () => number,
+  port: () => port,
   row: () => row,
   service: () => service,
   sub: () => sub,
@@ -967,8 +1011,9 @@ function node(json) {
   const status = sub(json, "Status");
   const manager2 = sub(json, "ManagerStatus");
   const platform = sub(description, "Platform");
-  const resources = sub(description, "Resources");
+  const resources2 = sub(description, "Resources");
   const tls = sub(description, "TLSInfo");
+  const engine = sub(description, "Engine");
   const id = text(json, "ID");
   return {
     id,
@@ -982,10 +1027,12 @@ function node(json) {
     message: text(status, "Message"),
     address: text(status, "Addr"),
     managerAddress: text(manager2, "Addr"),
-    cpus: number(resources, "NanoCPUs"),
-    memory: number(resources, "MemoryBytes"),
+    cpus: number(resources2, "NanoCPUs"),
+    memory: number(resources2, "MemoryBytes"),
     platform: [text(platform, "OS"), text(platform, "Architecture")].filter(Boolean).join(" "),
-    engine: text(sub(description, "Engine"), "EngineVersion"),
+    engine: text(engine, "EngineVersion"),
+    swarmd: text(sub(engine, "Labels"), "swarmd.version"),
+    overlay: items(engine, "Plugins").some((plugin) => text(plugin, "Name") === "overlay"),
     labels: sub(spec, "Labels"),
     root: text(tls, "TrustRoot"),
     issuer: text(tls, "CertIssuerPublicKey") + text(tls, "CertIssuerSubject"),
@@ -1027,7 +1074,8 @@ function mode(json) {
 function port(json) {
   const published = number(json, "PublishedPort");
   const target = `${number(json, "TargetPort")}/${text(json, "Protocol") || "tcp"}`;
-  return published ? `${published} \u2192 ${target}` : target;
+  const where = text(json, "PublishMode") === "host" ? " (only on the task's node)" : "";
+  return (published ? `${published} \u2192 ${target}` : target) + where;
 }
 function update(json) {
   const state2 = text(json, "State");
@@ -1144,16 +1192,16 @@ function meter(label, part, whole, text2) {
     h("span.bar", { "aria-hidden": "true" }, h("span", { style: { width: `${share * 100}%` } }))
   );
 }
-function changeList(changes2) {
-  if (changes2.length === 0) return h("p.quiet", null, "No setting differs, but tasks are replaced.");
-  return h("ul.changes", null, changes2.map(changed));
+function changeList(changes) {
+  if (changes.length === 0) return h("p.quiet", null, "No setting differs, but tasks are replaced.");
+  return h("ul.changes", null, changes.map(changed));
 }
-function changed({ setting, before: before2, after }) {
+function changed({ setting: setting2, before: before2, after }) {
   const none = h("span.quiet", null, "not set");
   return h(
     "li",
-    { key: setting },
-    h("span.quiet", null, setting),
+    { key: setting2 },
+    h("span.quiet", null, setting2),
     before2 ? h("del", null, before2) : none,
     after ? h("ins", null, after) : none
   );
@@ -1192,7 +1240,7 @@ function nodeState(node2) {
   }
   if (node2.availability === "drain") return state("idle", "drained");
   if (node2.availability === "pause") return state("idle", "paused");
-  return state("good", "ready");
+  return lacksEngine(node2) ? state("idle", "no engine") : state("good", "ready");
 }
 function taskTone(task2) {
   if (task2.state === "running" || task2.state === "complete") return "good";
@@ -1224,10 +1272,10 @@ function show(app) {
   const all = entries(app.swarm);
   const found = matching(all, filter, source);
   const columns2 = [
-    { title: "Time", cell: (entry) => h("time", { datetime: new Date(entry.time).toISOString() }, clock(entry.time, app.now)) },
-    { title: "What", cell: (entry) => entry.refused ? state("bad", `${entry.action} refused`) : entry.action },
-    { title: "Details", class: "text", cell: (entry) => entry.detail },
-    { title: "From", class: "wide", cell: (entry) => entry.source === "audit" ? "audit log" : "events" }
+    { title: "Time", cell: (entry2) => h("time", { datetime: new Date(entry2.time).toISOString() }, clock(entry2.time, app.now)) },
+    { title: "What", cell: (entry2) => entry2.refused ? state("bad", `${entry2.action} refused`) : entry2.action },
+    { title: "Details", class: "text", cell: (entry2) => entry2.detail },
+    { title: "From", class: "wide", cell: (entry2) => entry2.source === "audit" ? "audit log" : "events" }
   ];
   const shown2 = found.slice(0, SHOWN_MAX);
   const number3 = found.length > shown2.length ? `The newest ${shown2.length} of ${found.length}` : `${found.length} of ${all.length}`;
@@ -1237,7 +1285,7 @@ function show(app) {
     (problem || refusal) && h("p.problem", null, problem || refusal),
     !app.feed.ours && h("p.quiet", null, "Stock engines keep no audit log, so these are their events."),
     h("p.quiet", { role: "status" }, `${number3} shown.`),
-    shown2.length > 0 ? table("Audit and events", columns2, shown2, (entry) => entry.key) : empty(all.length > 0 ? "Nothing matches" : "Nothing happened since yesterday", all.length > 0 && "Remove a word from the filter.")
+    shown2.length > 0 ? table("Audit and events", columns2, shown2, (entry2) => entry2.key) : empty(all.length > 0 ? "Nothing matches" : "Nothing happened since yesterday", all.length > 0 && "Remove a word from the filter.")
   ];
 }
 function search(app) {
@@ -1269,9 +1317,9 @@ function search(app) {
 }
 function matching(all, asked, from) {
   const words2 = asked.toLowerCase().split(/\s+/).filter(Boolean);
-  return all.filter((entry) => {
-    const line = `${entry.action} ${entry.refused ? "refused" : ""} ${entry.detail}`.toLowerCase();
-    return (from === "" || from === entry.source) && words2.every((word) => line.includes(word));
+  return all.filter((entry2) => {
+    const line = `${entry2.action} ${entry2.refused ? "refused" : ""} ${entry2.detail}`.toLowerCase();
+    return (from === "" || from === entry2.source) && words2.every((word) => line.includes(word));
   });
 }
 function entries(swarm) {
@@ -1283,20 +1331,20 @@ function entries(swarm) {
     refused: false,
     detail: [event.name || event.id.slice(0, 12), event.detail].filter(Boolean).join(", ")
   }));
-  return [...log.map((entry) => audited(entry, swarm)), ...events].sort((a, b) => b.time - a.time);
+  return [...log.map((entry2) => audited(entry2, swarm)), ...events].sort((a, b) => b.time - a.time);
 }
-function audited(entry, swarm) {
+function audited(entry2, swarm) {
   const named = (id) => swarm.nodes.get(id)?.name ?? id;
-  const by = text(entry, "By");
-  const address = text(entry, "Address");
-  const node2 = text(entry, "Node");
+  const by = text(entry2, "By");
+  const address = text(entry2, "Address");
+  const node2 = text(entry2, "Node");
   return {
-    key: `audit ${String(entry["Number"])}`,
-    time: time2(entry, "Time"),
+    key: `audit ${String(entry2["Number"])}`,
+    time: time2(entry2, "Time"),
     source: "audit",
-    action: text(entry, "Action"),
-    refused: text(entry, "Result") !== "ok",
-    detail: [node2 && named(node2), text(entry, "Detail"), by && `by ${named(by)}`, address && `from ${address}`].filter(Boolean).join(", ")
+    action: text(entry2, "Action"),
+    refused: text(entry2, "Result") !== "ok",
+    detail: [node2 && named(node2), text(entry2, "Detail"), by && `by ${named(by)}`, address && `from ${address}`].filter(Boolean).join(", ")
   };
 }
 async function read2(app) {
@@ -1346,7 +1394,7 @@ function figures(app) {
     "div.figures",
     null,
     figure("Managers", String(managers), lose),
-    figure("Nodes", String(all.length), `${open} take tasks`),
+    figure("Nodes", String(all.length), count(open, "takes tasks", "take tasks")),
     figure("Services", String(swarm.services.size), count(swarm.networks.size, "network")),
     figure("Tasks running", `${tasks2.running}`, `of ${tasks2.wanted} wanted`),
     h(
@@ -1398,7 +1446,8 @@ function nodes(app) {
     { title: "CPUs", class: "number wide", cell: (node2) => node2.cpus ? cpus(node2.cpus) : "\u2013" },
     { title: "Memory", class: "number wide", cell: (node2) => node2.memory ? bytes(node2.memory) : "\u2013" },
     { title: "Address", class: "wide", cell: (node2) => h("code", null, node2.address) },
-    { title: "Engine", class: "wide", cell: (node2) => node2.engine || "\u2013" }
+    { title: "Engine", class: "wide", cell: (node2) => node2.engine || "\u2013" },
+    { title: "swarmd", class: "wide", cell: (node2) => node2.swarmd || "\u2013" }
   ];
   return table("Nodes", columns2, rows, (node2) => node2.id);
 }
@@ -1445,6 +1494,159 @@ function follow2(app) {
 }
 var CLUSTER = { title: "Cluster", show: show2, follow: follow2 };
 
+// src/history.ts
+var history_exports = {};
+__export(history_exports, {
+  differences: () => differences,
+  eventText: () => eventText,
+  moments: () => moments
+});
+
+// src/settings.ts
+var settings_exports = {};
+__export(settings_exports, {
+  setting: () => setting,
+  taskSettings: () => taskSettings
+});
+var DURATIONS = /^(Delay|Interval|Monitor|StartInterval|StartPeriod|StopGracePeriod|Timeout|Window)$/;
+var isObject = (value) => typeof value === "object" && value !== null;
+function setting(name, value, network2) {
+  if (Array.isArray(value)) {
+    if (value.some(isObject)) return value.map((item) => entry(name, item, network2)).join(", ");
+    if (name === "Test") return value[0] === "NONE" ? "turned off" : value.slice(1).join(" ");
+    return value.join(name === "Args" || name === "Command" ? " " : ", ");
+  }
+  if (isObject(value)) {
+    return Object.entries(value).map(([key, part]) => `${key} ${setting(key, part, network2)}`).join(" ");
+  }
+  if (typeof value !== "number") return String(value);
+  if (DURATIONS.test(name)) return duration(value);
+  if (name.endsWith("Bytes") && value > 0) return bytes(value);
+  return name === "NanoCPUs" ? String(value / 1e9) : String(value);
+}
+function duration(nanos) {
+  const seconds = nanos / 1e9;
+  return seconds >= 120 && seconds % 60 === 0 ? `${seconds / 60} min` : `${seconds} s`;
+}
+function entry(name, item, network2) {
+  switch (name) {
+    case "Secrets":
+    case "Configs":
+      return file(text(item, "SecretName") || text(item, "ConfigName"), sub(item, "File"));
+    case "Networks": {
+      const aliases = items(item, "Aliases").join(", ");
+      return network2(text(item, "Target")) + (aliases && ` (as ${aliases})`);
+    }
+    case "Mounts": {
+      const { Source, Target, Type, ReadOnly, ...options2 } = item;
+      const words2 = [Type, ReadOnly && "read-only", ...Object.values(options2).map((one2) => setting("", one2, network2))];
+      return `${Source ? `${Source} at ` : ""}${Target} (${words2.filter(Boolean).join(", ")})`;
+    }
+    case "Ports":
+      return port(item);
+    default:
+      return setting("", item, network2);
+  }
+}
+function file(name, target) {
+  const [path, mode2] = [text(target, "Name"), number(target, "Mode")];
+  const owner = `${text(target, "UID") || 0}:${text(target, "GID") || 0}`;
+  const notes = [owner !== "0:0" && `owner ${owner}`, mode2 !== 0 && mode2 !== 292 && `mode 0${mode2.toString(8)}`].filter(Boolean);
+  return `${name}${path && path !== name ? ` as ${path}` : ""}${notes.length > 0 ? ` (${notes.join(", ")})` : ""}`;
+}
+function taskSettings(spec, network2) {
+  const template = sub(spec, "TaskTemplate");
+  const container = sub(template, "ContainerSpec");
+  const list2 = (from, name) => setting(name, items(from, name), network2);
+  const check = sub(container, "Healthcheck");
+  const every = number(check, "Interval") ? `every ${duration(number(check, "Interval"))}` : "";
+  const variables = items(container, "Env").map((variable) => String(variable).split("=")[0]);
+  return [
+    ["Secrets", list2(container, "Secrets")],
+    ["Configs", list2(container, "Configs")],
+    ["Mounts", list2(container, "Mounts")],
+    ["Variables", variables.join(", ")],
+    ["Health check", [list2(check, "Test"), every].filter(Boolean).join(", ")],
+    ["Limits", resources(sub(sub(template, "Resources"), "Limits"))],
+    ["Reserved", resources(sub(sub(template, "Resources"), "Reservations"))],
+    ["Constraints", list2(sub(template, "Placement"), "Constraints")]
+  ];
+}
+function resources(json) {
+  const [nanos, memory] = [number(json, "NanoCPUs"), number(json, "MemoryBytes")];
+  return [nanos && `${nanos / 1e9} CPU`, memory && `${bytes(memory)} of memory`].filter(Boolean).join(", ");
+}
+
+// src/history.ts
+var MOMENTS_MAX = 20;
+var UPDATES = {
+  updating: "an update started",
+  paused: "the update was paused",
+  completed: "the update was completed",
+  rollback_started: "a rollback started",
+  rollback_paused: "the rollback was paused",
+  rollback_completed: "the rollback was completed"
+};
+var UNNAMED = ["TaskTemplate", "ContainerSpec", "Mode", "Replicated"];
+var isObject2 = (value) => typeof value === "object" && value !== null;
+function differences(before2, after, network2 = (id) => id) {
+  const found = [];
+  const [old, current] = [leaves(before2, network2), leaves(after, network2)];
+  for (const name of /* @__PURE__ */ new Set([...old.keys(), ...current.keys()])) {
+    const [was, is] = [old.get(name) ?? "", current.get(name) ?? ""];
+    if (was === is || name === "ForceUpdate") continue;
+    const isSecret = name.startsWith("Env ");
+    const shown2 = image(was) === image(is) ? digest : image;
+    const [before3, after2] = isSecret ? [was && "a value", is && (was ? "another value" : "a value")] : [shown2(was), shown2(is)];
+    found.push({ setting: name, before: before3, after: after2 });
+  }
+  return found;
+}
+var digest = (name) => name.replace(/(@sha256:[0-9a-f]{8})[0-9a-f]+$/, "$1");
+function leaves(value, network2, path = [], found = /* @__PURE__ */ new Map()) {
+  for (const [name, part] of Object.entries(value)) {
+    const own = UNNAMED.includes(name) ? path : [...path, name];
+    if (name === "Env" && Array.isArray(part)) environment(part, found);
+    else if (isObject2(part) && !Array.isArray(part)) leaves(part, network2, own, found);
+    else if (name === "Replicas" || part !== null && part !== "" && part !== 0) {
+      found.set(own.join(" ").replace("NanoCPUs", "CPUs").replace("MemoryBytes", "Memory"), setting(name, part, network2));
+    }
+  }
+  return found;
+}
+function environment(variables, into) {
+  for (const variable of variables) {
+    const [name = "", ...value] = String(variable).split("=");
+    into.set(`Env ${name}`, value.join("="));
+  }
+}
+function eventText(attributes) {
+  const all = new Map(attributes.map(([key, value]) => [key, String(value)]));
+  const words2 = [...all].map(([key, value]) => {
+    const name = key.replace(/\.new$/, "");
+    if (key.endsWith(".old") && all.has(key.replace(/old$/, "new"))) return "";
+    if (name === "updatestate") return UPDATES[value] ?? "";
+    const old = name === key ? "" : all.get(`${name}.old`) ?? "";
+    const shown2 = image(old) === image(value) ? digest : image;
+    return `${name === "desiredrole" ? "role" : name} ${old && `${shown2(old)} \u2192 `}${shown2(value)}`;
+  });
+  return words2.filter(Boolean).join(", ");
+}
+function moments(service2, swarm) {
+  const saysSomething = (event) => event.action !== "update" || event.detail !== "";
+  const events = swarm.happenings.filter((event) => event.id === service2.id && saysSomething(event));
+  const found = events.map((event, at) => {
+    const text2 = event.action === "update" ? event.detail : `${event.action}d`;
+    return { key: `${event.time} ${at}`, time: event.time, bad: text2.includes("was paused"), text: text2 };
+  });
+  for (const task2 of swarm.tasksOf(service2.id).filter(isBroken)) {
+    const node2 = swarm.nodes.get(task2.node)?.name ?? "a removed node";
+    const text2 = `${task2.slot ? `task ${task2.slot}` : "the task"} on ${node2}: ${failure(task2)}`;
+    found.push({ key: task2.id, time: task2.since, bad: true, text: text2 });
+  }
+  return found.sort((a, b) => b.time - a.time).slice(0, MOMENTS_MAX);
+}
+
 // src/feed.ts
 var SECOND = 1e3;
 var GATHER = 50;
@@ -1455,7 +1657,7 @@ var OWED_MAX = 30 * SECOND;
 var PAST_SECONDS = 24 * 3600;
 var LOOKS = 6;
 var GONE = "The page's server does not answer. Has it ended?";
-var sleep = (duration) => new Promise((done) => setTimeout(done, duration));
+var sleep = (duration2) => new Promise((done) => setTimeout(done, duration2));
 var visible = () => new Promise((done) => {
   if (!document.hidden) done();
   else document.addEventListener("visibilitychange", () => done(), { once: true });
@@ -1529,17 +1731,17 @@ var Feed = class {
     await this.api.connect();
     const begun = Date.now();
     const since = this.#unseenSince(begun);
-    const changes2 = await this.#openChanges(since, signal);
+    const changes = await this.#openChanges(since, signal);
     const query = { filters: { scope: ["swarm"] }, since };
-    const stream = lines(changes2 ?? await this.api.open("/events", query, signal));
-    this.ours = changes2 !== null;
+    const stream = lines(changes ?? await this.api.open("/events", query, signal));
+    this.ours = changes !== null;
     await this.#readAll(stream, signal);
     this.line = "live";
     this.swarm.lost = "";
     connected();
     this.changed();
     const readers = [this.#followStream(stream, begun + this.#skew), this.#readRarely(signal), this.#watch(signal)];
-    if (!changes2) readers.push(this.#readTasks(signal), this.#readAllTasks(signal));
+    if (!changes) readers.push(this.#readTasks(signal), this.#readAllTasks(signal));
     const ended = Promise.race(readers).then(() => Promise.reject(new Error("a stream ended")));
     await Promise.race([ended, hidden(signal)]);
   }
@@ -1725,18 +1927,8 @@ function read4(event) {
     action: text(event, "Action"),
     id: text(actor, "ID"),
     name: String(name ?? ""),
-    detail: changes(attributes.filter(([key]) => key !== "name"))
+    detail: eventText(attributes.filter(([key]) => key !== "name"))
   };
-}
-function changes(attributes) {
-  const all = new Map(attributes);
-  const words2 = attributes.map(([key, value]) => {
-    const name = key.replace(/\.new$/, "");
-    if (key.endsWith(".old") && all.has(key.replace(/old$/, "new"))) return "";
-    const old = name === key ? void 0 : all.get(`${name}.old`);
-    return old ? `${name} ${String(old)} \u2192 ${String(value)}` : `${name} ${String(value)}`;
-  });
-  return words2.filter(Boolean).join(", ");
 }
 
 // src/join.ts
@@ -1760,11 +1952,11 @@ var before = null;
 var tokens = [];
 var readAt2 = -1;
 function show3(app) {
-  const { changes: changes2 } = app.api.session;
+  const { changes } = app.api.session;
   return [
     h("h1", null, "Join a node"),
     h("p", null, "A machine with Docker or swarmd becomes a node when you run one command on it."),
-    !changes2 ? readOnly(app) : app.feed.ours ? limited(app) : permanent(app),
+    !changes ? readOnly(app) : app.feed.ours ? limited(app) : permanent(app),
     arrivals2(app),
     app.feed.ours && openTokens(app),
     app.feed.ours && hasPermanent(app) && h("details", { key: "permanent" }, h("summary", null, "Permanent tokens"), permanent(app))
@@ -2007,7 +2199,7 @@ function show4(app) {
     { title: "Subnets", cell: (network2) => subnets(network2, used(network2)) },
     { title: "Services", class: "wide", cell: (network2) => services(used(network2)) },
     { title: "Tasks", class: "number", cell: (network2) => used(network2).tasks.size },
-    { title: "Nodes", class: "number wide", cell: (network2) => used(network2).nodes.size },
+    { title: "Nodes", class: "number wide", cell: (network2) => members(swarm, used(network2)) },
     { title: "Options", class: "wide", cell: options }
   ];
   const picked = swarm.networks.get(app.path[0] ?? "");
@@ -2017,6 +2209,7 @@ function show4(app) {
     table("Networks", columns2, networks, (network2) => network2.id)
   ];
 }
+var members = (swarm, use) => [...use.nodes].filter((id) => swarm.nodes.get(id)?.overlay && swarm.nodes.get(id)?.state !== "down").length;
 var unused = () => ({ tasks: /* @__PURE__ */ new Set(), services: [], addresses: [], nodes: /* @__PURE__ */ new Set() });
 function usesOf(swarm) {
   const uses = new Map([...swarm.networks.keys()].map((id) => [id, unused()]));
@@ -2110,75 +2303,6 @@ __export(actions_exports, {
   prospect: () => prospect,
   serviceActions: () => serviceActions
 });
-
-// src/history.ts
-var history_exports = {};
-__export(history_exports, {
-  differences: () => differences,
-  moments: () => moments
-});
-var MOMENTS_MAX = 20;
-var UPDATES = {
-  updating: "an update started",
-  paused: "the update was paused",
-  completed: "the update was completed",
-  rollback_started: "a rollback started",
-  rollback_paused: "the rollback was paused",
-  rollback_completed: "the rollback was completed"
-};
-var UNNAMED = ["TaskTemplate", "ContainerSpec", "Mode", "Replicated"];
-var isObject = (value) => typeof value === "object" && value !== null;
-function differences(before2, after) {
-  const found = [];
-  const [old, current] = [leaves(before2), leaves(after)];
-  for (const name of /* @__PURE__ */ new Set([...old.keys(), ...current.keys()])) {
-    const [was, is] = [old.get(name) ?? "", current.get(name) ?? ""];
-    if (was === is || name === "ForceUpdate") continue;
-    const isSecret = name.startsWith("Env ");
-    const shown2 = image(was) === image(is) ? digest : image;
-    const [before3, after2] = isSecret ? [was && "a value", is && (was ? "another value" : "a value")] : [shown2(was), shown2(is)];
-    found.push({ setting: name, before: before3, after: after2 });
-  }
-  return found;
-}
-var digest = (name) => name.replace(/(@sha256:[0-9a-f]{8})[0-9a-f]+$/, "$1");
-function leaves(value, path = [], found = /* @__PURE__ */ new Map()) {
-  for (const [name, part] of Object.entries(value)) {
-    const own = UNNAMED.includes(name) ? path : [...path, name];
-    if (name === "Env" && Array.isArray(part)) environment(part, found);
-    else if (isObject(part) && !Array.isArray(part)) leaves(part, own, found);
-    else if (name === "Replicas" || part !== null && part !== "" && part !== 0) found.set(own.join(" "), plain(part));
-  }
-  return found;
-}
-function environment(variables, into) {
-  for (const variable of variables) {
-    const [name = "", ...value] = String(variable).split("=");
-    into.set(`Env ${name}`, value.join("="));
-  }
-}
-function plain(value) {
-  if (typeof value === "string") return value;
-  const isList = Array.isArray(value) && !value.some(isObject);
-  return isList ? value.join(" ") : JSON.stringify(value);
-}
-function moments(service2, swarm) {
-  const saysSomething = (event) => event.action !== "update" || event.detail !== "";
-  const events = swarm.happenings.filter((event) => event.id === service2.id && saysSomething(event));
-  const found = events.map((event, at) => {
-    const state2 = /updatestate (?:\w+ → )?(\w+)/.exec(event.detail)?.[1] ?? "";
-    const text2 = UPDATES[state2] ?? (event.action === "update" ? event.detail : `${event.action}d`);
-    return { key: `${event.time} ${at}`, time: event.time, bad: state2.endsWith("paused"), text: text2 };
-  });
-  for (const task2 of swarm.tasksOf(service2.id).filter(isBroken)) {
-    const node2 = swarm.nodes.get(task2.node)?.name ?? "a removed node";
-    const text2 = `${task2.slot ? `task ${task2.slot}` : "the task"} on ${node2}: ${failure(task2)}`;
-    found.push({ key: task2.id, time: task2.since, bad: true, text: text2 });
-  }
-  return found.sort((a, b) => b.time - a.time).slice(0, MOMENTS_MAX);
-}
-
-// src/actions.ts
 var MANY_TASKS = 100;
 var LOOKUP_MAX = 5e3;
 function ask2(question, action, more) {
@@ -2296,8 +2420,8 @@ async function restart(app, service2) {
   await update2(app, `/services/${service2.id}`, `The tasks of ${service2.name} are replaced.`, change3, KEEP_LOGIN);
 }
 async function rollBack(app, service2) {
-  const changes2 = differences(service2.spec, service2.previous ?? {});
-  if (!await ask2(`Undo the last change of ${service2.name}?`, "Roll back", changeList(changes2))) return;
+  const changes = differences(service2.spec, service2.previous ?? {}, app.swarm.networkName);
+  if (!await ask2(`Undo the last change of ${service2.name}?`, "Roll back", changeList(changes))) return;
   const query = { rollback: "previous", registryAuthFrom: "previous-spec" };
   await update2(app, `/services/${service2.id}`, `${service2.name} returns to its previous settings.`, (spec) => spec, query);
 }
@@ -2357,8 +2481,8 @@ function nodeActions(app, node2) {
   return h(
     "div.buttons",
     null,
-    isActive && button("Drain", drain),
-    // Without a container engine it would reject every task.
+    // Without a container engine it has no tasks, and gets none.
+    isActive && !lacksEngine(node2) && button("Drain", drain),
     !isActive && node2.engine && button("Activate", set2(`${node2.name} takes tasks again.`, { Availability: "active" })),
     node2.manager && !isLast && button("Demote to worker", turn("worker", `${node2.name} becomes a worker.`)),
     !node2.manager && node2.state === "ready" && button("Promote to manager", turn("manager", `${node2.name} becomes a manager.`)),
@@ -2490,7 +2614,7 @@ function overview(app) {
   }
   const columns2 = [
     { title: "Name", cell: (service2) => link(`#/services/${service2.id}`, service2.name) },
-    { title: "Running", cell: (service2) => running(app, service2) },
+    { title: "Tasks", cell: (service2) => running(app, service2) },
     { title: "Update", cell: (service2) => updateState(app, service2) },
     { title: "Image", class: "wide text", cell: (service2) => h("code", null, image(service2.image)) },
     { title: "Ports", class: "wide", cell: (service2) => service2.ports.join(", ") || "\u2013" }
@@ -2499,8 +2623,9 @@ function overview(app) {
   return [h("h1", null, "Services"), table("Services", columns2, rows, (service2) => service2.id)];
 }
 function running(app, service2) {
-  const { running: number3, wanted } = progress(service2, app.swarm.tasksOf(service2.id));
-  return state(toneOf(service2, number3, wanted), `${number3} of ${wanted}`);
+  const tasks2 = app.swarm.tasksOf(service2.id);
+  const { running: number3, wanted } = progress(service2, tasks2);
+  return state(toneOf(service2, number3, wanted), progressText(service2, tasks2));
 }
 function toneOf(service2, number3, wanted) {
   if (wanted === 0) return "idle";
@@ -2536,7 +2661,7 @@ function one(app, service2) {
   ];
 }
 function details(app, service2) {
-  const names2 = service2.networks.map((id) => app.swarm.networks.get(id)?.name ?? id);
+  const names2 = service2.networks.map(app.swarm.networkName);
   return [
     updateSection(app, service2),
     tasks(app, service2),
@@ -2549,6 +2674,7 @@ function details(app, service2) {
         ["Mode", service2.mode.replace("-", " ")],
         ["Ports", service2.ports.join(", ")],
         ["Networks", [...new Set(names2)].join(", ")],
+        ...taskSettings(service2.spec, app.swarm.networkName),
         ["Created", ago(service2.created, app.now)],
         ["Changed", ago(service2.updated, app.now)]
       )
@@ -2561,7 +2687,7 @@ function updateSection(app, service2) {
   if (!service2.update && !previous) return null;
   const completed = service2.update?.completed ?? 0;
   const update3 = completed > 0 && service2.updated - completed > 2e3 ? null : service2.update;
-  const changes2 = previous ? differences(previous, service2.spec) : [];
+  const changes = previous ? differences(previous, service2.spec, app.swarm.networkName) : [];
   const [tone, words2] = UPDATES2[update3?.state ?? ""] ?? ["idle", "changed"];
   const { running: done, wanted } = updated(service2, app.swarm.tasksOf(service2.id));
   const time3 = update3?.completed || update3?.started || service2.updated;
@@ -2570,9 +2696,9 @@ function updateSection(app, service2) {
     { key: "update", "aria-labelledby": "update" },
     h("h2", { id: "update" }, "Last update"),
     h("p", null, state(tone, words2), " ", h("span.quiet", null, ago(time3, app.now))),
-    update3 && meter("New tasks that run", done, wanted, `${done} of ${wanted}`),
+    update3 && meter("Tasks that run with these settings", done, wanted, `${done} of ${wanted}`),
     update3?.state.includes("paused") && h("p.problem", null, pauseCause(service2, app.swarm.tasksOf(service2.id))),
-    previous && changeList(changes2)
+    previous && changeList(changes)
   );
 }
 function tasks(app, service2) {
@@ -2656,7 +2782,23 @@ function lineOf(app, line) {
   if (task2) line.shown = shown2;
   return shown2;
 }
+function nameNetworks(app, service2) {
+  const { networks, otherNetworks } = app.swarm;
+  const former = items(sub(service2.previous, "TaskTemplate"), "Networks").map((item) => text(item, "Target"));
+  for (const id of [...service2.networks, ...former]) {
+    if (networks.has(id) || otherNetworks.has(id)) continue;
+    otherNetworks.set(id, "");
+    const named = (found) => {
+      otherNetworks.set(id, text(found, "Name"));
+      app.refresh();
+    };
+    app.api.get(`/networks/${id}`, { scope: "swarm" }).then(named, () => {
+    });
+  }
+}
 function follow4(app) {
+  const shown2 = app.swarm.services.get(app.path[0] ?? "");
+  if (shown2) nameNetworks(app, shown2);
   const isOpen2 = app.path[1] === "log" && !(document.hidden && app.feed.line !== "live");
   const service2 = isOpen2 ? app.swarm.services.get(app.path[0] ?? "") : void 0;
   if (log2 && log2.service === service2?.id) return;
@@ -2724,6 +2866,7 @@ function fly(from, to) {
 var GOLDEN_ANGLE = 137.508;
 var BLOCKS_MAX = 100;
 var COLUMNS_FIRST = 50;
+var LEGEND_WHOLE_MAX = 24;
 var kept = /* @__PURE__ */ new Map();
 var columns = COLUMNS_FIRST;
 var seen = "";
@@ -2799,7 +2942,7 @@ function legend(app, services2, looks, picked) {
   if (services2.length === 0) return h("p", null, "There are no services yet. ", link("#/services", "Create one"));
   return h(
     "ul.legend",
-    { "aria-label": "Services" },
+    { "aria-label": "Services", class: services2.length > LEGEND_WHOLE_MAX ? "long" : "" },
     services2.map((service2) => {
       const current = service2.id === picked;
       return h(
@@ -2845,12 +2988,12 @@ function column(app, node2, looks, picked) {
 }
 function room(node2, tasks2) {
   const { cpus: have, cpusReserved, memory, memoryReserved } = capacity(node2, tasks2);
-  const free = `${cpus(have - cpusReserved)} free`;
+  const free = `${cpus(have - cpusReserved)} unreserved`;
   return h(
     "div.room",
     null,
     meter("CPU", cpusReserved, have, free),
-    meter("Mem", memoryReserved, memory, `${bytes(Math.max(0, memory - memoryReserved))} free`)
+    meter("Mem", memoryReserved, memory, `${bytes(Math.max(0, memory - memoryReserved))} unreserved`)
   );
 }
 function waitingColumn(app, tasks2, looks, picked) {
@@ -2926,7 +3069,8 @@ function detail2(app, picked) {
 function describe(node2) {
   const labels = Object.entries(node2.labels).map(([name, value]) => value ? `${name}=${value}` : name);
   const size = node2.cpus ? `${count(Number(cpus(node2.cpus)), "CPU")}, ${bytes(node2.memory)}` : "";
-  return [node2.address, node2.platform, size, node2.engine ? "" : "no container engine", ...labels].filter(Boolean).join(" \xB7 ");
+  const software = [node2.swarmd && `swarmd ${node2.swarmd}`, node2.engine ? `engine ${node2.engine}` : "no container engine"];
+  return [node2.address, node2.platform, size, ...software, node2.state !== "ready" && node2.message, ...labels].filter(Boolean).join(" \xB7 ");
 }
 function serviceLink(service2, task2) {
   return service2 ? link(`#/services/${service2.id}`, service2.name) : task2.service.slice(0, 12);
@@ -2967,7 +3111,7 @@ function card(app, { service: service2, cases, summary: summary2 }) {
       "div.title",
       null,
       h("h2", { id }, link(`#/services/${service2.id}`, service2.name)),
-      state(running2 === 0 && wanted > 0 ? "bad" : "warn", `${running2} of ${wanted} run`)
+      state(running2 === 0 && wanted > 0 ? "bad" : "warn", progressText(service2, app.swarm.tasksOf(service2.id)))
     ),
     cases.length === 0 && h("p", null, summary2),
     grouped(cases).map((group) => reasonOf(app, service2.id, group))
@@ -3233,6 +3377,7 @@ export {
   attention_exports as attention,
   certificate_exports as certificate,
   dom_exports as dom,
+  facts_exports as facts,
   history_exports as history,
   join_exports as join,
   logs_exports as logs,
@@ -3241,6 +3386,7 @@ export {
   objects_exports as objects,
   parts_exports as parts,
   reasons_exports as reasons,
+  settings_exports as settings,
   topology_exports as topology,
   words_exports as words
 };
