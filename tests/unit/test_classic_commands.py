@@ -259,3 +259,8 @@ async def test_join_goes_on_when_the_service_is_away(caplog: pytest.LogCaptureFi
             await enough.wait()
     assert "Registering on the discovery service every 10ms..." in caplog.text
     assert "nobody there" in caplog.text
+
+
+def test_a_command_of_swarm_mode_is_answered_with_its_program() -> None:
+    ran = CliRunner().invoke(program, ["init", "--advertise-addr", "eth0"])
+    assert ran.exit_code and "run 'swarmctl init'" in ran.output
