@@ -7,6 +7,7 @@ import signal
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
@@ -30,6 +31,7 @@ LOG_TIMEOUT_SECONDS = 5.0
 SHOWN_MAX = 5
 _FAILED = ("failed", "rejected", "orphaned")
 _FINE = ("running", "complete")
+_STATE_WORDS = {"ready": "waiting to start"}
 # As swarmd's workers and stock engines write them into a task's error.
 _OUT_OF_MEMORY, _UNHEALTHY = ": out of memory", "unhealthy container"
 _EXIT_CODES = {126: "the command cannot be run", 127: "the command was not found"}
@@ -121,12 +123,9 @@ def _explain_service(
         if slot[0].get("DesiredState") not in ended or _state(slot[0]) in (*_FAILED, "complete")
     ]
     name = service["Spec"].get("Name", "")
-    counts = [
-        f"{count} {state}"
-        for state in sorted({_state(slot[0]) for slot in slots})
-        if (count := sum(_state(slot[0]) == state for slot in slots))
-    ]
-    echo(f"Tasks of {name}: {', '.join(counts) or _why_none(service)}")
+    states = Counter(_STATE_WORDS.get(_state(slot[0]), _state(slot[0])) for slot in slots)
+    counts = ", ".join(f"{count} {state}" for state, count in sorted(states.items()))
+    echo(f"Tasks of {name}: {counts or _why_none(service)}")
     update = service.get("UpdateStatus") or {}
     if update.get("State") not in (None, "completed"):
         echo(printable(f"Update: {update.get('Message') or update['State']}", keep=""))
