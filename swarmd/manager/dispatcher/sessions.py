@@ -20,7 +20,7 @@ SESSION_INVALID = "session invalid"
 
 heartbeat_seconds_default = 5.0
 heartbeat_jitter_seconds = 0.5
-# Of all nodes together, since each costs some 2 ms. The period of very many nodes is longer.
+# Of all nodes together, since each costs up to 2 ms. The period of very many nodes is longer.
 heartbeats_per_second_max = 200
 grace_periods = 3
 grace_periods_unknown = 6
