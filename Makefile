@@ -113,9 +113,9 @@ screenshots: setup ## Write the pictures of the page into the guide (root, chrom
 	PYTHONPATH=. $(BIN)/python scripts/screenshots.py docs/guide/images
 
 page: ## Build the page of `swarmctl ui` from its TypeScript (node, npm)
-	cd swarmd/faces/page && npm ci --silent && node_modules/.bin/tsc
-	cd swarmd/faces/page && node_modules/.bin/esbuild src/page.ts src/page.css --bundle --format=esm --target=es2022 --outdir=static --log-level=warning
-	cd swarmd/faces/page && sha256sum src/*.ts src/*.css static/page.* > built.sha256
+	cd swarmd/ui && npm ci --silent && node_modules/.bin/tsc
+	cd swarmd/ui && node_modules/.bin/esbuild src/page.ts src/page.css --bundle --format=esm --target=es2022 --outdir=static --log-level=warning
+	cd swarmd/ui && sha256sum src/*.ts src/*.css static/page.* > built.sha256
 
 bench: setup ## Measure one and three managers against stock engines, alternately (root, dockerd, about 40 minutes)
 	$(BIN)/python -m compileall -q swarmd
@@ -131,4 +131,4 @@ proto: setup ## Generate swarmd/api from proto/
 	$(BIN)/ruff format -q swarmd/api/__init__.py
 
 clean: ## Remove what the targets made
-	rm -rf $(VENV) .run build dist *.egg-info swarmd/faces/page/node_modules
+	rm -rf $(VENV) .run build dist *.egg-info swarmd/ui/node_modules

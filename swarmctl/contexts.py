@@ -9,7 +9,7 @@ from hashlib import sha256
 from typing import Any
 
 from swarmctl.errors import CliError
-from swarmd.base.go.strconv import quote
+from swarmd.gocompat.strconv import quote
 
 DEFAULT = "default"
 """The context that stands for -H, the environment, and the default socket."""

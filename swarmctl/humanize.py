@@ -6,9 +6,9 @@ import re
 import unicodedata
 from typing import TypeAlias
 
-from swarmd.base.go.durations import SECOND
-from swarmd.base.go.times import parse_time
-from swarmd.base.go.units import age_text
+from swarmd.gocompat.durations import SECOND
+from swarmd.gocompat.times import parse_time
+from swarmd.gocompat.units import age_text
 
 ID_SHOWN = 12
 # Characters that can control a terminal. Hostnames, labels and messages of other nodes may contain

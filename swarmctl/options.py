@@ -15,7 +15,7 @@ from swarmctl.client import Client
 from swarmctl.endpoint import resolve_endpoint
 from swarmctl.errors import CliError
 from swarmctl.paramtypes import DURATION, EXTERNAL_CA, FILTER, INT, NODE_ADDR, UINT
-from swarmd.base.go.jsontext import encode
+from swarmd.gocompat.jsontext import encode
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 Decorator = Callable[[_F], _F]

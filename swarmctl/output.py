@@ -13,11 +13,11 @@ from swarmctl.errors import CliError
 from swarmctl.humanize import printable
 from swarmctl.tabwriter import align
 from swarmctl.values import BytesValue, encode
-from swarmd.base.go.jsontext import compact, escape_html, indent
-from swarmd.base.go.template import NilPointer, Struct, Template, TemplateError, TemplateMethod
-from swarmd.base.go.template.errors import CallTrouble
-from swarmd.base.go.template.functions import TemplateFunction
-from swarmd.base.go.template.values import Value, is_sequence, show, type_name
+from swarmd.gocompat.jsontext import compact, escape_html, indent
+from swarmd.gocompat.template import NilPointer, Struct, Template, TemplateError, TemplateMethod
+from swarmd.gocompat.template.errors import CallTrouble
+from swarmd.gocompat.template.functions import TemplateFunction
+from swarmd.gocompat.template.values import Value, is_sequence, show, type_name
 
 QUIET = "{{.ID}}"
 TEMPLATE_EXIT_CODE = 64  # exit code for an invalid template, in commands where docker has this code

@@ -10,8 +10,8 @@ from typing import Any
 
 import click
 
-from swarmd.base.go.durations import parse_duration
-from swarmd.base.go.strconv import INT64_MAX, INT64_MIN, UINT64_MAX, parse_float, parse_int
+from swarmd.gocompat.durations import parse_duration
+from swarmd.gocompat.strconv import INT64_MAX, INT64_MIN, UINT64_MAX, parse_float, parse_int
 
 _SIZES = {"k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40, "p": 1 << 50}
 

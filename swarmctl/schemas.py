@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 from swarmctl.values import BytesValue, DurationValue, TimeValue
-from swarmd.base.go.template import NilPointer, Struct
-from swarmd.base.go.times import ZERO_TIME
+from swarmd.gocompat.template import NilPointer, Struct
+from swarmd.gocompat.times import ZERO_TIME
 
 
 class Shape(NamedTuple):

@@ -5,9 +5,9 @@ from __future__ import annotations
 from base64 import b64decode
 from typing import Any
 
-from swarmd.base.go import jsontext
-from swarmd.base.go.durations import show_duration
-from swarmd.base.go.times import show_time_string
+from swarmd.gocompat import jsontext
+from swarmd.gocompat.durations import show_duration
+from swarmd.gocompat.times import show_time_string
 
 
 class TimeValue(str):

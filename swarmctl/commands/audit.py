@@ -13,7 +13,7 @@ from swarmctl.errors import CliError, only_swarmd
 from swarmctl.humanize import printable
 from swarmctl.options import format_option, pass_client
 from swarmctl.output import echo, parse, printable_row, run, warn
-from swarmd.base.go.template import Struct, Template
+from swarmd.gocompat.template import Struct, Template
 
 POLL_SECONDS = 1.0
 

@@ -15,10 +15,10 @@ from swarmctl.humanize import printable
 from swarmctl.options import Filters, filter_option, filter_query, format_option, pass_client
 from swarmctl.output import FUNCTIONS, TEMPLATE_EXIT_CODE
 from swarmctl.schemas import EVENT, typed
-from swarmd.base.go.durations import SECOND, parse_duration
-from swarmd.base.go.strconv import quote
-from swarmd.base.go.template import Template, TemplateError
-from swarmd.base.go.times import parse_time, show_local_time
+from swarmd.gocompat.durations import SECOND, parse_duration
+from swarmd.gocompat.strconv import quote
+from swarmd.gocompat.template import Template, TemplateError
+from swarmd.gocompat.times import parse_time, show_local_time
 
 
 @click.command(cls=Command)

@@ -17,8 +17,8 @@ from swarmctl.commands.token_rotation import reminders
 from swarmctl.errors import CliError, ConnectError
 from swarmctl.options import format_option, pass_client
 from swarmctl.output import TEMPLATE_EXIT_CODE, echo, parse, print_typed, warn
-from swarmd.base.go.durations import SECOND
-from swarmd.base.go.units import age_text, size_text
+from swarmd.gocompat.durations import SECOND
+from swarmd.gocompat.units import age_text, size_text
 
 Info = Mapping[str, Any]
 # What a template gets for the swarm if the daemon could not be reached.

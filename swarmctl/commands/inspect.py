@@ -14,7 +14,7 @@ from swarmctl.client import Client
 from swarmctl.errors import CliError
 from swarmctl.options import complete_from, format_option, pass_client
 from swarmctl.output import echo, print_objects
-from swarmd.base.go.template import Struct
+from swarmd.gocompat.template import Struct
 
 
 def inspect_command(

@@ -31,8 +31,8 @@ from swarmctl.options import (
 from swarmctl.output import Listing, echo, print_objects, stdin_text, warn
 from swarmctl.paramtypes import CSV, FILTER, KEY_VALUE, LABEL, pairs
 from swarmctl.schemas import NETWORK, typed
-from swarmd.base.go.template import Struct, TemplateMethod
-from swarmd.base.go.times import ZERO_TIME, show_time_string
+from swarmd.gocompat.template import Struct, TemplateMethod
+from swarmd.gocompat.times import ZERO_TIME, show_time_string
 
 _LISTING = Listing(
     titles={

@@ -31,7 +31,7 @@ from swarmctl.options import (
 from swarmctl.output import Listing, echo, warn
 from swarmctl.paramtypes import pairs
 from swarmctl.schemas import NODE, typed
-from swarmd.base.go.template import Struct
+from swarmd.gocompat.template import Struct
 
 Node = dict[str, Any]
 

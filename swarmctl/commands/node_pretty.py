@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from swarmctl.humanize import capitalised
-from swarmd.base.go.times import show_time_string
-from swarmd.base.go.units import size_text
+from swarmd.gocompat.times import show_time_string
+from swarmd.gocompat.units import size_text
 
 
 def pretty_node(node: dict[str, Any]) -> str:

@@ -13,7 +13,7 @@ from swarmctl.errors import ApiError, CliError
 from swarmctl.humanize import natural_key
 from swarmctl.options import complete_from, list_format_option, pass_client
 from swarmctl.output import Listing
-from swarmd.base.go.template import Struct
+from swarmd.gocompat.template import Struct
 
 _TITLES = {"Hostname": "HOSTNAME", "Addr": "ADDRESS", "State": "STATE", "Networks": "NETWORKS"}
 _RAW = {"hostname": "Hostname", "address": "Addr", "state": "State", "networks": "Networks"}

@@ -31,9 +31,9 @@ from swarmctl.options import (
 from swarmctl.output import Listing, echo
 from swarmctl.paramtypes import LABEL, pairs
 from swarmctl.schemas import CONFIG, SECRET, typed
-from swarmd.base.go.strconv import quote
-from swarmd.base.go.template import Struct, TemplateMethod
-from swarmd.base.go.times import show_time_string
+from swarmd.gocompat.strconv import quote
+from swarmd.gocompat.template import Struct, TemplateMethod
+from swarmd.gocompat.times import show_time_string
 
 # Maximum bytes read of a file: twice the limit of swarms, so that the daemon refuses a file that is
 # too large with its own text. The rest is not read.

@@ -29,8 +29,8 @@ from swarmctl.options import (
 )
 from swarmctl.output import echo, is_terminal, stdin_text, warn
 from swarmctl.paramtypes import CIDRS, DURATION, UINT32
-from swarmd.base.go.durations import show_duration
-from swarmd.base.go.strconv import quote
+from swarmd.gocompat.durations import show_duration
+from swarmd.gocompat.strconv import quote
 
 # Used without --token and --token-file. Other users cannot read a process's environment.
 TOKEN_VARIABLE = "SWARMD_JOIN_TOKEN"

@@ -15,7 +15,7 @@ from swarmctl.errors import CliError
 from swarmctl.humanize import ago, capitalised, ellipsis, natural_key, short_id
 from swarmctl.options import Options, combine, filter_option, list_format_option
 from swarmctl.output import Listing
-from swarmd.base.go.template import Struct
+from swarmd.gocompat.template import Struct
 
 Task = dict[str, Any]
 MAX_ERROR_COLUMNS = 30

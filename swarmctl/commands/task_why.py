@@ -23,7 +23,7 @@ from swarmctl.humanize import ago, natural_key, printable
 from swarmctl.options import complete_from, filter_query, pass_client
 from swarmctl.output import echo
 from swarmctl.tabwriter import align
-from swarmd.base.go.units import size_text
+from swarmd.gocompat.units import size_text
 
 LOG_LINES = 10
 LOG_TIMEOUT_SECONDS = 5.0

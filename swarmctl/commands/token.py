@@ -25,10 +25,10 @@ from swarmctl.options import (
 )
 from swarmctl.output import Listing, echo, parse, print_objects, print_typed, warn
 from swarmctl.paramtypes import CIDRS, DURATION, LABEL, UINT32, pairs
-from swarmd.base.go.durations import SECOND
-from swarmd.base.go.template import Struct
-from swarmd.base.go.times import ZERO_TIME, parse_time
-from swarmd.base.go.units import age_text
+from swarmd.gocompat.durations import SECOND
+from swarmd.gocompat.template import Struct
+from swarmd.gocompat.times import ZERO_TIME, parse_time
+from swarmd.gocompat.units import age_text
 
 Token = dict[str, Any]
 

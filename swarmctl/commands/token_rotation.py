@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarmctl.humanize import ago
-from swarmd.base.go.durations import SECOND, parse_duration
-from swarmd.base.go.times import parse_time
+from swarmd.gocompat.durations import SECOND, parse_duration
+from swarmd.gocompat.times import parse_time
 
 # Cluster label with the time after which `info` shows the reminder; 0s for never.
 INTERVAL_LABEL = "swarmd.token-rotation-interval"

@@ -44,8 +44,8 @@ def ui(client: Client, allow_changes: bool, listen: str, no_open: bool) -> None:
     # Imported here, because only this command needs a web server.
     import asyncio
 
-    from swarmd.faces.page.daemon import ShownDaemon
-    from swarmd.faces.page.server import serve_locally
+    from swarmd.ui.daemon import ShownDaemon
+    from swarmd.ui.server import serve_locally
 
     with contextlib.ExitStack() as stack:
         daemon = client.endpoint

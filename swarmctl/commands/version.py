@@ -16,8 +16,8 @@ from swarmctl.errors import CliError
 from swarmctl.options import format_option, pass_client
 from swarmctl.output import TEMPLATE_EXIT_CODE, echo, parse, print_typed
 from swarmctl.tabwriter import align
-from swarmd.base.go.durations import SECOND
-from swarmd.base.go.times import parse_time
+from swarmd.gocompat.durations import SECOND
+from swarmd.gocompat.times import parse_time
 
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686": "386"}
 _ENGINE_LINES = (

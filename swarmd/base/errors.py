@@ -18,7 +18,7 @@
     InvariantViolation         a bug; ends the process, never sent to a client
 
 Each interface translates errors in one place: `swarmd.rpc` to a gRPC status,
-`swarmd.faces.engineapi` to an HTTP status. The code numbers are those of gRPC.
+`swarmd.engineapi` to an HTTP status. The code numbers are those of gRPC.
 """
 
 from __future__ import annotations

@@ -18,12 +18,12 @@ from swarmd.cluster.allocator.ledger import Ledger
 from swarmd.cluster.audit import Kept
 from swarmd.cluster.ca.errors import CAError
 from swarmd.cluster.model.managers import Remote
-from swarmd.cluster.model.outlook import Outlook
+from swarmd.cluster.model.recovery import Outlook
 from swarmd.cluster.scheduler.why import verdicts
 from swarmd.cluster.store import Event, Store
-from swarmd.faces.engineapi import texts
-from swarmd.faces.engineapi.addresses import Resolved, Surroundings, resolve_update
-from swarmd.faces.engineapi.backend import (
+from swarmd.engineapi import texts
+from swarmd.engineapi.addresses import Resolved, Surroundings, resolve_update
+from swarmd.engineapi.backend import (
     Changes,
     Explained,
     GossipNode,
@@ -36,16 +36,16 @@ from swarmd.faces.engineapi.backend import (
     RestoreRequest,
     TaskChange,
 )
-from swarmd.faces.engineapi.errors import answer
-from swarmd.faces.engineapi.interfaces import Interfaces
+from swarmd.engineapi.errors import answer
+from swarmd.engineapi.interfaces import Interfaces
 from swarmd.manager.manager import Manager
 from swarmd.manager.services.watchapi import message
 from swarmd.manager.watch import StoreWatch
-from swarmd.node.locker import unlock_key_of
+from swarmd.node.autolock import unlock_key_of
 from swarmd.node.network import NodeNetwork
+from swarmd.node.options import JoinWish, Wishes
 from swarmd.node.statedir import NodeSettings, StateError
 from swarmd.node.swarm import CannotBegin, JoinGoesOn, LocalNodeState, NotHere, SwarmNode
-from swarmd.node.wishes import JoinWish, Wishes
 from swarmd.rpc import address
 from swarmd.rpc.peer import Caller
 from swarmd.worker.agent import LocalEngine
@@ -68,7 +68,7 @@ def _availability(text: str) -> api.NodeSpec.Availability:
 
 
 class NodeBackend:
-    """Implements `faces.engineapi.Backend` over a `SwarmNode`."""
+    """Implements `engineapi.Backend` over a `SwarmNode`."""
 
     def __init__(
         self, node: SwarmNode, engine: LocalEngine | None = None, network: NodeNetwork | None = None

@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from swarmd import api
-from swarmd.faces.engineapi import texts
-from swarmd.faces.engineapi.engine import EngineLink
-from swarmd.faces.engineapi.errors import Refusal
-from swarmd.faces.engineapi.routes.swarm import engine_in_swarm
+from swarmd.engineapi import texts
+from swarmd.engineapi.engine import EngineLink
+from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.routes.swarm import engine_in_swarm
 
 log = logging.getLogger(__name__)
 

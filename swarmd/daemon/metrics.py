@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from swarmd.http.guests import limited
-from swarmd.http.pages import PageGuard, is_loopback
-from swarmd.http.refusal import Refusal
+from swarmd.http.connlimit import limited
+from swarmd.http.errors import Refusal
+from swarmd.http.origin import PageGuard, is_loopback
 from swarmd.http.server import RawServer
 from swarmd.rpc.address import split
 

@@ -23,25 +23,25 @@ from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import SwarmError
 from swarmd.classic.discovery.server import DiscoveryServer, parse_listen
 from swarmd.daemon.backend import NodeBackend, at_start
-from swarmd.daemon.boards import all_metrics
+from swarmd.daemon.collector import all_metrics
 from swarmd.daemon.config import DaemonConfig, Discovery
 from swarmd.daemon.engine import DockerEngine, find_engine
+from swarmd.daemon.idfiles import daemon_id, pidfile
 from swarmd.daemon.localnetworks import NodeLocalNetworks
 from swarmd.daemon.metrics import MetricsPage
 from swarmd.daemon.notify import is_host_stopping, notify
-from swarmd.daemon.ownfiles import daemon_id, pidfile
-from swarmd.daemon.page import serve_page
 from swarmd.daemon.reload import Reloader
-from swarmd.daemon.stacks import write_stacks
+from swarmd.daemon.stackdump import write_stacks
 from swarmd.daemon.tasksocket import TaskSocket
-from swarmd.faces.engineapi.app import EngineAPI
-from swarmd.faces.engineapi.host import read_host_facts
-from swarmd.faces.engineapi.interfaces import system_interfaces
-from swarmd.faces.engineapi.server import APIServer, TcpListen
+from swarmd.daemon.ui import serve_page
+from swarmd.engineapi.app import EngineAPI
+from swarmd.engineapi.host import read_host_facts
+from swarmd.engineapi.interfaces import system_interfaces
+from swarmd.engineapi.server import APIServer, TcpListen
 from swarmd.net.descriptors import raise_limit
+from swarmd.node.dependencies import Outfit
 from swarmd.node.netservice import ServiceProcess
 from swarmd.node.network import SUBJECT, TURNED_OFF, NodeNetwork
-from swarmd.node.outfit import Outfit
 from swarmd.node.statedir import StateDir
 from swarmd.node.swarm import LocalNodeState, SwarmNode
 from swarmd.rpc.address import split

@@ -1,6 +1,6 @@
 """The swarm's gossip keys, and encryption with them.
 
-Managers keep three keys (`cluster.housekeeping.keymanager`). The one with the middle Lamport time
+Managers keep three keys (`cluster.controllers.keymanager`). The one with the middle Lamport time
 is used for sending. So all nodes have the newest key one rotation before its first use, and keep
 the oldest one for one rotation after its last use.
 """

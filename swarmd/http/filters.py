@@ -10,8 +10,8 @@ import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
 
-from swarmd.base.go.jsontext import decode, decoding_trouble, kind_of
-from swarmd.http.refusal import bad_request
+from swarmd.gocompat.jsontext import decode, decoding_trouble, kind_of
+from swarmd.http.errors import bad_request
 
 
 class Filters:

@@ -17,7 +17,7 @@ from aiohttp import web
 from aiohttp.abc import AbstractStreamWriter
 
 from swarmd.base.aio import Tasks
-from swarmd.http.link import Connection, Head
+from swarmd.http.client import Connection, Head
 
 # Maximum bytes read from one side that the other side has not taken yet. At the limit, reading
 # pauses.

@@ -14,8 +14,8 @@ from multidict import CIMultiDict
 
 from swarmd.base.aio import Tasks
 from swarmd.http import hijack
-from swarmd.http.link import Connection, Head, Link
-from swarmd.http.refusal import Refusal
+from swarmd.http.client import Connection, Head, Link
+from swarmd.http.errors import Refusal
 
 # Headers that belong to a single connection. All others are passed on.
 _HOP_HEADERS = frozenset(

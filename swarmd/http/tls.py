@@ -14,7 +14,7 @@ from typing import Any, cast
 
 from swarmd.net.limits import network_of, peer_of
 from swarmd.net.throttle import Throttle
-from swarmd.net.tlslink import TlsLink
+from swarmd.net.tlsconnection import TlsLink
 
 HANDSHAKE_SECONDS = 20.0
 

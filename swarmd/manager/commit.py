@@ -27,7 +27,13 @@ from swarmd.base.clock import Clock
 from swarmd.base.errors import Conflict, NotLeader, SwarmError, invariant
 from swarmd.base.limits import batch_bytes_max, changes_per_entry_max, entry_bytes_max
 from swarmd.cluster.store import Store, Transaction
-from swarmd.manager.raftnode import Confirmation, Proposal, RaftNode, RequestTooLarge, encode_action
+from swarmd.manager.raft.node import (
+    Confirmation,
+    Proposal,
+    RaftNode,
+    RequestTooLarge,
+    encode_action,
+)
 
 T = TypeVar("T")
 

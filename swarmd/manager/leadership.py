@@ -12,8 +12,8 @@ import logging
 from swarmd import api
 from swarmd.base.aio import changes, until
 from swarmd.base.errors import NO_LEADER, NotFound, NotLeader, SwarmError, Unavailable
-from swarmd.manager.ports import Dial
-from swarmd.manager.raftnode import Confirmation, NodeStopped, RaftNode
+from swarmd.manager.interfaces import Dial
+from swarmd.manager.raft.node import Confirmation, NodeStopped, RaftNode
 from swarmd.rpc.peer import Caller
 
 log = logging.getLogger(__name__)

@@ -18,34 +18,34 @@ from swarmd.base.errors import DeadlineExceeded, NotLeader, SwarmError
 from swarmd.cluster.admission import EXTENSION as JOIN_TOKENS
 from swarmd.cluster.ca.certificates import KeyPair
 from swarmd.cluster.ca.root import manager_roots
-from swarmd.cluster.housekeeping.rolemanager import (
+from swarmd.cluster.controllers.rolemanager import (
     RemoveRaftMember,
     RoleManager,
     TransferLeadership,
 )
-from swarmd.cluster.housekeeping.signer import Signer, SignExternally
+from swarmd.cluster.controllers.signer import Signer, SignExternally
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.store import Event, Store
-from swarmd.manager.addressrequests import HAND_OVER_SECONDS, AddressRequests
-from swarmd.manager.auditlog import AuditLog
+from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer, NodeCA, StoreAuthorizer
 from swarmd.manager.caserver.external import CfsslClient, ExternalSigner
 from swarmd.manager.commit import Committer
 from swarmd.manager.controlapi import Control, Needs
 from swarmd.manager.dispatcher import Dispatcher
-from swarmd.manager.joining import Joiner, join_group
 from swarmd.manager.leader.group import LeaderGroup
 from swarmd.manager.leader.loops import control_loops
 from swarmd.manager.leader.reconciler import Reconciler
 from swarmd.manager.leader.roles import RoleEffects
 from swarmd.manager.leadership import RELAY, RaftLeadership
 from swarmd.manager.logbroker import Broker
-from swarmd.manager.ownaddress import OwnAddress
-from swarmd.manager.ownremoval import OwnRemoval, remove_demoted
-from swarmd.manager.raftlog import RaftDisk
-from swarmd.manager.raftnet import Peers, RaftMembershipService, RaftService, check_health
-from swarmd.manager.raftnode import MemberChanges, MemberFiles, NotMember, RaftNode
+from swarmd.manager.raft.membership.address import OwnAddress
+from swarmd.manager.raft.membership.addressrequests import HAND_OVER_SECONDS, AddressRequests
+from swarmd.manager.raft.membership.join import Joiner, join_group
+from swarmd.manager.raft.membership.removal import OwnRemoval, remove_demoted
+from swarmd.manager.raft.node import MemberChanges, MemberFiles, NotMember, RaftNode
+from swarmd.manager.raft.transport import Peers, RaftMembershipService, RaftService, check_health
+from swarmd.manager.raft.wal import RaftDisk
 from swarmd.manager.removals import Removals
 from swarmd.manager.services.health import HealthService
 from swarmd.manager.services.resource import ResourceAllocator

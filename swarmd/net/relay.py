@@ -7,7 +7,7 @@ import os
 import tempfile
 from collections.abc import Callable
 
-from swarmd.net.tlslink import TlsLink, TransportLink
+from swarmd.net.tlsconnection import TlsLink, TransportLink
 
 # In memory, because a node whose disk is full must still reach its manager.
 SOCKET_DIRECTORY = "/dev/shm"

@@ -21,7 +21,7 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
-from swarmd.net.tlslink import keep_alive
+from swarmd.net.tlsconnection import keep_alive
 
 log = logging.getLogger(__name__)
 

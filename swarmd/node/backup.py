@@ -24,11 +24,11 @@ from swarmd.base.errors import FailedPrecondition, InvalidArgument, SwarmError
 from swarmd.cluster.ca import chains, envelope, keyfile
 from swarmd.cluster.ca.certificates import KeyPair, identity
 from swarmd.cluster.ca.keyfile import KEK, KeyFile
-from swarmd.manager.raftnode import MemberFiles
-from swarmd.manager.raftnode.checkpoint import Checkpoint, Restored, decode, put_down
-from swarmd.node.founding import ensure_log_key
+from swarmd.manager.raft.node import MemberFiles
+from swarmd.manager.raft.node.checkpoint import Checkpoint, Restored, decode, put_down
+from swarmd.node.autolock import unlock_key_of
+from swarmd.node.bootstrap import ensure_log_key
 from swarmd.node.keystore import KeyStore
-from swarmd.node.locker import unlock_key_of
 from swarmd.node.statedir import NodeSettings, StateDir
 
 SNAPSHOT = "raft/snapshot"

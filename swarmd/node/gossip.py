@@ -22,8 +22,8 @@ from swarmd.base.errors import SwarmError
 from swarmd.cluster.store import Batch, Event, Store, View
 from swarmd.gossip import Address, GossipCluster, GossipServer, KeyRing, is_reachable
 from swarmd.gossip.cluster import new_name
-from swarmd.manager.ownaddress import OwnAddress
-from swarmd.manager.raftnode import RaftNode
+from swarmd.manager.raft.membership.address import OwnAddress
+from swarmd.manager.raft.node import RaftNode
 from swarmd.rpc.address import join, split
 
 log = logging.getLogger(__name__)

@@ -19,8 +19,8 @@ from pathlib import Path
 from swarmd.base.aio import Lane
 from swarmd.base.errors import FailedPrecondition
 from swarmd.cluster.model.managers import Remote
-from swarmd.manager.joining import CannotJoin
-from swarmd.manager.raftlog import RaftDisk
+from swarmd.manager.raft.membership.join import CannotJoin
+from swarmd.manager.raft.wal import RaftDisk
 from swarmd.node.keystore import KeyStore
 from swarmd.node.remotes import Remotes
 from swarmd.node.statedir import StateDir, StateError, sync_directory
@@ -34,7 +34,7 @@ _ASIDE = "raft-removed-"
 
 
 class MemberLog:
-    """Implements `manager.joining.Joiner`. Methods without `async` block: call them in a thread."""
+    """Implements `manager.raft.membership.join.Joiner`. Methods without `async` block: call them in a thread."""
 
     def __init__(
         self,

@@ -20,21 +20,21 @@ from swarmd.cluster.ca.certificates import Identity
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
-from swarmd.manager.dispatcher.tenure import GIVE_UP
-from swarmd.manager.joining import CannotJoin
+from swarmd.manager.dispatcher.leaderstate import GIVE_UP
 from swarmd.manager.manager import Manager, ManagerConfig
-from swarmd.manager.raftnode import MemberFiles, NotMember, RaftNode
-from swarmd.node.former import Former
-from swarmd.node.founding import ensure_log_key
+from swarmd.manager.raft.membership.join import CannotJoin
+from swarmd.manager.raft.node import MemberFiles, NotMember, RaftNode
+from swarmd.node.addresschange import follow_address
+from swarmd.node.autolock import Locker
+from swarmd.node.bootstrap import ensure_log_key
+from swarmd.node.dependencies import Outfit
+from swarmd.node.discovery import meet_managers
 from swarmd.node.identity import Granted, IdentityClient, Request
 from swarmd.node.keystore import KeyStore
 from swarmd.node.lifecycle import VOTING, RoleAction, RoleEvent, RoleState, step
-from swarmd.node.locker import Locker
-from swarmd.node.meeting import meet_managers
 from swarmd.node.memberlog import MemberLog
-from swarmd.node.moving import follow_address
-from swarmd.node.outfit import Outfit
 from swarmd.node.picker import ManagerPicker
+from swarmd.node.previouscert import Former
 from swarmd.node.remotes import NoRemotes, Remotes
 from swarmd.node.renewer import Renewed, Renewer
 from swarmd.node.statedir import NodeSettings, StateDir, StateError

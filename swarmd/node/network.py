@@ -18,8 +18,8 @@ from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.model.networks import is_overlay
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL
 from swarmd.cluster.store import View
-from swarmd.http.calls import Calls
-from swarmd.http.refusal import Refusal
+from swarmd.http.errors import Refusal
+from swarmd.http.jsonclient import Calls
 from swarmd.manager.manager import Manager
 from swarmd.node.gossip import Ring, RingNode
 from swarmd.node.netcheck import check_request

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmd import api
-from swarmd.cluster.model.outlook import KnownManager, Outlook
+from swarmd.cluster.model.recovery import KnownManager, Outlook
 from swarmd.manager.manager import Manager
 
 

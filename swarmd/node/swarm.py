@@ -27,21 +27,21 @@ from swarmd.base.errors import FailedPrecondition, SwarmError, Unauthenticated, 
 from swarmd.cluster.ca.errors import InvalidKEK
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.managers import Remote
-from swarmd.cluster.model.outlook import Outlook
+from swarmd.cluster.model.recovery import Outlook
 from swarmd.manager.manager import Manager
-from swarmd.manager.raftlog import RaftDisk
-from swarmd.manager.raftnode import NodeStopped
+from swarmd.manager.raft.node import NodeStopped
+from swarmd.manager.raft.wal import RaftDisk
+from swarmd.node.addresschange import demand_found
 from swarmd.node.backup import Source, put_back, read, take_away
-from swarmd.node.founding import found
+from swarmd.node.bootstrap import found
+from swarmd.node.dependencies import Outfit
 from swarmd.node.identity import Granted, IdentityClient, Request
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
-from swarmd.node.moving import demand_found
-from swarmd.node.outfit import Outfit
+from swarmd.node.options import JoinWish, Wishes
 from swarmd.node.recovery import look_out
 from swarmd.node.remotes import Remotes
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
-from swarmd.node.wishes import JoinWish, Wishes
 from swarmd.worker.executor import Executor, NoExecutor, remove_abandoned
 
 log = logging.getLogger(__name__)

@@ -6,7 +6,7 @@ import contextlib
 import ipaddress
 
 from swarmd.base.errors import InvalidArgument
-from swarmd.base.go.hostport import join_host_port, split_address
+from swarmd.gocompat.hostport import join_host_port, split_address
 
 
 def split(text: str) -> tuple[str, int]:

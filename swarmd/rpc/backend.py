@@ -22,7 +22,7 @@ from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.errors import Code, SwarmError
 from swarmd.base.ratelimit import LogThrottle
 from swarmd.net.relay import PrivateSocket, Relay
-from swarmd.net.tlslink import TlsLink
+from swarmd.net.tlsconnection import TlsLink
 from swarmd.rpc.handlers import Handlers
 from swarmd.rpc.identity import ShownSubject
 from swarmd.rpc.leaderproxy import told

@@ -27,7 +27,7 @@ from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.net.limits import ConnectionLimiter, network_of, peer_of
 from swarmd.net.sockets import ListeningSockets
 from swarmd.net.throttle import Throttle, ThrottledProtocol
-from swarmd.net.tlslink import HandshakeEnded, TlsLink
+from swarmd.net.tlsconnection import HandshakeEnded, TlsLink
 from swarmd.rpc import address
 from swarmd.rpc.anchors import Anchors
 from swarmd.rpc.backend import ClientInfo, GrpcBackend

@@ -23,7 +23,7 @@ from swarmd.base.clock import Clock
 from swarmd.cluster.ca import chains
 from swarmd.cluster.ca.errors import CertificateExpired, ChainError
 from swarmd.net.relay import PrivateSocket, Relay
-from swarmd.net.tlslink import UNANSWERED_SECONDS, TlsLink, keep_alive
+from swarmd.net.tlsconnection import UNANSWERED_SECONDS, TlsLink, keep_alive
 from swarmd.rpc import address
 from swarmd.rpc.peer import Disconnected
 from swarmd.rpc.tls import (

@@ -10,8 +10,8 @@ from playwright.sync_api import Page, Route
 
 from swarmd import api
 from swarmd.cluster.model.names import MANAGER_ROLE
-from swarmd.faces.engineapi.convert.task import task_json, task_row
-from swarmd.faces.page.files import find_file
+from swarmd.engineapi.convert.task import task_json, task_row
+from swarmd.ui.files import find_file
 from tests.harness.browser import Browser, require_browser
 from tests.harness.ca_kit import NOW as CA_NOW
 from tests.harness.ca_kit import World

@@ -12,7 +12,7 @@ import pytest
 
 from swarmctl.__main__ import DOCKER_HINT
 from swarmctl.commands.info import quorum_margin
-from swarmd.faces.engineapi import texts
+from swarmd.engineapi import texts
 from tests.cli.conftest import FIXTURES, Run, recorded
 from tests.harness.fakedaemon import FakeDaemon, Reply
 

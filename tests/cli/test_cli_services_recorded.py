@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from swarmctl.commands.service import converging
-from swarmd.base.go.times import parse_time
+from swarmd.gocompat.times import parse_time
 from tests.cli.conftest import Run, recorded
 from tests.cli.test_cli_recorded_outputs import (
     IMAGE,

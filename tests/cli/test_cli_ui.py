@@ -17,8 +17,8 @@ from typing import Any, TextIO
 import pytest
 
 from swarmctl.commands.ui import can_browse, listen_address
-from swarmd.faces.engineapi import TcpListen
-from swarmd.faces.engineapi.server import tls_context
+from swarmd.engineapi import TcpListen
+from swarmd.engineapi.server import tls_context
 from tests.cli.conftest import Run
 from tests.harness.fakedaemon import FakeDaemon, serving
 from tests.harness.tlsfiles import Authority

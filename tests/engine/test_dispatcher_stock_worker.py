@@ -20,11 +20,11 @@ from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.cluster.ca import envelope
 from swarmd.cluster.store import edit
 from swarmd.manager.manager import Manager, ManagerConfig
-from swarmd.manager.raftnode import MemberFiles
-from swarmd.node.founding import found
+from swarmd.manager.raft.node import MemberFiles
+from swarmd.node.bootstrap import found
 from swarmd.node.keystore import KeyStore
+from swarmd.node.options import Wishes
 from swarmd.node.statedir import StateDir
-from swarmd.node.wishes import Wishes
 from tests.harness.engines import Engine, Lan, import_busybox, require_engine, wait_until
 from tests.harness.lan import Host
 

@@ -8,7 +8,7 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
-from tests.harness.controlroom import PEER, Room, told
+from tests.harness.controlapi import PEER, Room, told
 
 
 async def create(room: Room, spec: api.ServiceSpec) -> api.Service:

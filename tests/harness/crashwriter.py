@@ -36,7 +36,7 @@ from swarmd.base.entropy import SystemEntropy
 from swarmd.cluster.ca.envelope import decryptor, secretbox
 from swarmd.cluster.store import Store, Transaction, edit
 from swarmd.manager.commit import Committer
-from swarmd.manager.raftnode import MemberFiles, RaftNode
+from swarmd.manager.raft.node import MemberFiles, RaftNode
 
 WRITERS = 4
 KEPT = 8

@@ -14,7 +14,7 @@ from swarmd.base.clock import Clock
 from swarmd.base.errors import SwarmError
 from swarmd.base.limits import entry_bytes_max
 from swarmd.cluster.store import Object, Store, Transaction, edit
-from swarmd.manager.raftnode import RequestTooLarge
+from swarmd.manager.raft.node import RequestTooLarge
 
 T = TypeVar("T")
 Kind = TypeVar("Kind", bound=Object)

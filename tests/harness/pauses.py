@@ -23,7 +23,7 @@ from swarmd.api import raftpb
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import NotLeader
 from swarmd.cluster.store import Transaction
-from swarmd.manager.raftnode import driver
+from swarmd.manager.raft.node import driver
 from tests.harness.raftnodes import Group, Network, One
 from tests.harness.virtual import run_virtual
 from tests.harness.waiting import eventually

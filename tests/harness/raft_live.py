@@ -266,7 +266,7 @@ class Live:
             self.world.tally["joined"] += world.change(raftpb.ConfChangeAddNode, member.id)
 
     def _remove(self) -> None:
-        """Remove a member if the rest keeps a quorum, as `manager.raftnode.MemberChanges` does."""
+        """Remove a member if the rest keeps a quorum, as `manager.raft.node.MemberChanges` does."""
         leaders = self.world.leaders()
         if not leaders:
             return

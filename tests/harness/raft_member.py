@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from enum import Enum
 
 from swarmd.cluster.raft import MemoryStorage, RawNode, Ready, Role, Timing
-from swarmd.manager.raftnode.answers import Leaving
-from swarmd.manager.raftnode.timers import PARTS, STOCK_ELECTION, STOCK_HEARTBEAT, RaftTimers
+from swarmd.manager.raft.node.activity import Leaving
+from swarmd.manager.raft.node.timers import PARTS, STOCK_ELECTION, STOCK_HEARTBEAT, RaftTimers
 from tests.harness.raft_checks import Seen, core_of
 from tests.harness.raft_disk import Disk
 

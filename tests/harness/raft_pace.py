@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import partial
 
 from swarmd.api import raftpb
-from swarmd.manager.raftnode.timers import FAST_ELECTION, FAST_HEARTBEAT, PARTS, STOCK_ELECTION
+from swarmd.manager.raft.node.timers import FAST_ELECTION, FAST_HEARTBEAT, PARTS, STOCK_ELECTION
 from tests.harness.raft_checks import Broken, core_of
 from tests.harness.raft_coverage import Report
 from tests.harness.raft_member import Kind, Member, Weather

@@ -24,9 +24,9 @@ from swarmd.cluster.raft import (
     Role,
 )
 from swarmd.cluster.raft.messages import sender
-from swarmd.manager.raftnode.answers import Leaving
-from swarmd.manager.raftnode.driver import SLOW_DISK_TICKS
-from swarmd.manager.raftnode.timers import FAST, STOCK_ELECTION, RaftTimers
+from swarmd.manager.raft.node.activity import Leaving
+from swarmd.manager.raft.node.driver import SLOW_DISK_TICKS
+from swarmd.manager.raft.node.timers import FAST, STOCK_ELECTION, RaftTimers
 from tests.harness.raft_checks import Broken, Checker, Seen, chain, core_of
 from tests.harness.raft_coverage import PHRASES, Report
 from tests.harness.raft_disk import Compaction, Disk, Write, replay

@@ -17,8 +17,8 @@ from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.ca.envelope import decryptor, secretbox
 from swarmd.cluster.store import Store
 from swarmd.manager.commit import Committer
-from swarmd.manager.raftlog.files import Files
-from swarmd.manager.raftnode import MemberChanges, MemberFiles, NotMember, RaftNode
+from swarmd.manager.raft.node import MemberChanges, MemberFiles, NotMember, RaftNode
+from swarmd.manager.raft.wal.files import Files
 
 KEY = b"k" * 32
 TICK_SECONDS = 0.02

@@ -14,10 +14,10 @@ from typing import Any
 from swarmd import api
 from swarmd.base.errors import SwarmError
 from swarmd.cluster.store import Action, Batch, edit
-from swarmd.faces.engineapi.convert.fields import Fields
-from swarmd.faces.engineapi.convert.network import network_spec
-from swarmd.faces.engineapi.convert.service import service_json, service_spec, status_json
-from swarmd.faces.engineapi.errors import Refusal, answer
+from swarmd.engineapi.convert.fields import Fields
+from swarmd.engineapi.convert.network import network_spec
+from swarmd.engineapi.convert.service import service_json, service_spec, status_json
+from swarmd.engineapi.errors import Refusal, answer
 from tests.harness import simswarm
 from tests.harness.simswarm import Behaviour, SimSwarm
 from tests.harness.virtual import run_virtual

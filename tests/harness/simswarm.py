@@ -18,16 +18,16 @@ from swarmd.base.aio import Tasks
 from swarmd.base.entropy import Entropy, SeededEntropy
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.allocator import Allocator
-from swarmd.cluster.housekeeping.orphans import Orphans
+from swarmd.cluster.controllers.orphans import Orphans
 from swarmd.cluster.model.defaults import ingress_network
 from swarmd.cluster.orchestrator import ConstraintEnforcer, Orchestrator, TaskReaper
 from swarmd.cluster.planning import Planner
 from swarmd.cluster.scheduler import Scheduler
 from swarmd.cluster.store import Action, Batch, Event, Store, Transaction, edit
 from swarmd.manager.controlapi import Control, Needs
-from swarmd.manager.dispatcher import dispatcher, tenure
+from swarmd.manager.dispatcher import dispatcher, leaderstate
 from swarmd.manager.leader.reconciler import Reconciler
-from tests.harness.controlroom import FakeMembership
+from tests.harness.controlapi import FakeMembership
 from tests.harness.virtual import LoopClock
 from tests.harness.watchedplanners import Twice, Watched
 
@@ -367,7 +367,7 @@ class SimSwarm:
         node.status.state = _Node.UNKNOWN
         await self.committer.update(lambda tx: tx.create(node))
         await asyncio.sleep(JOIN_SECONDS)
-        await asyncio.sleep(tenure.until_first_registration(self.store.view()))
+        await asyncio.sleep(leaderstate.until_first_registration(self.store.view()))
         worker = self.workers[node.id] = SimWorker(self, node.id, name)
         await self.connect(worker)
         return worker
@@ -419,7 +419,7 @@ class SimSwarm:
         await self._led.wait()
         loop = asyncio.get_running_loop()
         await asyncio.sleep(
-            tenure.until_next_write(self._written_at, self._task_changed_at, loop.time())
+            leaderstate.until_next_write(self._written_at, self._task_changed_at, loop.time())
         )
         await self.committer.update(self._write_reports)
         self._written_at = loop.time()

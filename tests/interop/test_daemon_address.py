@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from swarmd.faces.engineapi import addresses, texts
+from swarmd.engineapi import addresses, texts
 from tests.harness.daemons import ROOT, Daemon, Refused, free_port, own_loopback_ip
 from tests.harness.lan import wait_until
 

@@ -21,7 +21,7 @@ WAIT = (BOX, "sh", "-c", f"trap 'exit 0' TERM; while :; do {BOX} sleep 0.2; done
 # Keys are replaced every few seconds instead of every 12 hours.
 HASTY = (
     "from swarmd.__main__ import main\n"
-    "from swarmd.cluster.housekeeping import keymanager\n"
+    "from swarmd.cluster.controllers import keymanager\n"
     "keymanager.ROTATION_SECONDS = 8.0\n"
     "main()"
 )

@@ -12,16 +12,16 @@ from hypothesis import strategies as st
 
 from swarmd import api
 from swarmd.base.errors import InvalidArgument, SwarmError
-from swarmd.base.go.strconv import quote
-from swarmd.base.go.template import Struct, Template, TemplateError
 from swarmd.cluster.model import constraints
 from swarmd.cluster.model.freshness import is_up_to_date
 from swarmd.cluster.model.quorum import can_remove
+from swarmd.gocompat.strconv import quote
+from swarmd.gocompat.template import Struct, Template, TemplateError
 from swarmd.manager.controlapi import filters, redact
 from swarmd.manager.controlapi.durations import nanoseconds
 from swarmd.manager.controlapi.validate_names import check_dns_name
 from swarmd.manager.controlapi.validate_task import is_image_reference
-from tests.harness.controlroom import FakeMember
+from tests.harness.controlapi import FakeMember
 
 KEY_MARK = b"\xfekey-material\xff"
 short = st.text(string.ascii_letters + string.digits + "-_. ", max_size=12)

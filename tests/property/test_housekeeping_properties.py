@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarmd import api
-from swarmd.cluster.housekeeping.keymanager import SUBSYSTEMS, KeyManager
-from swarmd.cluster.housekeeping.rolemanager import RoleManager
+from swarmd.cluster.controllers.keymanager import SUBSYSTEMS, KeyManager
+from swarmd.cluster.controllers.rolemanager import RoleManager
 from swarmd.cluster.model.quorum import can_remove
 from tests.harness.planners import a_moment, carry_out, plan_twice, settle, store_of
 

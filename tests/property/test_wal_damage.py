@@ -25,11 +25,11 @@ from hypothesis import strategies as st
 
 from swarmd import api
 from swarmd.api import raftpb
-from swarmd.manager.raftlog import DiskDamaged
-from swarmd.manager.raftlog.disk import WAL_DIR, Loaded, RaftDisk
-from swarmd.manager.raftlog.files import Files
-from swarmd.manager.raftlog.frames import HEADER_BYTES, parse_length
-from swarmd.manager.raftlog.segments import list_segments
+from swarmd.manager.raft.wal import DiskDamaged
+from swarmd.manager.raft.wal.disk import WAL_DIR, Loaded, RaftDisk
+from swarmd.manager.raft.wal.files import Files
+from swarmd.manager.raft.wal.frames import HEADER_BYTES, parse_length
+from swarmd.manager.raft.wal.segments import list_segments
 
 SEGMENT_BYTES = 16_384
 HEAD_RECORD_BYTES = 16  # frame and record of the checksum at the beginning of a segment

@@ -14,8 +14,8 @@ from swarmd.base.errors import NotLeader
 from swarmd.cluster.ca.chains import Subject
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.cluster.raft import Role, Timing
-from swarmd.manager.raftnode import MemberChanges, RaftNode
-from swarmd.manager.raftnode.snapshotting import Snapshotter
+from swarmd.manager.raft.node import MemberChanges, RaftNode
+from swarmd.manager.raft.node.snapshotting import Snapshotter
 from swarmd.node.identity import IdentityClient
 from tests.harness.nodesim.hosts import PROCESS
 from tests.harness.nodesim.story import Story, run_seed
@@ -198,7 +198,7 @@ def test_no_node_is_down_when_its_manager_loses_the_link_to_the_leader(
         assert story._network.at(d.membership._picker.picked.addr) is not c
 
     if timing == "stock":
-        monkeypatch.setattr("swarmd.manager.raftnode.timers.RaftTimers.mark", nothing)
+        monkeypatch.setattr("swarmd.manager.raft.node.timers.RaftTimers.mark", nothing)
     monkeypatch.setattr(Story, "cut", cut)
     run_seed(5, ["cut"], managers=3)
 
@@ -258,9 +258,9 @@ def test_rare_heartbeats_of_a_stock_leader_are_no_cut(monkeypatch, heartbeat_tic
         await asyncio.sleep(90)
         assert not [line for line in story._world.lines if "commands go through" in line]
 
-    monkeypatch.setattr("swarmd.manager.raftnode.timers.RaftTimers.mark", nothing)
-    monkeypatch.setattr("swarmd.manager.raftnode.timers.EAGER_TICKS", 0)
-    monkeypatch.setattr("swarmd.manager.raftnode.timers.STOCK", Timing(100, heartbeat_ticks))
+    monkeypatch.setattr("swarmd.manager.raft.node.timers.RaftTimers.mark", nothing)
+    monkeypatch.setattr("swarmd.manager.raft.node.timers.EAGER_TICKS", 0)
+    monkeypatch.setattr("swarmd.manager.raft.node.timers.STOCK", Timing(100, heartbeat_ticks))
     monkeypatch.setattr("swarmd.rpc.leaderproxy.LeaderProxy.be_certain", idle)
     monkeypatch.setattr("tests.harness.nodesim.operator.Operator.write_and_read", idle)
     monkeypatch.setattr(Story, "cut", cut)

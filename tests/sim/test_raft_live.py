@@ -15,7 +15,7 @@ from swarmd.cluster.model import quorum as rule
 from swarmd.cluster.raft import commits, core, leader, log, node, quorum, step
 from swarmd.cluster.raft.messages import sender
 from swarmd.cluster.raft.types import NONE, Role
-from swarmd.manager.raftnode import answers
+from swarmd.manager.raft.node import activity
 from tests.harness import raft_live
 from tests.harness.raft_checks import first_failure
 from tests.harness.raft_coverage import missing
@@ -100,7 +100,7 @@ def stop_when_told(self, peer, others):
     hear(self, peer, others)
 
 
-vote, load, hear = step._on_vote_request, core.Raft._load, answers.Leaving.hear
+vote, load, hear = step._on_vote_request, core.Raft._load, activity.Leaving.hear
 
 
 @dataclass(frozen=True)
@@ -128,8 +128,8 @@ FAULTS = (
     Fault("votes twice", step, "_on_vote_request", vote_again, "twice|two leaders"),
     Fault("forgets the vote", core.Raft, "_load", load_without_vote, "twice|two leaders", 1),
     Fault("removal unchecked", rule, "can_remove", lambda members, node_id: True, "no leader"),
-    Fault("removed member stops", answers.Leaving, "removed", stop_at_once, "no leader", 2),
-    Fault("told member stops", answers.Leaving, "hear", stop_when_told, "no leader", 3),
+    Fault("removed member stops", activity.Leaving, "removed", stop_at_once, "no leader", 2),
+    Fault("told member stops", activity.Leaving, "hear", stop_when_told, "no leader", 3),
     Fault("votes tell no commits", commits, "learn", lambda raft, message: None, "no leader", 3),
     Fault("half is a quorum", quorum, "majority", lambda count: max(1, count // 2), ""),
     Fault("old logs win", log.RaftLog, "is_up_to_date", lambda self, index, term: True, "lacks"),

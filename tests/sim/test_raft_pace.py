@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from swarmd.cluster.raft import Role
-from swarmd.manager.raftnode import timers
+from swarmd.manager.raft.node import timers
 from tests.harness import raft_member, raft_pace, raft_world
 from tests.harness.raft_checks import first_failure
 from tests.harness.raft_coverage import missing

@@ -18,11 +18,11 @@ from swarmd.cluster.ca import chains, rotation_start, tokens
 from swarmd.cluster.ca.certificates import Identity
 from swarmd.cluster.ca.chains import verify
 from swarmd.cluster.ca.errors import UnknownAuthority
-from swarmd.cluster.housekeeping.rotation import Blacklist, RootRotation
-from swarmd.cluster.housekeeping.signer import Signer
+from swarmd.cluster.controllers.rotation import Blacklist, RootRotation
+from swarmd.cluster.controllers.signer import Signer
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.store import Batch, edit
-from swarmd.manager.auditlog import AuditLog
+from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer, NodeCA
 from swarmd.manager.leader.reconciler import Reconciler
 from swarmd.node.identity import Granted, IdentityClient, Request

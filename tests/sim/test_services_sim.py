@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from swarmd import api
-from swarmd.cluster.allocator import desk, ledger
+from swarmd.cluster.allocator import ledger, reservations
 from swarmd.cluster.orchestrator import (
     attempts,
     changes,
@@ -63,7 +63,11 @@ PLANTED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
         lambda task, view: False,
     ),
     "an address is given twice": (ledger.Ledger, "holders", lambda self, network_id: {}),
-    "a port is given twice": (desk.Desk, "_is_port_taken", lambda self, protocol, number: False),
+    "a port is given twice": (
+        reservations.Desk,
+        "_is_port_taken",
+        lambda self, protocol, number: False,
+    ),
     "resources of ended tasks stay taken": (nodes.Free, "give_back", lambda self, task: None),
     "the limit of replicas per node is ignored": (filters, "_replicas", lambda task: None),
     "constraints are ignored": (filters, "_constraints", lambda task: None),

@@ -15,7 +15,7 @@ import pytest
 from click.testing import CliRunner
 
 from swarmd.daemon import options
-from swarmd.faces.engineapi import texts
+from swarmd.engineapi import texts
 from tests.harness.checkout import tracked
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -65,7 +65,7 @@ def test_generated_messages_are_fresh(tmp_path: Path) -> None:
 
 
 def test_the_built_page_is_fresh() -> None:
-    page = ROOT / "swarmd/faces/page"
+    page = ROOT / "swarmd/ui"
     files = [p for g in ("src/*.ts", "src/*.css", "static/page.*") for p in sorted(page.glob(g))]
     found = [f"{sha256(p.read_bytes()).hexdigest()}  {p.relative_to(page)}" for p in files]
     assert found == (page / "built.sha256").read_text().splitlines(), "run `make page`"

@@ -14,9 +14,9 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.allocator import Allocator, nodes, planner
-from swarmd.cluster.allocator.desk import Desk
 from swarmd.cluster.allocator.ledger import Ledger
 from swarmd.cluster.allocator.planner import KEY
+from swarmd.cluster.allocator.reservations import Desk
 from swarmd.cluster.model.defaults import ClusterStart, ensure_started
 from swarmd.cluster.planning import Plan, Update
 from swarmd.cluster.store import Batch, Store, Transaction, edit

@@ -17,11 +17,12 @@ from swarmd.base.errors import InvalidArgument
 from swarmd.cluster.audit import Entry, chain, decode, problems, unchanged_since
 from swarmd.cluster.model.defaults import first_node
 from swarmd.cluster.store import Store
-from swarmd.manager import auditfiles, auditlog
-from swarmd.manager.auditfiles import AuditFiles
-from swarmd.manager.auditlog import AuditLog
-from swarmd.manager.auditrate import EntryRate
-from swarmd.manager.caserver import CAServer, NodeCA, refusals
+from swarmd.manager.audit import auditlog
+from swarmd.manager.audit import files as auditfiles
+from swarmd.manager.audit.auditlog import AuditLog
+from swarmd.manager.audit.files import AuditFiles
+from swarmd.manager.audit.ratelimit import EntryRate
+from swarmd.manager.caserver import CAServer, NodeCA, rejections
 from swarmd.rpc.peer import Peer
 from tests.harness.ca_kit import CLUSTER_ID, World, report
 from tests.harness.virtual import run_virtual
@@ -340,9 +341,9 @@ def test_wrong_tokens_are_answered_late_and_right_ones_at_once(tmp_path: Path) -
                     assert token == "guess"
                 return time() - begun
 
-            for _ in range(refusals.guesses_burst):
+            for _ in range(rejections.guesses_burst):
                 assert await seconds("guess", "10.0.0.9:1") == 0
-            assert await seconds("guess", "10.0.0.9:2") == refusals.GUESS_WAIT_SECONDS
+            assert await seconds("guess", "10.0.0.9:2") == rejections.GUESS_WAIT_SECONDS
             right = world.cluster.root_ca.join_tokens.worker
             assert await seconds(right, "10.0.0.9:3") == 0
             assert await seconds("guess", "10.0.0.8:1") == 0
@@ -353,12 +354,12 @@ def test_wrong_tokens_are_answered_late_and_right_ones_at_once(tmp_path: Path) -
 async def test_refused_joins_stand_in_the_log_and_cannot_fill_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(refusals, "entries_burst", 2)
+    monkeypatch.setattr(rejections, "entries_burst", 2)
     world, directory = World(), tmp_path / "audit"
     async with following(directory, world) as audit:
-        taking = refusals.RefusedJoins(audit)
+        taking = rejections.RefusedJoins(audit)
         for address in ("10.0.0.7", "10.0.0.8", "10.0.0.9"):
-            await taking.take(refusals.JoinRefused("text", "expired", "t1"), address)
+            await taking.take(rejections.JoinRefused("text", "expired", "t1"), address)
     found = [(one["Result"], one["Detail"], one["Address"]) for one in entries(directory)]
     assert found == [("refused", "expired t1", "10.0.0.7"), ("refused", "expired t1", "10.0.0.8")]
 
@@ -427,7 +428,7 @@ async def test_a_refused_host_name_is_recorded_with_node_and_token(tmp_path: Pat
     async with following(directory, world) as audit:
         node = api.Node(id="w1")
         node.spec.annotations.labels["swarmd.join-token"] = "t1"
-        refusals.RefusedJoins(audit).note_host_name(node, "db-1", "10.0.0.7")
+        rejections.RefusedJoins(audit).note_host_name(node, "db-1", "10.0.0.7")
     (found,) = entries(directory)
     assert (found["Action"], found["Result"], found["Node"]) == ("node-join", "refused", "w1")
     assert (found["Detail"], found["Address"]) == ("other host name db-1 t1", "10.0.0.7")

@@ -13,8 +13,8 @@ from swarmd import api
 from swarmd.base import parsing
 from swarmd.base.aio import Tasks
 from swarmd.base.parsing import parse
-from swarmd.manager.raftnode.opening import decode_snapshot
-from swarmd.manager.raftnode.proposals import encode_action, encode_request
+from swarmd.manager.raft.node.bootstrap import decode_snapshot
+from swarmd.manager.raft.node.proposals import encode_action, encode_request
 from swarmd.rpc import methods
 from tests.harness.raftnodes import Group, One
 from tests.harness.waiting import eventually

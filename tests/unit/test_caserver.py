@@ -26,7 +26,7 @@ from swarmd.cluster.ca.certificates import new_key_and_csr
 from swarmd.cluster.ca.tokens import join_token
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.store import Store
-from swarmd.manager.auditlog import AuditLog
+from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer, NodeCA, StoreAuthorizer
 from swarmd.manager.caserver.service import renewals_burst
 from swarmd.rpc.methods import find

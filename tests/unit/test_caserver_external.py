@@ -25,7 +25,7 @@ from swarmd.cluster.ca.certificates import KeyPair, RootCA, new_key_and_csr
 from swarmd.cluster.ca.chains import Subject, verify
 from swarmd.cluster.ca.errors import CAError, ExternalCAUnavailable
 from swarmd.cluster.ca.root import new_root, root_from_api
-from swarmd.cluster.housekeeping.signer import Signer, SignExternally
+from swarmd.cluster.controllers.signer import Signer, SignExternally
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.manager.caserver import CfsslClient, ExternalSigner
 from swarmd.manager.leader.reconciler import Reconciler

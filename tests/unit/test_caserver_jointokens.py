@@ -16,10 +16,10 @@ from swarmd.cluster import admission
 from swarmd.cluster.admission import Grant
 from swarmd.cluster.ca import tokens
 from swarmd.cluster.store import Store, Transaction, edit
-from swarmd.manager.auditlog import AuditLog
+from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CAServer, NodeCA
 from swarmd.manager.caserver.jointokens import PERMANENT_DENIED, WRONG_TOKEN
-from swarmd.manager.ports import StoreWriter
+from swarmd.manager.interfaces import StoreWriter
 from swarmd.rpc.peer import Peer
 from tests.harness.ca_kit import CLUSTER_ID, NOW, World
 from tests.harness.raftnodes import Group, One

@@ -24,7 +24,7 @@ from swarmd.classic.commands.program import program
 from swarmd.classic.commands.tls import contexts
 from swarmd.classic.discovery.registry import is_token
 from swarmd.classic.discovery.server import DiscoveryListen, DiscoveryServer
-from swarmd.http.pages import PageGuard
+from swarmd.http.origin import PageGuard
 from tests.harness.tlsfiles import Authority
 
 

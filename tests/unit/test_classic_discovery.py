@@ -20,12 +20,12 @@ from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import InvalidArgument, NotFound, ResourceExhausted, SwarmError
-from swarmd.base.go.hostport import join_host_port, split_host_port
 from swarmd.classic.discovery import backends, entries
-from swarmd.classic.discovery.door import DoorLimits, granted
+from swarmd.classic.discovery.connections import DoorLimits, granted
 from swarmd.classic.discovery.registry import RegistryLimits, TokenRegistry, is_token
 from swarmd.classic.discovery.server import DiscoveryListen, DiscoveryServer, parse_listen
-from swarmd.http.link import Head, TcpLink
+from swarmd.gocompat.hostport import join_host_port, split_host_port
+from swarmd.http.client import Head, TcpLink
 from tests.harness.tlsfiles import Authority
 
 PATTERNS: list[tuple[str, list[str]]] = [

@@ -12,7 +12,7 @@ import pytest
 
 from swarmd.base.aio import ChannelClosed
 from swarmd.classic.api.system import event_line
-from swarmd.classic.engines.shapes import CONTAINER, NETWORK, fitted, objects
+from swarmd.classic.engines.schemas import CONTAINER, NETWORK, fitted, objects
 from tests.harness.fakeengine import fake_engines
 from tests.harness.waiting import eventually
 from tests.unit.test_classic_manage import managing

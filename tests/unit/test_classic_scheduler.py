@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import InvalidArgument
+from swarmd.classic.scheduler.containerconfig import ContainerConfig, from_inspect
 from swarmd.classic.scheduler.errors import BadExpression, NoNode
 from swarmd.classic.scheduler.expressions import parse
 from swarmd.classic.scheduler.filters import FILTERS
@@ -18,7 +19,6 @@ from swarmd.classic.scheduler.names import image_matches, split_reference
 from swarmd.classic.scheduler.node import EngineContainer, Node, find_container
 from swarmd.classic.scheduler.select import ContainerScheduler
 from swarmd.classic.scheduler.strategies import STRATEGIES
-from swarmd.classic.scheduler.wish import ContainerConfig, from_inspect
 
 GIB = 1 << 30
 

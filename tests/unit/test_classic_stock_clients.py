@@ -14,7 +14,7 @@ import pytest
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
-from swarmd.classic.discovery.door import DoorLimits
+from swarmd.classic.discovery.connections import DoorLimits
 from swarmd.classic.discovery.server import DiscoveryListen, DiscoveryServer
 from tests.harness.tlsfiles import Authority, trusting
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from swarmd.http.tls import open_secured, secured
-from swarmd.net import tlslink
+from swarmd.net import tlsconnection
 from tests.harness.keyupdates import Stubborn, needs_library
 from tests.harness.tlsfiles import Authority
 
@@ -158,8 +158,8 @@ async def test_asyncios_own_client_is_served(tmp_path: Path) -> None:
 async def test_answers_nobody_reads_are_not_kept_without_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tlslink, "UNREAD_BYTES_MAX", 20_000)
-    monkeypatch.setattr(tlslink, "LINGER_SECONDS", 0.1)
+    monkeypatch.setattr(tlsconnection, "UNREAD_BYTES_MAX", 20_000)
+    monkeypatch.setattr(tlsconnection, "LINGER_SECONDS", 0.1)
     ended = asyncio.Event()
     kept: list[asyncio.WriteTransport] = []
 

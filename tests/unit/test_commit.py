@@ -14,8 +14,8 @@ from swarmd.base.errors import Conflict, NotLeader
 from swarmd.base.limits import changes_per_entry_max, entry_bytes_max
 from swarmd.cluster.store import Batch, NameConflict, ObjectMissing, Store, Transaction, edit
 from swarmd.manager.commit import Committer, gather_seconds_max, transaction_seconds_max
-from swarmd.manager.raftnode import Confirmation, Proposal, RequestTooLarge
-from swarmd.manager.raftnode.proposals import encode_request
+from swarmd.manager.raft.node import Confirmation, Proposal, RequestTooLarge
+from swarmd.manager.raft.node.proposals import encode_request
 from tests.harness.virtual import run_virtual
 from tests.harness.waiting import eventually
 

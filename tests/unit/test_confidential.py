@@ -6,7 +6,7 @@ import pytest
 from msgspec import Struct
 
 from swarmd.base.archive.bundle import Bundle
-from swarmd.faces.engineapi.backend import JoinRequest
+from swarmd.engineapi.backend import JoinRequest
 from swarmd.node.identity import Request
 from swarmd.worker.executor.base import Payloads
 from swarmd.worker.executor.payloads import File

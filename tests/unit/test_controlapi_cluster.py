@@ -13,7 +13,7 @@ from swarmd.base.errors import Code, Conflict, SwarmError
 from swarmd.cluster.ca.root import new_root
 from swarmd.cluster.ca.tokens import parse_token
 from swarmd.cluster.model.names import MANAGER_KEYS
-from tests.harness.controlroom import PEER, Room, a_cluster, told
+from tests.harness.controlapi import PEER, Room, a_cluster, told
 
 
 def spec_of(room: Room) -> api.ClusterSpec:

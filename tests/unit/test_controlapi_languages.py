@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from swarmd import api
-from swarmd.base.go.template import Struct, Template, TemplateError, TemplateMethod
-from swarmd.base.go.template.values import number_text
 from swarmd.cluster.model import constraints
+from swarmd.gocompat.template import Struct, Template, TemplateError, TemplateMethod
+from swarmd.gocompat.template.values import number_text
 from swarmd.manager.controlapi.validate_task import is_image_reference
 
 HEX64 = "0123456789abcdef" * 4

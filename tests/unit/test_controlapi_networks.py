@@ -9,7 +9,7 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
-from tests.harness.controlroom import PEER, Room, a_port, a_service_spec, an_ingress, told
+from tests.harness.controlapi import PEER, Room, a_port, a_service_spec, an_ingress, told
 
 PREDEFINED = "com.docker.swarm.predefined"
 

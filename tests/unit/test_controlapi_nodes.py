@@ -15,7 +15,7 @@ from swarmd.cluster.ca.chains import Subject
 from swarmd.cluster.ca.root import root_from_api
 from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.cluster.store import edit
-from tests.harness.controlroom import PEER, FakeMember, Room, a_cluster, a_node, told
+from tests.harness.controlapi import PEER, FakeMember, Room, a_cluster, a_node, told
 
 DAY = 86400
 STATE = api.NodeStatus.State

@@ -13,7 +13,7 @@ from swarmd import api
 from swarmd.api.pb import control_pb2
 from swarmd.base.errors import SwarmError
 from swarmd.manager.controlapi import Control
-from tests.harness.controlroom import IMAGE, PEER, FakeMember, Room, a_node, a_service_spec, told
+from tests.harness.controlapi import IMAGE, PEER, FakeMember, Room, a_node, a_service_spec, told
 
 INVALID = "INVALID_ARGUMENT"
 

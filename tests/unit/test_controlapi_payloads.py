@@ -12,7 +12,7 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
-from tests.harness.controlroom import PEER, Room, a_service_spec, told
+from tests.harness.controlapi import PEER, Room, a_service_spec, told
 
 DATA = b"never to be seen again"
 

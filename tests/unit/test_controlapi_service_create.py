@@ -16,7 +16,7 @@ from google.protobuf.duration_pb2 import Duration
 from swarmd import api
 from swarmd.base.errors import SwarmError
 from swarmd.base.timestamps import seconds
-from tests.harness.controlroom import IMAGE, PEER, Room, a_port, a_service_spec, an_ingress, told
+from tests.harness.controlapi import IMAGE, PEER, Room, a_port, a_service_spec, an_ingress, told
 from tests.harness.controlservices import create, ports, refused
 
 INVALID, UNKNOWN = "INVALID_ARGUMENT", "UNKNOWN"

@@ -13,7 +13,7 @@ from swarmd import api
 from swarmd.base.errors import SwarmError
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.model import constraints
-from tests.harness.controlroom import PEER, Room, a_port, a_service_spec, an_ingress, told
+from tests.harness.controlapi import PEER, Room, a_port, a_service_spec, an_ingress, told
 from tests.harness.controlservices import create, ports, update, update_of, update_refused
 
 INVALID, UNKNOWN = "INVALID_ARGUMENT", "UNKNOWN"

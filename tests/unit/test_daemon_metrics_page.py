@@ -9,7 +9,7 @@ import pytest
 
 from swarmd.base.metrics import exposition
 from swarmd.daemon.metrics import MetricsPage, readers_max
-from swarmd.http.link import TcpLink
+from swarmd.http.client import TcpLink
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmd.daemon.ownfiles import daemon_id, pidfile
+from swarmd.daemon.idfiles import daemon_id, pidfile
 
 
 def test_a_pidfile_does_not_follow_links_and_is_writable_by_its_owner_only(tmp_path: Path) -> None:

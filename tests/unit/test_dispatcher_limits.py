@@ -13,7 +13,7 @@ from swarmd.base import limits
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import InvalidArgument, ResourceExhausted
 from swarmd.cluster.store import edit
-from swarmd.manager.dispatcher import budgets, dispatcher, hub, sessions, tenure, writes
+from swarmd.manager.dispatcher import budgets, dispatcher, hub, leaderstate, sessions, writes
 from tests.harness.localstore import Caller
 from tests.harness.virtual import run_virtual
 from tests.unit.test_dispatcher_service import N, S, World, a_node, a_task, named, soon
@@ -165,7 +165,7 @@ def test_many_reports_that_wait_for_their_nodes_share_are_not_tried_without_a_pa
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(budgets, "report_bytes_burst", 1)
-    monkeypatch.setattr(tenure, "reports_max", 2)
+    monkeypatch.setattr(leaderstate, "reports_max", 2)
 
     async def main() -> int:
         world, flushes = World(), 0
@@ -298,7 +298,7 @@ def test_in_a_crowded_swarm_nodes_get_new_tasks_one_after_the_other(
         return told
 
     first, second = run_virtual(main())
-    assert second - first == pytest.approx(50 * tenure.task_seconds if crowded else 0)
+    assert second - first == pytest.approx(50 * leaderstate.task_seconds if crowded else 0)
 
 
 def test_a_node_that_waits_for_new_tasks_is_told_their_newest_state(
@@ -316,7 +316,7 @@ def test_a_node_that_waits_for_new_tasks_is_told_their_newest_state(
             await anext(stream)
             world.put(a_task("t", "a"))
             loop = asyncio.get_running_loop()
-            stop = dispatcher.quiet_seconds + tenure.task_seconds / 2
+            stop = dispatcher.quiet_seconds + leaderstate.task_seconds / 2
             loop.call_later(stop, lambda: world.edit(api.Task, "t", _shut_down))
             (change,) = (await anext(stream)).changes
             assert change.assignment.task.desired_state == S.SHUTDOWN

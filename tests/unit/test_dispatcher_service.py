@@ -26,8 +26,9 @@ from swarmd.base.errors import (
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model.nodes import STOPPING_LABEL
 from swarmd.cluster.store import Batch, Store, edit
-from swarmd.manager.dispatcher import Dispatcher, dispatcher, hub, tenure, writes
-from swarmd.manager.portions import portion_objects_max
+from swarmd.manager.batches import portion_objects_max
+from swarmd.manager.dispatcher import Dispatcher, dispatcher, hub, writes
+from swarmd.manager.dispatcher import leaderstate as tenure
 from swarmd.worker.agent.describe import describe
 from tests.harness.localstore import Caller, FixedMembers, LocalCommitter, LocalWorld, Manager
 from tests.harness.waiting import soon
@@ -789,7 +790,7 @@ async def test_foreign_unknown_and_empty_reports(world: World) -> None:
 async def test_many_reports_are_cut_into_entries(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmd.manager.portions.portion_objects_max", 500)
+    monkeypatch.setattr("swarmd.manager.batches.portion_objects_max", 500)
     monkeypatch.setattr("swarmd.manager.dispatcher.budgets.reports_per_write_max", 1020)
     world.put(*[a_task(f"t{i:04}") for i in range(1020)])
     async with world.leading():

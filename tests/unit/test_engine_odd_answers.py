@@ -16,7 +16,7 @@ from swarmd.base.clock import SystemClock
 from swarmd.base.errors import SwarmError
 from swarmd.daemon import engine as module
 from swarmd.daemon.engine import DockerEngine
-from swarmd.faces.engineapi.routes.swarm import engine_in_swarm
+from swarmd.engineapi.routes.swarm import engine_in_swarm
 from swarmd.manager.dispatcher.writes import description_bytes_max
 from swarmd.worker.executor import EngineExecutor, MemoryFiles
 

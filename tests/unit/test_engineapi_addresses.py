@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from swarmd.faces.engineapi import addresses
-from swarmd.faces.engineapi.addresses import Surroundings
-from swarmd.faces.engineapi.errors import Refusal
-from swarmd.faces.engineapi.interfaces import Interface, system_interfaces
+from swarmd.engineapi import addresses
+from swarmd.engineapi.addresses import Surroundings
+from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.interfaces import Interface, system_interfaces
 from tests.wire.rest_kit import an_interface
 
 LO = an_interface("lo", "127.0.0.1", "::1")

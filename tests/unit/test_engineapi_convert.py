@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 
 from swarmd import api
 from swarmd.base.timestamps import duration, nanoseconds
-from swarmd.faces.engineapi.convert.cidr import parse_cidr
-from swarmd.faces.engineapi.convert.cluster import (
+from swarmd.engineapi.convert.cidr import parse_cidr
+from swarmd.engineapi.convert.cluster import (
     cluster_json,
     cluster_spec,
     empty_cluster_json,
@@ -24,13 +24,13 @@ from swarmd.faces.engineapi.convert.cluster import (
     merge_spec,
     swarm_json,
 )
-from swarmd.faces.engineapi.convert.common import time_text
-from swarmd.faces.engineapi.convert.events import events_json
-from swarmd.faces.engineapi.convert.fields import Fields, WrongType
-from swarmd.faces.engineapi.convert.issuer import issuer
-from swarmd.faces.engineapi.convert.network import network_json, network_spec
-from swarmd.faces.engineapi.convert.node import node_json, node_spec
-from swarmd.faces.engineapi.errors import Refusal
+from swarmd.engineapi.convert.common import time_text
+from swarmd.engineapi.convert.events import events_json
+from swarmd.engineapi.convert.fields import Fields, WrongType
+from swarmd.engineapi.convert.issuer import issuer
+from swarmd.engineapi.convert.network import network_json, network_spec
+from swarmd.engineapi.convert.node import node_json, node_spec
+from swarmd.engineapi.errors import Refusal
 from tests.wire.rest_kit import recorded
 
 V41 = (1, 41)

@@ -11,8 +11,8 @@ import pytest
 from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
-from swarmd.faces.engineapi.backend import Changes
-from swarmd.faces.engineapi.eventlog import RETRY_SECONDS, EventLog, events_kept_max
+from swarmd.engineapi.backend import Changes
+from swarmd.engineapi.eventlog import RETRY_SECONDS, EventLog, events_kept_max
 from tests.wire.rest_kit import FakeBackend
 
 

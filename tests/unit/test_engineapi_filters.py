@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition, NotFound, SwarmError
-from swarmd.faces.engineapi.errors import Refusal
-from swarmd.faces.engineapi.filters import (
+from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.filters import (
     CONFIG_KEYS,
     SECRET_KEYS,
     NetworkFilter,
@@ -21,8 +21,8 @@ from swarmd.faces.engineapi.filters import (
     stored_filters,
     task_filters,
 )
-from swarmd.faces.engineapi.lookups import NETWORK, NODE, find
-from swarmd.faces.engineapi.timestamps import moment_nanos, unix_nanos
+from swarmd.engineapi.lookups import NETWORK, NODE, find
+from swarmd.engineapi.timestamps import moment_nanos, unix_nanos
 from swarmd.http.filters import Filters
 from tests.wire.rest_kit import FakeControl
 

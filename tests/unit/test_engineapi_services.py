@@ -14,21 +14,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmd import api
-from swarmd.faces.engineapi.convert.fields import Fields
-from swarmd.faces.engineapi.convert.secret import (
+from swarmd.engineapi.convert.fields import Fields
+from swarmd.engineapi.convert.secret import (
     read_base64,
     secret_json,
     secret_spec,
 )
-from swarmd.faces.engineapi.convert.service import (
+from swarmd.engineapi.convert.service import (
     mode_word,
     service_spec,
     short_float,
     spec_json,
 )
-from swarmd.faces.engineapi.convert.task import task_json, task_spec
-from swarmd.faces.engineapi.errors import Refusal
-from swarmd.faces.engineapi.routes.logs import log_line
+from swarmd.engineapi.convert.task import task_json, task_spec
+from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.routes.logs import log_line
 from tests.unit.test_engineapi_convert import stamp, with_meta
 from tests.wire.rest_kit import FIXTURES, recorded
 

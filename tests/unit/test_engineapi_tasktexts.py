@@ -7,9 +7,9 @@ import json
 import pytest
 
 from swarmd import api
-from swarmd.faces.engineapi import tasktexts
-from swarmd.faces.engineapi.convert.task import task_json
-from swarmd.faces.engineapi.tasktexts import TaskTexts
+from swarmd.engineapi import taskcache
+from swarmd.engineapi.convert.task import task_json
+from swarmd.engineapi.taskcache import TaskTexts
 
 V41, V42 = (1, 41), (1, 42)
 
@@ -41,7 +41,7 @@ async def test_a_task_that_changed_is_shown_anew(change: dict[str, int]) -> None
 
 
 async def test_no_more_texts_are_kept_than_allowed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tasktexts, "texts_max", 10)
+    monkeypatch.setattr(taskcache, "texts_max", 10)
     texts = TaskTexts()
     for number in range(50):
         await texts.of([a_task("asked for each time"), a_task(f"t{number}")], V41)

@@ -9,11 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmd.base.errors import Code, NotFound, error_for
-from swarmd.base.go import hostport, jsontext, strconv
-from swarmd.base.go.durations import parse_duration, show_duration
-from swarmd.base.go.strconv import UINT64_MAX, quote
-from swarmd.base.go.times import ZERO_TIME, parse_time, show_time, show_time_string
-from swarmd.base.go.units import age_text, size_text
+from swarmd.gocompat import hostport, jsontext, strconv
+from swarmd.gocompat.durations import parse_duration, show_duration
+from swarmd.gocompat.strconv import UINT64_MAX, quote
+from swarmd.gocompat.times import ZERO_TIME, parse_time, show_time, show_time_string
+from swarmd.gocompat.units import age_text, size_text
 
 
 @pytest.mark.parametrize(

@@ -12,12 +12,12 @@ from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import NotLeader
 from swarmd.base.timestamps import seconds
-from swarmd.cluster.housekeeping.orphans import ORPHANED_MESSAGE, Orphans
+from swarmd.cluster.controllers.orphans import ORPHANED_MESSAGE, Orphans
 from swarmd.cluster.planning import changes_per_plan_max
 from swarmd.cluster.store import Batch, Store
 from swarmd.manager.controlapi import Control
 from swarmd.manager.leader.reconciler import Reconciler
-from tests.harness.controlroom import PEER, Room, a_cluster, a_node
+from tests.harness.controlapi import PEER, Room, a_cluster, a_node
 from tests.harness.localstore import LocalCommitter
 from tests.harness.planners import settle, store_of
 from tests.harness.virtual import LoopClock, run_virtual

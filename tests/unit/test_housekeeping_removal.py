@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.cluster.housekeeping.removal import AbsentNodes
+from swarmd.cluster.controllers.removal import AbsentNodes
 from swarmd.cluster.store import Store
 from tests.harness.planners import a_moment, carry_out, plan_twice, settle, store_of
 

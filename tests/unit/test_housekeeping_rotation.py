@@ -8,7 +8,7 @@ from swarmd.base.timestamps import timestamp
 from swarmd.cluster.ca import tokens
 from swarmd.cluster.ca.certificates import RootCA
 from swarmd.cluster.ca.root import cross_sign, new_root
-from swarmd.cluster.housekeeping.rotation import (
+from swarmd.cluster.controllers.rotation import (
     BLACKLIST_GRACE_SECONDS,
     ROUND_SECONDS,
     Blacklist,

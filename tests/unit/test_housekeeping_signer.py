@@ -13,8 +13,8 @@ from swarmd.cluster.ca.certificates import new_key_and_csr, sign
 from swarmd.cluster.ca.chains import Subject, verify
 from swarmd.cluster.ca.errors import ExternalCAError
 from swarmd.cluster.ca.root import new_root
-from swarmd.cluster.housekeeping import signer
-from swarmd.cluster.housekeeping.signer import RETRY_SECONDS, Signer, SignExternally, Tried
+from swarmd.cluster.controllers import signer
+from swarmd.cluster.controllers.signer import RETRY_SECONDS, Signer, SignExternally, Tried
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.planning import Moment, Plan, Update
 from swarmd.cluster.store import Action, Event

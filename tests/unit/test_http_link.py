@@ -7,9 +7,9 @@ from typing import Any, cast
 
 import pytest
 
-from swarmd.http.calls import Calls
-from swarmd.http.link import Connection, TcpLink, parse_head
-from swarmd.http.refusal import Refusal, Unreachable
+from swarmd.http.client import Connection, TcpLink, parse_head
+from swarmd.http.errors import Refusal, Unreachable
+from swarmd.http.jsonclient import Calls
 
 
 def answered(data: bytes) -> Connection:

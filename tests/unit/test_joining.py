@@ -18,8 +18,8 @@ from swarmd.base.errors import (
     SwarmError,
     Unavailable,
 )
-from swarmd.manager.joining import CannotJoin, ask_to_join, join_group
-from swarmd.manager.raftnet.membership import CANNOT_DIAL_BACK, UNKNOWN_MANAGER
+from swarmd.manager.raft.membership.join import CannotJoin, ask_to_join, join_group
+from swarmd.manager.raft.transport.membership import CANNOT_DIAL_BACK, UNKNOWN_MANAGER
 from swarmd.rpc.peer import Caller, Disconnected
 from tests.harness.virtual import run_virtual
 

@@ -9,7 +9,7 @@ import pytest
 from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
-from swarmd.cluster.housekeeping.keymanager import GOSSIP, IPSEC, KeyManager, rotated
+from swarmd.cluster.controllers.keymanager import GOSSIP, IPSEC, KeyManager, rotated
 from swarmd.cluster.planning import Plan, Update
 from swarmd.cluster.store import Action, Event, Store, edit
 from swarmd.manager.leader.reconciler import Reconciler

@@ -13,9 +13,9 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import NotLeader, Unavailable
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_ROLE
+from swarmd.node.dependencies import Outfit
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
-from swarmd.node.outfit import Outfit
 from swarmd.node.statedir import NodeSettings, StateDir
 from tests.harness.ca_kit import World
 

@@ -10,9 +10,9 @@ import pytest
 
 from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.daemon.backend import NodeBackend
-from swarmd.faces.engineapi import JoinRequest, Refusal, texts
-from swarmd.faces.engineapi.context import why_no_manager
-from swarmd.faces.engineapi.errors import answer
+from swarmd.engineapi import JoinRequest, Refusal, texts
+from swarmd.engineapi.context import why_no_manager
+from swarmd.engineapi.errors import answer
 from swarmd.node.statedir import NodeSettings, StateError
 from swarmd.node.swarm import LocalNodeState
 

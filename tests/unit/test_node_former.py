@@ -14,10 +14,10 @@ from swarmd.cluster.ca.certificates import Identity, KeyPair, identity, new_key_
 from swarmd.cluster.ca.chains import Subject, verify
 from swarmd.cluster.ca.keyfile import KEK
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
+from swarmd.node.dependencies import Outfit
 from swarmd.node.identity import Granted
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
-from swarmd.node.outfit import Outfit
 from swarmd.node.statedir import NodeSettings, StateDir
 from tests.harness.ca_kit import CLUSTER_ID, NOW, World
 

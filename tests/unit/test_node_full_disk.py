@@ -22,10 +22,10 @@ from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.node import membership as module
 from swarmd.node import statedir
+from swarmd.node.dependencies import Outfit
 from swarmd.node.identity import Granted
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
-from swarmd.node.outfit import Outfit
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from tests.harness.ca_kit import CLUSTER_ID, NOW, World
 from tests.harness.waiting import eventually

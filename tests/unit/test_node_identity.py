@@ -27,11 +27,11 @@ from swarmd.cluster.ca.chains import Subject, verify
 from swarmd.cluster.ca.errors import InvalidJoinToken, InvalidRoot, UnknownAuthority
 from swarmd.cluster.ca.keyfile import KEK
 from swarmd.cluster.ca.root import cross_sign, new_root
-from swarmd.cluster.housekeeping.signer import Signer
+from swarmd.cluster.controllers.signer import Signer
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.store import edit
-from swarmd.manager.auditlog import AuditLog
+from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer, NodeCA
 from swarmd.manager.leader.reconciler import Reconciler
 from swarmd.node.identity import Granted, IdentityClient, Request, WrongRoot

@@ -20,15 +20,15 @@ from swarmd.cluster.ca.keyfile import KEK
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.daemon.backend import NodeBackend
-from swarmd.faces.engineapi import JoinRequest, Refusal
+from swarmd.engineapi import JoinRequest, Refusal
 from swarmd.node import statedir
 from swarmd.node import swarm as module
+from swarmd.node.dependencies import Outfit
 from swarmd.node.identity import Granted
 from swarmd.node.keystore import KeyStore
-from swarmd.node.outfit import Outfit
+from swarmd.node.options import JoinWish, Wishes
 from swarmd.node.statedir import NodeSettings, StateDir
 from swarmd.node.swarm import LocalNodeState, SwarmNode, write_joined
-from swarmd.node.wishes import JoinWish, Wishes
 from tests.harness.ca_kit import NOW, World
 
 

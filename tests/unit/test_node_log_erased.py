@@ -14,12 +14,12 @@ from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca import envelope
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
-from swarmd.manager.raftlog import RaftDisk
-from swarmd.manager.raftnode.members import raft_member
-from swarmd.node.founding import ensure_log_key
+from swarmd.manager.raft.node.members import raft_member
+from swarmd.manager.raft.wal import RaftDisk
+from swarmd.node.bootstrap import ensure_log_key
+from swarmd.node.dependencies import Outfit
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
-from swarmd.node.outfit import Outfit
 from swarmd.node.statedir import NodeSettings, StateDir
 from tests.harness.ca_kit import World
 from tests.harness.waiting import eventually

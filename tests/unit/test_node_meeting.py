@@ -6,8 +6,8 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import PermissionDenied, SwarmError, Unavailable
-from swarmd.manager.joining import CannotJoin
-from swarmd.node.meeting import meet_managers
+from swarmd.manager.raft.membership.join import CannotJoin
+from swarmd.node.discovery import meet_managers
 from swarmd.rpc.peer import Caller
 from tests.harness.virtual import run_virtual
 

@@ -14,11 +14,11 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca import envelope
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_ROLE
-from swarmd.manager.joining import CannotJoin
-from swarmd.manager.raftlog import RaftDisk
-from swarmd.manager.raftlog.files import Files
-from swarmd.manager.raftnode.members import raft_member
-from swarmd.node.founding import ensure_log_key
+from swarmd.manager.raft.membership.join import CannotJoin
+from swarmd.manager.raft.node.members import raft_member
+from swarmd.manager.raft.wal import RaftDisk
+from swarmd.manager.raft.wal.files import Files
+from swarmd.node.bootstrap import ensure_log_key
 from swarmd.node.keystore import KeyStore
 from swarmd.node.memberlog import MemberLog, logs_aside_max
 from swarmd.node.remotes import Remotes

@@ -18,9 +18,9 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import FailedPrecondition
 from swarmd.cluster.store import Store
 from swarmd.daemon.backend import NodeBackend, at_start
-from swarmd.faces.engineapi.interfaces import Interface, Interfaces
-from swarmd.node.moving import demand_found, follow_address, left_behind
-from swarmd.node.outfit import Outfit
+from swarmd.engineapi.interfaces import Interface, Interfaces
+from swarmd.node.addresschange import demand_found, follow_address, left_behind
+from swarmd.node.dependencies import Outfit
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.node.swarm import SwarmNode
 from tests.harness.localstore import LocalCommitter

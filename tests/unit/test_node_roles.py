@@ -20,13 +20,13 @@ from swarmd.cluster.ca.chains import verify
 from swarmd.cluster.ca.keyfile import KEK
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
-from swarmd.manager.joining import CannotJoin
-from swarmd.manager.raftnode import NotMember
+from swarmd.manager.raft.membership.join import CannotJoin
+from swarmd.manager.raft.node import NotMember
+from swarmd.node.dependencies import Outfit
 from swarmd.node.identity import Granted
 from swarmd.node.keystore import KeyStore
 from swarmd.node.lifecycle import RoleEvent, RoleState, step
 from swarmd.node.membership import Membership
-from swarmd.node.outfit import Outfit
 from swarmd.node.remotes import NoRemotes
 from swarmd.node.statedir import NodeSettings, StateDir
 from tests.harness.ca_kit import NOW, World

@@ -21,11 +21,11 @@ from swarmd.base.errors import (
     Unavailable,
 )
 from swarmd.cluster.model.quorum import Member
-from swarmd.manager.joining import is_final
-from swarmd.manager.ownaddress import MOVE_SECONDS, AddressTaken, OwnAddress
-from swarmd.manager.raftnet.membership import CANNOT_DIAL_BACK
-from swarmd.manager.raftnode import Members
-from swarmd.manager.raftnode.members import raft_member
+from swarmd.manager.raft.membership.address import MOVE_SECONDS, AddressTaken, OwnAddress
+from swarmd.manager.raft.membership.join import is_final
+from swarmd.manager.raft.node import Members
+from swarmd.manager.raft.node.members import raft_member
+from swarmd.manager.raft.transport.membership import CANNOT_DIAL_BACK
 from tests.harness.raftnodes import Group, One
 from tests.harness.virtual import run_virtual
 from tests.harness.waiting import eventually

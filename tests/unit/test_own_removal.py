@@ -14,9 +14,9 @@ from swarmd.base.errors import FailedPrecondition
 from swarmd.cluster.model.quorum import Member
 from swarmd.cluster.store import Store
 from swarmd.manager.leadership import leaderless_ticks_max
-from swarmd.manager.ownremoval import OwnRemoval, remove_demoted
-from swarmd.manager.raftnode import Members
-from swarmd.manager.raftnode.members import raft_member
+from swarmd.manager.raft.membership.removal import OwnRemoval, remove_demoted
+from swarmd.manager.raft.node import Members
+from swarmd.manager.raft.node.members import raft_member
 from tests.harness.localstore import LocalCommitter
 from tests.harness.virtual import LoopClock, run_virtual
 

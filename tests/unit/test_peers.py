@@ -19,10 +19,10 @@ from swarmd.base.errors import (
     SwarmError,
     Unimplemented,
 )
-from swarmd.manager.raftnet import REMOVED, Peers, requests_for
-from swarmd.manager.raftnet.link import NEWS_SECONDS, PeerLink, Reports, queue_messages_max
-from swarmd.manager.raftnode import NotMember
-from swarmd.manager.raftnode.members import Members, raft_member
+from swarmd.manager.raft.node import NotMember
+from swarmd.manager.raft.node.members import Members, raft_member
+from swarmd.manager.raft.transport import REMOVED, Peers, requests_for
+from swarmd.manager.raft.transport.peer import NEWS_SECONDS, PeerLink, Reports, queue_messages_max
 from swarmd.rpc.peer import ClosedHere, Disconnected
 from tests.harness.virtual import run_virtual
 
@@ -301,7 +301,7 @@ def test_a_big_snapshot_may_take_long_while_pieces_get_through(
 ) -> None:
     far, told = Far(), Told()
     monkeypatch.setattr(
-        "swarmd.manager.raftnet.link.requests_for", lambda whole: requests_for(whole, 1000)
+        "swarmd.manager.raft.transport.peer.requests_for", lambda whole: requests_for(whole, 1000)
     )
 
     async def slow(way: str, got: raftpb.Message) -> None:

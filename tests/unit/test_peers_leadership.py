@@ -20,10 +20,10 @@ from swarmd.base.errors import (
 )
 from swarmd.cluster.model.quorum import Member
 from swarmd.cluster.raft import Role
-from swarmd.manager.joining import JOIN_SECONDS, CannotJoin, join_group
 from swarmd.manager.leadership import LEAVE_SECONDS, RaftLeadership, leaderless_ticks_max
-from swarmd.manager.raftnet.membership import CANNOT_DIAL_BACK
-from swarmd.manager.raftnode import Confirmation
+from swarmd.manager.raft.membership.join import JOIN_SECONDS, CannotJoin, join_group
+from swarmd.manager.raft.node import Confirmation
+from swarmd.manager.raft.transport.membership import CANNOT_DIAL_BACK
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Disconnected, Peer
 from tests.harness.raft_group import Group

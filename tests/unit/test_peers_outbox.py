@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmd.api import raftpb
-from swarmd.manager.raftnet.outbox import Outbox, append_bytes_max
+from swarmd.manager.raft.transport.outbox import Outbox, append_bytes_max
 from tests.unit.test_peers import append
 
 

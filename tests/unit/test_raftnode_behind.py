@@ -12,7 +12,7 @@ import pytest
 from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.cluster.store import Transaction
-from swarmd.manager.raftnode.errors import LogBehind
+from swarmd.manager.raft.node.errors import LogBehind
 from tests.harness.raftnodes import Group, One
 from tests.harness.waiting import eventually
 

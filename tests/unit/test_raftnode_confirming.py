@@ -14,8 +14,8 @@ from swarmd.base.aio import Tasks
 from swarmd.base.errors import NO_LEADER, NotLeader
 from swarmd.cluster.store import Transaction
 from swarmd.manager.leadership import RaftLeadership
-from swarmd.manager.raftnode import Confirmation, NodeStopped
-from swarmd.manager.raftnode.confirming import ROUND_TICKS_MAX, Confirming
+from swarmd.manager.raft.node import Confirmation, NodeStopped
+from swarmd.manager.raft.node.readindex import ROUND_TICKS_MAX, Confirming
 from tests.harness import raft_group
 from tests.harness.pauses import Paused, run_paused
 from tests.harness.raftnodes import Group, One

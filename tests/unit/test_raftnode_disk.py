@@ -12,12 +12,12 @@ from swarmd.api import raftpb
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca.envelope import decryptor, secretbox
 from swarmd.cluster.ca.errors import CannotDecrypt
-from swarmd.manager.raftlog import DiskDamaged
-from swarmd.manager.raftlog.disk import SNAPSHOT_DIR, WAL_DIR, Loaded, RaftDisk
-from swarmd.manager.raftlog.files import Files
-from swarmd.manager.raftlog.frames import SnapshotMark
-from swarmd.manager.raftlog.snapshots import SnapshotFiles
-from swarmd.manager.raftlog.wal import Wal
+from swarmd.manager.raft.wal import DiskDamaged
+from swarmd.manager.raft.wal.disk import SNAPSHOT_DIR, WAL_DIR, Loaded, RaftDisk
+from swarmd.manager.raft.wal.files import Files
+from swarmd.manager.raft.wal.frames import SnapshotMark
+from swarmd.manager.raft.wal.snapshots import SnapshotFiles
+from swarmd.manager.raft.wal.wal import Wal
 
 OLD, NEW = b"o" * 32, b"n" * 32
 MEMBER = api.RaftMember(raft_id=7, node_id="n", addr="127.0.0.1:1")

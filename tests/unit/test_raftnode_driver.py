@@ -20,23 +20,23 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import FailedPrecondition, NotLeader, Unavailable
 from swarmd.cluster.ca.envelope import decryptor, secretbox
 from swarmd.cluster.store import Transaction, edit
-from swarmd.manager.addressrequests import AddressRequests
-from swarmd.manager.raftlog import DiskDamaged, DiskFailed, RaftDisk
-from swarmd.manager.raftlog.files import Files
-from swarmd.manager.raftnode import (
+from swarmd.manager.raft.membership.addressrequests import AddressRequests
+from swarmd.manager.raft.node import (
     ChangeRefused,
     NodeStopped,
     NotMember,
     QuorumAtRisk,
     RequestTooLarge,
 )
-from swarmd.manager.raftnode.proposals import (
+from swarmd.manager.raft.node.proposals import (
     Proposal,
     RequestIds,
     encode_action,
     encode_request,
     request_number,
 )
+from swarmd.manager.raft.wal import DiskDamaged, DiskFailed, RaftDisk
+from swarmd.manager.raft.wal.files import Files
 from swarmd.rpc.peer import Peer
 from tests.harness.raftnodes import KEY, Group, One
 from tests.harness.waiting import eventually
@@ -218,7 +218,7 @@ async def test_snapshots_by_count_and_a_short_log(group: Group, tmp_path: Path) 
 async def test_a_heavy_log_is_cut_down_before_it_is_long(
     group: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmd.manager.raftnode.snapshotting.LOG_BYTES_MAX", 10_000)
+    monkeypatch.setattr("swarmd.manager.raft.node.snapshotting.LOG_BYTES_MAX", 10_000)
     one = await group.found("a", tick_seconds=NEVER)
     await one.committer.update(set_raft(interval=10_000, kept=1))
     for number in range(30):
@@ -236,7 +236,7 @@ async def test_a_heavy_log_is_cut_down_before_it_is_long(
 async def test_an_idle_member_cuts_its_log_down_earlier(
     group: Group, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmd.manager.raftnode.snapshotting.LOG_BYTES_MAX", 80_000)
+    monkeypatch.setattr("swarmd.manager.raft.node.snapshotting.LOG_BYTES_MAX", 80_000)
     one = await group.found("a", tick_seconds=NEVER)
     await one.committer.update(set_raft(interval=10_000, kept=1))
     for number in range(30):

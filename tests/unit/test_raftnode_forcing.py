@@ -17,12 +17,12 @@ from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import FailedPrecondition
 from swarmd.cluster.ca.envelope import decryptor, secretbox
-from swarmd.manager.raftlog import RaftDisk
-from swarmd.manager.raftnode import MemberFiles
-from swarmd.manager.raftnode.checkpoint import decode, put_down
-from swarmd.manager.raftnode.forcing import Log, force_alone
-from swarmd.manager.raftnode.members import raft_member
-from swarmd.manager.raftnode.opening import open_member_files
+from swarmd.manager.raft.node import MemberFiles
+from swarmd.manager.raft.node.bootstrap import open_member_files
+from swarmd.manager.raft.node.checkpoint import decode, put_down
+from swarmd.manager.raft.node.forcenew import Log, force_alone
+from swarmd.manager.raft.node.members import raft_member
+from swarmd.manager.raft.wal import RaftDisk
 from tests.harness.raftnodes import KEY, Group, One, Quick
 from tests.harness.waiting import eventually
 from tests.unit.test_raftnode_driver import create

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmd import api
 from swarmd.api import raftpb
-from swarmd.manager.raftnode.members import Members, raft_member
+from swarmd.manager.raft.node.members import Members, raft_member
 
 ADD, REMOVE, UPDATE = (
     raftpb.ConfChangeAddNode,

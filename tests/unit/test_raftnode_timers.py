@@ -11,7 +11,7 @@ from swarmd import api
 from swarmd.api import raftpb
 from swarmd.base.errors import NotLeader
 from swarmd.cluster.raft import Role
-from swarmd.manager.raftnode.timers import (
+from swarmd.manager.raft.node.timers import (
     EAGER_TICKS,
     FAST,
     FAST_FOLLOWER,

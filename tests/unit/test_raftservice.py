@@ -12,11 +12,11 @@ from swarmd import api
 from swarmd.api import raftpb
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Code, DeadlineExceeded, PermissionDenied, SwarmError
-from swarmd.manager.raftnet import RaftMembershipService, RaftService, requests_for
-from swarmd.manager.raftnet.membership import completed
-from swarmd.manager.raftnode import MemberChanges, NotMember
-from swarmd.manager.raftnode.errors import NodeStopped, QuorumAtRisk
-from swarmd.manager.raftnode.members import Members, raft_member
+from swarmd.manager.raft.node import MemberChanges, NotMember
+from swarmd.manager.raft.node.errors import NodeStopped, QuorumAtRisk
+from swarmd.manager.raft.node.members import Members, raft_member
+from swarmd.manager.raft.transport import RaftMembershipService, RaftService, requests_for
+from swarmd.manager.raft.transport.membership import completed
 from swarmd.rpc.peer import Peer
 from tests.harness.virtual import run_virtual
 

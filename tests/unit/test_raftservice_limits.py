@@ -9,8 +9,8 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import PermissionDenied, ResourceExhausted, SwarmError
-from swarmd.manager.raftnet import raft
-from swarmd.manager.raftnode import NotMember
+from swarmd.manager.raft.node import NotMember
+from swarmd.manager.raft.transport import raft
 from swarmd.rpc.peer import Peer
 from tests.harness.virtual import run_virtual
 from tests.unit.test_raftservice import PEER, SENDER, Desk, message, snapshot, state

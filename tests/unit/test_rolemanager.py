@@ -10,7 +10,7 @@ import pytest
 from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
-from swarmd.cluster.housekeeping.rolemanager import (
+from swarmd.cluster.controllers.rolemanager import (
     RemoveRaftMember,
     RoleManager,
     TransferLeadership,

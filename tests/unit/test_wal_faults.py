@@ -14,9 +14,9 @@ from swarmd import api
 from swarmd.api import raftpb
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca.envelope import decryptor, secretbox
-from swarmd.manager.raftlog import DiskFailed
-from swarmd.manager.raftlog.disk import WAL_DIR, Loaded, RaftDisk
-from swarmd.manager.raftlog.files import Files
+from swarmd.manager.raft.wal import DiskFailed
+from swarmd.manager.raft.wal.disk import WAL_DIR, Loaded, RaftDisk
+from swarmd.manager.raft.wal.files import Files
 from tests.harness.lan import missing
 
 KEY = b"k" * 32

@@ -13,9 +13,9 @@ from swarmd.base import varint
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca.envelope import decryptor, secretbox
 from swarmd.cluster.store import Store
-from swarmd.manager.raftlog.disk import SNAPSHOT_DIR, WAL_DIR, Loaded, RaftDisk
-from swarmd.manager.raftlog.files import Files
-from swarmd.manager.raftlog.frames import (
+from swarmd.manager.raft.wal.disk import SNAPSHOT_DIR, WAL_DIR, Loaded, RaftDisk
+from swarmd.manager.raft.wal.files import Files
+from swarmd.manager.raft.wal.frames import (
     Malformed,
     RecordType,
     SnapshotMark,
@@ -25,8 +25,8 @@ from swarmd.manager.raftlog.frames import (
     parse_record,
     read_varint,
 )
-from swarmd.manager.raftlog.segments import list_segments, read_segment
-from swarmd.manager.raftlog.snapshots import SnapshotFiles
+from swarmd.manager.raft.wal.segments import list_segments, read_segment
+from swarmd.manager.raft.wal.snapshots import SnapshotFiles
 
 RECORDED = Path(__file__).resolve().parents[1] / "fixtures" / "raft" / "stock-20.10.24"
 

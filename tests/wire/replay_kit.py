@@ -14,13 +14,13 @@ from swarmd.cluster.model.defaults import ingress_network
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_KEYS
 from swarmd.cluster.store import edit
-from swarmd.faces.engineapi import LocalState
-from swarmd.faces.engineapi.convert.fields import Fields
-from swarmd.faces.engineapi.convert.secret import config_spec, secret_spec
-from swarmd.manager.auditlog import AuditLog
+from swarmd.engineapi import LocalState
+from swarmd.engineapi.convert.fields import Fields
+from swarmd.engineapi.convert.secret import config_spec, secret_spec
+from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer
 from swarmd.rpc.peer import Peer
-from tests.harness.controlroom import FakeMember, Room, a_cluster, a_node
+from tests.harness.controlapi import FakeMember, Room, a_cluster, a_node
 from tests.unit.test_engineapi_convert import cluster_of, network_of, node_of, with_meta
 from tests.unit.test_engineapi_services import log_messages_of, service_of, task_of
 

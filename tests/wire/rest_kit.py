@@ -20,7 +20,7 @@ from swarmd.base.errors import NotFound, Unavailable
 from swarmd.base.images import ImageReference
 from swarmd.cluster.audit import Kept
 from swarmd.cluster.model.managers import Remote
-from swarmd.faces.engineapi import (
+from swarmd.engineapi import (
     APIServer,
     EngineAPI,
     HostFacts,
@@ -29,7 +29,7 @@ from swarmd.faces.engineapi import (
     LocalState,
     registry,
 )
-from swarmd.faces.engineapi.backend import (
+from swarmd.engineapi.backend import (
     Changes,
     Explained,
     GossipNode,
@@ -37,8 +37,8 @@ from swarmd.faces.engineapi.backend import (
     Refusal,
     TaskChange,
 )
-from swarmd.faces.engineapi.engine import EngineLink, Head
-from swarmd.faces.engineapi.interfaces import Interface
+from swarmd.engineapi.engine import EngineLink, Head
+from swarmd.engineapi.interfaces import Interface
 
 T = TypeVar("T")
 FIXTURES = Path(__file__).resolve().parents[1] / "fixtures"

@@ -18,7 +18,7 @@ from swarmd.http.tls import secured
 from swarmd.net import clientchain, throttle
 from swarmd.net.clientchain import ChainCheck, certificates_max, parts_max
 from swarmd.net.tls import new_context
-from swarmd.net.tlslink import TlsLink
+from swarmd.net.tlsconnection import TlsLink
 from swarmd.rpc.tls import load_pair
 from tests.wire.rpc_kit import Root, serving
 

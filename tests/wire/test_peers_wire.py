@@ -9,9 +9,9 @@ from swarmd import api
 from swarmd.api import raftpb
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Unimplemented
-from swarmd.manager.raftnet import RaftService
-from swarmd.manager.raftnet.link import PeerLink, Reports
-from swarmd.manager.raftnode.members import Members, raft_member
+from swarmd.manager.raft.node.members import Members, raft_member
+from swarmd.manager.raft.transport import RaftService
+from swarmd.manager.raft.transport.peer import PeerLink, Reports
 from swarmd.rpc.client import dial
 from tests.unit.test_raftservice import state
 from tests.wire.rpc_kit import Root, dummy_services, serving

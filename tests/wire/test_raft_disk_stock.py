@@ -24,11 +24,11 @@ from swarmd.cluster.ca.envelope import decryptor, secretbox
 from swarmd.cluster.ca.unlock import parse_unlock_key
 from swarmd.cluster.store import Store, edit
 from swarmd.manager.commit import Committer
-from swarmd.manager.raftlog import RaftDisk
-from swarmd.manager.raftlog.disk import SNAPSHOT_DIR, WAL_DIR
-from swarmd.manager.raftlog.frames import SnapshotMark
-from swarmd.manager.raftlog.wal import Wal
-from swarmd.manager.raftnode import MemberFiles, RaftNode
+from swarmd.manager.raft.node import MemberFiles, RaftNode
+from swarmd.manager.raft.wal import RaftDisk
+from swarmd.manager.raft.wal.disk import SNAPSHOT_DIR, WAL_DIR
+from swarmd.manager.raft.wal.frames import SnapshotMark
+from swarmd.manager.raft.wal.wal import Wal
 from tests.harness.engines import Engine, require_engine, wait_until
 
 pytestmark = pytest.mark.engine

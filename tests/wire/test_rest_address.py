@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from swarmd.base.errors import AlreadyExists, FailedPrecondition, NotLeader, SwarmError, Unavailable
-from swarmd.faces.engineapi import addresses, texts
-from swarmd.faces.engineapi.addresses import Resolved
-from swarmd.faces.engineapi.backend import LocalState, MoveRequest
+from swarmd.engineapi import addresses, texts
+from swarmd.engineapi.addresses import Resolved
+from swarmd.engineapi.backend import LocalState, MoveRequest
 from tests.wire.rest_kit import INACTIVE, LOCKED, MANAGER, PENDING, WORKER, FakeBackend, serving
 
 PATH = "/swarmd/address"

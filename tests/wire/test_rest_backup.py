@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from swarmd.base.errors import InvalidArgument, Unavailable
-from swarmd.cluster.model.outlook import KnownManager, Outlook
-from swarmd.faces.engineapi import texts
-from swarmd.faces.engineapi.backend import LocalState, RestoreRequest
-from swarmd.faces.engineapi.routes import backup
+from swarmd.cluster.model.recovery import KnownManager, Outlook
+from swarmd.engineapi import texts
+from swarmd.engineapi.backend import LocalState, RestoreRequest
+from swarmd.engineapi.routes import backup
 from tests.wire.rest_kit import (
     INACTIVE,
     LOCKED,

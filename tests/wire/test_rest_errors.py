@@ -21,10 +21,10 @@ from swarmd.base.errors import (
     Unauthenticated,
     Unavailable,
 )
-from swarmd.faces.engineapi import LocalState, Refusal, texts
+from swarmd.engineapi import LocalState, Refusal, texts
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
-from tests.harness.controlroom import FakeMember, Room, a_cluster, a_node, a_service_spec
+from tests.harness.controlapi import FakeMember, Room, a_cluster, a_node, a_service_spec
 from tests.wire.rest_kit import (
     INACTIVE,
     LOCKED,

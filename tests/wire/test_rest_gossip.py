@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from swarmd.base.errors import Unavailable
-from swarmd.faces.engineapi.backend import GossipNode
+from swarmd.engineapi.backend import GossipNode
 from tests.wire.rest_kit import WORKER, FakeBackend, serving
 
 

@@ -14,9 +14,9 @@ import pytest
 from swarmd import api
 from swarmd.base import images
 from swarmd.base.aio import Tasks
-from swarmd.faces.engineapi import registry as registry_client
-from swarmd.faces.engineapi.errors import Refusal
-from swarmd.faces.engineapi.routes import distribution
+from swarmd.engineapi import registry as registry_client
+from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.routes import distribution
 from tests.harness.fakeregistry import INDEX, MANIFEST, serving_registry
 from tests.harness.tlsfiles import Authority
 from tests.wire.rest_kit import MANAGER, FakeBackend, FakeControl, Rest, serving

@@ -8,7 +8,7 @@ from urllib.parse import quote
 import pytest
 
 from swarmd import api
-from swarmd.faces.engineapi.call import encode_json
+from swarmd.engineapi.call import encode_json
 from tests.wire.rest_kit import FakeBackend, serving
 
 VERSIONS = pytest.mark.parametrize("version", ["v1.41", "v1.44"])

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmd.faces.engineapi import server
+from swarmd.engineapi import server
 from tests.wire.rest_kit import serving
 
 

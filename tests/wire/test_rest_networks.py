@@ -15,8 +15,8 @@ from aiohttp import web
 
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition
-from swarmd.faces.engineapi import texts
-from swarmd.faces.engineapi.engine import Connection, EngineLink, Head
+from swarmd.engineapi import texts
+from swarmd.engineapi.engine import Connection, EngineLink, Head
 from tests.wire.rest_kit import (
     INACTIVE,
     NODE_ID,

@@ -13,13 +13,13 @@ import pytest
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition, NotFound
 from swarmd.cluster.scheduler.why import Verdict
-from swarmd.faces.engineapi import loglines
-from swarmd.faces.engineapi.backend import Explained
-from swarmd.faces.engineapi.engine import EngineLink
-from swarmd.faces.engineapi.routes import logs
+from swarmd.engineapi import loglines
+from swarmd.engineapi.backend import Explained
+from swarmd.engineapi.engine import EngineLink
+from swarmd.engineapi.routes import logs
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
-from tests.harness.controlroom import Room, a_cluster, a_service_spec
+from tests.harness.controlapi import Room, a_cluster, a_service_spec
 from tests.wire.rest_kit import MANAGER, WORKER, FakeBackend, FakeControl, recorded, serving
 from tests.wire.test_rest_errors import CASES as ELSEWHERE
 

@@ -24,7 +24,7 @@ from swarmd.base.errors import (
     Unavailable,
 )
 from swarmd.cluster.ca.unlock import parse_unlock_key
-from swarmd.faces.engineapi import InitRequest, JoinRequest, LocalState, Refusal, texts
+from swarmd.engineapi import InitRequest, JoinRequest, LocalState, Refusal, texts
 from tests.wire.rest_kit import (
     INACTIVE,
     LOCKED,

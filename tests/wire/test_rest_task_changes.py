@@ -10,10 +10,10 @@ import pytest
 
 from swarmd import api
 from swarmd.base.aio import ChannelClosed
-from swarmd.faces.engineapi.backend import TaskChange
-from swarmd.faces.engineapi.convert.task import task_row
-from swarmd.faces.engineapi.routes import taskchanges
-from swarmd.http.link import Link
+from swarmd.engineapi.backend import TaskChange
+from swarmd.engineapi.convert.task import task_row
+from swarmd.engineapi.routes import taskchanges
+from swarmd.http.client import Link
 from tests.wire.rest_kit import WORKER, FakeBackend, serving
 from tests.wire.test_rest_networks import created, listening
 

@@ -19,12 +19,12 @@ from cryptography.x509.oid import NameOID
 
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
-from swarmd.daemon.page import OwnLink
-from swarmd.faces.engineapi import APIServer, EngineAPI, TcpListen
-from swarmd.faces.engineapi import server as engineapi_server
-from swarmd.faces.page.app import PageFacts
-from swarmd.faces.page.server import PagePlace, serving
+from swarmd.daemon.ui import OwnLink
+from swarmd.engineapi import APIServer, EngineAPI, TcpListen
+from swarmd.engineapi import server as engineapi_server
 from swarmd.http import tls
+from swarmd.ui.app import PageFacts
+from swarmd.ui.server import PagePlace, serving
 from tests.harness.tlsfiles import trusting
 from tests.wire.rest_kit import HOST, FakeBackend
 

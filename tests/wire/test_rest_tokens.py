@@ -13,10 +13,10 @@ from swarmd import api
 from swarmd.cluster import admission
 from swarmd.cluster.ca import tokens
 from swarmd.cluster.store import edit
-from swarmd.faces.engineapi import texts
+from swarmd.engineapi import texts
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
-from tests.harness.controlroom import Room, a_cluster
+from tests.harness.controlapi import Room, a_cluster
 from tests.wire.rest_kit import WORKER, FakeBackend, Rest, serving
 
 HOUR = 3600 * 10**9

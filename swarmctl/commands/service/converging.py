@@ -20,8 +20,8 @@ from swarmctl.errors import CliError
 from swarmctl.humanize import printable, short_id
 from swarmctl.options import filter_query
 from swarmctl.progress import ProgressLines
-from swarmd.base.go.durations import SECOND
-from swarmd.base.go.times import parse_time
+from swarmd.gocompat.durations import SECOND
+from swarmd.gocompat.times import parse_time
 
 Task = dict[str, Any]
 POLL_SECONDS = 0.2

@@ -13,10 +13,10 @@ from swarmctl.commands.service.schemas import SERVICE
 from swarmctl.errors import ApiError, CliError
 from swarmctl.humanize import ago
 from swarmctl.schemas import typed
-from swarmd.base.go.durations import show_duration
-from swarmd.base.go.jsontext import escape_html
-from swarmd.base.go.template import Struct
-from swarmd.base.go.units import size_text
+from swarmd.gocompat.durations import show_duration
+from swarmd.gocompat.jsontext import escape_html
+from swarmd.gocompat.template import Struct
+from swarmd.gocompat.units import size_text
 
 Spec = dict[str, Any]
 

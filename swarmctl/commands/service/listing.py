@@ -26,7 +26,7 @@ from swarmctl.options import (
     pass_options,
 )
 from swarmctl.output import Listing
-from swarmd.base.go.template import Struct
+from swarmd.gocompat.template import Struct
 
 Service = dict[str, Any]
 MODES = {

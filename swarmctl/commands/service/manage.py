@@ -25,7 +25,7 @@ from swarmctl.credentials import for_image
 from swarmctl.errors import CliError, raise_all
 from swarmctl.options import Options, complete_from, pass_client, pass_options
 from swarmctl.output import echo, warn
-from swarmd.base.go.strconv import UINT64_MAX, parse_int
+from swarmd.gocompat.strconv import UINT64_MAX, parse_int
 
 Service = dict[str, Any]
 

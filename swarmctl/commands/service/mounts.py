@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from swarmctl.paramtypes import size, strings
-from swarmd.base.go.strconv import parse_bool
+from swarmd.gocompat.strconv import parse_bool
 
 Mount = dict[str, Any]
 _RECURSIVE = {

@@ -12,8 +12,8 @@ from typing import Any
 
 from swarmctl.commands.service import mounts, ports
 from swarmctl.paramtypes import Parsed, integer, size, strings
-from swarmd.base.go.durations import parse_duration
-from swarmd.base.go.strconv import INT64_MAX, INT64_MIN, parse_float, quote
+from swarmd.gocompat.durations import parse_duration
+from swarmd.gocompat.strconv import INT64_MAX, INT64_MIN, parse_float, quote
 
 _LONG = re.compile(r"\w+=\w+(,\w+=\w+)*")
 _LIMITS = frozenset(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from swarmctl.schemas import DRIVER, DURATION, MAYBE_DURATION, META, Shape
-from swarmd.base.go.times import ZERO_TIME
+from swarmd.gocompat.times import ZERO_TIME
 
 
 def _pointer(name: str, fields: dict[str, Any]) -> Shape:

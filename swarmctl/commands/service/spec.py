@@ -9,7 +9,7 @@ from typing import Any
 from swarmctl.errors import CliError
 from swarmctl.options import Options
 from swarmctl.paramtypes import pairs
-from swarmd.base.go.durations import SECOND
+from swarmd.gocompat.durations import SECOND
 
 Spec = dict[str, Any]
 _MODES = ("replicated", "global", "replicated-job", "global-job")

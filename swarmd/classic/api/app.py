@@ -26,8 +26,8 @@ from swarmd.classic.api.networks import Networks, Volumes
 from swarmd.classic.api.system import System
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.creation import ContainerCreator
-from swarmd.http.pages import PageGuard
-from swarmd.http.refusal import Refusal
+from swarmd.http.errors import Refusal
+from swarmd.http.origin import PageGuard
 from swarmd.http.server import add_versioned_route
 
 log = logging.getLogger("classic")

@@ -16,10 +16,10 @@ from swarmd.classic.api.information import API_VERSION
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.node import EngineContainer
+from swarmd.http.client import Head
+from swarmd.http.errors import Refusal, bad_request, not_found
 from swarmd.http.filters import Filters
-from swarmd.http.link import Head
-from swarmd.http.pages import PageGuard
-from swarmd.http.refusal import Refusal, bad_request, not_found
+from swarmd.http.origin import PageGuard
 from swarmd.http.relay import relay
 
 log = logging.getLogger("classic")

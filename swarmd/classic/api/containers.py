@@ -12,8 +12,8 @@ from swarmd.classic.api.call import Answer, ClassicCall, Refresh, Route, as_json
 from swarmd.classic.api.listing import container_line, is_shown, newest_first, place_ports
 from swarmd.classic.engines.creation import ContainerCreator, name_conflict
 from swarmd.classic.engines.engine import Engine
-from swarmd.classic.scheduler.wish import ContainerConfig
-from swarmd.http.refusal import bad_request, not_found
+from swarmd.classic.scheduler.containerconfig import ContainerConfig
+from swarmd.http.errors import bad_request, not_found
 
 execs_max = 10_000
 

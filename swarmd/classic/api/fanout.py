@@ -16,8 +16,8 @@ from aiohttp import web
 from swarmd.base.aio import Channel, Tasks
 from swarmd.classic.api.call import ClassicCall, quietly, streaming
 from swarmd.classic.engines.engine import Engine
-from swarmd.http.link import Connection
-from swarmd.http.refusal import Refusal
+from swarmd.http.client import Connection
+from swarmd.http.errors import Refusal
 
 Line = dict[str, Any]
 Lines = Callable[[Engine], AsyncGenerator[Line, None]]

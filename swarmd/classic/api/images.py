@@ -14,10 +14,10 @@ from swarmd.classic.api.fanout import everywhere, feed_everywhere
 from swarmd.classic.api.listing import image_lines
 from swarmd.classic.engines.creation import pull_lines
 from swarmd.classic.engines.engine import Engine
+from swarmd.classic.scheduler.containerconfig import ContainerConfig
 from swarmd.classic.scheduler.names import image_matches
-from swarmd.classic.scheduler.wish import ContainerConfig
+from swarmd.http.errors import Refusal, not_found
 from swarmd.http.filters import Filters
-from swarmd.http.refusal import Refusal, not_found
 
 
 class Images:

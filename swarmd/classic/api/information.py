@@ -8,11 +8,11 @@ import socket
 from datetime import UTC, datetime
 from typing import Any
 
-from swarmd.base.go.times import show_time
-from swarmd.base.go.units import size_text
 from swarmd.classic.api.listing import image_lines
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.engine import Engine
+from swarmd.gocompat.times import show_time
+from swarmd.gocompat.units import size_text
 from swarmd.http.filters import Filters
 
 # The last release of Swarm v1, whose behaviour we follow.

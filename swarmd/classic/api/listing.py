@@ -9,7 +9,7 @@ from typing import Any
 
 from swarmd.classic.api.states import health_word, state_text, state_word
 from swarmd.classic.engines.engine import Engine
-from swarmd.classic.engines.finding import (
+from swarmd.classic.engines.lookups import (
     FoundNetwork,
     FoundVolume,
     pick_network,
@@ -17,8 +17,8 @@ from swarmd.classic.engines.finding import (
 )
 from swarmd.classic.scheduler.names import image_matches, split_reference
 from swarmd.classic.scheduler.node import EngineContainer
+from swarmd.http.errors import bad_request
 from swarmd.http.filters import Filters
-from swarmd.http.refusal import bad_request
 
 Pair = tuple[Engine, EngineContainer]
 _PREDEFINED = ("none", "host", "bridge")

@@ -10,16 +10,16 @@ from aiohttp import web
 from swarmd.classic.api.call import Answer, ClassicCall, Route, as_json, empty, quietly
 from swarmd.classic.api.listing import network_lines, volume_lines
 from swarmd.classic.engines.engine import Engine
-from swarmd.classic.engines.finding import (
+from swarmd.classic.engines.lookups import (
     FoundNetwork,
     find_network,
     find_volume,
     networks,
     volumes,
 )
-from swarmd.classic.scheduler.wish import ContainerConfig
-from swarmd.http.calls import segment
-from swarmd.http.refusal import Refusal, not_found
+from swarmd.classic.scheduler.containerconfig import ContainerConfig
+from swarmd.http.errors import Refusal, not_found
+from swarmd.http.jsonclient import segment
 
 
 class Networks:

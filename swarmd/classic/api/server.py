@@ -9,10 +9,10 @@ from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 
 from swarmd.base.errors import InvalidArgument
-from swarmd.base.go.hostport import split_address
 from swarmd.classic.api.app import ClassicAPI
-from swarmd.http.guests import limited
-from swarmd.http.pages import PageGuard, is_loopback
+from swarmd.gocompat.hostport import split_address
+from swarmd.http.connlimit import limited
+from swarmd.http.origin import PageGuard, is_loopback
 from swarmd.http.server import RawServer
 from swarmd.http.tls import secured
 from swarmd.http.unixsocket import listen_unix

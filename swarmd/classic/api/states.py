@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from swarmd.base.go.units import age_text
-from swarmd.classic.engines.picture import seconds_of
+from swarmd.classic.engines.enginestate import seconds_of
+from swarmd.gocompat.units import age_text
 
 
 def state_word(state: dict[str, Any]) -> str:

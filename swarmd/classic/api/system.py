@@ -12,8 +12,8 @@ from swarmd.base.aio import ChannelClosed
 from swarmd.classic.api import information
 from swarmd.classic.api.call import ClassicCall, Route, as_json, streaming
 from swarmd.classic.engines.cluster import ClusterEvent
+from swarmd.http.errors import Refusal, bad_request
 from swarmd.http.hijack import when_lost
-from swarmd.http.refusal import Refusal, bad_request
 
 
 class System:

@@ -10,7 +10,6 @@ import click
 
 from swarmd.base.entropy import Entropy, SystemEntropy
 from swarmd.base.errors import InvalidArgument, SwarmError
-from swarmd.base.go.durations import SECOND, show_duration
 from swarmd.classic.commands.arguments import GoCommand
 from swarmd.classic.commands.settings import (
     discovery_argument,
@@ -25,6 +24,7 @@ from swarmd.classic.commands.settings import (
 )
 from swarmd.classic.discovery.backends import DiscoveryBackend
 from swarmd.classic.discovery.entries import is_address, without_secret
+from swarmd.gocompat.durations import SECOND, show_duration
 
 log = logging.getLogger("swarm")
 

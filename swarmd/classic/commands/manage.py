@@ -31,7 +31,7 @@ from swarmd.classic.commands.tls import contexts
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.creation import ContainerCreator
 from swarmd.classic.engines.engine import EngineSettings
-from swarmd.classic.engines.picture import DEFAULT_OVERCOMMIT
+from swarmd.classic.engines.enginestate import DEFAULT_OVERCOMMIT
 from swarmd.classic.engines.watchdog import Watchdog
 from swarmd.classic.scheduler.filters import FILTERS
 from swarmd.classic.scheduler.select import ContainerScheduler

@@ -13,8 +13,8 @@ import click
 
 from swarmd.base.aio import first_of, race
 from swarmd.base.errors import InvalidArgument, SwarmError
-from swarmd.base.go.durations import SECOND, parse_duration
 from swarmd.classic.discovery.backends import DiscoveryBackend, DiscoverySettings, backend_for
+from swarmd.gocompat.durations import SECOND, parse_duration
 
 F = TypeVar("F", bound=Callable[..., Any])
 CA_OPTION = "token.cacertfile"

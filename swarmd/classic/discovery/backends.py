@@ -27,8 +27,8 @@ from swarmd.classic.discovery.entries import (
     parse_nodes,
     split_url,
 )
-from swarmd.http.link import Head, TcpLink
-from swarmd.http.refusal import Refusal
+from swarmd.http.client import Head, TcpLink
+from swarmd.http.errors import Refusal
 
 log = logging.getLogger("classic")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from swarmd.base.errors import InvalidArgument
-from swarmd.base.go.hostport import join_host_port, split_address
+from swarmd.gocompat.hostport import join_host_port, split_address
 
 # Maximum addresses that one range in a pattern may stand for. Above it the pattern is refused.
 range_entries_max = 65_536

@@ -15,12 +15,12 @@ from swarmd.base.aio import Lane, Tasks
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import InvalidArgument, SwarmError
-from swarmd.base.go.hostport import split_address
-from swarmd.classic.discovery.door import DoorLimits, Visit, granted
+from swarmd.classic.discovery.connections import DoorLimits, Visit, granted
 from swarmd.classic.discovery.registry import TokenRegistry
 from swarmd.classic.discovery.service import DiscoveryService
-from swarmd.http.guests import Guest
-from swarmd.http.pages import is_loopback
+from swarmd.gocompat.hostport import split_address
+from swarmd.http.connlimit import Guest
+from swarmd.http.origin import is_loopback
 from swarmd.http.server import RawServer
 from swarmd.http.tls import secured
 from swarmd.net.descriptors import DISCOVERY, share

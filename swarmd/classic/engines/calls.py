@@ -5,8 +5,8 @@ from __future__ import annotations
 import ssl
 from typing import Any
 
-from swarmd.http.calls import Calls
-from swarmd.http.link import TcpLink
+from swarmd.http.client import TcpLink
+from swarmd.http.jsonclient import Calls
 
 # The newest version we use, as Swarm v1 does. Older engines get a lower one.
 API_VERSION = (1, 40)

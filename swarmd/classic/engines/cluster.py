@@ -20,9 +20,9 @@ from swarmd.base.errors import SwarmError
 from swarmd.base.limits import watch_events_max
 from swarmd.classic.discovery.backends import DiscoveryBackend, watch
 from swarmd.classic.engines.engine import Engine, EngineSettings, EngineStatus
+from swarmd.classic.scheduler.containerconfig import ContainerConfig
 from swarmd.classic.scheduler.node import EngineContainer, Node, find_container
 from swarmd.classic.scheduler.select import ContainerScheduler
-from swarmd.classic.scheduler.wish import ContainerConfig
 
 log = logging.getLogger("classic")
 

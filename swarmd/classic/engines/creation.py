@@ -13,11 +13,11 @@ from typing import Any
 from swarmd.base.errors import AlreadyExists
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.engine import Engine
-from swarmd.classic.engines.finding import find_network
+from swarmd.classic.engines.lookups import find_network
+from swarmd.classic.scheduler.containerconfig import ContainerConfig
 from swarmd.classic.scheduler.names import image_matches, split_reference
 from swarmd.classic.scheduler.node import EngineContainer
-from swarmd.classic.scheduler.wish import ContainerConfig
-from swarmd.http.refusal import Refusal
+from swarmd.http.errors import Refusal
 
 log = logging.getLogger("classic")
 

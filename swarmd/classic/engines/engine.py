@@ -19,10 +19,9 @@ from swarmd.base.backoff import Backoff
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError
-from swarmd.base.go.hostport import split_address
 from swarmd.classic.engines.calls import EngineCalls
-from swarmd.classic.engines.picture import DEFAULT_OVERCOMMIT, Picture
-from swarmd.classic.engines.shapes import (
+from swarmd.classic.engines.enginestate import DEFAULT_OVERCOMMIT, Picture
+from swarmd.classic.engines.schemas import (
     CONTAINER,
     EVENT,
     IMAGE,
@@ -34,8 +33,9 @@ from swarmd.classic.engines.shapes import (
     objects,
 )
 from swarmd.classic.scheduler.node import Node
-from swarmd.http.calls import segment
-from swarmd.http.refusal import Refusal, Unreachable
+from swarmd.gocompat.hostport import split_address
+from swarmd.http.errors import Refusal, Unreachable
+from swarmd.http.jsonclient import segment
 
 log = logging.getLogger("classic")
 

@@ -9,11 +9,11 @@ from typing import Any
 from msgspec import Struct
 
 from swarmd.classic.scheduler import expressions
+from swarmd.classic.scheduler.containerconfig import ContainerConfig
 from swarmd.classic.scheduler.errors import NO_HEALTHY_NODE, NO_SLOTS, BadExpression, NoNode
 from swarmd.classic.scheduler.expressions import Expression
 from swarmd.classic.scheduler.names import split_reference
 from swarmd.classic.scheduler.node import Node
-from swarmd.classic.scheduler.wish import ContainerConfig
 
 Nodes = list[Node]
 

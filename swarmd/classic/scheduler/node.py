@@ -7,8 +7,8 @@ from typing import Any
 
 from msgspec import Struct, field
 
+from swarmd.classic.scheduler.containerconfig import ContainerConfig
 from swarmd.classic.scheduler.names import short_id
-from swarmd.classic.scheduler.wish import ContainerConfig
 
 
 class EngineContainer(Struct):

@@ -9,11 +9,11 @@ from collections.abc import Sequence
 
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import InvalidArgument
+from swarmd.classic.scheduler.containerconfig import ContainerConfig
 from swarmd.classic.scheduler.errors import NO_NODE, NoNode
 from swarmd.classic.scheduler.filters import FILTERS, apply
 from swarmd.classic.scheduler.node import Node
 from swarmd.classic.scheduler.strategies import OLD_NAMES, STRATEGIES
-from swarmd.classic.scheduler.wish import ContainerConfig
 
 
 class ContainerScheduler:

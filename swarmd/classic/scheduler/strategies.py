@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from swarmd.base.entropy import Entropy
+from swarmd.classic.scheduler.containerconfig import ContainerConfig
 from swarmd.classic.scheduler.errors import NO_RESOURCES, NoNode
 from swarmd.classic.scheduler.node import Node
-from swarmd.classic.scheduler.wish import ContainerConfig
 
 Strategy = Callable[[ContainerConfig, Sequence[Node], Entropy], list[Node]]
 

@@ -9,7 +9,6 @@ from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network, ip_interface
 
 from swarmd import api
-from swarmd.cluster.allocator.desk import Desk
 from swarmd.cluster.allocator.ipam import (
     CannotAllocate,
     parse_address,
@@ -17,6 +16,7 @@ from swarmd.cluster.allocator.ipam import (
     parse_subnet,
 )
 from swarmd.cluster.allocator.ledger import OVERLAY, VXLAN_OPTION, is_allocated, vxlan_ids
+from swarmd.cluster.allocator.reservations import Desk
 from swarmd.cluster.allocator.subnets import Block
 from swarmd.cluster.model.defaults import DEFAULT_POOL, SUBNET_BITS
 from swarmd.cluster.model.networks import is_ingress

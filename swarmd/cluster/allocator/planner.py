@@ -12,7 +12,6 @@ from itertools import islice
 
 from swarmd import api
 from swarmd.base.limits import entry_bytes_max
-from swarmd.cluster.allocator.desk import Desk
 from swarmd.cluster.allocator.ipam import CannotAllocate
 from swarmd.cluster.allocator.ledger import Cursors, Ledger, is_allocated
 from swarmd.cluster.allocator.networks import allocate, first_ingress, in_turn, pools_of
@@ -22,6 +21,7 @@ from swarmd.cluster.allocator.nodes import (
     may_wait_for_node,
     wanted_networks,
 )
+from swarmd.cluster.allocator.reservations import Desk
 from swarmd.cluster.allocator.services import is_settled, networks_of, settle
 from swarmd.cluster.allocator.tasks import admit, after_newest_tasks, refuse
 from swarmd.cluster.model.networks import is_ingress

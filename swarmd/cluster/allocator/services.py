@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarmd import api
-from swarmd.cluster.allocator.desk import Desk
 from swarmd.cluster.allocator.ipam import CannotAllocate
 from swarmd.cluster.allocator.ledger import is_allocated, is_overlay
+from swarmd.cluster.allocator.reservations import Desk
 from swarmd.cluster.store import View, edit
 
 _INGRESS = api.PortConfig.PublishMode.INGRESS

@@ -14,8 +14,8 @@ from typing import Any
 
 from msgspec import Struct
 
-from swarmd.base.go.times import show_time
 from swarmd.cluster.audit.entry import LOG_BEGIN, TOKEN_ROTATION, Entry
+from swarmd.gocompat.times import show_time
 
 # Maximum problems reported for one log. Further ones are left out.
 problems_max = 20

@@ -10,13 +10,13 @@ from collections.abc import Iterator
 from google.protobuf.duration_pb2 import Duration
 
 from swarmd import api
-from swarmd.base.go.durations import show_duration
 from swarmd.base.timestamps import seconds
 from swarmd.cluster import admission
 from swarmd.cluster.admission.nodes import TOKEN_LABEL, hostname_max
 from swarmd.cluster.audit.entry import TOKEN_ROTATION, Entry
 from swarmd.cluster.model.names import MANAGER_KEYS
 from swarmd.cluster.store import Action, Event
+from swarmd.gocompat.durations import show_duration
 
 # Our own labels in the cluster's spec are settings and not secret.
 _OWN_LABELS = "swarmd."

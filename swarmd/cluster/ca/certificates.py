@@ -23,8 +23,8 @@ from swarmd import api
 from swarmd.base.confidential import Confidential
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.ca import chains, keys, pem
-from swarmd.cluster.ca.chance import Chance
 from swarmd.cluster.ca.errors import CAError, InvalidCSR, NoSigner
+from swarmd.cluster.ca.randomness import Chance
 from swarmd.cluster.model.names import CA_ROLE, MANAGER_ROLE, WORKER_ROLE
 
 DEFAULT_EXPIRY = 2160 * 3600.0

@@ -18,8 +18,8 @@ from nacl import bindings
 from nacl.exceptions import CryptoError
 
 from swarmd import api
-from swarmd.cluster.ca.chance import Chance
 from swarmd.cluster.ca.errors import CannotDecrypt
+from swarmd.cluster.ca.randomness import Chance
 
 KEY_BYTES = 32
 _NONCE_BYTES = 24

@@ -25,8 +25,8 @@ from msgspec.structs import replace
 
 from swarmd.base.confidential import Confidential
 from swarmd.cluster.ca import envelope, keys, pem
-from swarmd.cluster.ca.chance import Chance
 from swarmd.cluster.ca.errors import CAError, CannotDecrypt, InvalidKEK, InvalidPEM
+from swarmd.cluster.ca.randomness import Chance
 
 VERSION = "kek-version"
 DEK = "raft-dek"

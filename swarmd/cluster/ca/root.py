@@ -18,8 +18,8 @@ from cryptography.x509.oid import NameOID
 from swarmd import api
 from swarmd.cluster.ca import certificates, chains, keys, pem, tokens
 from swarmd.cluster.ca.certificates import RootCA, SigningCA
-from swarmd.cluster.ca.chance import Chance
 from swarmd.cluster.ca.errors import ChainError, InvalidPEM, InvalidRoot, NoSigner
+from swarmd.cluster.ca.randomness import Chance
 
 ROOT_CN = "swarm-ca"
 ROOT_LIFETIME = 630_720_000.0

@@ -16,8 +16,8 @@ from swarmd.base.confidential import Confidential
 from swarmd.base.errors import Internal, InvalidArgument
 from swarmd.cluster.ca import chains, external, pem, root
 from swarmd.cluster.ca.certificates import RootCA
-from swarmd.cluster.ca.chance import Chance
 from swarmd.cluster.ca.errors import CAError
+from swarmd.cluster.ca.randomness import Chance
 
 NEW_ROOT_LIFE_MIN = 365 * 24 * 3600.0
 

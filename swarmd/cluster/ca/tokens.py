@@ -15,8 +15,8 @@ from functools import lru_cache
 
 from swarmd.base.confidential import Confidential
 from swarmd.base.entropy import base36
-from swarmd.cluster.ca.chance import Chance
 from swarmd.cluster.ca.errors import InvalidJoinToken
+from swarmd.cluster.ca.randomness import Chance
 
 PREFIX = "SWMTKN"
 DIGEST_LENGTH = 50

@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, MutableMapping
 
 from swarmd import api
-from swarmd.base.go.strconv import quote
-from swarmd.base.go.template import Struct, Template, TemplateError
-from swarmd.base.go.template.budget import StepBudget
-from swarmd.base.go.template.errors import CallTrouble
-from swarmd.base.go.template.functions import TemplateFunction
-from swarmd.base.go.template.values import type_name
 from swarmd.cluster.model.names import task_name
+from swarmd.gocompat.strconv import quote
+from swarmd.gocompat.template import Struct, Template, TemplateError
+from swarmd.gocompat.template.budget import StepBudget
+from swarmd.gocompat.template.errors import CallTrouble
+from swarmd.gocompat.template.functions import TemplateFunction
+from swarmd.gocompat.template.values import type_name
 
 Expand = Callable[[str], str]
 # For all templates of one spec, or all templated files of one task: some tenths of a second.

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 from msgspec import Struct
 
 from swarmd import api
-from swarmd.base.go.units import size_text
 from swarmd.cluster.model import constraints
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, is_stopping
 from swarmd.cluster.scheduler.filters import (
@@ -20,6 +19,7 @@ from swarmd.cluster.scheduler.filters import (
 from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy, host_ports
 from swarmd.cluster.scheduler.volumes import Volumes, cluster_mounts
 from swarmd.cluster.store import View
+from swarmd.gocompat.units import size_text
 
 _State, _Availability = api.NodeStatus.State, api.NodeSpec.Availability
 _AVAILABILITIES = {_Availability.PAUSE: "paused", _Availability.DRAIN: "drained"}

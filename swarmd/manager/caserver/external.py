@@ -22,7 +22,7 @@ from swarmd import api
 from swarmd.cluster.ca import external
 from swarmd.cluster.ca.certificates import KeyPair
 from swarmd.cluster.ca.errors import CAError, ExternalCAUnavailable
-from swarmd.cluster.housekeeping.signer import (
+from swarmd.cluster.controllers.signer import (
     SignExternally,
     check_external,
     failed,
@@ -31,7 +31,7 @@ from swarmd.cluster.housekeeping.signer import (
     subject_for,
 )
 from swarmd.cluster.store import Transaction
-from swarmd.manager.ports import StoreWriter
+from swarmd.manager.interfaces import StoreWriter
 from swarmd.rpc.tls import load_pair
 
 log = logging.getLogger(__name__)

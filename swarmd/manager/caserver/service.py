@@ -1,7 +1,7 @@
 """The services CA and NodeCA of a manager.
 
 The handlers check the caller and store the request. A new node's is signed first if possible; a
-control loop signs all others later (`cluster.housekeeping.signer`). Only the leader runs that, so
+control loop signs all others later (`cluster.controllers.signer`). Only the leader runs that, so
 other managers forward these calls to the leader. `CAServer.run` is part of the leader's task group.
 
 See docs/reference/protocol.md#issuing-certificates.
@@ -27,14 +27,14 @@ from swarmd.base.errors import (
 )
 from swarmd.base.ratelimit import TokenBucket
 from swarmd.cluster.ca.certificates import csr_bytes_max
-from swarmd.cluster.housekeeping.signer import is_final
+from swarmd.cluster.controllers.signer import is_final
 from swarmd.cluster.model.names import MANAGER_KEYS, MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.model.nodes import PROBE_NODE_ID
 from swarmd.cluster.store import Action, Batch, Store, Transaction, edit
-from swarmd.manager.auditlog import AuditLog
+from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver.jointokens import JoinRefused, shown_token
-from swarmd.manager.caserver.refusals import RefusedJoins, admitted
-from swarmd.manager.ports import StoreWriter
+from swarmd.manager.caserver.rejections import RefusedJoins, admitted
+from swarmd.manager.interfaces import StoreWriter
 from swarmd.rpc.address import host_of
 from swarmd.rpc.peer import Peer
 

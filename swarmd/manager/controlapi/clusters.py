@@ -11,8 +11,8 @@ from swarmd.cluster.ca.tokens import join_token
 from swarmd.cluster.model.names import MANAGER_KEYS
 from swarmd.cluster.store import Transaction, edit
 from swarmd.manager.controlapi import redact
+from swarmd.manager.controlapi.interfaces import Needs
 from swarmd.manager.controlapi.objects import ObjectCalls, demand, find
-from swarmd.manager.controlapi.seams import Needs
 from swarmd.manager.controlapi.validate_cluster import check_cluster_spec
 
 UNLOCK_KEY_BYTES = 32

@@ -5,8 +5,8 @@ from __future__ import annotations
 from swarmd import api
 from swarmd.base.errors import AlreadyExists, InvalidArgument
 from swarmd.cluster.store import Transaction
+from swarmd.manager.controlapi.interfaces import listed
 from swarmd.manager.controlapi.objects import COULD_NOT_FIND, ObjectCalls, demand
-from swarmd.manager.controlapi.seams import listed
 
 NO_ID = "extension ID must be provided"
 resources_named_max = 10

@@ -6,8 +6,8 @@ from swarmd import api
 from swarmd.base.errors import AlreadyExists, FailedPrecondition
 from swarmd.cluster.model.networks import is_ingress, is_predefined, needs_ingress
 from swarmd.cluster.store import Transaction
+from swarmd.manager.controlapi.interfaces import NameTaken
 from swarmd.manager.controlapi.objects import ObjectCalls, demand
-from swarmd.manager.controlapi.seams import NameTaken
 from swarmd.manager.controlapi.validate_network import check_hosts, check_network_spec
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition, Internal, NotFound
-from swarmd.cluster.housekeeping.removal import with_removed
+from swarmd.cluster.controllers.removal import with_removed
 from swarmd.cluster.model.quorum import can_remove, is_needed
 from swarmd.cluster.store import Transaction, number
 from swarmd.manager.controlapi.filters import matches_node

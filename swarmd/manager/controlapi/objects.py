@@ -12,7 +12,7 @@ from swarmd.base.entropy import new_id
 from swarmd.base.errors import InvalidArgument, NotFound, SwarmError
 from swarmd.cluster.store import NameConflict, ObjectT, Transaction, View, edit, kind_of
 from swarmd.manager.controlapi.filters import NameFilters, matches
-from swarmd.manager.controlapi.seams import Needs
+from swarmd.manager.controlapi.interfaces import Needs
 
 NOT_FOUND = "{} {} not found"
 COULD_NOT_FIND = "could not find {} {}"

@@ -7,8 +7,8 @@ from swarmd.base.errors import AlreadyExists, InvalidArgument, SwarmError
 from swarmd.cluster.store import Transaction
 from swarmd.manager.controlapi import redact
 from swarmd.manager.controlapi.filters import matches_any_name
+from swarmd.manager.controlapi.interfaces import listed
 from swarmd.manager.controlapi.objects import COULD_NOT_FIND, ObjectCalls, demand, replace_labels
-from swarmd.manager.controlapi.seams import listed
 from swarmd.manager.controlapi.validate_payload import check_labels_only, check_secret_spec
 
 NO_ID = "secret ID must be provided"

@@ -11,8 +11,8 @@ from swarmd.cluster.store import Transaction, View, edit
 from swarmd.manager.controlapi import validate_service as validate
 from swarmd.manager.controlapi.defaults import with_defaults
 from swarmd.manager.controlapi.filters import matches_service
+from swarmd.manager.controlapi.interfaces import NAME_CONFLICT
 from swarmd.manager.controlapi.objects import ObjectCalls, demand, find
-from swarmd.manager.controlapi.seams import NAME_CONFLICT
 
 _PREVIOUS = api.UpdateServiceRequest.Rollback.PREVIOUS
 

@@ -13,11 +13,11 @@ from collections.abc import Iterable
 from swarmd import api
 from swarmd.base import limits
 from swarmd.base.errors import FailedPrecondition, InvalidArgument, Unimplemented
-from swarmd.base.go.strconv import quote
 from swarmd.cluster.model.networks import is_ingress, needs_ingress
 from swarmd.cluster.store import View
+from swarmd.gocompat.strconv import quote
 from swarmd.manager.controlapi.durations import nanoseconds
-from swarmd.manager.controlapi.seams import listed
+from swarmd.manager.controlapi.interfaces import listed
 from swarmd.manager.controlapi.validate_names import check_dns_name
 from swarmd.manager.controlapi.validate_task import check_task_spec
 

@@ -13,9 +13,9 @@ from google.protobuf.duration_pb2 import Duration
 from swarmd import api
 from swarmd.base import images
 from swarmd.base.errors import InvalidArgument, Unimplemented
-from swarmd.base.go.strconv import quote
-from swarmd.base.go.template.values import number_text
 from swarmd.cluster.model import constraints
+from swarmd.gocompat.strconv import quote
+from swarmd.gocompat.template.values import number_text
 from swarmd.manager.controlapi.durations import MILLISECOND, nanoseconds
 from swarmd.manager.controlapi.templating import expand_for_validation
 

@@ -15,8 +15,8 @@ from swarmd import api
 from swarmd.base.errors import FailedPrecondition, InvalidArgument
 from swarmd.cluster.store import Transaction, View, edit
 from swarmd.manager.controlapi.filters import matches_volume
+from swarmd.manager.controlapi.interfaces import NameTaken, listed
 from swarmd.manager.controlapi.objects import ObjectCalls, demand, find, replace_labels
-from swarmd.manager.controlapi.seams import NameTaken, listed
 
 ENGINE_MAJOR_MIN = 23
 _FIXED_MESSAGES = (

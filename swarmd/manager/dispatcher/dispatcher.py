@@ -20,10 +20,10 @@ from swarmd.cluster.model.nodes import swarmd_version
 from swarmd.cluster.store import Store
 from swarmd.manager.dispatcher.assignments import AssignmentSet
 from swarmd.manager.dispatcher.hub import Listener
-from swarmd.manager.dispatcher.tenure import STOPPED, OnRefused, Tenure
+from swarmd.manager.dispatcher.leaderstate import STOPPED, OnRefused, Tenure
 from swarmd.manager.dispatcher.writes import check_description, is_published, shortened
-from swarmd.manager.ports import StoreWriter
-from swarmd.manager.raftnode import RaftNode
+from swarmd.manager.interfaces import StoreWriter
+from swarmd.manager.raft.node import RaftNode
 from swarmd.rpc.peer import Peer
 
 MUST_DISCONNECT = "node must disconnect"

@@ -15,7 +15,7 @@ from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.base.timestamps import seconds, timestamp
 from swarmd.cluster.model.nodes import is_stopping
 from swarmd.cluster.store import Transaction, View, edit
-from swarmd.manager.portions import portions
+from swarmd.manager.batches import portions
 
 log = logging.getLogger(__name__)
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from swarmd.cluster.allocator import Allocator
-from swarmd.cluster.housekeeping.keymanager import KeyManager
-from swarmd.cluster.housekeeping.orphans import Orphans
-from swarmd.cluster.housekeeping.removal import AbsentNodes
-from swarmd.cluster.housekeeping.rolemanager import RoleManager
-from swarmd.cluster.housekeeping.rotation import Blacklist, RootRotation
-from swarmd.cluster.housekeeping.signer import Signer
+from swarmd.cluster.controllers.keymanager import KeyManager
+from swarmd.cluster.controllers.orphans import Orphans
+from swarmd.cluster.controllers.removal import AbsentNodes
+from swarmd.cluster.controllers.rolemanager import RoleManager
+from swarmd.cluster.controllers.rotation import Blacklist, RootRotation
+from swarmd.cluster.controllers.signer import Signer
 from swarmd.cluster.model.quorum import Member
 from swarmd.cluster.orchestrator.enforcer import ConstraintEnforcer
 from swarmd.cluster.orchestrator.planner import Orchestrator

@@ -55,8 +55,8 @@ from swarmd.cluster.planning import (
     size_of,
 )
 from swarmd.cluster.store import Batch, Store, View
-from swarmd.manager.portions import portions
-from swarmd.manager.ports import StoreWriter
+from swarmd.manager.batches import portions
+from swarmd.manager.interfaces import StoreWriter
 
 log = logging.getLogger(__name__)
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 
 from swarmd.base.errors import DeadlineExceeded
-from swarmd.cluster.housekeeping.rolemanager import RemoveRaftMember, TransferLeadership
-from swarmd.manager.raftnode import MemberChanges, RaftNode
+from swarmd.cluster.controllers.rolemanager import RemoveRaftMember, TransferLeadership
+from swarmd.manager.raft.node import MemberChanges, RaftNode
 
 # Maximum seconds for a removal, as in stock managers. The planner tries again every 5 s.
 removal_seconds_max = 5.0

@@ -15,7 +15,7 @@ from swarmd.base.errors import InvalidArgument, NotFound, PermissionDenied, Reso
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model.states import has_ended
 from swarmd.cluster.store import Transaction, View
-from swarmd.manager.ports import StoreWriter
+from swarmd.manager.interfaces import StoreWriter
 from swarmd.rpc.peer import Peer
 
 INVALID_ARGUMENT = "invalid argument"

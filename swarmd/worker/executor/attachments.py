@@ -23,8 +23,8 @@ from swarmd.base.aio import until
 from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.errors import NotFound, SwarmError
 from swarmd.cluster.model.networks import ATTACHMENT_LABEL, original_of
-from swarmd.http.calls import Calls, segment
-from swarmd.http.refusal import Refusal, not_found
+from swarmd.http.errors import Refusal, not_found
+from swarmd.http.jsonclient import Calls, segment
 from swarmd.worker.executor import standalone
 from swarmd.worker.executor.base import Container, Phase, TaskFailed
 from swarmd.worker.executor.container import task_of

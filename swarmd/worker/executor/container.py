@@ -12,9 +12,9 @@ from typing import Any
 
 from swarmd import api
 from swarmd.base import images
-from swarmd.base.go.durations import SECOND
 from swarmd.base.timestamps import nanoseconds
 from swarmd.cluster.model.names import task_name
+from swarmd.gocompat.durations import SECOND
 from swarmd.worker.executor.networks import is_supported
 
 Json = dict[str, Any]

@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from http import HTTPStatus
 
 from swarmd.cluster.model.networks import original_of
-from swarmd.http.calls import Calls, segment
-from swarmd.http.refusal import Refusal, Unreachable
+from swarmd.http.errors import Refusal, Unreachable
+from swarmd.http.jsonclient import Calls, segment
 from swarmd.worker.executor.container import task_of
 from swarmd.worker.executor.endpoints import Endpoints
 from swarmd.worker.executor.networks import Json, LocalEndpoint

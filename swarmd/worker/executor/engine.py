@@ -22,9 +22,9 @@ from swarmd.base.clock import Clock
 from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.model.names import task_name
 from swarmd.cluster.model.templating import ExpandError, expand_container
-from swarmd.http.calls import Calls, segment
-from swarmd.http.link import Link
-from swarmd.http.refusal import Refusal, Unreachable
+from swarmd.http.client import Link
+from swarmd.http.errors import Refusal, Unreachable
+from swarmd.http.jsonclient import Calls, segment
 from swarmd.worker.executor.base import (
     NO_EXECUTOR,
     ApiSocket,

@@ -13,8 +13,8 @@ from urllib.parse import unquote_plus
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from swarmd import api
-from swarmd.base.go.durations import SECOND
-from swarmd.base.go.times import parse_time
+from swarmd.gocompat.durations import SECOND
+from swarmd.gocompat.times import parse_time
 
 STREAMS = {1: api.LogStream.LOG_STREAM_STDOUT, 2: api.LogStream.LOG_STREAM_STDERR}
 # Maximum bytes of a frame; a longer one means that this is not a log stream. Engines split output

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.confidential import Confidential
-from swarmd.base.go.template.errors import CallTrouble
 from swarmd.cluster.model.templating import ExpandError, context, expander
+from swarmd.gocompat.template.errors import CallTrouble
 from swarmd.worker.executor.base import Payloads, TaskFailed
 
 T = TypeVar("T")

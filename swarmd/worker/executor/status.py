@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from swarmd import api
-from swarmd.base.go.durations import SECOND
-from swarmd.base.go.times import parse_time
+from swarmd.gocompat.durations import SECOND
+from swarmd.gocompat.times import parse_time
 from swarmd.worker.executor.base import Container, Health, Phase
 
 _HEALTH = {"healthy": Health.HEALTHY, "unhealthy": Health.UNHEALTHY}

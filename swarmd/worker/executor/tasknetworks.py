@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.http.calls import Calls
+from swarmd.http.jsonclient import Calls
 from swarmd.worker.executor.attachments import ContainerAttacher
 from swarmd.worker.executor.base import Container, Health, Phase
 from swarmd.worker.executor.copies import NetworkCopies

@@ -22,8 +22,8 @@ from swarmd.base.aio import Lane
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import SwarmError
 from swarmd.manager.manager import Manager
+from swarmd.node.dependencies import Outfit
 from swarmd.node.membership import Membership
-from swarmd.node.outfit import Outfit
 from swarmd.node.statedir import NodeSettings, StateDir
 from swarmd.node.swarm import SwarmNode
 

@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import Code, DeadlineExceeded, SwarmError, Unimplemented, error_for
 from swarmd.cluster.ca import certificates, chains, pem
-from swarmd.net.tlslink import UNANSWERED_SECONDS
+from swarmd.net.tlsconnection import UNANSWERED_SECONDS
 from swarmd.rpc import backend, methods, tls
 from swarmd.rpc.identity import ShownSubject, subject_of
 from swarmd.rpc.peer import ClosedHere, Disconnected, Metadata

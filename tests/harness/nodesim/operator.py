@@ -15,7 +15,7 @@ from swarmd.cluster.ca import tokens
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.cluster.store import edit
 from swarmd.manager.manager import Manager
-from swarmd.node.wishes import JoinWish, Wishes
+from swarmd.node.options import JoinWish, Wishes
 from swarmd.rpc.tls import Credentials
 from tests.harness.nodesim.hosts import PROCESS, Host
 from tests.harness.nodesim.safety import TOKEN_USES, Ledger

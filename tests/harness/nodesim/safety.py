@@ -10,8 +10,8 @@ from unittest.mock import patch
 from swarmd import api
 from swarmd.api import raftpb
 from swarmd.cluster.ca import certificates, chains
-from swarmd.manager.raftnode import RaftNode
-from swarmd.manager.raftnode.opening import Opened
+from swarmd.manager.raft.node import RaftNode
+from swarmd.manager.raft.node.bootstrap import Opened
 from swarmd.node.keystore import KeyStore
 from swarmd.node.memberlog import MemberLog
 from swarmd.node.statedir import StateDir

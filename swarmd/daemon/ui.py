@@ -1,0 +1,66 @@
+"""Serves the web page that shows the swarm, with mutual TLS.
+
+The page gets its data from this daemon's own REST API.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+from contextlib import AsyncExitStack
+
+from swarmd import VERSION
+from swarmd.base.errors import SwarmError
+from swarmd.daemon.config import PageWish, TLSFiles
+from swarmd.engineapi.app import EngineAPI
+from swarmd.engineapi.server import TcpListen, tls_context
+from swarmd.http.client import Dialer, head_bytes_max
+from swarmd.http.server import RawServer
+from swarmd.rpc.address import split
+from swarmd.ui.app import PageFacts
+from swarmd.ui.server import PagePlace, serving
+
+log = logging.getLogger("swarmd")
+
+
+class OwnLink(Dialer):
+    """Connects the page with the REST API in this process, through a pair of sockets."""
+
+    def __init__(self, api: EngineAPI) -> None:
+        super().__init__("this daemon", "the REST API")
+        self._api = api
+        self._server: RawServer | None = None
+
+    async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Make a pair of sockets, give one to the API, and return streams for the other.
+
+        Raises `OSError`.
+        """
+        if self._server is None:
+            self._server = await RawServer.of(self._api.application())
+        ours, theirs = socket.socketpair()
+        await asyncio.get_running_loop().connect_accepted_socket(self._server, theirs)
+        return await asyncio.open_unix_connection(sock=ours, limit=head_bytes_max)
+
+
+async def serve_page(wish: PageWish, files: TLSFiles, api: EngineAPI, ready: asyncio.Event) -> None:
+    """Serve the page until cancelled. Raises `SwarmError` if it cannot listen.
+
+    Raises `OSError` if a TLS file cannot be used.
+    """
+    host, port = split(wish.listen)
+    listen = TcpListen(host, port, str(files.ca_cert), str(files.cert), str(files.key))
+    facts = PageFacts(f"swarmd on {os.uname().nodename}", VERSION, wish.changes)
+    place = PagePlace(host, port, tls_context(listen))
+    async with AsyncExitStack() as stack:
+        try:
+            page = await stack.enter_async_context(serving(OwnLink(api), facts, place))
+        except OSError as error:
+            text = f"--ui-listen {wish.listen}: {error.strerror or error}"
+            raise SwarmError(text) from error
+        name = f"[{host}]" if ":" in host else host
+        log.info("the page is at https://%s:%d", name, page.port)
+        ready.set()
+        await asyncio.Event().wait()

@@ -1,0 +1,112 @@
+"""The objects that all routes share: the node, the local engine, and the calls to the manager."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+from google.protobuf.message import Message
+from msgspec import Struct, field
+
+from swarmd import api
+from swarmd.base.clock import Clock
+from swarmd.base.entropy import Entropy
+from swarmd.base.errors import SwarmError
+from swarmd.base.images import ImageReference
+from swarmd.engineapi import texts
+from swarmd.engineapi.backend import Backend, HostFacts, LocalState
+from swarmd.engineapi.engine import EngineFacts, EngineLink
+from swarmd.engineapi.errors import Refusal, plain, unavailable
+from swarmd.engineapi.eventlog import EventLog
+from swarmd.engineapi.interfaces import Interfaces
+from swarmd.engineapi.localnetworks import LocalNetworks
+from swarmd.engineapi.lookups import CALL_SECONDS
+from swarmd.engineapi.taskcache import TaskTexts
+from swarmd.rpc.peer import Caller
+
+# Asks a registry, with credentials, for an image's digest and platforms. See `registry.describe`.
+DescribeImage = Callable[[ImageReference, Mapping[str, str]], Awaitable[Any]]
+# Newest and oldest API version. moby HEAD has 1.56; current stock engines can serve down to 1.24.
+NEWEST = (1, 56)
+OLDEST = (1, 24)
+
+
+def why_no_manager(local: LocalState) -> Refusal:
+    """Return the error for calls that need a manager, while this node is in the state `local`.
+
+    As in moby's cluster.errNoManager.
+    """
+    if local.is_manager:
+        return unavailable(texts.MANAGER_PREPARING)
+    if local.state == "locked":
+        return unavailable(texts.LOCKED)
+    if local.certificates_expired:
+        return unavailable(texts.CERTIFICATES_EXPIRED)
+    if local.state == "active" and local.node_id:
+        return unavailable(texts.WORKER_MANAGER_CALL)
+    return unavailable(texts.NOT_IN_SWARM_MANAGER_CALL)
+
+
+class Context(Struct):
+    """The objects that all routes of the REST API share."""
+
+    backend: Backend
+    host: HostFacts
+    clock: Clock
+    events: EventLog
+    interfaces: Interfaces
+    entropy: Entropy
+    find_engine: Callable[[], str | None]
+    describe_image: DescribeImage
+    networks: LocalNetworks | None = None
+    engine_facts: EngineFacts | None = None
+    default_advertise: str = ""
+    # Whether an entry of the engine's list of containers belongs to a task.
+    is_task: Callable[[dict[str, Any]], bool] = lambda listed: False
+    task_texts: TaskTexts = field(default_factory=TaskTexts)
+    _seen: tuple[Caller, str] | None = None
+    _engine: EngineLink | None = None
+
+    @property
+    def engine(self) -> EngineLink | None:
+        """The local engine, or None until it is found: it may start after this process."""
+        if self._engine is None and (path := self.find_engine()) is not None:
+            self._engine = EngineLink(path)
+        return self._engine
+
+    def control(self) -> Caller:
+        """Return the client for calls to the manager.
+
+        Raises a 503 with the stock engine's text when this node cannot reach a manager.
+        """
+        try:
+            return self.backend.control()
+        except SwarmError as error:
+            # No call was made. The state is read only in this case, because this runs for every
+            # request.
+            local = self.backend.local()
+            if not local.control_available:
+                raise why_no_manager(local) from error
+            raise plain(error) from error
+
+    async def ask(self, method: str, request: Message) -> Any:
+        """Call a gRPC method of the manager, such as `Control/GetNode`, and return its answer.
+
+        The time limit is that of stock engines.
+        """
+        return await self.control().unary(method, request, timeout=CALL_SECONDS)
+
+    async def cluster(self) -> api.Cluster:
+        """Return the cluster object. A cluster has exactly one."""
+        reply = await self.ask("Control/ListClusters", api.ListClustersRequest())
+        if not reply.clusters:
+            raise unavailable(texts.NO_SWARM)
+        cluster: api.Cluster = reply.clusters[0]
+        return cluster
+
+    async def cluster_id(self) -> str:
+        """Return the id of the cluster object, cached for as long as the same manager runs."""
+        control = self.control()
+        if self._seen is None or self._seen[0] is not control:
+            self._seen = (control, (await self.cluster()).id)
+        return self._seen[1]

@@ -1,0 +1,214 @@
+"""Convert the cluster object for GET /swarm and /info, and its spec in both directions."""
+
+from __future__ import annotations
+
+import base64
+
+from swarmd import api
+from swarmd.base.timestamps import duration, nanoseconds
+from swarmd.cluster.admission import DENY, permanent_tokens
+from swarmd.engineapi import texts
+from swarmd.engineapi.convert.common import (
+    Json,
+    annotations_json,
+    numbers,
+    put,
+    put_map,
+    start,
+    words,
+)
+from swarmd.engineapi.convert.fields import Fields
+from swarmd.engineapi.convert.issuer import issuer
+from swarmd.engineapi.errors import bad_request
+from swarmd.gocompat.strconv import quote
+from swarmd.gocompat.times import ZERO_TIME
+
+_protocol_word = words(api.ExternalCA.CAProtocol)
+_PROTOCOLS = numbers(api.ExternalCA.CAProtocol)
+
+
+def cluster_json(cluster: api.Cluster) -> Json:
+    """Return a cluster without its join tokens, as /info shows it."""
+    out = start(cluster)
+    out["Spec"] = _spec(cluster.spec)
+    root = cluster.root_ca
+    out["TLSInfo"] = _tls_info(root)
+    out["RootRotationInProgress"] = root.HasField("root_rotation")
+    out["DefaultAddrPool"] = list(cluster.defaultAddressPool) or None
+    out["SubnetSize"] = cluster.subnetSize
+    out["DataPathPort"] = cluster.VXLANUDPPort
+    return out
+
+
+def swarm_json(cluster: api.Cluster) -> Json:
+    """Return a cluster with its join tokens, as GET /swarm shows it."""
+    out = cluster_json(cluster)
+    tokens = cluster.root_ca.join_tokens
+    if permanent_tokens(cluster) == DENY:
+        tokens = api.JoinTokens(worker=texts.PERMANENT_DENIED, manager=texts.PERMANENT_DENIED)
+    out["JoinTokens"] = {"Worker": tokens.worker, "Manager": tokens.manager}
+    return out
+
+
+def empty_cluster_json() -> Json:
+    """Return what a stock /info shows if the cluster could not be read: a struct of zero values."""
+    return {
+        "ID": "",
+        "Version": {},
+        "CreatedAt": ZERO_TIME,
+        "UpdatedAt": ZERO_TIME,
+        "Spec": {
+            "Labels": None,
+            "Orchestration": {},
+            "Raft": {"ElectionTick": 0, "HeartbeatTick": 0},
+            "Dispatcher": {},
+            "CAConfig": {},
+            "TaskDefaults": {},
+            "EncryptionConfig": {"AutoLockManagers": False},
+        },
+        "TLSInfo": {},
+        "RootRotationInProgress": False,
+        "DefaultAddrPool": None,
+        "SubnetSize": 0,
+        "DataPathPort": 0,
+    }
+
+
+def _tls_info(root: api.RootCA) -> Json:
+    out: Json = {}
+    put(out, "TrustRoot", root.ca_cert.decode("utf-8", "replace"))
+    wanted = root.root_rotation.ca_cert if root.HasField("root_rotation") else root.ca_cert
+    found = issuer(wanted)
+    if found is not None:
+        out["CertIssuerSubject"] = base64.b64encode(found[0]).decode()
+        out["CertIssuerPublicKey"] = base64.b64encode(found[1]).decode()
+    return out
+
+
+def _spec(spec: api.ClusterSpec) -> Json:
+    out = annotations_json(spec.annotations)
+    out["Orchestration"] = {
+        "TaskHistoryRetentionLimit": spec.orchestration.task_history_retention_limit
+    }
+    raft: Json = {}
+    put(raft, "SnapshotInterval", spec.raft.snapshot_interval)
+    raft["KeepOldSnapshots"] = spec.raft.keep_old_snapshots
+    put(raft, "LogEntriesForSlowFollowers", spec.raft.log_entries_for_slow_followers)
+    raft["ElectionTick"] = spec.raft.election_tick
+    raft["HeartbeatTick"] = spec.raft.heartbeat_tick
+    out["Raft"] = raft
+    dispatcher: Json = {}
+    put(dispatcher, "HeartbeatPeriod", nanoseconds(spec.dispatcher.heartbeat_period))
+    out["Dispatcher"] = dispatcher
+    out["CAConfig"] = _ca_config(spec.ca_config)
+    # Stock engines never show the task defaults, not even when they are set.
+    out["TaskDefaults"] = {}
+    out["EncryptionConfig"] = {"AutoLockManagers": spec.encryption_config.auto_lock_managers}
+    return out
+
+
+def _ca_config(config: api.CAConfig) -> Json:
+    # The signing certificate is left out: a client that sends it back without its key would make
+    # the update fail.
+    out: Json = {}
+    put(out, "NodeCertExpiry", nanoseconds(config.node_cert_expiry))
+    if config.external_cas:
+        out["ExternalCAs"] = [_external_ca(ca) for ca in config.external_cas]
+    put(out, "ForceRotate", config.force_rotate)
+    return out
+
+
+def _external_ca(ca: api.ExternalCA) -> Json:
+    out: Json = {"Protocol": _protocol_word(ca.protocol), "URL": ca.url}
+    put_map(out, "Options", ca.options)
+    out["CACert"] = ca.ca_cert.decode("utf-8", "replace")
+    return out
+
+
+def merge_forced(fields: Fields, base: api.ClusterSpec) -> api.ClusterSpec:
+    """Return `base` with the changes in `fields`, for a forced new cluster.
+
+    Unlike in `merge_spec`, absent fields change nothing. The docker CLI then sends neither
+    ForceRotate nor AutoLockManagers. A stock engine reads that as 0 and false: the changed number
+    starts a rotation of the root CA, which waits for managers that no longer exist, and autolock is
+    turned off.
+    """
+    spec = merge_spec(fields, base)
+    spec.ca_config.force_rotate = spec.ca_config.force_rotate or base.ca_config.force_rotate
+    spec.encryption_config.auto_lock_managers |= base.encryption_config.auto_lock_managers
+    return spec
+
+
+def merge_spec(fields: Fields, base: api.ClusterSpec) -> api.ClusterSpec:
+    """Return `base` with the changes in `fields`. Zero and absent fields keep the value of `base`.
+
+    ForceRotate and AutoLockManagers are always taken from `fields`.
+    """
+    spec = api.ClusterSpec()
+    spec.CopyFrom(base)
+    name = fields.text("Name")
+    if name:
+        spec.annotations.name = name
+    labels = fields.mapping("Labels")
+    if labels:
+        spec.annotations.labels.clear()
+        spec.annotations.labels.update(labels)
+    limit = fields.child("Orchestration").maybe_number("TaskHistoryRetentionLimit")
+    if limit is not None:
+        spec.orchestration.task_history_retention_limit = limit
+    _merge_raft(fields.child("Raft"), spec.raft)
+    period = fields.child("Dispatcher").number("HeartbeatPeriod")
+    if period:
+        spec.dispatcher.heartbeat_period.CopyFrom(duration(period))
+    fields.child("TaskDefaults")  # not used, but refused if it is not an object
+    _merge_ca(fields.child("CAConfig"), spec.ca_config)
+    encryption = fields.child("EncryptionConfig")
+    spec.encryption_config.auto_lock_managers = encryption.flag("AutoLockManagers")
+    return spec
+
+
+def cluster_spec(fields: Fields) -> api.ClusterSpec:
+    """Return a complete spec from a request. Absent fields become zero, not their defaults."""
+    return merge_spec(fields, api.ClusterSpec())
+
+
+def _merge_raft(fields: Fields, raft: api.RaftConfig) -> None:
+    interval = fields.number("SnapshotInterval", "uint64")
+    if interval:
+        raft.snapshot_interval = interval
+    kept = fields.maybe_number("KeepOldSnapshots", "uint64")
+    if kept is not None:
+        raft.keep_old_snapshots = kept
+    entries = fields.number("LogEntriesForSlowFollowers", "uint64")
+    if entries:
+        raft.log_entries_for_slow_followers = entries
+    # The message has 32 bits. Go cuts off the higher bits of a larger number without an error.
+    heartbeat = fields.number("HeartbeatTick", "int")
+    if heartbeat:
+        raft.heartbeat_tick = heartbeat & 0xFFFFFFFF
+    election = fields.number("ElectionTick", "int")
+    if election:
+        raft.election_tick = election & 0xFFFFFFFF
+
+
+def _merge_ca(fields: Fields, config: api.CAConfig) -> None:
+    expiry = fields.number("NodeCertExpiry")
+    if expiry:
+        config.node_cert_expiry.CopyFrom(duration(expiry))
+    certificate = fields.text("SigningCACert")
+    if certificate:
+        config.signing_ca_cert = certificate.encode()
+    key = fields.text("SigningCAKey")
+    if key:
+        config.signing_ca_key = key.encode()
+    config.force_rotate = fields.number("ForceRotate", "uint64")
+    for item in fields.children("ExternalCAs"):
+        protocol = item.text("Protocol")
+        number = _PROTOCOLS.get(protocol.lower())
+        if number is None:
+            raise bad_request(f"invalid protocol: {quote(protocol)}")
+        ca = config.external_cas.add()
+        ca.protocol = number
+        ca.url = item.text("URL")
+        ca.options.update(item.mapping("Options"))
+        ca.ca_cert = item.text("CACert").encode()

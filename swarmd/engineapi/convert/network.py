@@ -1,0 +1,172 @@
+"""Convert networks of the cluster for GET /networks and POST /networks/create."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from swarmd import api
+from swarmd.cluster.model.networks import is_ingress
+from swarmd.engineapi.convert.cidr import parse_cidr
+from swarmd.engineapi.convert.common import (
+    Json,
+    annotations_json,
+    driver_json,
+    put,
+    put_map,
+    sorted_map,
+    start,
+    time_text,
+)
+from swarmd.engineapi.convert.fields import Fields
+from swarmd.engineapi.errors import Refusal
+
+# First API versions that have a network's field, as (major, minor).
+_ENABLE_IPV4 = (1, 48)
+_CONTAINERS_MAP = (1, 52)
+_UINT64_MAX = (1 << 64) - 1
+
+
+def network_json(network: api.Network, version: tuple[int, int], *, listed: bool = False) -> Json:
+    """Return a cluster network for a client of API `version`.
+
+    `listed` is true for GET /networks.
+    """
+    spec = network.spec
+    out: Json = {
+        "Name": spec.annotations.name,
+        "Id": network.id,
+        "Created": time_text(network.meta.created_at),
+        "Scope": "swarm",
+        "Driver": network.driver_state.name,
+    }
+    if version >= _ENABLE_IPV4:
+        out["EnableIPv4"] = True
+    out["EnableIPv6"] = spec.ipv6_enabled
+    out["IPAM"] = _ipam(network)
+    out["Internal"] = spec.internal
+    out["Attachable"] = spec.attachable
+    out["Ingress"] = is_ingress(network)
+    out["ConfigFrom"] = {"Network": spec.network}
+    out["ConfigOnly"] = False
+    if version < _CONTAINERS_MAP:
+        out["Containers"] = None
+    elif not listed:
+        out["Containers"] = {}
+    out["Options"] = sorted_map(network.driver_state.options) or None
+    out["Labels"] = sorted_map(spec.annotations.labels) or None
+    return out
+
+
+def status_json(usage: Mapping[str, tuple[int, int]]) -> Json:
+    """Return a network's `Status` from subnet -> (addresses in use, addresses left for tasks)."""
+    subnets = {
+        subnet: {"IPsInUse": used, "DynamicIPsAvailable": min(free, _UINT64_MAX)}
+        for subnet, (used, free) in usage.items()
+    }
+    return {"IPAM": {"Subnets": subnets}}
+
+
+def _ipam(network: api.Network) -> Json:
+    if not network.HasField("ipam"):
+        return {"Driver": "", "Options": None, "Config": None}
+    ipam = network.ipam
+    return {
+        "Driver": ipam.driver.name,
+        "Options": sorted_map(ipam.driver.options) or None,
+        "Config": [_ipam_config(config) for config in ipam.configs],
+    }
+
+
+def _ipam_config(config: api.IPAMConfig) -> Json:
+    out: Json = {}
+    put(out, "Subnet", config.subnet)
+    put(out, "IPRange", config.range)
+    put(out, "Gateway", config.gateway)
+    put_map(out, "AuxiliaryAddresses", config.reserved)
+    return out
+
+
+def check_subnets(fields: Fields) -> None:
+    """Refuse invalid subnets with status 500, as a stock engine does before it asks a manager."""
+    for item in fields.child("IPAM").children("Config"):
+        subnet = item.text("Subnet")
+        if parse_cidr(subnet) is None:
+            raise Refusal(500, f"Invalid subnet {subnet} : invalid CIDR address: {subnet}")
+
+
+def check_place(fields: Fields) -> None:
+    """Refuse a cluster network without a name (status 500) or with the scope `local` (403)."""
+    name, driver = fields.text("Name"), fields.text("Driver")
+    if not name.strip():
+        raise Refusal(500, f"invalid name: {name}")
+    if fields.text("Scope") == "local":
+        raise Refusal(403, f"cannot downgrade network scope for {driver} networks")
+
+
+def network_spec(fields: Fields) -> api.NetworkSpec:
+    """Return the NetworkSpec of a create request.
+
+    The request's scope is ignored, because it follows from the driver.
+    """
+    spec = api.NetworkSpec(
+        internal=fields.flag("Internal"),
+        attachable=fields.flag("Attachable"),
+        ingress=fields.flag("Ingress"),
+        ipv6_enabled=fields.flag("EnableIPv6"),
+    )
+    spec.annotations.name = fields.text("Name")
+    spec.annotations.labels.update(fields.mapping("Labels"))
+    spec.driver_config.name = fields.text("Driver")
+    spec.driver_config.options.update(fields.mapping("Options"))
+    ipam = fields.maybe_child("IPAM")
+    if ipam is not None:
+        spec.ipam.driver.name = ipam.text("Driver") or "default"
+        spec.ipam.driver.options.update(ipam.mapping("Options"))
+        for item in ipam.children("Config"):
+            spec.ipam.configs.add(
+                subnet=item.text("Subnet"),
+                range=item.text("IPRange"),
+                gateway=item.text("Gateway"),
+            )
+    source = fields.maybe_child("ConfigFrom")
+    if source is not None:
+        spec.network = source.text("Network")
+    return spec
+
+
+def attached_json(attachment: api.NetworkAttachment) -> Json:
+    """Return a task's attachment to a network: the whole network and the task's addresses."""
+    network = attachment.network
+    spec = annotations_json(network.spec.annotations)
+    if network.spec.HasField("driver_config"):
+        spec["DriverConfiguration"] = driver_json(network.spec.driver_config)
+    put(spec, "IPv6Enabled", network.spec.ipv6_enabled)
+    put(spec, "Internal", network.spec.internal)
+    put(spec, "Attachable", network.spec.attachable)
+    put(spec, "Ingress", is_ingress(network))
+    if network.spec.HasField("ipam"):
+        spec["IPAMOptions"] = _ipam_options(network.spec.ipam)
+    if network.spec.network:
+        spec["ConfigFrom"] = {"Network": network.spec.network}
+    spec["Scope"] = "swarm"
+    shown = start(network)
+    shown["Spec"] = spec
+    shown["DriverState"] = driver_json(network.driver_state)
+    if network.HasField("ipam"):
+        shown["IPAMOptions"] = _ipam_options(network.ipam)
+    out: Json = {"Network": shown}
+    put(out, "Addresses", list(attachment.addresses))
+    return out
+
+
+def _ipam_options(ipam: api.IPAMOptions) -> Json:
+    out: Json = {"Driver": driver_json(ipam.driver)}
+    configs = []
+    for config in ipam.configs:
+        shown: Json = {}
+        put(shown, "Subnet", config.subnet)
+        put(shown, "Range", config.range)
+        put(shown, "Gateway", config.gateway)
+        configs.append(shown)
+    put(out, "Configs", configs)
+    return out

@@ -1,0 +1,54 @@
+"""Translate errors into the HTTP status and text that a REST client gets.
+
+There are two kinds. A `Refusal` is this node's own answer, and its text is shown unchanged. Any
+other `SwarmError` came from a manager call. Stock engines show those with a gRPC prefix, and
+scripts match on it, so the prefix is added here.
+"""
+
+from __future__ import annotations
+
+from swarmd.base.errors import Code, SwarmError
+from swarmd.http.errors import Refusal, bad_request, not_found, unavailable
+
+__all__ = [
+    "Refusal",
+    "answer",
+    "bad_request",
+    "not_found",
+    "plain",
+    "status_of",
+    "unavailable",
+]
+
+# HTTP status by gRPC code (moby httpstatus). All other codes are 500.
+_STATUS: dict[Code, int] = {
+    Code.INVALID_ARGUMENT: 400,
+    Code.FAILED_PRECONDITION: 400,
+    Code.OUT_OF_RANGE: 400,
+    Code.NOT_FOUND: 404,
+    Code.ALREADY_EXISTS: 409,
+    Code.PERMISSION_DENIED: 403,
+    Code.UNAUTHENTICATED: 401,
+    Code.UNIMPLEMENTED: 501,
+    Code.UNAVAILABLE: 503,
+}
+
+
+def status_of(code: Code) -> int:
+    """Return the HTTP status for a gRPC code."""
+    return _STATUS.get(code, 500)
+
+
+def plain(error: SwarmError) -> Refusal:
+    """Convert an error raised on this node, not by a manager, for the client.
+
+    The `Refusal` has the HTTP status of the error's code, and the text without a gRPC prefix.
+    """
+    return Refusal(status_of(error.code), error.message)
+
+
+def answer(error: Refusal | SwarmError) -> tuple[int, str]:
+    """Return the status and message that a REST client gets for `error`."""
+    if isinstance(error, Refusal):
+        return error.status, error.message
+    return status_of(error.code), error.status_text

@@ -1,0 +1,106 @@
+"""Keeps the latest cluster events on this node and sends new ones to every listener."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from swarmd.base.aio import Channel, until
+from swarmd.base.clock import Clock
+from swarmd.base.errors import SwarmError
+from swarmd.engineapi.backend import Backend, Changes
+from swarmd.engineapi.convert.common import Json
+from swarmd.engineapi.convert.events import events_json
+from swarmd.engineapi.errors import Refusal
+
+logger = logging.getLogger("engineapi")
+
+# Number of past events that `since` can return, and how far a slow listener may fall behind before
+# it is disconnected (moby daemon/events).
+events_kept_max = 256
+events_behind_max = 1024
+# Seconds between checks whether this node has become a manager.
+RETRY_SECONDS = 1.0
+
+
+class EventLog:
+    """While this node is a manager, keeps the cluster's latest events and sends new ones."""
+
+    def __init__(self, backend: Backend, clock: Clock) -> None:
+        self._backend = backend
+        self._clock = clock
+        # Changes with the time they arrived. Most are never read, so they are converted only on
+        # demand.
+        self._kept: deque[tuple[Changes, float]] = deque()
+        self._kept_events = 0
+        self._listeners: dict[int, Channel[Json]] = {}
+        self._count = 0
+        self._poke = asyncio.Event()
+
+    def poke(self) -> None:
+        """Check now whether this node has become a manager."""
+        self._poke.set()
+
+    async def run(self) -> None:
+        """Receive the manager's events while this node is a manager. Runs until cancelled."""
+        while True:
+            self._poke.clear()
+            if self._backend.local().control_available:
+                await self._follow()
+            await until(self._poke, RETRY_SECONDS)
+
+    async def _follow(self) -> None:
+        try:
+            async for changes in self._backend.events():
+                self._publish(changes, self._clock.now())
+        except (SwarmError, Refusal, OSError) as error:
+            logger.debug("the stream of cluster events was interrupted: %s", error)
+
+    def _publish(self, changes: Changes, now: float) -> None:
+        self._kept.append((changes, now))
+        self._kept_events += changes.count
+        # Drop the oldest entry once the others have enough events. One entry may contain many
+        # events.
+        while self._kept_events - self._kept[0][0].count >= events_kept_max:
+            self._kept_events -= self._kept.popleft()[0].count
+        if self._listeners:
+            for event in events_json(changes.message(), now):
+                for channel in self._listeners.values():
+                    channel.put_nowait(event)
+
+    def past(self, since: int, until_nanos: int | None) -> list[Json]:
+        """Return the stored events from `since` on, and up to `until_nanos` if given, oldest first.
+
+        Both times are in nanoseconds.
+        """
+        kept = [event for made, now in self._kept for event in events_json(made.message(), now)]
+        return [
+            event
+            for event in kept[-events_kept_max:]
+            if event["timeNano"] >= since
+            and (until_nanos is None or event["timeNano"] <= until_nanos)
+        ]
+
+    def end(self) -> None:
+        """End every listener's channel. Events that are already queued can still be read."""
+        for channel in self._listeners.values():
+            channel.close()
+
+    @contextmanager
+    def listen(self) -> Iterator[Channel[Json]]:
+        """Yield a channel that receives new events.
+
+        A listener that does not keep up is disconnected.
+        """
+        channel: Channel[Json] = Channel(events_behind_max)
+        self._count += 1
+        number = self._count
+        self._listeners[number] = channel
+        try:
+            yield channel
+        finally:
+            del self._listeners[number]
+            channel.close()

@@ -1,0 +1,129 @@
+"""Filters of lists: the keys that each list allows, and their form in the gRPC service Control."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from swarmd import api
+from swarmd.engineapi.convert.common import numbers
+from swarmd.engineapi.errors import Refusal, bad_request
+from swarmd.http.filters import Filters
+
+_ROLES = numbers(api.NodeRole)
+_MEMBERSHIPS = numbers(api.NodeSpec.Membership)
+_STATES = numbers(api.TaskState)
+
+NODE_KEYS = frozenset({"name", "id", "label", "role", "membership", "node.label"})
+TASK_KEYS = frozenset(
+    {"name", "id", "label", "service", "node", "desired-state", "_up-to-date", "runtime"}
+)
+SERVICE_KEYS = frozenset({"name", "id", "label", "mode", "runtime"})
+SECRET_KEYS = frozenset({"names", "name", "id", "label"})
+CONFIG_KEYS = frozenset({"name", "id", "label"})
+NETWORK_KEYS = frozenset({"dangling", "driver", "id", "label", "name", "scope", "type"})
+NETWORK_PRUNE_KEYS = frozenset({"label", "label!", "until"})
+
+
+def parse_filters(text: str, *, old_status: int | None = None) -> Filters:
+    """Parse the `filters` query value.
+
+    Raises a `Refusal` for invalid text: status 400, or `old_status` and the message of Go's JSON
+    decoder, as engines before 23.0 answer.
+    """
+    try:
+        return Filters.parse(text)
+    except ValueError as error:
+        if old_status is None:
+            raise bad_request("invalid filter") from None
+        raise Refusal(old_status, str(error)) from None
+
+
+def node_filters(filters: Filters) -> api.ListNodesRequest.Filters:
+    """Return the filters of GET /nodes for Control."""
+    filters.check(NODE_KEYS)
+    return api.ListNodesRequest.Filters(
+        name_prefixes=filters.get("name"),
+        id_prefixes=filters.get("id"),
+        labels=filters.labels("label"),
+        node_labels=filters.labels("node.label"),
+        roles=_chosen(filters, "role", _ROLES),
+        memberships=_chosen(filters, "membership", _MEMBERSHIPS),
+    )
+
+
+def _chosen(filters: Filters, key: str, known: Mapping[str, Any]) -> list[Any]:
+    """Return the enum values that the filter `key` names. `known` has the values by name.
+
+    Empty words are ignored; unknown ones are refused.
+    """
+    words = [word for word in filters.get(key) if word]
+    for word in words:
+        if word.lower() not in known:
+            raise Refusal(500, f"Invalid {key} filter: '{word}'")
+    return [known[word.lower()] for word in words]
+
+
+def task_filters(filters: Filters) -> api.ListTasksRequest.Filters:
+    """Return the filters of GET /tasks for Control. Services and nodes must be ids already."""
+    return api.ListTasksRequest.Filters(
+        name_prefixes=filters.get("name"),
+        id_prefixes=filters.get("id"),
+        labels=filters.labels("label"),
+        service_ids=filters.get("service"),
+        node_ids=filters.get("node"),
+        up_to_date=bool(filters.get("_up-to-date")),
+        runtimes=filters.get("runtime"),
+        desired_states=_chosen(filters, "desired-state", _STATES),
+    )
+
+
+def stored_filters(filters: Filters, keys: frozenset[str]) -> dict[str, Any]:
+    """Return the filters of GET /secrets or /configs for Control. `keys`: the allowed filters."""
+    filters.check(keys)
+    return {
+        "names": filters.get("names"),
+        "name_prefixes": filters.get("name"),
+        "id_prefixes": filters.get("id"),
+        "labels": filters.labels("label"),
+    }
+
+
+class NetworkFilter:
+    """Selects the cluster networks that GET /networks shows.
+
+    The engine applies the same filters to its own list.
+    """
+
+    def __init__(self, filters: Filters) -> None:
+        filters.check(NETWORK_KEYS)
+        dangling = filters.get("dangling")
+        if len(dangling) > 1:
+            raise bad_request('got more than one value for filter key "dangling"')
+        if dangling and dangling[0] not in ("0", "false", "1", "true"):
+            raise bad_request(
+                'invalid value for filter \'dangling\', must be "true" (or "1"), '
+                'or "false" (or "0")'
+            )
+        for kind in filters.get("type"):
+            if kind not in ("builtin", "custom"):
+                raise Refusal(500, f"invalid filter: 'type'='{kind}'")
+        self._filters = filters
+        self._dangling = dangling[0] in ("1", "true") if dangling else None
+
+    def includes(self, network: api.Network) -> bool:
+        """Whether `network` matches every filter key."""
+        filters = self._filters
+        name = network.spec.annotations.name
+        # The use of cluster networks is not tracked, so each counts as dangling.
+        predefined = name in ("bridge", "host", "none", "default")
+        kinds = filters.get("type")
+        return (
+            filters.exact("driver", network.driver_state.name)
+            and filters.matches("name", name)
+            and filters.matches("id", network.id)
+            and filters.has_labels("label", network.spec.annotations.labels)
+            and filters.exact("scope", "swarm")
+            and (self._dangling is None or self._dangling is not predefined)
+            and (not kinds or ("builtin" if predefined else "custom") in kinds)
+        )

@@ -1,0 +1,39 @@
+"""Decode the JSON of requests, with the error texts of the decoder in stock engines."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from swarmd.engineapi.errors import bad_request
+from swarmd.gocompat.jsontext import TRUNCATED, decode, decoding_trouble
+
+
+def media_type(content_type: str) -> str:
+    """Return a Content-Type without its parameters."""
+    return content_type.split(";", 1)[0].strip().lower()
+
+
+def decode_json(body: bytes, *, strict: bool) -> Any:
+    """Return the value in a request body. Raises a 400 `Refusal`.
+
+    Engines before 23.0 (not `strict`) read one value and ignore what follows it.
+    """
+    if not body.strip():
+        raise bad_request("got EOF while reading request body")
+    begin = "invalid JSON: " if strict else ""
+    try:
+        if strict:
+            return decode(body.decode(json.detect_encoding(body)))
+        return decode(body.decode("utf-8", "replace").lstrip(" \t\r\n"), first=True)
+    except UnicodeDecodeError:
+        raise bad_request("invalid JSON: invalid UTF-8 in request body") from None
+    except json.JSONDecodeError as error:
+        raise bad_request(f"{begin}{_body_trouble(error)}") from None
+
+
+def _body_trouble(error: json.JSONDecodeError) -> str:
+    text = decoding_trouble(error)
+    if text == TRUNCATED:
+        return "unexpected EOF"
+    return "unexpected content after JSON" if error.msg == "Extra data" else text

@@ -1,0 +1,174 @@
+"""The calls about containers that name a network of the swarm, which the engine does not know.
+
+All others of these calls go to the engine unchanged.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable
+from typing import Any
+from urllib.parse import urlencode
+
+from aiohttp import web
+
+from swarmd.cluster.model.networks import original_of, without_copy_names
+from swarmd.engineapi.call import RestCall
+from swarmd.engineapi.context import Context
+from swarmd.engineapi.convert.common import Json
+from swarmd.engineapi.engine import EngineLink
+from swarmd.engineapi.errors import Refusal, bad_request
+from swarmd.engineapi.localnetworks import LocalNetworks, show_container
+from swarmd.engineapi.routes import Route, Table
+from swarmd.engineapi.routes.engine import pass_on
+from swarmd.http.filters import Filters
+from swarmd.http.relay import relay
+
+# Sizes take long to compute, and a restart waits for the container's stop.
+ENGINE_TIMEOUT_SECONDS = 3600.0
+_BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
+
+_Handler = Callable[[RestCall, EngineLink, LocalNetworks], Awaitable[web.StreamResponse]]
+
+
+def _in_swarm(handler: _Handler) -> Route:
+    """Use `handler` on a node that has an engine and is in a swarm."""
+
+    async def route(context: Context, call: RestCall) -> web.StreamResponse:
+        networks = context.networks
+        if context.engine is None or networks is None or not networks.attacher.active:
+            return await pass_on(context, call)
+        try:
+            return await handler(call, context.engine, networks)
+        except Refusal as error:
+            raise Refusal(error.status, without_copy_names(error.message)) from error
+
+    return route
+
+
+async def _forward(
+    call: RestCall, engine: EngineLink, target: str = "", body: Json | None = None
+) -> Any:
+    """Send the request to the engine, and return the decoded response. Raises `Refusal`."""
+    data, kind = (b"", "") if body is None else (json.dumps(body).encode(), "application/json")
+    method, target = call.request.method, target or call.request.raw_path
+    response = await engine.call(method, target, data, kind, reply_seconds=ENGINE_TIMEOUT_SECONDS)
+    return engine.decode(*response)
+
+
+async def _object(call: RestCall) -> Json:
+    """Return the request's body; empty if it is no object, which the engine will point out."""
+    try:
+        body = json.loads(await call.body())
+    except ValueError:
+        return {}
+    return body if isinstance(body, dict) else {}
+
+
+async def list_containers(context: Context, call: RestCall) -> web.StreamResponse:
+    """List containers, with the filters `is-task` and `network` as a node of a swarm has them."""
+    engine, networks = context.engine, context.networks
+    networks = networks if networks is not None and networks.attacher.active else None
+    if engine is None or (networks is None and "is-task" not in call.query.get("filters", "")):
+        return await pass_on(context, call)
+    filters = call.filters()
+    passed = {key: filters.get(key) for key in filters if key != "is-task"}
+    if "network" in passed:
+        passed["network"] = await _with_copies(engine, passed["network"])
+    query = dict(call.query)
+    query["filters"] = json.dumps({key: dict.fromkeys(passed[key], True) for key in passed})
+    wanted, limit = _wanted_kinds(filters), None
+    if "is-task" in filters and query.get("limit", "").isdecimal() and int(query["limit"]):
+        # The limit counts what passes the filter. As on an engine, it includes ended containers.
+        limit, query["all"] = int(query.pop("limit")), "1"
+    found = (
+        await _forward(call, engine, f"{call.request.rel_url.raw_path}?{urlencode(query)}") or []
+    )
+    if "is-task" in filters:
+        found = [one for one in found if context.is_task(one) in wanted][:limit]
+    if networks is not None:
+        for container in found:
+            show_container(container, networks)
+    return call.replies.json(found)
+
+
+def _wanted_kinds(filters: Filters) -> set[bool | None]:
+    """Parse the filter `is-task`. For the engine, tasks are plain containers."""
+    values = filters.get("is-task")
+    wanted = {_BOOLEANS.get(value) for value in values}
+    if "is-task" in filters and wanted not in ({True}, {False}):
+        raise bad_request(f"invalid filter 'is-task=[{' '.join(values)}]'")
+    return wanted
+
+
+async def _with_copies(engine: EngineLink, terms: list[str]) -> list[str]:
+    """Return the names or ids `terms`, and the engine's names of the swarm networks among them."""
+    found = list(terms)
+    for network in await engine.get_json("/networks") or []:
+        name, network_id = original_of(network["Name"]) or ("", "")
+        if name and any(term == name or network_id.startswith(term) for term in terms):
+            found.append(network["Name"])
+    return found
+
+
+async def inspect(
+    call: RestCall, engine: EngineLink, networks: LocalNetworks
+) -> web.StreamResponse:
+    """Return a container with the names and ids of the swarm's networks."""
+    found = await _forward(call, engine)
+    if isinstance(found, dict):
+        show_container(found, networks)
+    return call.replies.json(found)
+
+
+async def create(call: RestCall, engine: EngineLink, networks: LocalNetworks) -> web.StreamResponse:
+    """Create a container, which gets its addresses in the swarm's networks first."""
+    async with networks.attacher.creating(await _object(call)) as body:
+        if body is not None:
+            created = await _forward(call, engine, body=body)
+    if body is None:
+        return await relay(call.request, engine, await call.body())
+    return call.replies.json(created, 201)
+
+
+async def start(call: RestCall, engine: EngineLink, networks: LocalNetworks) -> web.StreamResponse:
+    """Start or restart a container, which gets new addresses if it has given its own back."""
+    status = 204
+
+    async def send() -> None:
+        nonlocal status
+        path = call.request.raw_path
+        head, data = await engine.call("POST", path, reply_seconds=ENGINE_TIMEOUT_SECONDS)
+        engine.decode(head, data)
+        status = head.status
+
+    if await networks.attacher.start(call.ident, send):
+        return call.replies.empty(status)
+    return await relay(call.request, engine)
+
+
+async def connect(
+    call: RestCall, engine: EngineLink, networks: LocalNetworks
+) -> web.StreamResponse:
+    """Connect a container to a network, or disconnect it."""
+    body, attacher = await _object(call), networks.attacher
+    container, settings = body.get("Container"), body.get("EndpointConfig") or {}
+    if container and isinstance(container, str) and isinstance(settings, dict):
+        if call.path.endswith("/connect"):
+            done = await attacher.connect(call.ident, container, settings)
+        else:
+            done = await attacher.disconnect(call.ident, container)
+        if done:
+            return call.replies.empty()
+    return await relay(call.request, engine, await call.body())
+
+
+ROUTES: Table = {
+    ("GET", "/containers/json"): list_containers,
+    ("GET", "/containers/*/json"): _in_swarm(inspect),
+    ("POST", "/containers/create"): _in_swarm(create),
+    ("POST", "/containers/*/start"): _in_swarm(start),
+    ("POST", "/containers/*/restart"): _in_swarm(start),
+    ("POST", "/networks/*/connect"): _in_swarm(connect),
+    ("POST", "/networks/*/disconnect"): _in_swarm(connect),
+}

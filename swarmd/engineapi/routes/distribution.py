@@ -1,0 +1,73 @@
+"""GET /distribution/NAME/json: the digest and platforms behind an image's tag.
+
+Clients ask for it before they create or update a service, so that all nodes run the same image.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+from urllib.parse import quote
+
+from aiohttp import web
+
+from swarmd.base import images
+from swarmd.engineapi import registry
+from swarmd.engineapi.call import RestCall
+from swarmd.engineapi.context import Context
+from swarmd.engineapi.errors import bad_request, unavailable
+from swarmd.engineapi.routes import Table
+from swarmd.http.errors import Unreachable
+
+AUTH_HEADER = "X-Registry-Auth"
+# Maximum seconds that a look-up takes. After them a service is created without a digest.
+lookup_seconds_max = 3.0
+
+
+async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return the digest and the platforms of an image."""
+    return call.replies.json(
+        await look_up(context, call.ident, call.request.headers.get(AUTH_HEADER, ""))
+    )
+
+
+async def look_up(context: Context, image: str, auth: str) -> Any:
+    """Return the digest and the platforms of an image.
+
+    The engine of this node is asked first, because it knows its mirrors and private registries.
+    Without an engine this program asks the registry itself. Raises a `Refusal`.
+    """
+    reference = images.parse(image)
+    if reference is None:
+        raise bad_request("invalid reference format")
+    try:
+        async with asyncio.timeout(lookup_seconds_max):
+            if context.engine is not None:
+                target = f"/distribution/{quote(image, safe='/:@')}/json"
+                headers = {AUTH_HEADER: auth} if auth else {}
+                try:
+                    return context.engine.decode(
+                        *await context.engine.call("GET", target, headers=headers)
+                    )
+                except Unreachable:
+                    pass
+            return await context.describe_image(reference, registry.credentials(auth))
+    except TimeoutError:
+        text = f"no registry has answered for {image} within {lookup_seconds_max:g} seconds"
+        raise unavailable(text) from None
+
+
+async def pinned(context: Context, image: str, auth: str) -> str:
+    """Add the digest to a reference. Image ids, and references with a digest, are unchanged."""
+    reference = images.pullable(image)
+    if reference is None or reference.digest:
+        return image
+    found = await look_up(context, image, auth)
+    try:
+        return str(reference._replace(digest=str(found["Descriptor"]["digest"])))
+    except (TypeError, KeyError):
+        raise unavailable("the answer contains no digest") from None
+
+
+# The name of an image may contain slashes.
+ROUTES: Table = {("GET", "/distribution/{id:.+}/json"): inspect}

@@ -1,0 +1,86 @@
+"""GET /nodes, GET and DELETE /nodes/{id}, POST /nodes/{id}/update, GET /swarmd/certificates."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from swarmd import api
+from swarmd.base.errors import NotFound
+from swarmd.engineapi.call import RestCall
+from swarmd.engineapi.context import Context
+from swarmd.engineapi.convert.node import node_json, node_spec
+from swarmd.engineapi.filters import node_filters
+from swarmd.engineapi.lookups import CALL_SECONDS, NODE, find
+from swarmd.engineapi.routes import Table
+from swarmd.rpc.peer import Caller
+
+_ID_LENGTH = 25
+
+
+async def list_nodes(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return the nodes that pass the filters, in the manager's order."""
+    filters = node_filters(call.filters())
+    reply = await context.ask("Control/ListNodes", api.ListNodesRequest(filters=filters))
+    return call.replies.json([node_json(node) for node in reply.nodes])
+
+
+async def get_node(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return one node by id, host name or id prefix."""
+    node = await find(context.control(), NODE, call.ident)
+    return call.replies.json(node_json(node))
+
+
+async def certificates(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return each node's newest certificate in PEM, by node id. Not a stock path.
+
+    The certificate with which a node created the swarm is not stored, so it is missing.
+    """
+    reply = await context.ask("Control/ListNodes", api.ListNodesRequest())
+    found = {node.id: node.certificate.certificate for node in reply.nodes}
+    return call.replies.json({id: pem.decode(errors="replace") for id, pem in found.items() if pem})
+
+
+async def remove_node(context: Context, call: RestCall) -> web.StreamResponse:
+    """Remove a node that has left, or with `force` one that is still connected."""
+    control = context.control()
+    # Whoever removes a node that is listed twice most likely means the one that is down.
+    node = await find(control, NODE, call.ident, strict=True)
+    request = api.RemoveNodeRequest(node_id=node.id, force=call.flag("force"))
+    await control.unary("Control/RemoveNode", request, timeout=CALL_SECONDS)
+    return call.replies.empty()
+
+
+async def update_node(context: Context, call: RestCall) -> web.StreamResponse:
+    """Replace a node's spec. The request names the version that the change is based on."""
+    fields = await call.fields("swarm.NodeSpec")
+    version = call.object_version("node")
+    control = context.control()
+    spec = node_spec(fields)
+    if len(call.ident) == _ID_LENGTH:
+        # Try the text as a full id first. This saves the look-up, which is half the cost of this
+        # call.
+        try:
+            await _update(control, call.ident, version, spec)
+            return call.replies.empty()
+        except NotFound:
+            pass
+    await _update(control, (await find(control, NODE, call.ident)).id, version, spec)
+    return call.replies.empty()
+
+
+async def _update(control: Caller, id: str, version: int, spec: api.NodeSpec) -> None:
+    # A new request each time, because a manager in the same process keeps the message.
+    request = api.UpdateNodeRequest()  # filled field by field, which takes half the time
+    request.node_id = id
+    request.spec.CopyFrom(spec)
+    request.node_version.index = version
+    await control.unary("Control/UpdateNode", request, timeout=CALL_SECONDS)
+
+
+ROUTES: Table = {
+    ("GET", "/nodes"): list_nodes,
+    ("GET", "/nodes/*"): get_node,
+    ("GET", "/swarmd/certificates"): certificates,
+    ("DELETE", "/nodes/*"): remove_node,
+    ("POST", "/nodes/*/update"): update_node,
+}

@@ -1,0 +1,286 @@
+"""The REST paths /services and /tasks."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from swarmd import api
+from swarmd.base.entropy import base36
+from swarmd.base.errors import NotFound, SwarmError
+from swarmd.engineapi.call import RestCall
+from swarmd.engineapi.context import Context, why_no_manager
+from swarmd.engineapi.convert.common import Json
+from swarmd.engineapi.convert.service import (
+    mode_word,
+    service_json,
+    service_spec,
+    status_json,
+)
+from swarmd.engineapi.convert.task import task_json
+from swarmd.engineapi.errors import Refusal, plain
+from swarmd.engineapi.filters import SERVICE_KEYS, TASK_KEYS, task_filters
+from swarmd.engineapi.lookups import CALL_SECONDS, NETWORK, NODE, SERVICE, TASK, find
+from swarmd.engineapi.routes import Table
+from swarmd.engineapi.routes.distribution import AUTH_HEADER, pinned
+from swarmd.rpc.peer import Caller
+
+_STATUS_SINCE = (1, 41)
+_TEMPLATE_NETWORKS_SINCE = (1, 25)
+_CLIENTS_PIN_SINCE = (1, 30)
+_LOCAL_NETWORK = (
+    "The network {name} cannot be used with services. Only networks scoped to the swarm can be "
+    "used, such as those created with the overlay driver."
+)
+_NO_NONE = "could not find the corresponding predefined swarm network: network none not found"
+_UNPINNED = (
+    "image {image} could not be accessed on a registry to record\nits digest. Each node will "
+    "access {image} independently,\npossibly leading to different nodes running different\n"
+    "versions of the image.\n"
+)
+
+
+async def list_services(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return the services that pass the filters, with their task counts if asked for."""
+    filters = call.filters(old_status=400)
+    filters.check(SERVICE_KEYS)
+    asked = api.ListServicesRequest.Filters(
+        name_prefixes=filters.get("name"),
+        id_prefixes=filters.get("id"),
+        labels=filters.labels("label"),
+        runtimes=filters.get("runtime") or ["container"],
+    )
+    reply = await context.ask("Control/ListServices", api.ListServicesRequest(filters=asked))
+    services = [item for item in reply.services if filters.exact("mode", mode_word(item.spec))]
+    statuses = await _statuses(context, call, [service.id for service in services])
+    out = []
+    for service in services:
+        shown = _shown(call, service)
+        if service.id in statuses:
+            shown["ServiceStatus"] = statuses[service.id]
+        out.append(shown)
+    return call.replies.json(out)
+
+
+def _shown(call: RestCall, service: api.Service) -> Json:
+    """Return a service as a client of `call`'s API version expects it.
+
+    Old clients expect the networks outside of the task template. They send back what they have
+    read, so if no networks were there, their next update would remove the service from all.
+    """
+    shown = service_json(service)
+    if call.version < _TEMPLATE_NETWORKS_SINCE:
+        for spec in filter(None, (shown["Spec"], shown.get("PreviousSpec"))):
+            if networks := spec["TaskTemplate"].get("Networks"):
+                spec["Networks"] = networks
+    return shown
+
+
+async def _statuses(context: Context, call: RestCall, ids: list[str]) -> dict[str, Json]:
+    if call.version < _STATUS_SINCE or not call.checked_flag("status"):
+        return {}
+    request = api.ListServiceStatusesRequest(services=ids)
+    reply = await context.ask("Control/ListServiceStatuses", request)
+    return {status.service_id: status_json(status) for status in reply.statuses}
+
+
+async def get_service(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return one service, with the manager's defaults filled in if asked for."""
+    defaults = call.checked_flag("insertDefaults")
+    control = context.control()
+    request = api.GetServiceRequest(service_id=call.ident, insert_defaults=defaults)
+    try:
+        reply = await control.unary("Control/GetService", request, timeout=CALL_SECONDS)
+    except SwarmError:
+        service = await find(control, SERVICE, call.ident)
+        if not defaults:
+            return call.replies.json(_shown(call, service))
+        request = api.GetServiceRequest(service_id=service.id, insert_defaults=True)
+        reply = await control.unary("Control/GetService", request, timeout=CALL_SECONDS)
+    return call.replies.json(_shown(call, reply.service))
+
+
+async def create_service(context: Context, call: RestCall) -> web.StreamResponse:
+    """Create a service. Returns its id."""
+    fields = await call.fields("swarm.ServiceSpec")
+    control = context.control()
+    # 40 random bits are enough: a name that is taken is refused like any other.
+    spare_name = "service-" + base36(int.from_bytes(context.entropy.token(5), "big"))
+    spec = service_spec(fields, call.version, spare_name)
+    await _resolve_networks(context, control, spec)
+    auth = call.request.headers.get(AUTH_HEADER, "")
+    if auth:
+        spec.task.container.pull_options.registry_auth = auth
+    warnings = await _pin(context, call, spec)
+    request = api.CreateServiceRequest(spec=spec)
+    reply = await control.unary("Control/CreateService", request, timeout=CALL_SECONDS)
+    out: Json = {"ID": reply.service.id}
+    if warnings:
+        out["Warnings"] = warnings
+    return call.replies.json(out, 201)
+
+
+async def _pin(context: Context, call: RestCall, spec: api.ServiceSpec) -> list[str] | None:
+    """For clients before API 1.30, add the image's digest to the spec; newer ones do it themselves.
+
+    Returns a warning if the digest cannot be found, else None.
+    """
+    if call.version >= _CLIENTS_PIN_SINCE or not spec.task.HasField("container"):
+        return None
+    container = spec.task.container
+    try:
+        container.image = await pinned(
+            context, container.image, container.pull_options.registry_auth
+        )
+    except Refusal:
+        return [_UNPINNED.format(image=container.image)]
+    return None
+
+
+async def _resolve_networks(context: Context, control: Caller, spec: api.ServiceSpec) -> None:
+    """Replace names of networks by ids. Networks that only the local engine has are refused."""
+    for item in spec.task.networks:
+        try:
+            item.target = (await find(control, NETWORK, item.target)).id
+        except (Refusal, NotFound) as error:
+            name = await _local_network(context, item.target)
+            if "none" in (name, item.target):  # every engine has it, but no swarm does
+                raise Refusal(404, _NO_NONE) from error
+            if name is None:
+                if isinstance(error, Refusal) and error.status == 404:
+                    error.status = 500  # stock engines answer 500 instead of 404 here
+                raise
+            if name not in ("bridge", "host"):
+                raise Refusal(403, _LOCAL_NETWORK.format(name=name)) from error
+            # The cluster has an object that represents this network on every engine.
+            item.target = (await find(control, NETWORK, name)).id
+
+
+async def _local_network(context: Context, term: str) -> str | None:
+    """Return the full name of a network of the local engine, or None if it has no such network.
+
+    `term` is the network's name or the beginning of its id.
+    """
+    if context.engine is None:
+        return None
+    try:
+        networks = await context.engine.get_json("/networks") or []
+    except Refusal:
+        return None
+    for network in networks:
+        scoped = network.get("Scope") == "swarm"
+        if not scoped and (network["Name"] == term or network["Id"].startswith(term)):
+            return str(network["Name"])
+    return None
+
+
+async def update_service(context: Context, call: RestCall) -> web.StreamResponse:
+    """Replace a service's spec, or return to the previous one."""
+    fields = await call.fields("swarm.ServiceSpec")
+    version = call.object_version("service")
+    control = context.control()
+    spec = service_spec(fields, call.version, "")
+    await _resolve_networks(context, control, spec)
+    service = await find(control, SERVICE, call.ident)
+    _carry_auth(call, spec, service)
+    warnings = await _pin(context, call, spec)
+    request = api.UpdateServiceRequest(
+        service_id=service.id, spec=spec, rollback=_rollback(call.query.get("rollback", ""))
+    )
+    request.service_version.index = version
+    await control.unary("Control/UpdateService", request, timeout=CALL_SECONDS)
+    return call.replies.json({"Warnings": warnings})
+
+
+def _carry_auth(call: RestCall, spec: api.ServiceSpec, service: api.Service) -> None:
+    """Set the registry credentials in `spec`: those of the request, else those of `service`.
+
+    The client chooses by `registryAuthFrom` whether these come from the current or the previous
+    spec.
+    """
+    options = spec.task.container.pull_options
+    auth = call.request.headers.get(AUTH_HEADER, "")
+    if auth:
+        options.registry_auth = auth
+        return
+    source = call.query.get("registryAuthFrom", "")
+    if source not in ("", "spec", "previous-spec"):
+        raise Refusal(500, "unsupported registryAuthFrom value")
+    before = service.spec
+    if source == "previous-spec":
+        if not service.HasField("previous_spec"):
+            raise Refusal(500, "service does not have a previous spec")
+        before = service.previous_spec
+    if not before.task.HasField("container"):
+        raise Refusal(500, "service does not use container tasks")
+    if before.task.container.HasField("pull_options"):
+        options.CopyFrom(before.task.container.pull_options)
+
+
+def _rollback(text: str) -> api.UpdateServiceRequest.Rollback:
+    if text in ("", "none"):
+        return api.UpdateServiceRequest.Rollback.NONE
+    if text == "previous":
+        return api.UpdateServiceRequest.Rollback.PREVIOUS
+    raise Refusal(500, f"unrecognized rollback option {text}")
+
+
+async def remove_service(context: Context, call: RestCall) -> web.StreamResponse:
+    """Remove a service. Its tasks stop afterwards."""
+    control = context.control()
+    service = await find(control, SERVICE, call.ident)
+    request = api.RemoveServiceRequest(service_id=service.id)
+    await control.unary("Control/RemoveService", request, timeout=CALL_SECONDS)
+    return call.replies.empty()
+
+
+async def list_tasks(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return the tasks that pass the filters. Services and nodes may be given by name."""
+    filters = call.filters()
+    filters.check(TASK_KEYS)
+    control = context.control()
+    asked = task_filters(filters)
+    for index, term in enumerate(filters.get("service")):
+        asked.service_ids[index] = (await find(control, SERVICE, term)).id
+    for index, term in enumerate(filters.get("node")):
+        asked.node_ids[index] = (await find(control, NODE, term)).id
+    if "runtime" not in filters:
+        # Tasks that only attach a single container to a network are not shown.
+        asked.runtimes.extend(["container", ""])
+    request = api.ListTasksRequest(filters=asked)
+    reply = await control.unary("Control/ListTasks", request, timeout=CALL_SECONDS)
+    return call.replies.encoded(await context.task_texts.of(reply.tasks, call.version))
+
+
+async def get_task(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return one task by id, name or id prefix."""
+    task = await find(context.control(), TASK, call.ident)
+    return call.replies.json(task_json(task, call.version))
+
+
+async def explain_task(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return, for each node, why a task cannot run there. Stock engines do not have this path."""
+    local = context.backend.local()
+    if not local.is_manager:
+        raise why_no_manager(local)
+    try:
+        found = context.backend.explain(call.ident)
+    except SwarmError as error:
+        raise plain(error) from error
+    shown = task_json(found.task, call.version)
+    shown["Nodes"] = [
+        {"ID": node.node_id, "Hostname": node.hostname, "Reason": node.reason}
+        for node in found.nodes
+    ]
+    return call.replies.json(shown)
+
+
+ROUTES: Table = {
+    ("GET", "/services"): list_services,
+    ("GET", "/services/*"): get_service,
+    ("POST", "/services/create"): create_service,
+    ("POST", "/services/*/update"): update_service,
+    ("DELETE", "/services/*"): remove_service,
+    ("GET", "/tasks"): list_tasks,
+    ("GET", "/tasks/*"): get_task,
+    ("GET", "/tasks/*/why"): explain_task,
+}

@@ -1,0 +1,323 @@
+"""The /swarm endpoints."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from aiohttp import web
+
+from swarmd import api
+from swarmd.base.errors import Code, SwarmError
+from swarmd.cluster.ca.errors import InvalidUnlockKey
+from swarmd.cluster.ca.unlock import format_unlock_key, parse_unlock_key
+from swarmd.engineapi import addresses, texts
+from swarmd.engineapi.backend import InitRequest, JoinRequest, LocalState
+from swarmd.engineapi.call import RestCall
+from swarmd.engineapi.context import Context, why_no_manager
+from swarmd.engineapi.convert.cluster import (
+    cluster_spec,
+    merge_forced,
+    merge_spec,
+    swarm_json,
+)
+from swarmd.engineapi.convert.common import Json
+from swarmd.engineapi.convert.fields import Fields, WrongType
+from swarmd.engineapi.errors import Refusal, bad_request, plain, unavailable
+from swarmd.engineapi.routes import Table
+from swarmd.gocompat.hostport import join_host_port
+from swarmd.gocompat.strconv import parse_bool
+
+_POOL_SINCE = (1, 39)
+_DATA_PATH_PORT_SINCE = (1, 40)
+# Time limit in seconds for asking the manager about its peers before it leaves. Without a quorum it
+# may not answer.
+_STATS_SECONDS = 5.0
+
+
+async def init(context: Context, call: RestCall) -> web.StreamResponse:
+    """Start a cluster with default settings, then apply those in the request.
+
+    As in stock engines these are two steps: if the settings are refused, the swarm stays active.
+    """
+    fields = await call.fields("swarm.InitRequest")
+    forced = fields.flag("ForceNewCluster")
+    _refuse_member(context.backend.local(), forced)
+    listen = addresses.with_defaults(fields.text("ListenAddr"), "ListenAddr")
+    await refuse_second_node(context)
+    spec = fields.child("Spec")
+    if spec.text("Name") not in ("", "default"):
+        raise bad_request(texts.SPEC_NAME)
+    _check_types(spec)
+    around = addresses.Surroundings(
+        interfaces=context.interfaces(),
+        engine_subnets=await engine_subnets(context),
+        default_advertise=context.default_advertise,
+    )
+    resolved = addresses.resolve_init(listen, fields.text("AdvertiseAddr"), around)
+    data_path = addresses.resolve_data_path(fields.text("DataPathAddr"), around.interfaces)
+    pool = fields.strings("DefaultAddrPool")
+    subnet_bits = fields.number("SubnetSize", "uint32")
+    if call.version < _POOL_SINCE:
+        pool, subnet_bits = None, 0
+    addresses.check_pool(pool, subnet_bits)
+    if not forced:  # a forced new cluster keeps its pools
+        addresses.check_pool_hosts(pool, resolved, data_path)
+    port = fields.number("DataPathPort", "uint32")
+    if call.version < _DATA_PATH_PORT_SINCE:
+        port = 0
+    request = InitRequest(
+        listen_addr=resolved.listen,
+        advertise_addr=resolved.advertise,
+        local_addr=resolved.local,
+        data_path_addr=data_path,
+        data_path_port=addresses.data_path_port(port),
+        force_new_cluster=forced,
+        autolock=fields.flag("AutoLockManagers"),
+        availability=fields.text("Availability"),
+        default_addr_pool=None if pool is None else tuple(item.strip() for item in pool),
+        subnet_size=subnet_bits,
+    )
+    try:
+        node_id = await context.backend.init(request)
+    except SwarmError as error:
+        raise plain(error) from error
+    context.events.poke()
+    await _merge(context, spec, forced)
+    return call.replies.json(node_id)
+
+
+async def refuse_second_node(context: Context) -> None:
+    """Raise a `Refusal` if the local engine is in a swarm itself: this host would be two nodes."""
+    try:
+        info = await context.engine.get_object("/info") if context.engine is not None else {}
+    except Refusal:
+        return
+    if engine_in_swarm(info):
+        raise unavailable(texts.ENGINE_IN_SWARM)
+
+
+def engine_in_swarm(info: Json) -> bool:
+    """Whether an engine's own /info says that it is in a swarm, or was until it failed."""
+    swarm = info.get("Swarm")
+    state = swarm.get("LocalNodeState", "") if isinstance(swarm, dict) else ""
+    return state not in ("", "inactive")
+
+
+def _check_types(spec: Fields) -> None:
+    """Refuse a spec with values of the wrong type, before the cluster is started.
+
+    Whether the values are allowed is checked later.
+    """
+    try:
+        merge_spec(spec, api.ClusterSpec())
+    except WrongType:
+        raise
+    except Refusal:
+        pass
+
+
+def _refuse_member(local: LocalState, forced: bool) -> None:
+    if local.state == "inactive":
+        return
+    if not forced:
+        raise unavailable(texts.ALREADY_IN_SWARM)
+    if not local.is_manager:
+        raise unavailable(texts.WORKER_MANAGER_CALL)
+
+
+async def _merge(context: Context, fields: Fields, forced: bool) -> None:
+    try:
+        cluster = await context.cluster()
+    except SwarmError as error:
+        raise Refusal(500, f"error on listing clusters: {error.status_text}") from error
+    try:
+        spec = (merge_forced if forced else merge_spec)(fields, cluster.spec)
+        if not spec.annotations.name:
+            spec.annotations.name = "default"
+        if spec == cluster.spec and not forced:
+            return  # the settings equal the defaults
+        request = api.UpdateClusterRequest(
+            cluster_id=cluster.id, cluster_version=cluster.meta.version, spec=spec
+        )
+        await context.ask("Control/UpdateCluster", request)
+    except SwarmError as error:
+        raise Refusal(500, f"error updating cluster settings: {error.status_text}") from error
+    except Refusal as error:
+        raise Refusal(500, f"error updating cluster settings: {error.message}") from error
+
+
+async def engine_subnets(context: Context) -> list[str]:
+    """Return the subnets of the engine's own networks.
+
+    Other hosts cannot reach addresses in them.
+    """
+    if context.engine is None:
+        return []
+    try:
+        networks = await context.engine.get_json("/networks")
+    except Refusal:
+        return []
+    return [
+        config["Subnet"]
+        for network in networks or []
+        for config in (network.get("IPAM") or {}).get("Config") or []
+        if isinstance(config.get("Subnet"), str)
+    ]
+
+
+async def join(context: Context, call: RestCall) -> web.StreamResponse:
+    """Join the cluster that the first of the given addresses belongs to."""
+    fields = await call.fields("swarm.JoinRequest")
+    if context.backend.local().state != "inactive":
+        raise unavailable(texts.ALREADY_IN_SWARM)
+    await refuse_second_node(context)
+    listen = addresses.with_defaults(fields.text("ListenAddr"), "ListenAddr")
+    remotes = fields.strings("RemoteAddrs")
+    if not remotes:
+        raise bad_request("at least 1 RemoteAddr is required to join")
+    remotes = [addresses.with_defaults(remote, "remoteAddr") for remote in remotes]
+    interfaces = context.interfaces()
+    host, port = addresses.resolve_listen(listen, interfaces)
+    around = addresses.Surroundings(interfaces=interfaces)
+    request = JoinRequest(
+        listen_addr=join_host_port(host, port),
+        advertise_addr=_join_advertise(fields.text("AdvertiseAddr"), port, around),
+        remote_addr=remotes[0],
+        join_token=fields.text("JoinToken"),
+        data_path_addr=addresses.resolve_data_path(fields.text("DataPathAddr"), interfaces),
+        availability=fields.text("Availability"),
+    )
+    warnings = await context.backend.join(request)
+    context.events.poke()
+    return call.replies.json({"Warnings": warnings}) if warnings else call.replies.empty()
+
+
+def _join_advertise(text: str, port: str, around: addresses.Surroundings) -> str:
+    # Errors do not matter here, because the remote manager can detect the address.
+    if not text:
+        return ""
+    try:
+        return join_host_port(*addresses.resolve_advertise(text, port, around))
+    except Refusal:
+        return ""
+
+
+async def leave(context: Context, call: RestCall) -> web.StreamResponse:
+    """Leave the swarm. A manager needs `force` unless the others keep a quorum."""
+    local = context.backend.local()
+    force = call.flag("force")
+    if local.state == "inactive":
+        raise unavailable(texts.NO_SWARM)
+    if local.state == "locked" and not force:
+        raise unavailable(texts.LOCKED_LEAVE)
+    if local.is_manager and not force:
+        raise unavailable(texts.LEAVE_MANAGER + await _leave_warning(context, local))
+    try:
+        await context.backend.leave(force)
+    except SwarmError as error:
+        raise plain(error) from error
+    return call.replies.empty()
+
+
+async def _leave_warning(context: Context, local: LocalState) -> str:
+    if not local.control_available:
+        return texts.LEAVE_INACTIVE_MANAGER + texts.LEAVE_RESTORE
+    try:
+        reply = await context.backend.control().unary(
+            "Control/ListNodes", api.ListNodesRequest(), timeout=_STATS_SECONDS
+        )
+    except SwarmError:
+        return texts.LEAVE_RESTORE
+    return _quorum_warning(reply.nodes, local.node_id)
+
+
+def _quorum_warning(nodes: Iterable[api.Node], own_id: str) -> str:
+    reachable = unreachable = 0
+    active = False
+    for node in nodes:
+        state = node.manager_status.reachability if node.HasField("manager_status") else None
+        if state == api.RaftMemberStatus.REACHABLE:
+            reachable += 1
+            active = active or node.id == own_id
+        elif state == api.RaftMemberStatus.UNREACHABLE:
+            unreachable += 1
+    total = reachable + unreachable
+    if not active or reachable - 2 > unreachable:
+        return texts.LEAVE_RESTORE
+    if reachable == 1 and unreachable == 0:
+        return texts.LEAVE_LAST_MANAGER
+    return texts.LEAVE_QUORUM.format(left=reachable - 1, total=total) + texts.LEAVE_RESTORE
+
+
+async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return the cluster with its join tokens."""
+    return call.replies.json(swarm_json(await context.cluster()))
+
+
+async def update(context: Context, call: RestCall) -> web.StreamResponse:
+    """Replace the whole spec, and rotate tokens and keys if asked for."""
+    fields = await call.fields("swarm.Spec")
+    version = call.object_version("swarm")
+    rotation = api.KeyRotation(
+        worker_join_token=_rotate(call, "rotateWorkerToken"),
+        manager_join_token=_rotate(call, "rotateManagerToken"),
+        manager_unlock_key=_rotate(call, "rotateManagerUnlockKey"),
+    )
+    cluster_id = await context.cluster_id()
+    if fields.text("Name") not in ("", "default"):
+        raise bad_request(texts.SPEC_NAME)
+    request = api.UpdateClusterRequest(cluster_id=cluster_id, rotation=rotation)
+    request.spec.CopyFrom(cluster_spec(fields))
+    request.spec.annotations.name = "default"
+    request.cluster_version.index = version
+    await context.ask("Control/UpdateCluster", request)
+    return call.replies.empty()
+
+
+def _rotate(call: RestCall, name: str) -> bool:
+    value = call.query.get(name, "")
+    try:
+        return bool(value) and parse_bool(value)
+    except ValueError:
+        raise bad_request(f"invalid value for {name}: {value}") from None
+
+
+async def unlock_key(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return the key that unlocks managers; empty without autolock."""
+    reply = await context.ask("CA/GetUnlockKey", api.GetUnlockKeyRequest())
+    key = reply.unlock_key
+    return call.replies.json({"UnlockKey": format_unlock_key(key) if key else ""})
+
+
+async def unlock(context: Context, call: RestCall) -> web.StreamResponse:
+    """Start a locked manager with its key."""
+    text = (await call.fields("swarm.UnlockRequest")).text("UnlockKey")
+    local = context.backend.local()
+    if local.control_available:
+        raise Refusal(409, texts.NOT_LOCKED)
+    if local.state != "locked":
+        raise why_no_manager(local)
+    try:
+        await context.backend.unlock(parse_unlock_key(text))
+    except InvalidUnlockKey as error:
+        raise bad_request(texts.MALFORMED_UNLOCK_KEY) from error
+    except SwarmError as error:
+        if error.code is Code.UNAUTHENTICATED:
+            raise Refusal(401, texts.WRONG_UNLOCK_KEY) from error
+        if context.backend.local().control_available:  # another request has unlocked it already
+            raise Refusal(409, texts.NOT_LOCKED) from error
+        text = f"swarm component could not be started: {error.message}"
+        raise Refusal(500, text) from error
+    context.events.poke()
+    return call.replies.empty()
+
+
+ROUTES: Table = {
+    ("POST", "/swarm/init"): init,
+    ("POST", "/swarm/join"): join,
+    ("POST", "/swarm/leave"): leave,
+    ("GET", "/swarm"): inspect,
+    ("POST", "/swarm/update"): update,
+    ("GET", "/swarm/unlockkey"): unlock_key,
+    ("POST", "/swarm/unlock"): unlock,
+}

@@ -1,0 +1,193 @@
+"""The REST paths /_ping, /version and /info."""
+
+from __future__ import annotations
+
+import logging
+import platform
+from typing import Any
+
+from aiohttp import web
+
+from swarmd import api
+from swarmd.base.errors import SwarmError
+from swarmd.engineapi import texts
+from swarmd.engineapi.backend import HostFacts
+from swarmd.engineapi.call import RestCall
+from swarmd.engineapi.context import OLDEST, Context
+from swarmd.engineapi.convert.cluster import cluster_json, empty_cluster_json
+from swarmd.engineapi.convert.common import Json, put
+from swarmd.engineapi.convert.info import base_info
+from swarmd.engineapi.engine import parse_version
+from swarmd.engineapi.errors import Refusal, answer
+from swarmd.engineapi.routes import Table
+from swarmd.engineapi.routes.swarm import engine_in_swarm
+from swarmd.http.errors import Unreachable
+
+logger = logging.getLogger("engineapi")
+
+# Go's names of machines, for /version.
+_GO_ARCH = {"x86_64": "amd64", "aarch64": "arm64", "i686": "386", "armv7l": "arm"}
+_SWARM_HEADER_SINCE = (1, 42)
+
+
+async def ping(context: Context, call: RestCall) -> web.StreamResponse:
+    """Answer a ping. The headers have the versions and, for new enough clients, the swarm state."""
+    response = call.replies.text(b"" if call.request.method == "HEAD" else b"OK")
+    headers = response.headers
+    headers["Cache-Control"] = "no-cache, no-store, must-revalidate"
+    headers["Pragma"] = "no-cache"
+    if call.request.method == "HEAD":
+        headers["Content-Length"] = "0"
+    facts = context.engine_facts
+    if facts is not None and facts.builder_version:
+        headers["Builder-Version"] = facts.builder_version
+    if call.version >= _SWARM_HEADER_SINCE:
+        headers["Swarm"] = swarm_status(context)
+    return response
+
+
+def swarm_status(context: Context) -> str:
+    """Return the state of this node in the words of the ping header."""
+    local = context.backend.local()
+    if local.state != "active":
+        return local.state
+    return "active/manager" if local.is_manager or local.control_available else "active/worker"
+
+
+async def version(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return the engine's versions with swarmd as a further component, or swarmd's alone."""
+    ours = {
+        "Name": "swarmd",
+        "Version": context.host.server_version,
+        "Details": {"GitCommit": context.host.git_commit},
+    }
+    newest = call.replies.common["Api-Version"]
+    try:
+        if context.engine is not None:
+            out = await context.engine.get_object("/version")
+            out["ApiVersion"] = newest
+            _raise_minimum(out)
+            out["Components"] = [*(out.get("Components") or []), ours]
+            return call.replies.json(out)
+    except Unreachable as error:
+        logger.debug("version without the engine: %s", error.message)
+    return call.replies.json(_own_version(context.host, newest, ours))
+
+
+def _raise_minimum(version: Json) -> None:
+    """Change the engine's answer to /version: the minimum API version is at least ours.
+
+    Clients below our minimum are refused, even if the engine would accept them.
+    """
+    details = [part.get("Details") or {} for part in version.get("Components") or ()]
+    for shown in (version, *details):
+        lowest = parse_version(str(shown.get("MinAPIVersion", "")))
+        if lowest is not None and lowest < OLDEST:
+            shown["MinAPIVersion"] = f"{OLDEST[0]}.{OLDEST[1]}"
+
+
+def _own_version(host: HostFacts, newest: str, ours: Json) -> Json:
+    oldest = f"{OLDEST[0]}.{OLDEST[1]}"
+    arch = _GO_ARCH.get(host.architecture, host.architecture)
+    python = platform.python_version()
+    details = {
+        "ApiVersion": newest,
+        "Arch": arch,
+        "BuildTime": "",
+        "Experimental": "false",
+        "GitCommit": host.git_commit,
+        "GoVersion": f"python{python}",
+        "KernelVersion": host.kernel_version,
+        "MinAPIVersion": oldest,
+        "Os": host.os_type,
+    }
+    return {
+        "Platform": {"Name": ""},
+        "Components": [
+            {"Name": "Engine", "Version": host.server_version, "Details": details},
+            ours,
+        ],
+        "Version": host.server_version,
+        "ApiVersion": newest,
+        "MinAPIVersion": oldest,
+        "GitCommit": host.git_commit,
+        "GoVersion": f"python{python}",
+        "Os": host.os_type,
+        "Arch": arch,
+        "KernelVersion": host.kernel_version,
+    }
+
+
+async def info(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return the engine's /info, or this host's own, with the Swarm section of this node."""
+    swarm = await swarm_info(context)
+    out = base_info(context.host, context.clock.now())
+    engine_warnings = []
+    if context.engine is not None:
+        target = f"/v{call.version[0]}.{call.version[1]}/info"
+        try:
+            out = await context.engine.get_object(target)
+        except Unreachable as error:  # the swarm can be read and changed without the engine
+            engine_warnings = [f"WARNING: {error.message}"]
+        if engine_in_swarm(out) and swarm["LocalNodeState"] != "inactive":
+            engine_warnings = [f"WARNING: {texts.ENGINE_IN_SWARM}"]
+    out["Swarm"] = swarm
+    warnings = [*(out.get("Warnings") or []), *engine_warnings, *swarm.get("Warnings", [])]
+    out["Warnings"] = warnings or None
+    return call.replies.json(out)
+
+
+async def swarm_info(context: Context) -> Json:
+    """Return the Swarm section of /info. An error of the manager is shown in it, not raised."""
+    local = context.backend.local()
+    out: Json = {
+        "NodeID": local.node_id,
+        "NodeAddr": local.node_addr,
+        "LocalNodeState": local.state,
+        "ControlAvailable": local.control_available,
+        "Error": texts.LOCKED if local.state == "locked" else local.error,
+        "RemoteManagers": None,
+    }
+    if local.remotes:
+        out["RemoteManagers"] = [
+            {"NodeID": remote.node_id, "Addr": remote.addr} for remote in local.remotes
+        ]
+    if local.control_available:
+        await _add_cluster(context, out)
+    removed = texts.NODE_REMOVED if local.removed else ""
+    for warning in (context.backend.gossip_warning(), local.warning, removed):
+        if warning:
+            out["Warnings"] = [f"WARNING: {warning}", *out.get("Warnings", ())]
+    return out
+
+
+async def _add_cluster(context: Context, out: Json) -> None:
+    try:
+        out_cluster: Json = cluster_json(await context.cluster())
+    except (SwarmError, Refusal) as error:
+        out["Error"] = answer(error)[1]
+        out_cluster = empty_cluster_json()
+    nodes: Any = ()
+    try:
+        nodes = (await context.ask("Control/ListNodes", api.ListNodesRequest())).nodes
+    except (SwarmError, Refusal) as error:
+        out["Error"] = answer(error)[1]
+    managers = sum(node.HasField("manager_status") for node in nodes)
+    put(out, "Nodes", len(nodes))
+    put(out, "Managers", managers)
+    out["Cluster"] = out_cluster
+    if managers == 2 and out["LocalNodeState"] in ("active", "pending"):
+        out["Warnings"] = [texts.TWO_MANAGERS]
+
+
+async def options(context: Context, call: RestCall) -> web.StreamResponse:
+    """Answer OPTIONS for any path."""
+    return call.replies.empty()
+
+
+ROUTES: Table = {
+    ("GET", "/_ping"): ping,
+    ("HEAD", "/_ping"): ping,
+    ("GET", "/version"): version,
+    ("GET", "/info"): info,
+}

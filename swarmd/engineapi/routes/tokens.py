@@ -1,0 +1,141 @@
+"""Join tokens that expire, below /swarmd/tokens. Stock engines do not have these paths.
+
+They are stored with stock Control calls, so they can also be managed while a stock manager leads.
+But a stock leader refuses nodes that join with such a token; `Warnings` in the answers say so.
+"""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from swarmd import api
+from swarmd.base.errors import AlreadyExists, SwarmError
+from swarmd.cluster import admission, audit
+from swarmd.cluster.ca.tokens import join_token, parse_token, root_hash
+from swarmd.engineapi import texts
+from swarmd.engineapi.call import RestCall
+from swarmd.engineapi.context import Context
+from swarmd.engineapi.convert.jointoken import grant_of, token_json
+from swarmd.engineapi.errors import Refusal, not_found
+from swarmd.engineapi.lookups import RESOURCE, find
+from swarmd.engineapi.routes import Table
+
+
+async def create(context: Context, call: RestCall) -> web.StreamResponse:
+    """Create a join token with limits.
+
+    Only this answer contains the token itself, because only a hash of its secret is stored.
+    """
+    fields = await call.fields("swarmd.JoinToken")
+    cluster = await context.cluster()
+    text = join_token(cluster.root_ca.ca_cert, context.entropy, cluster.fips)
+    token, now = parse_token(text), context.clock.now()
+    grant = grant_of(fields, token, now)
+    try:
+        kind = api.Annotations(name=admission.EXTENSION)
+        request = api.CreateExtensionRequest(annotations=kind, description=texts.TOKEN_EXTENSION)
+        await context.ask("Control/CreateExtension", request)
+    except AlreadyExists:
+        pass  # already created with an earlier token
+    reply = await context.ask(
+        "Control/CreateResource",
+        api.CreateResourceRequest(
+            annotations=api.Annotations(name=admission.resource_name(token.secret)),
+            kind=admission.EXTENSION,
+            payload=admission.encode(grant),
+        ),
+    )
+    shown = token_json(reply.resource, grant.root_hash, now)
+    return call.replies.json(
+        {**shown, "Token": text, "Warnings": await _warnings(context)}, status=201
+    )
+
+
+async def listing(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return all join tokens with limits, also expired and used ones."""
+    root = root_hash((await context.cluster()).root_ca.ca_cert)
+    request = api.ListResourcesRequest(
+        filters=api.ListResourcesRequest.Filters(kind=admission.EXTENSION)
+    )
+    reply = await context.ask("Control/ListResources", request)
+    now = context.clock.now()
+    shown = [token_json(resource, root, now) for resource in reply.resources]
+    return call.replies.json(
+        {
+            "Tokens": shown,
+            "PermanentSince": await _permanent_since(context),
+            "Warnings": await _warnings(context),
+        }
+    )
+
+
+async def _permanent_since(context: Context) -> dict[str, str]:
+    """Return the time since which each permanent join token is known to be unchanged, by role.
+
+    The result is empty if that is unknown.
+    """
+
+    def look(kept: audit.Kept) -> dict[str, str]:
+        roles = (admission.MANAGER, admission.WORKER)
+        since = {role: audit.unchanged_since(kept, role) for role in roles}
+        return {role: time for role, time in since.items() if time}
+
+    try:
+        return await context.backend.audit(look) or {}
+    except SwarmError:
+        return {}
+
+
+async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return one join token with limits."""
+    root = root_hash((await context.cluster()).root_ca.ca_cert)
+    resource = await _find(context, call.ident)
+    return call.replies.json(token_json(resource, root, context.clock.now()))
+
+
+async def revoke(context: Context, call: RestCall) -> web.StreamResponse:
+    """Delete a join token with limits. Nodes that joined with it stay in the swarm."""
+    resource = await _find(context, call.ident)
+    await context.ask("Control/RemoveResource", api.RemoveResourceRequest(resource_id=resource.id))
+    return call.replies.empty(204)
+
+
+async def revoke_all(context: Context) -> None:
+    """Rotate both permanent join tokens, and delete all tokens with limits."""
+    cluster = await context.cluster()
+    request = api.UpdateClusterRequest(
+        cluster_id=cluster.id,
+        cluster_version=cluster.meta.version,
+        spec=cluster.spec,
+        rotation=api.KeyRotation(worker_join_token=True, manager_join_token=True),
+    )
+    await context.ask("Control/UpdateCluster", request)
+    filters = api.ListResourcesRequest.Filters(kind=admission.EXTENSION)
+    listed = await context.ask("Control/ListResources", api.ListResourcesRequest(filters=filters))
+    for token in listed.resources:
+        await context.ask("Control/RemoveResource", api.RemoveResourceRequest(resource_id=token.id))
+
+
+async def _find(context: Context, text: str) -> api.Resource:
+    resource = None
+    try:
+        resource = await find(context.control(), RESOURCE, text)
+    except Refusal as error:
+        if error.status != 404:
+            raise
+    if resource is None or resource.kind != admission.EXTENSION:
+        raise not_found(f"join token {text} not found")
+    return resource
+
+
+async def _warnings(context: Context) -> list[str]:
+    leader = await context.backend.leader_without(admission.EXTENSION)
+    return [texts.STOCK_LEADER.format(leader)] if leader else []
+
+
+ROUTES: Table = {
+    ("POST", "/swarmd/tokens"): create,
+    ("GET", "/swarmd/tokens"): listing,
+    ("GET", "/swarmd/tokens/*"): inspect,
+    ("DELETE", "/swarmd/tokens/*"): revoke,
+}

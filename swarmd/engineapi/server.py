@@ -1,0 +1,136 @@
+"""Listens for the Engine API on unix sockets, and on TCP only with mutual TLS."""
+
+from __future__ import annotations
+
+import asyncio
+import grp
+import logging
+import os
+import socket
+import ssl
+from collections.abc import Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager
+
+from msgspec import Struct
+
+from swarmd.base.aio import Tasks
+from swarmd.engineapi.app import EngineAPI
+from swarmd.http.connlimit import limited, listen_mutual
+from swarmd.http.server import RawServer
+from swarmd.http.unixsocket import listen_unix
+from swarmd.net import descriptors
+from swarmd.net.descriptors import share
+from swarmd.net.tls import new_context
+
+logger = logging.getLogger("engineapi")
+
+SOCKET_MODE = 0o660
+# Maximum connections that wait to be accepted.
+backlog_max = 512
+# Maximum connections to the unix sockets, and as many to the TCP addresses. Lower if the system
+# allows few open files. At the limit the oldest connection without a request is closed.
+clients_max = 1024
+
+
+class TcpListen(Struct, frozen=True):
+    """A TCP address and the files for mutual TLS.
+
+    Clients need a certificate issued by `ca_file`.
+    """
+
+    host: str
+    port: int
+    ca_file: str
+    cert_file: str
+    key_file: str
+
+
+class APIServer:
+    """Serves one `EngineAPI` until cancelled."""
+
+    def __init__(
+        self,
+        api: EngineAPI,
+        *,
+        unix_paths: Sequence[str] = (),
+        listeners: Sequence[socket.socket] = (),
+        group: str = "docker",
+        tcp: Sequence[TcpListen] = (),
+    ) -> None:
+        """`listeners` are unix sockets that listen already; their files are left alone."""
+        self.api = api
+        self._listeners = list(listeners)
+        self._unix_paths = list(unix_paths)
+        self._group = group
+        self._tcp = list(tcp)
+        self.ports: list[int] = []  # of the TCP listeners, filled in by `run`
+
+    async def run(self, ready: asyncio.Event) -> None:
+        """Listen, set `ready`, and serve until a fatal error, which is raised.
+
+        At the end the files of the unix sockets are removed.
+        """
+        self.api.broken = asyncio.get_running_loop().create_future()
+        web_server = await RawServer.of(self.api.application())
+        most = share(descriptors.REST / 2, clients_max)
+        async with AsyncExitStack() as stack:
+            # Clean-up runs from the last entry to the first: listeners close before the connections
+            # end.
+            stack.push_async_callback(web_server.shut_down)
+            stack.callback(self.api.events.end)
+            tasks = await stack.enter_async_context(Tasks())
+            tasks.spawn(self.api.events.run(), "engineapi-events")
+            for path in self._unix_paths:
+                await listen_unix(stack, limited(web_server, most, most), path, backlog_max)
+                _give_to_group(path, self._group)
+            for listener in self._listeners:
+                # A limit of their own: tasks must not crowd out the operator.
+                factory, loop = (
+                    limited(web_server, most // 2, most // 2),
+                    asyncio.get_running_loop(),
+                )
+                served = await loop.create_unix_server(
+                    factory, sock=listener.dup(), backlog=backlog_max
+                )
+                stack.callback(served.close)
+            for listen in self._tcp:
+                context, each = tls_context(listen), max(1, most // 2)
+                where = {"host": listen.host, "port": listen.port, "backlog": backlog_max}
+                server = await listen_mutual(stack, web_server, context, most, each, **where)
+                self.ports.append(server.sockets[0].getsockname()[1])
+            ready.set()
+            await self.api.broken
+
+
+def _give_to_group(path: str, group: str) -> None:
+    try:
+        os.chown(path, -1, grp.getgrnam(group).gr_gid)
+    except (
+        KeyError,
+        OSError,
+    ):  # no such group, or no right to assign it (EINVAL in a user namespace)
+        logger.debug("socket %s stays with this user's own group", path)
+    os.chmod(path, SOCKET_MODE)
+
+
+@contextmanager
+def _named(files: str) -> Iterator[None]:
+    """Add the names of the files to errors in this block, because OpenSSL leaves them out."""
+    try:
+        yield
+    except OSError as error:  # includes ssl.SSLError
+        raise OSError(f"TLS files {files}: {error.strerror or error}") from error
+
+
+def tls_context(listen: TcpListen) -> ssl.SSLContext:
+    """Return the settings for mutual TLS.
+
+    Raises `OSError` with the names of the files that cannot be loaded.
+    """
+    context = new_context(ssl.PROTOCOL_TLS_SERVER)
+    with _named(f"{listen.cert_file} with {listen.key_file}"):
+        context.load_cert_chain(listen.cert_file, listen.key_file)
+    with _named(listen.ca_file):
+        context.load_verify_locations(listen.ca_file)
+    context.verify_mode = ssl.CERT_REQUIRED
+    return context

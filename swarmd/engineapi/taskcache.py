@@ -1,0 +1,77 @@
+"""Lists of tasks as JSON, with a cache.
+
+Clients repeat these requests, and few tasks change in between. The text of a task is stored by its
+id, version and time of change. Two states of a task never have all three in common, even after a
+manager was restored from a backup or forced to a new cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from typing import TypeAlias
+
+from swarmd import api
+from swarmd.engineapi.call import encode_item
+from swarmd.engineapi.convert.common import Json
+from swarmd.engineapi.convert.task import task_json, task_spec_json
+
+# Maximum number of stored texts, of about 1 KiB each. At the limit the half that was not used
+# recently is dropped.
+texts_max = 20_000
+
+# Tasks that are converted before other work of the manager has its turn: some 10 ms.
+TASKS_PER_TURN = 200
+
+_State: TypeAlias = tuple[str, int, int, int, tuple[int, int]]
+
+
+class TaskTexts:
+    """A cache of JSON texts, for the tasks in the latest lists."""
+
+    def __init__(self) -> None:
+        self._young: dict[_State, bytes] = {}
+        self._old: dict[_State, bytes] = {}
+
+    async def of(self, tasks: Iterable[api.Task], version: tuple[int, int]) -> Sequence[bytes]:
+        """Return the tasks as a JSON array, in pieces, in the form of this API version."""
+        specs: dict[bytes, Json] = {}
+        pieces = [b"["]
+        for number, task in enumerate(tasks, 1):
+            if number % TASKS_PER_TURN == 0:
+                await asyncio.sleep(0)
+            pieces += (self.each(task, version, specs), b",")
+        if len(pieces) > 1:
+            pieces.pop()  # the last comma
+        return [*pieces, b"]\n"]
+
+    def each(self, task: api.Task, version: tuple[int, int], specs: dict[bytes, Json]) -> bytes:
+        """Return one task as JSON.
+
+        `specs` caches converted specs: pass the same dict, empty at first, for all tasks of a list.
+        """
+        meta = task.meta
+        changed = meta.updated_at
+        state = (task.id, meta.version.index, changed.seconds, changed.nanos, version)
+        text = self._young.get(state)
+        if text is None:
+            text = self._old.get(state) or _text(task, version, specs)
+            self._keep(state, text)
+        return text
+
+    def _keep(self, state: _State, text: bytes) -> None:
+        if len(self._young) >= texts_max // 2:
+            self._old, self._young = self._young, {}
+        self._young[state] = text
+
+
+def _text(task: api.Task, version: tuple[int, int], specs: dict[bytes, Json]) -> bytes:
+    """Return the JSON of one task.
+
+    `specs` has the specs converted so far, because most tasks of a service have the same one.
+    """
+    data = task.spec.SerializeToString()
+    spec = specs.get(data)
+    if spec is None:
+        spec = specs[data] = task_spec_json(task.spec)
+    return encode_item(task_json(task, version, spec))

@@ -1,0 +1,353 @@
+"""Clients of container engines.
+
+`Link` makes requests with aiohttp. `Dialer` opens raw connections, for `relay` and `hijack`: they
+pass on requests of clients byte by byte, and aiohttp cannot end one direction of a stream.
+"""
+
+from __future__ import annotations
+
+import abc
+import asyncio
+import io
+import json
+import re
+import ssl
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from typing import Any
+
+import aiohttp
+from msgspec import Struct
+from yarl import URL
+
+from swarmd.http.errors import Refusal, Unreachable
+from swarmd.http.tls import open_secured
+
+# Maximum size in bytes of a response head, and of a line in a chunked body. A longer one is an
+# error.
+head_bytes_max = 1 << 18
+_piece_bytes_max = 1 << 16
+# Maximum size in bytes of a body that is read as a whole (lists, info). An engine with thousands of
+# objects sends far less. A larger body is an error.
+_body_bytes_max = 1 << 26
+# Maximum size in bytes of the body of an error answer, which holds one message.
+_refusal_bytes_max = 1 << 20
+_STATUS = re.compile(r"[1-9][0-9]{2}")
+_PORT = re.compile(r"[0-9]{1,5}")
+_LENGTH = re.compile(r"[0-9]{1,18}")
+_CHUNK_SIZE = re.compile(rb"[0-9A-Fa-f]{1,16}")
+CONNECT_SECONDS = 5.0
+REPLY_SECONDS = 60.0
+
+
+class Head(Struct, frozen=True):
+    """The status line and headers of an engine's response."""
+
+    status: int
+    reason: str
+    headers: tuple[tuple[str, str], ...]
+    raw: bytes = b""
+
+    def header(self, name: str) -> str | None:
+        """Return the value of the first header called `name`, or None."""
+        name = name.lower()
+        return next((value for key, value in self.headers if key.lower() == name), None)
+
+    @property
+    def chunked(self) -> bool:
+        """Whether the body is sent in chunks."""
+        return "chunked" in (self.header("Transfer-Encoding") or "").lower()
+
+    @property
+    def length(self) -> int | None:
+        """The length of the body, or None if the headers do not say it."""
+        text = self.header("Content-Length")
+        return int(text) if text is not None and _LENGTH.fullmatch(text) else None
+
+
+def reason(error: OSError | TimeoutError) -> str:
+    """Return why a connection failed, in the operating system's words."""
+    return getattr(error, "strerror", None) or str(error) or "timeout"
+
+
+def parse_head(raw: bytes, noun: str = "the container engine of this node") -> Head:
+    """Parse the status line and headers of a response.
+
+    Raises a 502 `Refusal` if they are not valid. `noun` is what the error text calls the sender.
+    """
+    lines = raw.decode("latin-1").split("\r\n")
+    parts = lines[0].split(" ", 2)
+    if len(parts) < 2 or not parts[0].startswith("HTTP/") or not _STATUS.fullmatch(parts[1]):
+        raise Refusal(502, f"{noun} sent no HTTP response")
+    headers = []
+    for line in lines[1:]:
+        name, colon, value = line.partition(":")
+        if colon:
+            headers.append((name.strip(), value.strip()))
+    reason = parts[2] if len(parts) > 2 else ""
+    return Head(int(parts[1]), reason, tuple(headers), raw)
+
+
+async def _joined(pieces: AsyncIterator[bytes], head: Head, noun: str) -> bytes:
+    most = _body_bytes_max if head.status < 400 else _refusal_bytes_max
+    data = bytearray()
+    async for piece in pieces:
+        data += piece
+        if len(data) > most:
+            raise Refusal(502, f"{noun}: the answer is too large")
+    return bytes(data)
+
+
+class Connection:
+    """One connection to an engine, for one request."""
+
+    def __init__(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, noun: str
+    ) -> None:
+        self.reader = reader
+        self.writer = writer
+        self.noun = noun
+
+    def send_head(self, method: str, target: str, headers: Sequence[tuple[str, str]]) -> None:
+        """Write the request line and `headers`, which must tell how long the body is."""
+        lines = [f"{method} {target} HTTP/1.1", *(f"{key}: {value}" for key, value in headers)]
+        self.writer.write(("\r\n".join(lines) + "\r\n\r\n").encode("latin-1"))
+
+    async def head(self) -> Head:
+        """Read the status line and headers of the answer.
+
+        Interim answers (status 100) are skipped.
+        """
+        while True:
+            try:
+                raw = await self.reader.readuntil(b"\r\n\r\n")
+            except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+                text = f"{self.noun} closed the connection without an answer"
+                raise Refusal(502, text) from None
+            head = parse_head(raw, self.noun)
+            if head.status >= 200 or head.status == 101:
+                return head
+
+    async def body(self, head: Head, *, empty: bool = False) -> AsyncIterator[bytes]:
+        """Iterate over the response body as it arrives.
+
+        `empty`: there is no body, whatever the headers say, as in answers to HEAD. Raises
+        ConnectionError if the body is incomplete.
+        """
+        if empty or head.status in (204, 304):
+            return
+        if head.chunked:
+            async for piece in self._chunks():
+                yield piece
+            return
+        left = head.length
+        while left is None or left > 0:
+            want = _piece_bytes_max if left is None else min(left, _piece_bytes_max)
+            piece = await self.reader.read(want)
+            if not piece:
+                if left is None:
+                    return
+                raise ConnectionError("engine response cut short")
+            if left is not None:
+                left -= len(piece)
+            yield piece
+
+    async def whole(self, head: Head, *, empty: bool = False) -> bytes:
+        """Return the whole response body. Raises a 502 `Refusal` if it is too large.
+
+        `empty`: there is no body, whatever the headers say, as in answers to HEAD.
+        """
+        return await _joined(self.body(head, empty=empty), head, self.noun)
+
+    async def _chunks(self) -> AsyncIterator[bytes]:
+        while True:
+            try:
+                line = await self.reader.readline()
+            except ValueError:  # longer than the reader's buffer
+                line = b""
+            # Only digits: int() also accepts signs, and a read of "-5" bytes would read until the
+            # end.
+            size = _CHUNK_SIZE.fullmatch(line.split(b";", 1)[0].strip())
+            if size is None:
+                raise ConnectionError("engine response cut short")
+            left = int(size[0], 16)
+            if left == 0:
+                return
+            while left:
+                piece = await self.reader.read(min(left, _piece_bytes_max))
+                if not piece:
+                    raise ConnectionError("engine response cut short")
+                left -= len(piece)
+                yield piece
+            try:
+                await self.reader.readexactly(2)
+            except asyncio.IncompleteReadError:
+                raise ConnectionError("engine response cut short") from None
+
+    def abort(self) -> None:
+        """Close the connection immediately, even while a task is reading from it."""
+        self.writer.transport.abort()
+
+    async def close(self) -> None:
+        """Close the connection."""
+        self.writer.close()
+        try:
+            await self.writer.wait_closed()
+        except OSError:
+            pass
+
+
+class Dialer(abc.ABC):
+    """Opens raw connections to one HTTP server."""
+
+    def __init__(self, address: str, noun: str, host: str = "docker") -> None:
+        """`noun` is what error messages call the server, `host` the Host header of requests."""
+        self.address = address
+        self.host = host
+        self.noun = noun
+
+    @abc.abstractmethod
+    async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Connect to the server. Raises `OSError`."""
+
+    async def open(self) -> Connection:
+        """Connect to the engine within `CONNECT_SECONDS`.
+
+        Raises `Unreachable` if the engine does not answer.
+        """
+        try:
+            async with asyncio.timeout(CONNECT_SECONDS):
+                reader, writer = await self.connect()
+        except (OSError, TimeoutError) as error:
+            raise self.gone(reason(error)) from error
+        return Connection(reader, writer, self.noun)
+
+    def gone(self, why: str) -> Unreachable:
+        """Return the error to raise when the engine does not answer, with the reason `why`."""
+        return Unreachable(f"{self.noun} cannot be reached at {self.address}: {why}")
+
+
+class Link(Dialer):
+    """The client of the container engine at the unix socket `address`."""
+
+    async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Connect to the engine. Raises `OSError`."""
+        return await asyncio.open_unix_connection(self.address, limit=head_bytes_max)
+
+    def _connector(self) -> tuple[aiohttp.BaseConnector, str]:
+        """Return aiohttp's way to the engine, and the URL before each path."""
+        return aiohttp.UnixConnector(self.address, force_close=True), "http://docker"
+
+    @asynccontextmanager
+    async def request(
+        self, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] | None = None
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Send a request on a new connection, and yield the response before its body is read.
+
+        `target` is the encoded path and query. Only connecting has a time limit. Raises
+        `Unreachable`, also if the body breaks off, and a 502 `Refusal` if the reply is no HTTP.
+        """
+        connector, base = self._connector()
+        try:
+            async with (
+                aiohttp.ClientSession(
+                    connector=connector,
+                    headers={"Host": self.host, "User-Agent": "swarmd"},
+                    skip_auto_headers=("Accept-Encoding", "Content-Type"),
+                    timeout=aiohttp.ClientTimeout(connect=CONNECT_SECONDS),
+                    auto_decompress=False,
+                ) as session,
+                session.request(
+                    method,
+                    URL(base + target, encoded=True),
+                    data=io.BytesIO(body) if body else None,
+                    headers=headers,
+                    allow_redirects=False,
+                ) as response,
+            ):
+                yield response
+        except aiohttp.ClientResponseError:
+            raise Refusal(502, f"{self.noun} sent no HTTP response") from None
+        except aiohttp.ServerDisconnectedError:
+            raise Refusal(502, f"{self.noun} closed the connection without an answer") from None
+        except aiohttp.ClientConnectorError as error:
+            raise self.gone(reason(error.os_error)) from error
+        except aiohttp.ClientError as error:
+            raise self.gone(str(error)) from error
+
+    async def read(self, response: aiohttp.ClientResponse) -> tuple[Head, bytes]:
+        """Return head and body of `response`. Raises a 502 `Refusal` if the body is too large."""
+        head = Head(response.status, response.reason or "", tuple(response.headers.items()))
+        return head, await _joined(response.content.iter_any(), head, self.noun)
+
+    async def call(
+        self,
+        method: str,
+        target: str,
+        body: bytes = b"",
+        content_type: str = "",
+        *,
+        headers: Mapping[str, str] | None = None,
+        reply_seconds: float = REPLY_SECONDS,
+    ) -> tuple[Head, bytes]:
+        """Send a request, and return head and body of the answer.
+
+        Raises `Unreachable` if the engine does not answer within `reply_seconds`.
+        """
+        fields = {**(headers or {}), **({"Content-Type": content_type} if content_type else {})}
+        try:
+            async with (
+                asyncio.timeout(reply_seconds),
+                self.request(method, target, body, fields) as response,
+            ):
+                return await self.read(response)
+        except TimeoutError as error:
+            raise self.gone("no answer in time") from error
+
+    async def get_json(self, target: str) -> Any:
+        """Send GET and return the decoded answer. An error answer is raised as a `Refusal`."""
+        head, data = await self.call("GET", target)
+        return self.decode(head, data)
+
+    def decode(self, head: Head, data: bytes) -> Any:
+        """Return the JSON of a successful answer. An error answer is raised as a `Refusal`."""
+        try:
+            value = json.loads(data) if data.strip() else None
+        except (ValueError, RecursionError):
+            value = None
+            if head.status < 400:
+                raise Refusal(502, f"{self.noun} sent no JSON") from None
+        if head.status >= 400:
+            message = value.get("message") if isinstance(value, dict) else None
+            text = message if isinstance(message, str) else data.decode("utf-8", "replace").strip()
+            raise Refusal(head.status, text)
+        return value
+
+
+class TcpLink(Link):
+    """Connects to an engine at "host:port", with TLS if a context is given."""
+
+    def __init__(
+        self, address: str, noun: str, context: ssl.SSLContext | None, *, host: str = "docker"
+    ) -> None:
+        """`noun` is what error messages call the engine, `host` the Host header of requests.
+
+        Connections use TLS if `context` is given.
+        """
+        super().__init__(address, noun, host)
+        host, _, port = address.rpartition(":")
+        self._host = host.strip("[]")
+        self._port = int(port) if _PORT.fullmatch(port) else -1
+        self._context = context
+
+    async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Connect to the engine, with a TLS handshake if there is a context. Raises `OSError`."""
+        if not 0 <= self._port <= 65535:
+            raise OSError("invalid port")
+        return await open_secured(self._host, self._port, self._context, head_bytes_max)
+
+    def _connector(self) -> tuple[aiohttp.BaseConnector, str]:
+        if not 0 <= self._port <= 65535:
+            raise self.gone("invalid port")
+        connector = aiohttp.TCPConnector(ssl=self._context or True, force_close=True)
+        return connector, f"{'https' if self._context else 'http'}://{self.address}"

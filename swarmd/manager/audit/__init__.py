@@ -1,0 +1,1 @@
+"""This manager's audit log."""

@@ -1,0 +1,1 @@
+"""This manager's own place in the Raft group."""

@@ -1,0 +1,138 @@
+"""Answers the requests of a browser: the page's files, its session, and calls to the daemon.
+
+Start reading at `PageApp.handle`.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from typing import Any, NamedTuple
+
+from aiohttp import web
+
+from swarmd.base.clock import Clock
+from swarmd.http.errors import Refusal
+from swarmd.ui.access import OriginGuard, Sessions
+from swarmd.ui.calls import pass_on, target_of
+from swarmd.ui.daemon import Daemon
+from swarmd.ui.files import PageFile, find_file
+
+log = logging.getLogger("page")
+
+API = "/api"
+SECURITY = {
+    "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; "
+    "connect-src 'self'; img-src 'self' data:; frame-ancestors 'none'; base-uri 'none'; "
+    "form-action 'none'",
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+    "X-Frame-Options": "DENY",
+}
+_ANSWER = {**SECURITY, "Cache-Control": "no-store"}
+# Browsers ask each time whether a file has changed, so that an update is seen immediately.
+_FILE = {**SECURITY, "Cache-Control": "no-cache", "Vary": "Accept-Encoding"}
+
+
+class PageFacts(NamedTuple):
+    """Facts that the server tells the page, about itself and the daemon."""
+
+    daemon: str  # the address of the daemon, for people
+    version: str
+    changes: bool = False  # whether it may change the swarm and read join tokens
+    needs_key: bool = True  # False if TLS has identified the client
+
+
+class PageApp:
+    """Answers the browser's requests for the page that shows one daemon's swarm."""
+
+    def __init__(
+        self, daemon: Daemon, facts: PageFacts, guard: OriginGuard, sessions: Sessions, clock: Clock
+    ) -> None:
+        self._daemon = daemon
+        self._facts = facts
+        self._guard = guard
+        self._sessions = sessions
+        self._clock = clock
+        # With TLS, certificates identify the readers. They share one session, so that none of them
+        # can end those of the others.
+        self._shared = "" if facts.needs_key else sessions.open()
+
+    async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Answer one request. Every error becomes a status and a JSON message."""
+        try:
+            return await self._dispatch(request)
+        except Refusal as error:
+            return _json({"message": error.message}, error.status)
+        except web.HTTPRequestEntityTooLarge:
+            return _json({"message": "the request is too large"}, 413)
+        except ConnectionError:
+            raise
+        except Exception:
+            log.exception("%s request failed", request.method)
+            return _json({"message": "internal error"}, 500)
+
+    async def _dispatch(self, request: web.BaseRequest) -> web.StreamResponse:
+        self._guard.check_host(request)
+        raw = request.raw_path
+        path = raw.partition("?")[0]
+        if path == "/session":
+            self._guard.check_caller(request)
+            return self._session(request)
+        if path == "/session/proof":
+            self._guard.check_caller(request)
+            return _json({"proof": self._sessions.proof(raw.partition("?of=")[2])})
+        if path.startswith(f"{API}/"):
+            self._guard.check_caller(request)
+            self._sessions.check(_bearer(request))
+            changes = self._facts.changes
+            target = target_of(request.method, raw.removeprefix(API), changes=changes)
+            return await pass_on(request, self._daemon, target, changes, _ANSWER)
+        if request.method not in ("GET", "HEAD"):
+            raise Refusal(405, "method not allowed")
+        file = find_file(path)
+        if file is None:
+            raise Refusal(404, "page not found")
+        return _file(request, file)
+
+    def _session(self, request: web.BaseRequest) -> web.Response:
+        secret, opened = _bearer(request), {}
+        if request.method == "GET":
+            self._sessions.check(secret)
+        elif request.method == "POST":
+            if self._facts.needs_key:
+                self._sessions.use(secret, self._clock.monotonic())
+            opened = {"token": self._shared or self._sessions.open()}
+        else:
+            raise Refusal(405, "method not allowed")
+        facts = self._facts
+        shown = {
+            "changes": facts.changes,
+            "daemon": facts.daemon,
+            "identity": self._sessions.identity if facts.needs_key else "",
+            "version": facts.version,
+        }
+        return _json({**opened, **shown})
+
+
+def _bearer(request: web.BaseRequest) -> str:
+    """Return the key or token that the page sends; "" if there is none."""
+    kind, _, secret = request.headers.get("Authorization", "").partition(" ")
+    return secret if kind == "Bearer" else ""
+
+
+def _json(value: Any, status: int = 200) -> web.Response:
+    return web.Response(
+        text=json.dumps(value), status=status, headers=_ANSWER, content_type="application/json"
+    )
+
+
+def _file(request: web.BaseRequest, file: PageFile) -> web.Response:
+    headers = {**_FILE, "ETag": file.tag, "Content-Type": file.content_type}
+    if request.headers.get("If-None-Match", "").removeprefix("W/") == file.tag:
+        return web.Response(status=304, headers=headers)
+    if "gzip" in request.headers.get("Accept-Encoding", ""):
+        return web.Response(body=file.packed, headers={**headers, "Content-Encoding": "gzip"})
+    return web.Response(body=file.plain, headers=headers)

@@ -1,0 +1,94 @@
+"""Serves the page: on loopback with a key (`swarmctl ui`), or on any address with mutual TLS."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import socket
+import ssl
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Any, NamedTuple
+
+from swarmd import VERSION
+from swarmd.base import logs
+from swarmd.base.clock import SystemClock
+from swarmd.base.entropy import SystemEntropy
+from swarmd.http.client import Dialer
+from swarmd.http.connlimit import limited, listen_mutual
+from swarmd.http.server import RawServer
+from swarmd.ui.access import OriginGuard, Sessions, loopback_names
+from swarmd.ui.app import PageApp, PageFacts
+from swarmd.ui.daemon import Daemon, ShownDaemon
+
+# Maximum connections of browsers, each of which opens up to six. At the limit, the oldest one
+# without a request is closed.
+browsers_max = 128
+# Connections that are accepted before the requests of earlier ones are read. If there were as many
+# as `browsers_max`, a stranger who connects all the time could have each new connection closed.
+ACCEPTED_AT_ONCE = 8
+# Maximum connections that the kernel keeps until they are accepted.
+WAITING_MAX = 1024
+
+
+class PagePlace(NamedTuple):
+    """The address on which the page is served.
+
+    Port 0 takes a free one. Without TLS, `host` must be a loopback address.
+    """
+
+    host: str
+    port: int
+    tls: ssl.SSLContext | None = None
+
+
+class OpenPage(NamedTuple):
+    """A running server of the page: its port, and a function that returns a key for one session."""
+
+    port: int
+    new_key: Callable[[], str]
+
+
+@asynccontextmanager
+async def serving(link: Dialer, facts: PageFacts, place: PagePlace) -> AsyncIterator[OpenPage]:
+    """Serve the page for the daemon behind `link` until the block ends. Raises `OSError`."""
+    clock, sessions = SystemClock(), Sessions(SystemEntropy())
+    family = socket.AF_INET6 if ":" in place.host else socket.AF_INET
+    # Bound before the server is made, which must know the port to recognize its own address.
+    bound = socket.create_server((place.host, place.port), family=family, backlog=browsers_max)
+    port = int(bound.getsockname()[1])
+    guard = OriginGuard(None if place.tls is not None else loopback_names(place.host, port))
+    daemon = Daemon(link)
+    page = PageApp(daemon, facts._replace(needs_key=place.tls is None), guard, sessions, clock)
+    async with AsyncExitStack() as stack:
+        stack.callback(daemon.close)
+        server = RawServer(page.handle)
+        stack.push_async_callback(server.shut_down)
+        where: dict[str, Any] = {"sock": bound, "backlog": ACCEPTED_AT_ONCE}
+        if place.tls is None:
+            factory = limited(server, browsers_max, browsers_max)
+            listener = await asyncio.get_running_loop().create_server(factory, **where)
+            stack.callback(listener.close)
+        else:
+            await listen_mutual(stack, server, place.tls, browsers_max, browsers_max, **where)
+        bound.listen(WAITING_MAX)
+        yield OpenPage(port, lambda: sessions.new_key(clock.monotonic()))
+
+
+async def serve_locally(
+    daemon: ShownDaemon, host: str, port: int, *, changes: bool, announce: Callable[[str], None]
+) -> None:
+    """Serve the page until SIGINT, SIGTERM or SIGHUP. Raises `OSError` if it cannot listen.
+
+    `changes`: the page may change the swarm. `announce` is called with the address to open in a
+    browser. The address works only once.
+    """
+    logs.setup("warn", "text")  # also limits what strangers can make us log
+    stop = asyncio.Event()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    facts = PageFacts(daemon.url, VERSION, changes)
+    async with serving(daemon.link(), facts, PagePlace(host, port)) as page:
+        name = f"[{host}]" if ":" in host else host
+        announce(f"http://{name}:{page.port}/#key={page.new_key()}")
+        await stop.wait()
