@@ -72,7 +72,7 @@ class Group:
             )
             for at, ledger in ledgers
         ]
-        self._chance = random.Random(SEED)
+        self._rng = random.Random(SEED)
 
     @contextlib.contextmanager
     def staffed(self) -> Iterator[None]:
@@ -125,7 +125,7 @@ class Group:
         leader.start()
         self.wait_all_there(rest[0])
         self._written_through(self.managers, time.perf_counter())
-        time.sleep(self._chance.uniform(*CALM_SECONDS))
+        time.sleep(self._rng.uniform(*CALM_SECONDS))
         return Outage(first.ended - begun, everywhere - begun)
 
     def leader(self) -> Manager:

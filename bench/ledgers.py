@@ -157,13 +157,13 @@ class Writer:
         self._number += 1
         labels |= {"count": str(count), self.name: str(self._number)}
         path = f"/configs/{self._ledger.id}/update?version={version}"
-        trouble: Exception | None = None
+        failure: Exception | None = None
         outcome: Outcome = "accepted"
         try:
             rest.call("POST", path, _spec(self._ledger.name, labels))
         except TROUBLE as error:
             outcome = "refused" if OUTRUN in str(error) else "unknown"
-            trouble = error
+            failure = error
         journal.note(
             Attempt(
                 self._ledger.name,
@@ -174,11 +174,11 @@ class Writer:
                 begun,
                 time.perf_counter(),
                 outcome,
-                str(trouble or ""),
+                str(failure or ""),
             )
         )
-        if outcome == "unknown" and trouble is not None:
-            raise trouble
+        if outcome == "unknown" and failure is not None:
+            raise failure
 
 
 Window = tuple[float, float]

@@ -97,10 +97,12 @@ QUICK = Sizes(nodes=5, services=2, replicas=10, rounds=2, cost_seconds=1.0)
 
 
 class Shown:
-    """One manager, whose swarm is shown by a browser on the host `desk`."""
+    """One manager, whose swarm is shown by a browser on the host `reservations`."""
 
-    def __init__(self, manager: Manager, desk: Host, browser: Browser, figures: Figures) -> None:
-        self._manager, self._desk, self._browser = manager, desk, browser
+    def __init__(
+        self, manager: Manager, reservations: Host, browser: Browser, figures: Figures
+    ) -> None:
+        self._manager, self._desk, self._browser = manager, reservations, browser
         self._figures = figures
 
     def note(self, name: str, unit: str, value: float, target: Target | None = None) -> None:

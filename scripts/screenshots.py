@@ -133,10 +133,10 @@ def main(folder: Path) -> None:
     ):
         fill(first)
         web = first.ctl("service", "inspect", "--format", "{{.ID}}", "shop_web").stdout.strip()
-        desk = lan.host("desk")
-        desk.run(["sh", "-c", LINK, "sh", str(first.socket)])
+        reservations = lan.host("desk")
+        reservations.run(["sh", "-c", LINK, "sh", str(first.socket)])
         first.socket = SOCKET
-        with PageServer(desk, first) as server, Browser(desk) as browser:
+        with PageServer(reservations, first) as server, Browser(reservations) as browser:
             take(browser.open(server.address), web, folder)
 
 

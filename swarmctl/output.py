@@ -15,7 +15,7 @@ from swarmctl.tabwriter import align
 from swarmctl.values import BytesValue, encode
 from swarmd.gocompat.jsontext import compact, escape_html, indent
 from swarmd.gocompat.template import NilPointer, Struct, Template, TemplateError, TemplateMethod
-from swarmd.gocompat.template.errors import CallTrouble
+from swarmd.gocompat.template.errors import FunctionError
 from swarmd.gocompat.template.functions import TemplateFunction
 from swarmd.gocompat.template.values import Value, is_sequence, show, type_name
 
@@ -56,13 +56,13 @@ def _plain(value: Struct) -> Any:
 
 def _text(value: Value) -> str:
     if not isinstance(value, str):
-        raise CallTrouble(f"wrong type for value; expected string; got {type_name(value)}")
+        raise FunctionError(f"wrong type for value; expected string; got {type_name(value)}")
     return value
 
 
 def _join(value: Value, separator: Value) -> str:
     if not is_sequence(value):
-        raise CallTrouble(f"wrong type for value; expected []string; got {type_name(value)}")
+        raise FunctionError(f"wrong type for value; expected []string; got {type_name(value)}")
     return _text(separator).join(show(item) for item in value)
 
 

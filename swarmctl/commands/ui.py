@@ -44,7 +44,7 @@ def ui(client: Client, allow_changes: bool, listen: str, no_open: bool) -> None:
     # Imported here, because only this command needs a web server.
     import asyncio
 
-    from swarmd.ui.daemon import ShownDaemon
+    from swarmd.ui.daemon import DaemonAddress
     from swarmd.ui.server import serve_locally
 
     with contextlib.ExitStack() as stack:
@@ -61,7 +61,7 @@ def ui(client: Client, allow_changes: bool, listen: str, no_open: bool) -> None:
             if not no_open and can_browse(os.environ, os.geteuid()):
                 _open_browser(stack, address)
 
-        shown, changes = ShownDaemon(daemon.url, tls, dial), allow_changes
+        shown, changes = DaemonAddress(daemon.url, tls, dial), allow_changes
         try:
             asyncio.run(serve_locally(shown, host, port, changes=changes, announce=announce))
         except OSError as error:

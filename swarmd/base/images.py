@@ -22,8 +22,8 @@ _BARE_ID = re.compile(r"[0-9a-f]{64}")
 _ID = re.compile(r"sha256:[0-9a-f]{64}")
 _DIGEST_LENGTHS = {"sha256": 64, "sha384": 96, "sha512": 128}
 # Maximum characters of a path, and of a whole reference. Longer ones are not valid.
-path_length_max = 255
-reference_length_max = 4096
+PATH_LENGTH_MAX = 255
+REFERENCE_LENGTH_MAX = 4096
 
 
 class ImageReference(NamedTuple):
@@ -60,7 +60,7 @@ def parse(text: str) -> ImageReference | None:
     The part before the first slash is a registry if it looks like a host name, or if it contains
     upper case, which paths may not.
     """
-    if len(text) > reference_length_max or _BARE_ID.fullmatch(text):
+    if len(text) > REFERENCE_LENGTH_MAX or _BARE_ID.fullmatch(text):
         return None
     domain, slash, rest = text.partition("/")
     if not slash or not (is_host(domain) or domain != domain.lower()):
@@ -75,7 +75,7 @@ def parse(text: str) -> ImageReference | None:
     digest = found["digest"] or ""
     if digest and _DIGEST_LENGTHS.get(found["algorithm"]) != len(found["hex"]):
         return None
-    if len(path) > path_length_max:
+    if len(path) > PATH_LENGTH_MAX:
         return None
     return ImageReference(domain, path, found["tag"] or "", digest)
 

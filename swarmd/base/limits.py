@@ -6,20 +6,20 @@ MIB = 1 << 20
 
 # Maximum bytes of a marshalled store request in one Raft entry (1.5 MiB). One batch of changes may
 # fill three quarters of it.
-entry_bytes_max = 3 * MIB // 2
-batch_bytes_max = entry_bytes_max * 3 // 4
+ENTRY_BYTES_MAX = 3 * MIB // 2
+BATCH_BYTES_MAX = ENTRY_BYTES_MAX * 3 // 4
 # Stock managers begin a new entry at 200 changes. Each entry has costs of its own (a transaction, a
 # disk write, an answer to every waiting loop), which thousands of task changes multiply.
-changes_per_entry_max = 2048
+CHANGES_PER_ENTRY_MAX = 2048
 
 # Maximum bytes of one gRPC message that a manager receives. Stock managers split snapshots into
 # pieces of at most 4 MiB.
 receive_bytes_max = 8 * MIB
-chunk_bytes_max = 4 * MIB
+CHUNK_BYTES_MAX = 4 * MIB
 
 # Not a stock limit: how many tasks a service may ask for. A number with too many zeros would fill
 # the memory of all managers.
-tasks_per_service_max = 100_000
+TASKS_PER_SERVICE_MAX = 100_000
 
 # Not a stock limit: how many events a slow watcher may fall behind before it is disconnected.
-watch_events_max = 10_000
+WATCH_EVENTS_MAX = 10_000

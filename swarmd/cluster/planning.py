@@ -31,7 +31,7 @@ QUIET_SECONDS = 0.05
 BURST_SECONDS_MAX = 1.0
 # Maximum changes of one plan. Other tasks of the manager wait while a plan is made. At the limit
 # the planner returns what it has, and its key is planned again.
-changes_per_plan_max = 1024
+CHANGES_PER_PLAN_MAX = 1024
 
 
 class Create(Struct, frozen=True):
@@ -88,14 +88,14 @@ class Effect(Struct, frozen=True):
 
 
 def no_chance(size: int) -> bytes:
-    """The default for `Moment.token`, for planners that get no random bytes.
+    """The default for `PlanContext.token`, for planners that get no random bytes.
 
     Raises `InvariantViolation`.
     """
     raise InvariantViolation(f"this moment offers no chance ({size} bytes were asked for)")
 
 
-class Moment(Struct, frozen=True):
+class PlanContext(Struct, frozen=True):
     """What a planner may use besides the view: time, new ids, random bytes, and its memo.
 
     `now` is seconds since the epoch. `uptime` is seconds on a clock that nobody can set, to measure
@@ -114,7 +114,7 @@ class Moment(Struct, frozen=True):
 class Plan(Struct, frozen=True):
     """What a planner wants: changes of the store, effects outside, and when to plan again.
 
-    There are at most `changes_per_plan_max` changes, of any size. A planner that wants more returns
+    There are at most `CHANGES_PER_PLAN_MAX` changes, of any size. A planner that wants more returns
     that many, and the key is planned again after them. `wake_at` (seconds since the epoch) is when
     to plan this key again without an event. `reason` is for logs.
     """
@@ -126,9 +126,9 @@ class Plan(Struct, frozen=True):
     reason: str = ""
 
     def __post_init__(self) -> None:
-        if len(self.changes) > changes_per_plan_max:
+        if len(self.changes) > CHANGES_PER_PLAN_MAX:
             raise InvariantViolation(
-                f"a plan has {len(self.changes)} changes, more than {changes_per_plan_max}"
+                f"a plan has {len(self.changes)} changes, more than {CHANGES_PER_PLAN_MAX}"
             )
 
     @property
@@ -168,7 +168,7 @@ class Planner(Protocol):
         """The keys to plan again because of an event. `view` is the state after it."""
         ...
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Return what is needed now for one key, such as a service id.
 
         Must not change the objects it reads.

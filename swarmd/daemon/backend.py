@@ -18,21 +18,21 @@ from swarmd.cluster.allocator.ledger import Ledger
 from swarmd.cluster.audit import Kept
 from swarmd.cluster.ca.errors import CAError
 from swarmd.cluster.model.managers import Remote
-from swarmd.cluster.model.recovery import Outlook
+from swarmd.cluster.model.recovery import RecoveryPreview
 from swarmd.cluster.scheduler.why import verdicts
 from swarmd.cluster.store import Event, Store
 from swarmd.engineapi import texts
-from swarmd.engineapi.addresses import Resolved, Surroundings, resolve_update
+from swarmd.engineapi.addresses import HostNetwork, Resolved, resolve_update
 from swarmd.engineapi.backend import (
     Changes,
     Explained,
     GossipNode,
+    HTTPError,
     InitRequest,
     JoinRequest,
     LocalState,
     MoveRequest,
     NetworkFinding,
-    Refusal,
     RestoreRequest,
     TaskChange,
 )
@@ -43,11 +43,11 @@ from swarmd.manager.services.watchapi import message
 from swarmd.manager.watch import StoreWatch
 from swarmd.node.autolock import unlock_key_of
 from swarmd.node.network import NodeNetwork
-from swarmd.node.options import JoinWish, Wishes
+from swarmd.node.options import JoinOptions, NodeOptions
 from swarmd.node.statedir import NodeSettings, StateError
-from swarmd.node.swarm import CannotBegin, JoinGoesOn, LocalNodeState, NotHere, SwarmNode
+from swarmd.node.swarm import CannotStart, JoinInProgress, LocalNodeState, SwarmNode, WrongNodeState
 from swarmd.rpc import address
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 from swarmd.worker.agent import LocalEngine
 
 log = logging.getLogger(__name__)
@@ -63,7 +63,7 @@ AVAILABILITIES = {
 
 def _availability(text: str) -> api.NodeSpec.Availability:
     if text not in AVAILABILITIES:
-        raise Refusal(400, f'invalid Availability: "{text}"')
+        raise HTTPError(400, f'invalid Availability: "{text}"')
     return AVAILABILITIES[text]
 
 
@@ -83,7 +83,7 @@ class NodeBackend:
 
         Returns the node's id.
         """
-        wishes = Wishes(
+        options = NodeOptions(
             availability=_availability(request.availability),
             default_address_pool=request.default_addr_pool or (),
             subnet_size=request.subnet_size,
@@ -102,7 +102,7 @@ class NodeBackend:
         )
         if request.force_new_cluster and self._node.place is not LocalNodeState.INACTIVE:
             return await self._node.go_on_alone(settings)
-        return await self._node.init(wishes, settings)
+        return await self._node.init(options, settings)
 
     async def join(self, request: JoinRequest) -> list[str]:
         """Join a swarm; return warnings. Stock errors of a manager are raised unchanged."""
@@ -114,21 +114,21 @@ class NodeBackend:
             data_path_addr=request.data_path_addr,
         )
         has_engine = self._engine is not None and await self._engine.describe() is not None
-        wish = JoinWish(
+        wish = JoinOptions(
             request.join_token, settings, _availability(request.availability), has_engine
         )
         try:
             await self._node.join(wish)
-        except JoinGoesOn:
-            raise Refusal(503, texts.JOIN_TIMEOUT) from None
+        except JoinInProgress:
+            raise HTTPError(503, texts.JOIN_TIMEOUT) from None
         except (InvalidArgument, PermissionDenied) as error:
             if not error.message.startswith("join token "):
                 raise  # a stock text, which scripts know with its gRPC prefix
-            raise Refusal(answer(error)[0], error.message) from error
-        except NotHere as error:
-            raise Refusal(503, error.message) from error
-        except (CAError, CannotBegin, StateError) as error:  # errors of this node, not of a manager
-            raise Refusal(500, error.message) from error
+            raise HTTPError(answer(error)[0], error.message) from error
+        except WrongNodeState as error:
+            raise HTTPError(503, error.message) from error
+        except (CAError, CannotStart, StateError) as error:  # errors of this node, not of a manager
+            raise HTTPError(500, error.message) from error
         if not self._node.joined_drained:
             return [] if has_engine else [texts.JOINED_WITHOUT_ENGINE]
         return [texts.JOINED_DRAINED.format(node_id=self.local().node_id)]
@@ -183,7 +183,7 @@ class NodeBackend:
         settings = readdressed(self._node.settings, request.addresses)
         await self._node.move(settings, force=request.force)
 
-    async def outlook(self) -> Outlook:
+    async def outlook(self) -> RecoveryPreview:
         """Return what `swarm init --force-new-cluster` would do on this node. Changes nothing."""
         return await self._node.outlook()
 
@@ -212,10 +212,10 @@ class NodeBackend:
         if task is None:
             found = [each for each in view.all(api.Task) if each.id.startswith(reference)]
             if not found:
-                raise Refusal(404, f"task {reference} not found")
+                raise HTTPError(404, f"task {reference} not found")
             if len(found) > 1:
                 text = f"task {reference} is ambiguous ({len(found)} matches found)"
-                raise Refusal(400, text)
+                raise HTTPError(400, text)
             task = found[0]
         return Explained(task, verdicts(view, task))
 
@@ -266,7 +266,7 @@ class NodeBackend:
         manager = membership.manager
         errors = (  # the first one is shown
             error,
-            manager.address.trouble if manager is not None else "",
+            manager.address.error if manager is not None else "",
             texts.CERTIFICATE_EARLY if membership.early else "",
             membership.refusal,
         )
@@ -292,7 +292,7 @@ class NodeBackend:
             removed=membership.removed,
         )
 
-    def control(self) -> Caller:
+    def control(self) -> RpcClient:
         """Return the object that makes calls to this node's manager. Raises `Unavailable`."""
         return self._manager().caller
 
@@ -391,8 +391,8 @@ def at_start(option: str, interfaces: Interfaces, settings: NodeSettings) -> Nod
         return settings
     known = Resolved(settings.listen_addr, settings.advertise_addr, settings.local_addr)
     try:
-        wanted = resolve_update(option, "", known, Surroundings(interfaces()))
-    except (Refusal, OSError) as error:
+        wanted = resolve_update(option, "", known, HostNetwork(interfaces()))
+    except (HTTPError, OSError) as error:
         text = f"--advertise-addr {option} cannot be used: {error}"
         raise InvalidArgument(text) from error
     if wanted.advertise == settings.advertise_addr:

@@ -27,7 +27,7 @@ class Discovery(Struct, frozen=True):
     insecure: bool = False
 
 
-class PageWish(Struct, frozen=True):
+class UIOptions(Struct, frozen=True):
     """Where to serve the page that shows the swarm, and whether it may change the swarm."""
 
     listen: str
@@ -51,7 +51,7 @@ class DaemonConfig(Struct, frozen=True):
     gossip_listen: str = "auto"
     network_service: str = "auto"
     discovery: Discovery | None = None
-    ui: PageWish | None = None
+    ui: UIOptions | None = None
 
 
 def is_root() -> bool:

@@ -10,8 +10,8 @@ from typing import Any
 
 from swarmd import api
 from swarmd.engineapi import texts
-from swarmd.engineapi.engine import EngineLink
-from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.engine import EngineClient
+from swarmd.engineapi.errors import HTTPError
 from swarmd.engineapi.routes.swarm import engine_in_swarm
 
 log = logging.getLogger(__name__)
@@ -23,10 +23,10 @@ _TYPES = ("Log", "Network", "Volume", "Authorization")
 # only on nodes with the drivers of its networks. `NodeNetwork` adds overlay where it works.
 NETWORKS = ("bridge", "host", "null")
 # Maximum bytes of the engine's labels that are sent to managers; further labels are left out.
-labels_bytes_max = 64 << 10
+LABELS_BYTES_MAX = 64 << 10
 # Maximum bytes of the engine's whole description. Beyond it, the node is described without an
 # engine: a manager refuses a node whose description is larger than 256 KiB.
-engine_bytes_max = 192 << 10
+ENGINE_BYTES_MAX = 192 << 10
 
 
 def find_engine(choice: str) -> str | None:
@@ -51,7 +51,7 @@ class DockerEngine:
     def __init__(self, find: Callable[[], str | None]) -> None:
         """`find` returns the path of the engine's socket, or None while there is no engine."""
         self._find = find
-        self._trouble = ""
+        self._error = ""
         self._in_swarm = False
         self.overlay_obstacle = ""
         """What about the engine rules out overlay networks, as of the last `describe`; or ""."""
@@ -65,22 +65,22 @@ class DockerEngine:
         if path is None:
             return None
         try:
-            info = await EngineLink(path).get_object("/info")
+            info = await EngineClient(path).get_object("/info")
             found = description_of(info)
             self.overlay_obstacle = _overlay_obstacle(info)
-        except Refusal as error:
-            trouble = error.message
+        except HTTPError as error:
+            failure = error.message
         except (LookupError, TypeError, AttributeError, ValueError) as error:
-            trouble = f"/info of {path} is unusable: {error!r:.200}"
+            failure = f"/info of {path} is unusable: {error!r:.200}"
         else:
-            self._trouble = ""
+            self._error = ""
             was_in_swarm, self._in_swarm = self._in_swarm, engine_in_swarm(info)
             if self._in_swarm and not was_in_swarm:
                 log.warning("%s", texts.ENGINE_IN_SWARM)
             return found
-        level = logging.DEBUG if trouble == self._trouble else logging.WARNING
-        log.log(level, "the engine is not used: %s", trouble)
-        self._trouble = trouble
+        level = logging.DEBUG if failure == self._error else logging.WARNING
+        log.log(level, "the engine is not used: %s", failure)
+        self._error = failure
         return None
 
 
@@ -100,7 +100,7 @@ def description_of(info: dict[str, Any]) -> api.NodeDescription:
     description = api.NodeDescription()
     found = description.engine
     found.engine_version = str(info.get("ServerVersion", ""))
-    room = labels_bytes_max
+    room = LABELS_BYTES_MAX
     for label in info.get("Labels") or []:
         name, _, value = str(label).partition("=")
         room -= len(str(label).encode())
@@ -114,8 +114,8 @@ def description_of(info: dict[str, Any]) -> api.NodeDescription:
         for name in names:
             found.plugins.add(type=kind, name=str(name))
     description.resources.generic.extend(_generic(info.get("GenericResources") or []))
-    if (size := description.ByteSize()) > engine_bytes_max:
-        raise ValueError(f"{size} bytes are more than {engine_bytes_max}")
+    if (size := description.ByteSize()) > ENGINE_BYTES_MAX:
+        raise ValueError(f"{size} bytes are more than {ENGINE_BYTES_MAX}")
     return description
 
 

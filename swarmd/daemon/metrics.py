@@ -8,16 +8,16 @@ from collections.abc import Awaitable, Callable
 from aiohttp import web
 
 from swarmd.http.connlimit import limited
-from swarmd.http.errors import Refusal
-from swarmd.http.origin import PageGuard, is_loopback
+from swarmd.http.errors import HTTPError
+from swarmd.http.origin import OriginCheck, is_loopback
 from swarmd.http.server import RawServer
 from swarmd.rpc.address import split
 
 # Maximum connections at the same time. At the limit, the oldest one without a request is closed.
-readers_max = 16
+READERS_MAX = 16
 
 
-class MetricsPage:
+class MetricsServer:
     """Serves /metrics at one address, or at none."""
 
     def __init__(self, metrics: Callable[[], Awaitable[bytes]]) -> None:
@@ -25,7 +25,7 @@ class MetricsPage:
         self._metrics = metrics
         self._server = RawServer(self._page)
         self._listener: asyncio.Server | None = None
-        self._guard = PageGuard(None)
+        self._guard = OriginCheck(None)
 
     async def listen(self, addr: str) -> None:
         """Serve on "host:port" instead of the address before; "" stops serving.
@@ -35,13 +35,13 @@ class MetricsPage:
         opened = None
         if addr:
             host, port = split(addr)
-            factory = limited(self._server, readers_max, readers_max)
+            factory = limited(self._server, READERS_MAX, READERS_MAX)
             loop = asyncio.get_running_loop()
             # The backlog is also the number of connections accepted in one turn, before they are
             # counted.
-            opened = await loop.create_server(factory, host or None, port, backlog=readers_max)
+            opened = await loop.create_server(factory, host or None, port, backlog=READERS_MAX)
             # On a network address, Prometheus may use any name of this host.
-            self._guard = PageGuard(frozenset({host.lower()}) if is_loopback(host) else None)
+            self._guard = OriginCheck(frozenset({host.lower()}) if is_loopback(host) else None)
         if self._listener is not None:
             self._listener.close()
         self._listener = opened
@@ -59,7 +59,7 @@ class MetricsPage:
     async def _page(self, request: web.BaseRequest) -> web.Response:
         try:
             self._guard.check(request)
-        except Refusal as error:
+        except HTTPError as error:
             return web.Response(status=error.status, text=f"{error.message}\n")
         if request.path != "/metrics":
             return web.Response(status=404, text="see /metrics\n")

@@ -22,8 +22,8 @@ from swarmd.classic.discovery.server import parse_listen
 from swarmd.daemon.config import (
     DaemonConfig,
     Discovery,
-    PageWish,
     TLSFiles,
+    UIOptions,
     default_run_dir,
     default_state_dir,
 )
@@ -176,7 +176,7 @@ def resolve(given: dict[str, Any]) -> DaemonConfig:
     )
 
 
-def resolve_page(given: dict[str, Any], *, has_tls: bool) -> PageWish | None:
+def resolve_page(given: dict[str, Any], *, has_tls: bool) -> UIOptions | None:
     """Return the settings of the web page, or None if it is not served.
 
     Raises `click.UsageError` if they are unsafe.
@@ -195,7 +195,7 @@ def resolve_page(given: dict[str, Any], *, has_tls: bool) -> PageWish | None:
         split(listen)
     except SwarmError as error:
         raise click.UsageError(f"--ui-listen {error.message}") from error
-    return PageWish(listen, changes)
+    return UIOptions(listen, changes)
 
 
 def resolve_discovery(given: dict[str, Any]) -> Discovery | None:

@@ -11,7 +11,7 @@ from msgspec.structs import fields, replace
 from swarmd.base import logs
 from swarmd.base.errors import SwarmError
 from swarmd.daemon.config import DaemonConfig
-from swarmd.daemon.metrics import MetricsPage
+from swarmd.daemon.metrics import MetricsServer
 
 log = logging.getLogger("swarmd")
 
@@ -23,7 +23,7 @@ class Reloader:
     """Keeps the current settings, and compares them with new ones."""
 
     def __init__(
-        self, config: DaemonConfig, read: Callable[[], DaemonConfig], metrics: MetricsPage
+        self, config: DaemonConfig, read: Callable[[], DaemonConfig], metrics: MetricsServer
     ) -> None:
         """`read` raises `click.ClickException` for settings that cannot be used."""
         self._config = config

@@ -28,7 +28,7 @@ from swarmd.daemon.config import DaemonConfig, Discovery
 from swarmd.daemon.engine import DockerEngine, find_engine
 from swarmd.daemon.idfiles import daemon_id, pidfile
 from swarmd.daemon.localnetworks import NodeLocalNetworks
-from swarmd.daemon.metrics import MetricsPage
+from swarmd.daemon.metrics import MetricsServer
 from swarmd.daemon.notify import is_host_stopping, notify
 from swarmd.daemon.reload import Reloader
 from swarmd.daemon.stackdump import write_stacks
@@ -39,7 +39,7 @@ from swarmd.engineapi.host import read_host_facts
 from swarmd.engineapi.interfaces import system_interfaces
 from swarmd.engineapi.server import APIServer, TcpListen
 from swarmd.net.descriptors import raise_limit
-from swarmd.node.dependencies import Outfit
+from swarmd.node.dependencies import NodeDeps
 from swarmd.node.netservice import ServiceProcess
 from swarmd.node.network import SUBJECT, TURNED_OFF, NodeNetwork
 from swarmd.node.statedir import StateDir
@@ -86,7 +86,7 @@ async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) ->
         task_socket.open()
     node, face, engine = build(config, task_socket)
     node_ready, face_ready, hub_ready, page_ready = (asyncio.Event() for _ in range(4))
-    metrics = MetricsPage(partial(all_metrics, node))
+    metrics = MetricsServer(partial(all_metrics, node))
     # Nested, so that requests in progress are answered before the node stops.
     async with Tasks() as below, contextlib.aclosing(metrics), Tasks() as above:
         below.spawn(task_socket.run(), "task-socket")
@@ -173,7 +173,7 @@ def build(
     executor = EngineExecutor(
         find, host, files, records, clock, networks=network.tasks, api_socket=task_socket
     )
-    outfit = Outfit(
+    deps = NodeDeps(
         clock,
         entropy,
         dial,
@@ -183,7 +183,7 @@ def build(
         network=network,
     )
     readdress = partial(at_start, config.advertise_addr, system_interfaces)
-    node = SwarmNode(StateDir(config.state_dir / "swarm"), outfit, readdress)
+    node = SwarmNode(StateDir(config.state_dir / "swarm"), deps, readdress)
     facts = read_host_facts(
         VERSION,
         git_commit=COMMIT,

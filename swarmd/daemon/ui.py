@@ -13,19 +13,19 @@ from contextlib import AsyncExitStack
 
 from swarmd import VERSION
 from swarmd.base.errors import SwarmError
-from swarmd.daemon.config import PageWish, TLSFiles
+from swarmd.daemon.config import TLSFiles, UIOptions
 from swarmd.engineapi.app import EngineAPI
 from swarmd.engineapi.server import TcpListen, tls_context
-from swarmd.http.client import Dialer, head_bytes_max
+from swarmd.http.client import HEAD_BYTES_MAX, Dialer
 from swarmd.http.server import RawServer
 from swarmd.rpc.address import split
-from swarmd.ui.app import PageFacts
-from swarmd.ui.server import PagePlace, serving
+from swarmd.ui.app import UIInfo
+from swarmd.ui.server import UIAddress, serving
 
 log = logging.getLogger("swarmd")
 
 
-class OwnLink(Dialer):
+class InProcessDialer(Dialer):
     """Connects the page with the REST API in this process, through a pair of sockets."""
 
     def __init__(self, api: EngineAPI) -> None:
@@ -42,21 +42,23 @@ class OwnLink(Dialer):
             self._server = await RawServer.of(self._api.application())
         ours, theirs = socket.socketpair()
         await asyncio.get_running_loop().connect_accepted_socket(self._server, theirs)
-        return await asyncio.open_unix_connection(sock=ours, limit=head_bytes_max)
+        return await asyncio.open_unix_connection(sock=ours, limit=HEAD_BYTES_MAX)
 
 
-async def serve_page(wish: PageWish, files: TLSFiles, api: EngineAPI, ready: asyncio.Event) -> None:
+async def serve_page(
+    wish: UIOptions, files: TLSFiles, api: EngineAPI, ready: asyncio.Event
+) -> None:
     """Serve the page until cancelled. Raises `SwarmError` if it cannot listen.
 
     Raises `OSError` if a TLS file cannot be used.
     """
     host, port = split(wish.listen)
     listen = TcpListen(host, port, str(files.ca_cert), str(files.cert), str(files.key))
-    facts = PageFacts(f"swarmd on {os.uname().nodename}", VERSION, wish.changes)
-    place = PagePlace(host, port, tls_context(listen))
+    facts = UIInfo(f"swarmd on {os.uname().nodename}", VERSION, wish.changes)
+    place = UIAddress(host, port, tls_context(listen))
     async with AsyncExitStack() as stack:
         try:
-            page = await stack.enter_async_context(serving(OwnLink(api), facts, place))
+            page = await stack.enter_async_context(serving(InProcessDialer(api), facts, place))
         except OSError as error:
             text = f"--ui-listen {wish.listen}: {error.strerror or error}"
             raise SwarmError(text) from error

@@ -8,7 +8,7 @@ from swarmd.engineapi.backend import (
     JoinRequest,
     LocalState,
 )
-from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.errors import HTTPError
 from swarmd.engineapi.host import read_host_facts
 from swarmd.engineapi.server import APIServer, TcpListen
 
@@ -20,7 +20,7 @@ __all__ = [
     "InitRequest",
     "JoinRequest",
     "LocalState",
-    "Refusal",
+    "HTTPError",
     "TcpListen",
     "read_host_facts",
 ]

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from swarmd.cluster.model.defaults import DEFAULT_POOL, SUBNET_BITS
 from swarmd.engineapi.convert.cidr import parse_cidr
-from swarmd.engineapi.errors import Refusal, bad_request
+from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.engineapi.interfaces import Address, Interface
 from swarmd.gocompat.hostport import join_host_port, split_host_port
 from swarmd.gocompat.strconv import quote
@@ -45,7 +45,7 @@ MUST_SAY_LISTEN = (
 )
 
 
-class Surroundings(Struct, frozen=True):
+class HostNetwork(Struct, frozen=True):
     """The facts from which a node's addresses are chosen.
 
     `engine_subnets`: the subnets of the local engine's own networks. `default_advertise`: the
@@ -110,7 +110,7 @@ def resolve_listen(text: str, interfaces: Sequence[Interface]) -> tuple[str, str
     return str(address), parts[1]
 
 
-def resolve_advertise(text: str, port: str, around: Surroundings) -> tuple[str, str]:
+def resolve_advertise(text: str, port: str, around: HostNetwork) -> tuple[str, str]:
     """Return the host (an IP) and port that other nodes use to reach this one.
 
     `text`: the requested address. If it has no port, `port` is used. If it is empty, the daemon's
@@ -130,7 +130,7 @@ def resolve_data_path(text: str, interfaces: Sequence[Interface]) -> str:
     return str(_certain(text, interfaces, BAD_DATA_PATH)) if text else ""
 
 
-def resolve_init(listen: str, advertise: str, around: Surroundings) -> Resolved:
+def resolve_init(listen: str, advertise: str, around: HostNetwork) -> Resolved:
     """Return all addresses of a node that creates a swarm.
 
     `listen` must have its default host and port already.
@@ -144,7 +144,7 @@ def resolve_init(listen: str, advertise: str, around: Surroundings) -> Resolved:
     )
 
 
-def _local_address(listen_host: str, advertise_host: str, around: Surroundings) -> str:
+def _local_address(listen_host: str, advertise_host: str, around: HostNetwork) -> str:
     if not ip_address(listen_host).is_unspecified:
         return listen_host
     wanted = ip_address(advertise_host)
@@ -152,11 +152,11 @@ def _local_address(listen_host: str, advertise_host: str, around: Surroundings) 
         return advertise_host
     try:
         return str(system_address(around))
-    except Refusal:
+    except HTTPError:
         raise bad_request(MUST_SAY_LISTEN) from None
 
 
-def resolve_update(text: str, listen_text: str, known: Resolved, around: Surroundings) -> Resolved:
+def resolve_update(text: str, listen_text: str, known: Resolved, around: HostNetwork) -> Resolved:
     """Return all addresses of a manager after a change of its advertised address.
 
     `known`: the addresses before the change. Without a port in `text`, the advertised port stays.
@@ -179,7 +179,7 @@ def resolve_update(text: str, listen_text: str, known: Resolved, around: Surroun
         listen_port = port if listen_port == old_port else listen_port
     try:
         local = _local_address(listen_host, host, around)
-    except Refusal:
+    except HTTPError:
         local = known.local
     return Resolved(
         listen=join_host_port(listen_host, listen_port),
@@ -194,14 +194,14 @@ def check_pool(pool: Sequence[str] | None, subnet_bits: int) -> None:
         return
     bits = subnet_bits or SUBNET_BITS
     if bits > SUBNET_BITS_MAX:
-        raise Refusal(500, f"subnet size is out of range: {bits}")
+        raise HTTPError(500, f"subnet size is out of range: {bits}")
     for text in pool:
         cidr = parse_cidr(text.strip())
         if cidr is None:
             base = text.strip()
-            raise Refusal(500, f"invalid base pool {base}: invalid CIDR address: {base}")
+            raise HTTPError(500, f"invalid base pool {base}: invalid CIDR address: {base}")
         if bits < cidr.network.prefixlen:
-            raise Refusal(
+            raise HTTPError(
                 500,
                 f"invalid CIDR: {quote(text.strip())}. Subnet size is too small for pool: {bits}",
             )
@@ -231,7 +231,7 @@ def data_path_port(port: int) -> int:
     if port == 0:
         return DATA_PATH_PORT
     if not 1024 <= port <= 49151:
-        raise Refusal(500, f"Datapath port number is not in valid range (1024-49151) : {port}")
+        raise HTTPError(500, f"Datapath port number is not in valid range (1024-49151) : {port}")
     return port
 
 
@@ -254,10 +254,10 @@ def _named_address(text: str, interfaces: Sequence[Interface]) -> Address | None
     return _parse(text)
 
 
-def _certain(text: str, interfaces: Sequence[Interface], refusal: str) -> Address:
+def _certain(text: str, interfaces: Sequence[Interface], error: str) -> Address:
     address = _named_address(text, interfaces)
     if address is None or address.is_unspecified:
-        raise bad_request(refusal)
+        raise bad_request(error)
     return address
 
 
@@ -290,8 +290,8 @@ def _is_global_unicast(address: Address) -> bool:
     )
 
 
-def system_address(around: Surroundings) -> Address:
-    """Return the address of the only interface that has one. Raises a `Refusal` for several.
+def system_address(around: HostNetwork) -> Address:
+    """Return the address of the only interface that has one. Raises a `HTTPError` for several.
 
     Physical devices are tried first. If none has an address, as in containers and network
     namespaces, every interface that is up counts, except those in the engine's own subnets.
@@ -310,7 +310,7 @@ def _global(interface: Interface) -> list[Address]:
     return [address for address in interface.addresses if _is_global_unicast(address)]
 
 
-def _outside_engine(around: Surroundings) -> Iterator[tuple[str, list[Address]]]:
+def _outside_engine(around: HostNetwork) -> Iterator[tuple[str, list[Address]]]:
     cidrs = [parse_cidr(text) for text in around.engine_subnets]
     networks = [cidr.network for cidr in cidrs if cidr is not None]
     for interface in around.interfaces:
@@ -345,7 +345,7 @@ def _single(candidates: Sequence[tuple[str, list[Address]]]) -> Address:
     return chosen[1]
 
 
-def _several(first: tuple[str, Address], second: tuple[str, Address]) -> Refusal:
+def _several(first: tuple[str, Address], second: tuple[str, Address]) -> HTTPError:
     text = "could not choose an IP address to advertise since this system has multiple addresses on"
     if first[0] == second[0]:
         return bad_request(f"{text} interface {first[0]} ({first[1]} and {second[1]})")

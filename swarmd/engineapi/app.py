@@ -17,10 +17,10 @@ from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import InvariantViolation, SwarmError
 from swarmd.engineapi import registry
 from swarmd.engineapi.backend import Backend, HostFacts
-from swarmd.engineapi.call import Replies, RestCall, body_bytes_max
+from swarmd.engineapi.call import BODY_BYTES_MAX, Replies, RestCall
 from swarmd.engineapi.context import NEWEST, OLDEST, Context, DescribeImage
 from swarmd.engineapi.engine import EngineFacts, parse_version
-from swarmd.engineapi.errors import Refusal, answer, bad_request
+from swarmd.engineapi.errors import HTTPError, answer, bad_request
 from swarmd.engineapi.eventlog import EventLog
 from swarmd.engineapi.interfaces import Interfaces, system_interfaces
 from swarmd.engineapi.routes import (
@@ -132,7 +132,7 @@ class EngineAPI:
 
     def application(self) -> web.Application:
         """Return a new aiohttp application with all routes; other paths go to the engine."""
-        application = web.Application(middlewares=[self._errors], client_max_size=body_bytes_max)
+        application = web.Application(middlewares=[self._errors], client_max_size=BODY_BYTES_MAX)
         for table in _TABLES:
             for (method, path), route in table.items():
                 pattern = path.replace("*", "{id:[^/]+}")
@@ -146,7 +146,7 @@ class EngineAPI:
             handler = partial(self._call, pass_on)
         try:
             return await handler(request)
-        except (Refusal, SwarmError) as error:
+        except (HTTPError, SwarmError) as error:
             status, message = answer(error)
             return self._replies.error(status, message)
         except (ConnectionError, asyncio.CancelledError):
@@ -184,5 +184,5 @@ class EngineAPI:
     async def _try_probe(self) -> None:
         try:
             await self.probe()
-        except Refusal as error:
+        except HTTPError as error:
             logger.debug("engine does not answer: %s", error.message)

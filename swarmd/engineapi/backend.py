@@ -12,11 +12,11 @@ from swarmd import api
 from swarmd.base.confidential import Confidential
 from swarmd.cluster.audit import Kept
 from swarmd.cluster.model.managers import Remote
-from swarmd.cluster.model.recovery import Outlook
+from swarmd.cluster.model.recovery import RecoveryPreview
 from swarmd.cluster.scheduler.why import Verdict
 from swarmd.engineapi.addresses import Resolved
-from swarmd.engineapi.errors import Refusal
-from swarmd.rpc.peer import Caller
+from swarmd.engineapi.errors import HTTPError
+from swarmd.rpc.peer import RpcClient
 
 T = TypeVar("T")
 
@@ -29,7 +29,7 @@ __all__ = [
     "JoinRequest",
     "LocalState",
     "MoveRequest",
-    "Refusal",
+    "HTTPError",
     "RestoreRequest",
 ]
 
@@ -180,8 +180,8 @@ class TaskWatch(Protocol):
 class Backend(Protocol):
     """The node that this API belongs to.
 
-    `init`, `leave` and `unlock` raise `Refusal` or `SwarmError`, whose texts reach the client
-    unchanged. `join` raises `Refusal` if this node refuses, and `SwarmError` for an error from the
+    `init`, `leave` and `unlock` raise `HTTPError` or `SwarmError`, whose texts reach the client
+    unchanged. `join` raises `HTTPError` if this node refuses, and `SwarmError` for an error from the
     remote manager, which is shown with the gRPC prefix.
     """
 
@@ -195,7 +195,7 @@ class Backend(Protocol):
     async def join(self, request: JoinRequest) -> list[str]:
         """Join a cluster. Returns warnings for the operator when this node has its certificate.
 
-        After 20 s it raises `Refusal(503, texts.JOIN_TIMEOUT)`, and the attempt continues in the
+        After 20 s it raises `HTTPError(503, texts.JOIN_TIMEOUT)`, and the attempt continues in the
         background.
         """
         ...
@@ -237,7 +237,7 @@ class Backend(Protocol):
         """Change the address of the local manager. If this raises an error, nothing was changed."""
         ...
 
-    async def outlook(self) -> Outlook:
+    async def outlook(self) -> RecoveryPreview:
         """Return what a forced new cluster would cause on this node, without changing anything."""
         ...
 
@@ -259,7 +259,7 @@ class Backend(Protocol):
     def explain(self, reference: str) -> Explained:
         """Return a task and why it waits, from the local manager's state; needs no leader.
 
-        `reference` is the task's id or its beginning. Raises `Refusal` if it matches no task or
+        `reference` is the task's id or its beginning. Raises `HTTPError` if it matches no task or
         several.
         """
         ...
@@ -290,7 +290,7 @@ class Backend(Protocol):
         """Return this node's state in the swarm. Called for every request, so it must be cheap."""
         ...
 
-    def control(self) -> Caller:
+    def control(self) -> RpcClient:
         """Return the client for the gRPC services Control and CA. It forwards calls to the leader.
 
         Called for every request, so it must be cheap. Raises `SwarmError` while `local()` says that

@@ -10,7 +10,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from swarmd.engineapi.convert.fields import Fields, fields_of
-from swarmd.engineapi.errors import Refusal, bad_request
+from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.engineapi.filters import parse_filters
 from swarmd.engineapi.jsonbody import decode_json, media_type
 from swarmd.gocompat.jsontext import encode
@@ -18,7 +18,7 @@ from swarmd.gocompat.strconv import UINT64_MAX, parse_bool, parse_int
 from swarmd.http.filters import Filters
 
 # Maximum body of a request about the cluster. Configs contain up to 1,000 KiB, sent as base64.
-body_bytes_max = 4 << 20
+BODY_BYTES_MAX = 4 << 20
 # API version of engine 23.0, the first that checks Content-Type and data after the JSON value.
 # Scripts for older versions (`curl -d`) do not send the JSON type, so it is not required from them.
 STRICT_SINCE = (1, 42)
@@ -134,7 +134,7 @@ class RestCall:
         return parse_filters(self.query.get("filters", ""), old_status=old_status if old else None)
 
     async def fields(self, type_name: str) -> Fields:
-        """Return the request body, which must be one JSON object. Raises a 400 `Refusal`.
+        """Return the request body, which must be one JSON object. Raises a 400 `HTTPError`.
 
         `type_name` is the Go type into which a stock engine decodes it; error texts name that type.
         """
@@ -167,15 +167,15 @@ class RestCall:
             raise bad_request(f"Content-Type specified ({content_type}) must be 'application/json'")
 
     async def body(self) -> bytes:
-        """Return the raw request body. Raises a 400 `Refusal` above `body_bytes_max`."""
+        """Return the raw request body. Raises a 400 `HTTPError` above `BODY_BYTES_MAX`."""
         try:
             return await self.request.read()
         except web.HTTPRequestEntityTooLarge:
             raise bad_request("http: request body too large") from None
 
     async def large_body(self, bytes_max: int) -> bytes:
-        """Return a request body of at most `bytes_max`. Raises a 413 `Refusal` above the limit."""
+        """Return a request body of at most `bytes_max`. Raises a 413 `HTTPError` above the limit."""
         try:
             return await self.request.clone(client_max_size=bytes_max).read()
         except web.HTTPRequestEntityTooLarge:
-            raise Refusal(413, "http: request body too large") from None
+            raise HTTPError(413, "http: request body too large") from None

@@ -15,14 +15,14 @@ from swarmd.base.errors import SwarmError
 from swarmd.base.images import ImageReference
 from swarmd.engineapi import texts
 from swarmd.engineapi.backend import Backend, HostFacts, LocalState
-from swarmd.engineapi.engine import EngineFacts, EngineLink
-from swarmd.engineapi.errors import Refusal, plain, unavailable
+from swarmd.engineapi.engine import EngineClient, EngineFacts
+from swarmd.engineapi.errors import HTTPError, plain, unavailable
 from swarmd.engineapi.eventlog import EventLog
 from swarmd.engineapi.interfaces import Interfaces
 from swarmd.engineapi.localnetworks import LocalNetworks
 from swarmd.engineapi.lookups import CALL_SECONDS
-from swarmd.engineapi.taskcache import TaskTexts
-from swarmd.rpc.peer import Caller
+from swarmd.engineapi.taskcache import TaskJsonCache
+from swarmd.rpc.peer import RpcClient
 
 # Asks a registry, with credentials, for an image's digest and platforms. See `registry.describe`.
 DescribeImage = Callable[[ImageReference, Mapping[str, str]], Awaitable[Any]]
@@ -31,7 +31,7 @@ NEWEST = (1, 56)
 OLDEST = (1, 24)
 
 
-def why_no_manager(local: LocalState) -> Refusal:
+def why_no_manager(local: LocalState) -> HTTPError:
     """Return the error for calls that need a manager, while this node is in the state `local`.
 
     As in moby's cluster.errNoManager.
@@ -63,18 +63,18 @@ class Context(Struct):
     default_advertise: str = ""
     # Whether an entry of the engine's list of containers belongs to a task.
     is_task: Callable[[dict[str, Any]], bool] = lambda listed: False
-    task_texts: TaskTexts = field(default_factory=TaskTexts)
-    _seen: tuple[Caller, str] | None = None
-    _engine: EngineLink | None = None
+    task_texts: TaskJsonCache = field(default_factory=TaskJsonCache)
+    _seen: tuple[RpcClient, str] | None = None
+    _engine: EngineClient | None = None
 
     @property
-    def engine(self) -> EngineLink | None:
+    def engine(self) -> EngineClient | None:
         """The local engine, or None until it is found: it may start after this process."""
         if self._engine is None and (path := self.find_engine()) is not None:
-            self._engine = EngineLink(path)
+            self._engine = EngineClient(path)
         return self._engine
 
-    def control(self) -> Caller:
+    def control(self) -> RpcClient:
         """Return the client for calls to the manager.
 
         Raises a 503 with the stock engine's text when this node cannot reach a manager.

@@ -6,9 +6,9 @@ from typing import Any
 
 from msgspec import Struct
 
-from swarmd.http.client import Connection, Head, Link
+from swarmd.http.client import Connection, Head, UnixClient
 
-__all__ = ["Connection", "EngineFacts", "EngineLink", "Head", "parse_version"]
+__all__ = ["Connection", "EngineFacts", "EngineClient", "Head", "parse_version"]
 
 
 class EngineFacts(Struct, frozen=True):
@@ -28,7 +28,7 @@ def parse_version(text: str) -> tuple[int, int] | None:
     return int(major), int(minor)
 
 
-class EngineLink(Link):
+class EngineClient(UnixClient):
     """The connection to the engine of this node."""
 
     def __init__(self, path: str) -> None:

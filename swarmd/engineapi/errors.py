@@ -1,6 +1,6 @@
 """Translate errors into the HTTP status and text that a REST client gets.
 
-There are two kinds. A `Refusal` is this node's own answer, and its text is shown unchanged. Any
+There are two kinds. A `HTTPError` is this node's own answer, and its text is shown unchanged. Any
 other `SwarmError` came from a manager call. Stock engines show those with a gRPC prefix, and
 scripts match on it, so the prefix is added here.
 """
@@ -8,10 +8,10 @@ scripts match on it, so the prefix is added here.
 from __future__ import annotations
 
 from swarmd.base.errors import Code, SwarmError
-from swarmd.http.errors import Refusal, bad_request, not_found, unavailable
+from swarmd.http.errors import HTTPError, bad_request, not_found, unavailable
 
 __all__ = [
-    "Refusal",
+    "HTTPError",
     "answer",
     "bad_request",
     "not_found",
@@ -39,16 +39,16 @@ def status_of(code: Code) -> int:
     return _STATUS.get(code, 500)
 
 
-def plain(error: SwarmError) -> Refusal:
+def plain(error: SwarmError) -> HTTPError:
     """Convert an error raised on this node, not by a manager, for the client.
 
-    The `Refusal` has the HTTP status of the error's code, and the text without a gRPC prefix.
+    The `HTTPError` has the HTTP status of the error's code, and the text without a gRPC prefix.
     """
-    return Refusal(status_of(error.code), error.message)
+    return HTTPError(status_of(error.code), error.message)
 
 
-def answer(error: Refusal | SwarmError) -> tuple[int, str]:
+def answer(error: HTTPError | SwarmError) -> tuple[int, str]:
     """Return the status and message that a REST client gets for `error`."""
-    if isinstance(error, Refusal):
+    if isinstance(error, HTTPError):
         return error.status, error.message
     return status_of(error.code), error.status_text

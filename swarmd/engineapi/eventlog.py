@@ -14,14 +14,14 @@ from swarmd.base.errors import SwarmError
 from swarmd.engineapi.backend import Backend, Changes
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.convert.events import events_json
-from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.errors import HTTPError
 
 logger = logging.getLogger("engineapi")
 
 # Number of past events that `since` can return, and how far a slow listener may fall behind before
 # it is disconnected (moby daemon/events).
-events_kept_max = 256
-events_behind_max = 1024
+EVENTS_KEPT_MAX = 256
+EVENTS_BEHIND_MAX = 1024
 # Seconds between checks whether this node has become a manager.
 RETRY_SECONDS = 1.0
 
@@ -56,7 +56,7 @@ class EventLog:
         try:
             async for changes in self._backend.events():
                 self._publish(changes, self._clock.now())
-        except (SwarmError, Refusal, OSError) as error:
+        except (SwarmError, HTTPError, OSError) as error:
             logger.debug("the stream of cluster events was interrupted: %s", error)
 
     def _publish(self, changes: Changes, now: float) -> None:
@@ -64,7 +64,7 @@ class EventLog:
         self._kept_events += changes.count
         # Drop the oldest entry once the others have enough events. One entry may contain many
         # events.
-        while self._kept_events - self._kept[0][0].count >= events_kept_max:
+        while self._kept_events - self._kept[0][0].count >= EVENTS_KEPT_MAX:
             self._kept_events -= self._kept.popleft()[0].count
         if self._listeners:
             for event in events_json(changes.message(), now):
@@ -79,7 +79,7 @@ class EventLog:
         kept = [event for made, now in self._kept for event in events_json(made.message(), now)]
         return [
             event
-            for event in kept[-events_kept_max:]
+            for event in kept[-EVENTS_KEPT_MAX:]
             if event["timeNano"] >= since
             and (until_nanos is None or event["timeNano"] <= until_nanos)
         ]
@@ -95,7 +95,7 @@ class EventLog:
 
         A listener that does not keep up is disconnected.
         """
-        channel: Channel[Json] = Channel(events_behind_max)
+        channel: Channel[Json] = Channel(EVENTS_BEHIND_MAX)
         self._count += 1
         number = self._count
         self._listeners[number] = channel

@@ -7,7 +7,7 @@ from typing import Any
 
 from swarmd import api
 from swarmd.engineapi.convert.common import numbers
-from swarmd.engineapi.errors import Refusal, bad_request
+from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.http.filters import Filters
 
 _ROLES = numbers(api.NodeRole)
@@ -28,7 +28,7 @@ NETWORK_PRUNE_KEYS = frozenset({"label", "label!", "until"})
 def parse_filters(text: str, *, old_status: int | None = None) -> Filters:
     """Parse the `filters` query value.
 
-    Raises a `Refusal` for invalid text: status 400, or `old_status` and the message of Go's JSON
+    Raises a `HTTPError` for invalid text: status 400, or `old_status` and the message of Go's JSON
     decoder, as engines before 23.0 answer.
     """
     try:
@@ -36,7 +36,7 @@ def parse_filters(text: str, *, old_status: int | None = None) -> Filters:
     except ValueError as error:
         if old_status is None:
             raise bad_request("invalid filter") from None
-        raise Refusal(old_status, str(error)) from None
+        raise HTTPError(old_status, str(error)) from None
 
 
 def node_filters(filters: Filters) -> api.ListNodesRequest.Filters:
@@ -60,7 +60,7 @@ def _chosen(filters: Filters, key: str, known: Mapping[str, Any]) -> list[Any]:
     words = [word for word in filters.get(key) if word]
     for word in words:
         if word.lower() not in known:
-            raise Refusal(500, f"Invalid {key} filter: '{word}'")
+            raise HTTPError(500, f"Invalid {key} filter: '{word}'")
     return [known[word.lower()] for word in words]
 
 
@@ -107,7 +107,7 @@ class NetworkFilter:
             )
         for kind in filters.get("type"):
             if kind not in ("builtin", "custom"):
-                raise Refusal(500, f"invalid filter: 'type'='{kind}'")
+                raise HTTPError(500, f"invalid filter: 'type'='{kind}'")
         self._filters = filters
         self._dangling = dangling[0] in ("1", "true") if dangling else None
 

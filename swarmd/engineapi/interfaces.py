@@ -28,8 +28,8 @@ _HEADER = struct.Struct("=IHHII")
 _LINK = struct.Struct("=BxHiII")
 _ADDR = struct.Struct("=BBBBi")
 _ATTRIBUTE = struct.Struct("=HH")
-_reply_bytes_max = 1 << 16
-_reply_seconds_max = 2.0
+_REPLY_BYTES_MAX = 1 << 16
+_REPLY_SECONDS_MAX = 2.0
 
 
 class Interface(Struct, frozen=True):
@@ -51,7 +51,7 @@ def system_interfaces() -> list[Interface]:
     Raises OSError when the kernel does not answer.
     """
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as channel:
-        channel.settimeout(_reply_seconds_max)
+        channel.settimeout(_REPLY_SECONDS_MAX)
         channel.bind((0, 0))
         links = list(_dump(channel, _RTM_GETLINK, _RTM_NEWLINK))
         rows = list(_dump(channel, _RTM_GETADDR, _RTM_NEWADDR))
@@ -68,7 +68,7 @@ def _dump(channel: socket.socket, ask: int, want: int) -> Iterator[bytes]:
     size = _HEADER.size + len(body)
     channel.send(_HEADER.pack(size, ask, _NLM_F_REQUEST | _NLM_F_DUMP, ask, 0) + body)
     while True:
-        data = channel.recv(_reply_bytes_max)
+        data = channel.recv(_REPLY_BYTES_MAX)
         at = 0
         while at + _HEADER.size <= len(data):
             length, kind, _, sequence, _ = _HEADER.unpack_from(data, at)

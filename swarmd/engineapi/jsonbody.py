@@ -15,7 +15,7 @@ def media_type(content_type: str) -> str:
 
 
 def decode_json(body: bytes, *, strict: bool) -> Any:
-    """Return the value in a request body. Raises a 400 `Refusal`.
+    """Return the value in a request body. Raises a 400 `HTTPError`.
 
     Engines before 23.0 (not `strict`) read one value and ignore what follows it.
     """

@@ -27,7 +27,7 @@ TASK_LABEL = "com.docker.swarm.task.id"
 
 
 class Attacher(Protocol):
-    """Attaches containers that are no tasks to the swarm's networks. Calls raise `Refusal`."""
+    """Attaches containers that are no tasks to the swarm's networks. Calls raise `HTTPError`."""
 
     @property
     def active(self) -> bool:

@@ -18,7 +18,7 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.base.errors import SwarmError
 from swarmd.engineapi.errors import bad_request, not_found
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 
 # Time limit in seconds of one manager call for a REST request (moby swarmRequestTimeout).
 CALL_SECONDS = 20.0
@@ -31,7 +31,7 @@ class ObjectKind(Struct, Generic[Obj], frozen=True):
 
     noun: str
 
-    async def ask(self, control: Caller, verb: str, **fields: Any) -> Any:
+    async def ask(self, control: RpcClient, verb: str, **fields: Any) -> Any:
         """Call the manager: `NODE.ask(control, "Get", node_id=id)` calls Control/GetNode."""
         name = verb + self.noun.capitalize() + ("s" if verb == "List" else "")
         request = getattr(api, f"{name}Request")(**fields)
@@ -47,8 +47,10 @@ NETWORK: ObjectKind[api.Network] = ObjectKind("network")
 RESOURCE: ObjectKind[api.Resource] = ObjectKind("resource")
 
 
-async def find(control: Caller, kind: ObjectKind[Obj], text: str, *, strict: bool = False) -> Obj:
-    """Return the object that `text` names. Raises `Refusal` 404 or 400, or the manager's error.
+async def find(
+    control: RpcClient, kind: ObjectKind[Obj], text: str, *, strict: bool = False
+) -> Obj:
+    """Return the object that `text` names. Raises `HTTPError` 404 or 400, or the manager's error.
 
     `strict`: a host name that several nodes have is ambiguous, even if all but one are down.
     """
@@ -62,7 +64,7 @@ async def find(control: Caller, kind: ObjectKind[Obj], text: str, *, strict: boo
 
 
 async def _by_name_or_prefix(
-    control: Caller, kind: ObjectKind[Obj], text: str, strict: bool
+    control: RpcClient, kind: ObjectKind[Obj], text: str, strict: bool
 ) -> Obj:
     try:
         found = await _listed(control, kind, names=[text])
@@ -83,7 +85,7 @@ def _is_down(found: Message) -> bool:
     return isinstance(found, api.Node) and found.status.state == api.NodeStatus.State.DOWN
 
 
-async def _listed(control: Caller, kind: ObjectKind[Obj], **filters: list[str]) -> Sequence[Obj]:
+async def _listed(control: RpcClient, kind: ObjectKind[Obj], **filters: list[str]) -> Sequence[Obj]:
     reply = await kind.ask(control, "List", filters=filters)
     found: Sequence[Obj] = getattr(reply, f"{kind.noun}s")
     return found

@@ -22,14 +22,14 @@ from urllib.request import getproxies, proxy_bypass
 import aiohttp
 
 from swarmd.base.images import HUB, ImageReference
-from swarmd.engineapi.errors import Refusal, unavailable
+from swarmd.engineapi.errors import HTTPError, unavailable
 from swarmd.http.origin import is_loopback
 
 Json = dict[str, Any]
 
 # Maximum bytes of a manifest or image config. A larger answer is an error.
-answer_bytes_max = 1 << 20
-redirects_max = 3
+ANSWER_BYTES_MAX = 1 << 20
+REDIRECTS_MAX = 3
 _HUB_HOST = "registry-1.docker.io"
 _LISTS = (
     "application/vnd.oci.image.index.v1+json",
@@ -78,14 +78,14 @@ async def describe_apart(image: ImageReference, auth: Mapping[str, str]) -> Json
     except ValueError:
         raise unavailable(f"registry {image.domain} cannot be used") from None
     if status != 200:
-        raise Refusal(status, found)
+        raise HTTPError(status, found)
     return dict(found)
 
 
 async def describe(image: ImageReference, auth: Mapping[str, str]) -> Json:
     """Return an image's descriptor and platforms, as engines answer `GET /distribution/NAME/json`.
 
-    Raises a `Refusal` if the registry refuses or cannot be reached. Sets no time limit.
+    Raises a `HTTPError` if the registry refuses or cannot be reached. Sets no time limit.
     """
     host = _HUB_HOST if image.domain == HUB else image.domain
     limit = aiohttp.ClientTimeout(total=None)
@@ -131,7 +131,7 @@ class _Repository:
             found = [entry.get("platform") for entry in entries if isinstance(entry, dict)]
         elif isinstance(config, dict):
             digest = str(config.get("digest"))
-            with suppress(Refusal):  # the image's digest is useful without its platform, too
+            with suppress(HTTPError):  # the image's digest is useful without its platform, too
                 found = [_object((await self._get(f"/blobs/{digest}", digest))[1])]
         parts = [one for one in found if isinstance(one, dict)]
         return [{key: one[key] for key in _PLATFORM if one.get(key)} for one in parts]
@@ -142,10 +142,10 @@ class _Repository:
             raise ValueError("invalid digest")
         status, kind, data = await self._try(path)
         if status == 401:
-            raise Refusal(401, "unauthorized: authentication required")
+            raise HTTPError(401, "unauthorized: authentication required")
         if status != 200:
             text = "manifest unknown" if status == 404 else f"the registry answered {status}"
-            raise Refusal(404 if status == 404 else 502, text)
+            raise HTTPError(404 if status == 404 else 502, text)
         if digest:
             algorithm, _, wanted = digest.partition(":")
             if hashlib.new(algorithm, data).hexdigest() != wanted:
@@ -163,7 +163,7 @@ class _Repository:
                 headers["Authorization"] = self._authorization
             url = self._base + path
             async with self._http.get(
-                url, headers=headers, proxy=_proxy(url), max_redirects=redirects_max
+                url, headers=headers, proxy=_proxy(url), max_redirects=REDIRECTS_MAX
             ) as response:
                 self._check(str(response.url))
                 challenges = response.headers.getall("WWW-Authenticate", [])
@@ -211,7 +211,7 @@ async def _body(response: aiohttp.ClientResponse) -> bytes:
     data = bytearray()
     async for piece in response.content.iter_any():
         data += piece
-        if len(data) > answer_bytes_max:
+        if len(data) > ANSWER_BYTES_MAX:
             raise ValueError("the answer is too large")
     return bytes(data)
 
@@ -239,7 +239,7 @@ def main() -> None:
     image, auth = json.load(sys.stdin)
     try:
         answer: tuple[int, Any] = (200, asyncio.run(describe(ImageReference(*image), auth)))
-    except Refusal as error:
+    except HTTPError as error:
         answer = (error.status, error.message)
     json.dump(answer, sys.stdout)
 

@@ -26,7 +26,7 @@ logger = logging.getLogger("engineapi")
 
 SOCKET_MODE = 0o660
 # Maximum connections that wait to be accepted.
-backlog_max = 512
+BACKLOG_MAX = 512
 # Maximum connections to the unix sockets, and as many to the TCP addresses. Lower if the system
 # allows few open files. At the limit the oldest connection without a request is closed.
 clients_max = 1024
@@ -81,7 +81,7 @@ class APIServer:
             tasks = await stack.enter_async_context(Tasks())
             tasks.spawn(self.api.events.run(), "engineapi-events")
             for path in self._unix_paths:
-                await listen_unix(stack, limited(web_server, most, most), path, backlog_max)
+                await listen_unix(stack, limited(web_server, most, most), path, BACKLOG_MAX)
                 _give_to_group(path, self._group)
             for listener in self._listeners:
                 # A limit of their own: tasks must not crowd out the operator.
@@ -90,12 +90,12 @@ class APIServer:
                     asyncio.get_running_loop(),
                 )
                 served = await loop.create_unix_server(
-                    factory, sock=listener.dup(), backlog=backlog_max
+                    factory, sock=listener.dup(), backlog=BACKLOG_MAX
                 )
                 stack.callback(served.close)
             for listen in self._tcp:
                 context, each = tls_context(listen), max(1, most // 2)
-                where = {"host": listen.host, "port": listen.port, "backlog": backlog_max}
+                where = {"host": listen.host, "port": listen.port, "backlog": BACKLOG_MAX}
                 server = await listen_mutual(stack, web_server, context, most, each, **where)
                 self.ports.append(server.sockets[0].getsockname()[1])
             ready.set()

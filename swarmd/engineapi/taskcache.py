@@ -18,7 +18,7 @@ from swarmd.engineapi.convert.task import task_json, task_spec_json
 
 # Maximum number of stored texts, of about 1 KiB each. At the limit the half that was not used
 # recently is dropped.
-texts_max = 20_000
+TEXTS_MAX = 20_000
 
 # Tasks that are converted before other work of the manager has its turn: some 10 ms.
 TASKS_PER_TURN = 200
@@ -26,7 +26,7 @@ TASKS_PER_TURN = 200
 _State: TypeAlias = tuple[str, int, int, int, tuple[int, int]]
 
 
-class TaskTexts:
+class TaskJsonCache:
     """A cache of JSON texts, for the tasks in the latest lists."""
 
     def __init__(self) -> None:
@@ -60,7 +60,7 @@ class TaskTexts:
         return text
 
     def _keep(self, state: _State, text: bytes) -> None:
-        if len(self._young) >= texts_max // 2:
+        if len(self._young) >= TEXTS_MAX // 2:
             self._old, self._young = self._young, {}
         self._young[state] = text
 

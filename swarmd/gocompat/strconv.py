@@ -9,7 +9,7 @@ import re
 
 INT64_MIN, INT64_MAX, UINT64_MAX = -(2**63), 2**63 - 1, 2**64 - 1
 # Maximum digits of a number. Longer ones exceed every range, and Python refuses very long texts.
-_digits_max = 1000
+_DIGITS_MAX = 1000
 # Text, not a compiled pattern: `swarmctl` imports this module for every command.
 _DECIMAL = r"[+-]?[0-9]+"
 _LITERAL = r"(?i)[+-]?(?:[1-9][0-9]*|0[0-7]*|0x[0-9a-f]+|0b[01]+|0o[0-7]+)"
@@ -56,7 +56,7 @@ def parse_int(
 
     `literal` also accepts the forms of Go source code: `0x1f`, `0b11`, `0o17`, and `017` as octal.
     """
-    plain = not literal and text.isascii() and text.isdigit() and len(text) <= _digits_max
+    plain = not literal and text.isascii() and text.isdigit() and len(text) <= _DIGITS_MAX
     if plain and low <= (number := int(text)) <= high:
         return number  # the usual case, without the cost of the checks below
     function = "ParseInt" if low < 0 else "ParseUint"
@@ -66,7 +66,7 @@ def parse_int(
         raise _refusal(function, text, "invalid syntax")
     digits = body.lstrip("+-")
     base = 10 if not literal or digits == "0" else 8 if digits.isdigit() and digits[0] == "0" else 0
-    number = int(body, base) if len(body) <= _digits_max else high + 1
+    number = int(body, base) if len(body) <= _DIGITS_MAX else high + 1
     if not low <= number <= high:
         raise _refusal(function, text, "value out of range")
     return number

@@ -1,6 +1,6 @@
 """Clients of container engines.
 
-`Link` makes requests with aiohttp. `Dialer` opens raw connections, for `relay` and `hijack`: they
+`UnixClient` makes requests with aiohttp. `Dialer` opens raw connections, for `relay` and `hijack`: they
 pass on requests of clients byte by byte, and aiohttp cannot end one direction of a stream.
 """
 
@@ -20,18 +20,18 @@ import aiohttp
 from msgspec import Struct
 from yarl import URL
 
-from swarmd.http.errors import Refusal, Unreachable
+from swarmd.http.errors import HTTPError, Unreachable
 from swarmd.http.tls import open_secured
 
 # Maximum size in bytes of a response head, and of a line in a chunked body. A longer one is an
 # error.
-head_bytes_max = 1 << 18
-_piece_bytes_max = 1 << 16
+HEAD_BYTES_MAX = 1 << 18
+_PIECE_BYTES_MAX = 1 << 16
 # Maximum size in bytes of a body that is read as a whole (lists, info). An engine with thousands of
 # objects sends far less. A larger body is an error.
-_body_bytes_max = 1 << 26
+_BODY_BYTES_MAX = 1 << 26
 # Maximum size in bytes of the body of an error answer, which holds one message.
-_refusal_bytes_max = 1 << 20
+_REFUSAL_BYTES_MAX = 1 << 20
 _STATUS = re.compile(r"[1-9][0-9]{2}")
 _PORT = re.compile(r"[0-9]{1,5}")
 _LENGTH = re.compile(r"[0-9]{1,18}")
@@ -73,12 +73,12 @@ def reason(error: OSError | TimeoutError) -> str:
 def parse_head(raw: bytes, noun: str = "the container engine of this node") -> Head:
     """Parse the status line and headers of a response.
 
-    Raises a 502 `Refusal` if they are not valid. `noun` is what the error text calls the sender.
+    Raises a 502 `HTTPError` if they are not valid. `noun` is what the error text calls the sender.
     """
     lines = raw.decode("latin-1").split("\r\n")
     parts = lines[0].split(" ", 2)
     if len(parts) < 2 or not parts[0].startswith("HTTP/") or not _STATUS.fullmatch(parts[1]):
-        raise Refusal(502, f"{noun} sent no HTTP response")
+        raise HTTPError(502, f"{noun} sent no HTTP response")
     headers = []
     for line in lines[1:]:
         name, colon, value = line.partition(":")
@@ -89,12 +89,12 @@ def parse_head(raw: bytes, noun: str = "the container engine of this node") -> H
 
 
 async def _joined(pieces: AsyncIterator[bytes], head: Head, noun: str) -> bytes:
-    most = _body_bytes_max if head.status < 400 else _refusal_bytes_max
+    most = _BODY_BYTES_MAX if head.status < 400 else _REFUSAL_BYTES_MAX
     data = bytearray()
     async for piece in pieces:
         data += piece
         if len(data) > most:
-            raise Refusal(502, f"{noun}: the answer is too large")
+            raise HTTPError(502, f"{noun}: the answer is too large")
     return bytes(data)
 
 
@@ -123,7 +123,7 @@ class Connection:
                 raw = await self.reader.readuntil(b"\r\n\r\n")
             except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
                 text = f"{self.noun} closed the connection without an answer"
-                raise Refusal(502, text) from None
+                raise HTTPError(502, text) from None
             head = parse_head(raw, self.noun)
             if head.status >= 200 or head.status == 101:
                 return head
@@ -142,7 +142,7 @@ class Connection:
             return
         left = head.length
         while left is None or left > 0:
-            want = _piece_bytes_max if left is None else min(left, _piece_bytes_max)
+            want = _PIECE_BYTES_MAX if left is None else min(left, _PIECE_BYTES_MAX)
             piece = await self.reader.read(want)
             if not piece:
                 if left is None:
@@ -153,7 +153,7 @@ class Connection:
             yield piece
 
     async def whole(self, head: Head, *, empty: bool = False) -> bytes:
-        """Return the whole response body. Raises a 502 `Refusal` if it is too large.
+        """Return the whole response body. Raises a 502 `HTTPError` if it is too large.
 
         `empty`: there is no body, whatever the headers say, as in answers to HEAD.
         """
@@ -174,7 +174,7 @@ class Connection:
             if left == 0:
                 return
             while left:
-                piece = await self.reader.read(min(left, _piece_bytes_max))
+                piece = await self.reader.read(min(left, _PIECE_BYTES_MAX))
                 if not piece:
                     raise ConnectionError("engine response cut short")
                 left -= len(piece)
@@ -227,12 +227,12 @@ class Dialer(abc.ABC):
         return Unreachable(f"{self.noun} cannot be reached at {self.address}: {why}")
 
 
-class Link(Dialer):
+class UnixClient(Dialer):
     """The client of the container engine at the unix socket `address`."""
 
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Connect to the engine. Raises `OSError`."""
-        return await asyncio.open_unix_connection(self.address, limit=head_bytes_max)
+        return await asyncio.open_unix_connection(self.address, limit=HEAD_BYTES_MAX)
 
     def _connector(self) -> tuple[aiohttp.BaseConnector, str]:
         """Return aiohttp's way to the engine, and the URL before each path."""
@@ -245,7 +245,7 @@ class Link(Dialer):
         """Send a request on a new connection, and yield the response before its body is read.
 
         `target` is the encoded path and query. Only connecting has a time limit. Raises
-        `Unreachable`, also if the body breaks off, and a 502 `Refusal` if the reply is no HTTP.
+        `Unreachable`, also if the body breaks off, and a 502 `HTTPError` if the reply is no HTTP.
         """
         connector, base = self._connector()
         try:
@@ -267,16 +267,16 @@ class Link(Dialer):
             ):
                 yield response
         except aiohttp.ClientResponseError:
-            raise Refusal(502, f"{self.noun} sent no HTTP response") from None
+            raise HTTPError(502, f"{self.noun} sent no HTTP response") from None
         except aiohttp.ServerDisconnectedError:
-            raise Refusal(502, f"{self.noun} closed the connection without an answer") from None
+            raise HTTPError(502, f"{self.noun} closed the connection without an answer") from None
         except aiohttp.ClientConnectorError as error:
             raise self.gone(reason(error.os_error)) from error
         except aiohttp.ClientError as error:
             raise self.gone(str(error)) from error
 
     async def read(self, response: aiohttp.ClientResponse) -> tuple[Head, bytes]:
-        """Return head and body of `response`. Raises a 502 `Refusal` if the body is too large."""
+        """Return head and body of `response`. Raises a 502 `HTTPError` if the body is too large."""
         head = Head(response.status, response.reason or "", tuple(response.headers.items()))
         return head, await _joined(response.content.iter_any(), head, self.noun)
 
@@ -305,26 +305,26 @@ class Link(Dialer):
             raise self.gone("no answer in time") from error
 
     async def get_json(self, target: str) -> Any:
-        """Send GET and return the decoded answer. An error answer is raised as a `Refusal`."""
+        """Send GET and return the decoded answer. An error answer is raised as a `HTTPError`."""
         head, data = await self.call("GET", target)
         return self.decode(head, data)
 
     def decode(self, head: Head, data: bytes) -> Any:
-        """Return the JSON of a successful answer. An error answer is raised as a `Refusal`."""
+        """Return the JSON of a successful answer. An error answer is raised as a `HTTPError`."""
         try:
             value = json.loads(data) if data.strip() else None
         except (ValueError, RecursionError):
             value = None
             if head.status < 400:
-                raise Refusal(502, f"{self.noun} sent no JSON") from None
+                raise HTTPError(502, f"{self.noun} sent no JSON") from None
         if head.status >= 400:
             message = value.get("message") if isinstance(value, dict) else None
             text = message if isinstance(message, str) else data.decode("utf-8", "replace").strip()
-            raise Refusal(head.status, text)
+            raise HTTPError(head.status, text)
         return value
 
 
-class TcpLink(Link):
+class TcpClient(UnixClient):
     """Connects to an engine at "host:port", with TLS if a context is given."""
 
     def __init__(
@@ -344,7 +344,7 @@ class TcpLink(Link):
         """Connect to the engine, with a TLS handshake if there is a context. Raises `OSError`."""
         if not 0 <= self._port <= 65535:
             raise OSError("invalid port")
-        return await open_secured(self._host, self._port, self._context, head_bytes_max)
+        return await open_secured(self._host, self._port, self._context, HEAD_BYTES_MAX)
 
     def _connector(self) -> tuple[aiohttp.BaseConnector, str]:
         if not 0 <= self._port <= 65535:

@@ -32,8 +32,10 @@ def limited(
     At most `clients_max` are open in all, and `per_address_max` from one address. For a further
     connection, another one is closed.
     """
-    places = ConnectionLimiter[Guest](clients_max, per_address_max, lambda guest: guest.is_idle)
-    return lambda: Guest(places, factory())
+    places = ConnectionLimiter[LimitedConnection](
+        clients_max, per_address_max, lambda guest: guest.is_idle
+    )
+    return lambda: LimitedConnection(places, factory())
 
 
 async def listen_mutual(
@@ -55,10 +57,12 @@ async def listen_mutual(
     return listener
 
 
-class Guest(asyncio.Protocol):
+class LimitedConnection(asyncio.Protocol):
     """A client connection that counts towards the limit; the protocol `inner` serves it."""
 
-    def __init__(self, places: ConnectionLimiter[Guest], inner: asyncio.Protocol) -> None:
+    def __init__(
+        self, places: ConnectionLimiter[LimitedConnection], inner: asyncio.Protocol
+    ) -> None:
         self._places = places
         self._inner = inner
         self._transport: asyncio.Transport | None = None

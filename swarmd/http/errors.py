@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 
-class Refusal(Exception):
+class HTTPError(Exception):
     """An error that the client gets as an answer with this HTTP status and text.
 
     The text is sent as it is, without the prefix of gRPC errors.
@@ -15,7 +15,7 @@ class Refusal(Exception):
         self.message = message
 
 
-class Unreachable(Refusal):
+class Unreachable(HTTPError):
     """The container engine does not answer.
 
     Clients get status 503, unless the caller catches this.
@@ -25,16 +25,16 @@ class Unreachable(Refusal):
         super().__init__(503, message)
 
 
-def bad_request(message: str) -> Refusal:
+def bad_request(message: str) -> HTTPError:
     """Return a 400 error: the request can never succeed in this form."""
-    return Refusal(400, message)
+    return HTTPError(400, message)
 
 
-def not_found(message: str) -> Refusal:
+def not_found(message: str) -> HTTPError:
     """Return a 404 error: the object does not exist."""
-    return Refusal(404, message)
+    return HTTPError(404, message)
 
 
-def unavailable(message: str) -> Refusal:
+def unavailable(message: str) -> HTTPError:
     """Return a 503 error: the request cannot succeed in the current state."""
-    return Refusal(503, message)
+    return HTTPError(503, message)

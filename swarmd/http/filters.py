@@ -41,7 +41,7 @@ class Filters:
         return self._values.get(key, [])
 
     def check(self, accepted: frozenset[str]) -> None:
-        """Raise a 400 `Refusal` if the request has filters whose keys are not in `accepted`."""
+        """Raise a 400 `HTTPError` if the request has filters whose keys are not in `accepted`."""
         for key in self._values:
             if key not in accepted:
                 raise bad_request(f"Invalid filter '{key}'")

@@ -21,8 +21,8 @@ from swarmd.http.client import Connection, Head
 
 # Maximum bytes read from one side that the other side has not taken yet. At the limit, reading
 # pauses.
-_pending_bytes_max = 1 << 18
-_piece_bytes_max = 1 << 16
+_PENDING_BYTES_MAX = 1 << 18
+_PIECE_BYTES_MAX = 1 << 16
 _UPGRADE_HEAD = re.compile(rb"[A-Z]+ [^ \r\n]+ HTTP/1\.[01]\r\n(?:[^\r\n]+\r\n)*\r\n")
 _UPGRADE = re.compile(rb"\r\nupgrade:", re.I)
 _LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]+)", re.I)
@@ -86,7 +86,7 @@ class Handler(web.RequestHandler):
             super().data_received(part)
         if data:
             self._held += data
-            if len(self._held) > _pending_bytes_max and not self._holding_paused:
+            if len(self._held) > _PENDING_BYTES_MAX and not self._holding_paused:
                 self._holding_paused = True
                 self._pause()
 
@@ -190,7 +190,7 @@ class RawInput:
             self._pieces.append(bytes(data))
             self._bytes += len(data)
             self._wake.set()
-            if self._bytes > _pending_bytes_max and not self._paused:
+            if self._bytes > _PENDING_BYTES_MAX and not self._paused:
                 self._paused = True
                 self._transport.pause_reading()
 
@@ -289,7 +289,7 @@ async def _to_client(
     engine: Connection, request: web.BaseRequest, transport: asyncio.Transport
 ) -> None:
     try:
-        while data := await engine.reader.read(_piece_bytes_max):
+        while data := await engine.reader.read(_PIECE_BYTES_MAX):
             if transport.is_closing():
                 return
             transport.write(data)

@@ -9,21 +9,21 @@ from contextlib import aclosing
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from swarmd.http.client import Connection, Link
-from swarmd.http.errors import Refusal
+from swarmd.http.client import Connection, UnixClient
+from swarmd.http.errors import HTTPError
 
 # Maximum length of one JSON object in a stream, in characters. Events and lines of a pull are far
 # shorter. A longer one ends the stream with an error.
-_line_bytes_max = 1 << 22
+_LINE_BYTES_MAX = 1 << 22
 
 
-class Calls:
+class JsonClient:
     """Sends requests to the API of one engine.
 
-    An error answer is raised as `Refusal`; a request without an answer raises `Unreachable`.
+    An error answer is raised as `HTTPError`; a request without an answer raises `Unreachable`.
     """
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: UnixClient) -> None:
         self.link = link
 
     def target(self, path: str, **query: Any) -> str:
@@ -78,7 +78,7 @@ class Calls:
     async def answer_lines(self, connection: Connection) -> AsyncGenerator[dict[str, Any], None]:
         """Iterate over the JSON objects of an answer; its request was already sent on `connection`.
 
-        Raises `Refusal` for an error answer, and `Unreachable` when the connection breaks.
+        Raises `HTTPError` for an error answer, and `Unreachable` when the connection breaks.
         """
         async for line in _split(self._answer(connection)):
             yield line
@@ -110,12 +110,12 @@ async def _split(pieces: AsyncIterator[bytes]) -> AsyncIterator[dict[str, Any]]:
             except ValueError:
                 break
             except RecursionError:
-                raise Refusal(502, "an engine's stream is nested too deeply") from None
+                raise HTTPError(502, "an engine's stream is nested too deeply") from None
             text = text[end:]
             if isinstance(value, dict):
                 yield value
-        if len(text) > _line_bytes_max:
-            raise Refusal(502, "an engine's stream is no JSON")
+        if len(text) > _LINE_BYTES_MAX:
+            raise HTTPError(502, "an engine's stream is no JSON")
 
 
 def segment(text: str) -> str:

@@ -14,10 +14,10 @@ from ipaddress import ip_address
 from aiohttp import web
 from msgspec import Struct
 
-from swarmd.http.errors import Refusal, bad_request
+from swarmd.http.errors import HTTPError, bad_request
 
 
-class PageGuard(Struct, frozen=True):
+class OriginCheck(Struct, frozen=True):
     """Refuses requests that a web page has made a browser send.
 
     `names`: the host names that the listener is known by; None if TLS identifies the client.
@@ -26,19 +26,19 @@ class PageGuard(Struct, frozen=True):
     names: frozenset[str] | None
 
     def check(self, request: web.BaseRequest) -> None:
-        """Raise a 403 `Refusal` if the request comes from a web page."""
+        """Raise a 403 `HTTPError` if the request comes from a web page."""
         if is_local(request):
             return
         if "Origin" in request.headers:
-            raise Refusal(403, "requests of web pages are refused")
+            raise HTTPError(403, "requests of web pages are refused")
         host = request.headers.get("Host", "")
         if self.names is not None and not is_own_name(host, self.names):
-            raise Refusal(
+            raise HTTPError(
                 403, f"{host} may be the name of a web page: use an IP address, or listen with TLS"
             )
 
     def check_json(self, request: web.BaseRequest) -> None:
-        """Raise a 400 `Refusal`, with the engine's text, if the body is not labelled as JSON."""
+        """Raise a 400 `HTTPError`, with the engine's text, if the body is not labelled as JSON."""
         given = request.headers.get("Content-Type", "")
         kind = given.partition(";")[0].strip().lower()
         if kind != "application/json" and not is_local(request):

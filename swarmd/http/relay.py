@@ -14,8 +14,8 @@ from multidict import CIMultiDict
 
 from swarmd.base.aio import Tasks
 from swarmd.http import hijack
-from swarmd.http.client import Connection, Head, Link
-from swarmd.http.errors import Refusal
+from swarmd.http.client import Connection, Head, UnixClient
+from swarmd.http.errors import HTTPError
 
 # Headers that belong to a single connection. All others are passed on.
 _HOP_HEADERS = frozenset(
@@ -29,7 +29,7 @@ OnHead = Callable[[Head], Awaitable[None]]
 
 async def relay(
     request: web.BaseRequest,
-    link: Link,
+    link: UnixClient,
     body: bytes | None = None,
     target: str = "",
     on_head: OnHead | None = None,
@@ -38,7 +38,7 @@ async def relay(
 
     `body` is the request's body, if it was read already. `target` replaces the path and query of
     the request. `on_head` is awaited with the head of the engine's answer, before the client gets
-    anything. Raises a `Refusal` when the engine cannot be reached.
+    anything. Raises a `HTTPError` when the engine cannot be reached.
     """
     engine = await link.open()
     joined = False
@@ -73,7 +73,7 @@ async def _exchange(
     of its answer is returned. Otherwise `on_head` is awaited with the head before the client gets
     anything.
     """
-    trouble: Exception
+    failure: Exception
     async with Tasks() as tasks:
         if send_body:
             tasks.spawn(_send_body(request, engine), "relay-body")
@@ -85,11 +85,11 @@ async def _exchange(
             if on_head is not None:
                 await on_head(head)
             return await send_answer(request, engine, head, _kept_headers(head))
-        except Refusal as error:
-            trouble = error
+        except HTTPError as error:
+            failure = error
         except OSError as error:
-            trouble = Refusal(502, f"{engine.noun} broke off: {error}")
-    raise trouble
+            failure = HTTPError(502, f"{engine.noun} broke off: {error}")
+    raise failure
 
 
 def _may_turn_raw(request: web.BaseRequest) -> bool:

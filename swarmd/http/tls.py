@@ -14,12 +14,12 @@ from typing import Any, cast
 
 from swarmd.net.limits import network_of, peer_of
 from swarmd.net.throttle import Throttle
-from swarmd.net.tlsconnection import TlsLink
+from swarmd.net.tlsconnection import TlsConnection
 
 HANDSHAKE_SECONDS = 20.0
 
 
-class TLSLayer(TlsLink):
+class TLSLayer(TlsConnection):
     """Connects a TCP transport with a protocol that reads and writes plain bytes."""
 
     def __init__(

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import TypeVar
 
-from swarmd.base.limits import batch_bytes_max, changes_per_entry_max
+from swarmd.base.limits import BATCH_BYTES_MAX, CHANGES_PER_ENTRY_MAX
 
 T = TypeVar("T")
 
 # Maximum bytes and objects of one portion: half an entry, the other half is for other writers.
 # An item that is larger gets a portion of its own.
-portion_bytes_max = batch_bytes_max // 2
-portion_objects_max = changes_per_entry_max // 2
+PORTION_BYTES_MAX = BATCH_BYTES_MAX // 2
+PORTION_OBJECTS_MAX = CHANGES_PER_ENTRY_MAX // 2
 
 
 def portions(sized: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
@@ -20,7 +20,7 @@ def portions(sized: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
     portion: list[T] = []
     total = 0
     for item, size in sized:
-        full = len(portion) >= portion_objects_max or total + size > portion_bytes_max
+        full = len(portion) >= PORTION_OBJECTS_MAX or total + size > PORTION_BYTES_MAX
         if portion and full:
             yield portion
             portion, total = [], 0

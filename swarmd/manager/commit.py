@@ -25,7 +25,7 @@ from swarmd import api
 from swarmd.base import metrics
 from swarmd.base.clock import Clock
 from swarmd.base.errors import Conflict, NotLeader, SwarmError, invariant
-from swarmd.base.limits import batch_bytes_max, changes_per_entry_max, entry_bytes_max
+from swarmd.base.limits import BATCH_BYTES_MAX, CHANGES_PER_ENTRY_MAX, ENTRY_BYTES_MAX
 from swarmd.cluster.store import Store, Transaction
 from swarmd.manager.raft.node import (
     Confirmation,
@@ -42,10 +42,10 @@ _ENTRY_FRAME_BYTES = 16
 
 # Maximum seconds to wait for more callers before an entry is begun. Normally an entry's own
 # duration decides; this is the limit on slow disks.
-gather_seconds_max = 0.02
+GATHER_SECONDS_MAX = 0.02
 # Seconds after which no further change is added to a transaction; the others wait for the next
 # entry. Changes that are refused take time, too, but never fill an entry.
-transaction_seconds_max = 0.015
+TRANSACTION_SECONDS_MAX = 0.015
 
 _changes = metrics.counter("commit_changes", "Changes combined into Raft log entries")
 _entries = metrics.counter("commit_entries", "Raft log entries proposed")
@@ -100,8 +100,8 @@ class _Batch(Struct):
         """True when the batch has used a `share` (0 to 1) of a log entry's limits, or is full."""
         return (
             self.split is not None
-            or self.size >= share * batch_bytes_max
-            or len(self.tx.actions) >= share * changes_per_entry_max
+            or self.size >= share * BATCH_BYTES_MAX
+            or len(self.tx.actions) >= share * CHANGES_PER_ENTRY_MAX
         )
 
 
@@ -189,14 +189,14 @@ class Committer:
         An entry costs every member far more than one change in it. So a batch waits until as many
         changes are queued as for the last entry: the callers of that one first get their answers,
         perhaps through another manager and a client. The wait ends when no change comes for as long
-        as the last entry took. It is never longer than twice that, or `gather_seconds_max`.
+        as the last entry took. It is never longer than twice that, or `GATHER_SECONDS_MAX`.
 
         `since`: when the wait began, in monotonic seconds. `seen`: how many changes were queued at
         the previous call.
         """
         self._gathering = None
         queued = len(self._queue)
-        left = since + min(2 * self._took, gather_seconds_max) - self._clock.monotonic()
+        left = since + min(2 * self._took, GATHER_SECONDS_MAX) - self._clock.monotonic()
         if seen < queued < self._expected and left > 0:
             pause = min(left, self._took)
             self._gathering = loop.call_later(pause, self._gather, loop, since, queued)
@@ -220,7 +220,7 @@ class Committer:
         begun = monotonic()
         for queue, share in ((first, 0.5), (second, 1.0), (first, 1.0)):
             while queue and not batch.fills(share):
-                if batch.calls and monotonic() - begun > share * transaction_seconds_max:
+                if batch.calls and monotonic() - begun > share * TRANSACTION_SECONDS_MAX:
                     break
                 call = queue.popleft()
                 if not call.answer.done():  # a cancelled caller changes nothing
@@ -350,9 +350,9 @@ def _make_room(batch: _Batch, begun: int, size: int) -> None:
     Both entries have the version stamps of the first. That is correct only if no object is in both;
     otherwise this raises `Conflict`, as for a change that came too late.
     """
-    if size + _ENTRY_FRAME_BYTES > entry_bytes_max:
+    if size + _ENTRY_FRAME_BYTES > ENTRY_BYTES_MAX:
         raise RequestTooLarge
-    if batch.size + size <= entry_bytes_max:
+    if batch.size + size <= ENTRY_BYTES_MAX:
         return
     touched = {_object_id(action) for action in batch.tx.actions[:begun]}
     if any(_object_id(action) in touched for action in batch.tx.actions[begun:]):

@@ -7,12 +7,12 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol, TypeAlias, TypeVar
 
 from swarmd.cluster.store import Transaction
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 
 T = TypeVar("T")
 
 # Connects to the manager at "host:port". Raises `SwarmError`.
-Dial: TypeAlias = Callable[[str], Awaitable[Caller]]
+Dial: TypeAlias = Callable[[str], Awaitable[RpcClient]]
 
 # For a `with` block: changes of the object with this id are made for this caller.
 Asking: TypeAlias = Callable[[str, object], AbstractContextManager[None]]

@@ -14,12 +14,12 @@ from swarmd.base.aio import changes, until
 from swarmd.base.errors import NO_LEADER, NotFound, NotLeader, SwarmError, Unavailable
 from swarmd.manager.interfaces import Dial
 from swarmd.manager.raft.node import Confirmation, NodeStopped, RaftNode
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 
 log = logging.getLogger(__name__)
 
 # Maximum number of ticks that a call waits for a leader. Then it fails with the no-leader error.
-leaderless_ticks_max = 10
+LEADERLESS_TICKS_MAX = 10
 # Retry interval in seconds while the leader is known but unreachable. A change of leader wakes us
 # immediately.
 LOOK_SECONDS = 0.25
@@ -41,10 +41,10 @@ class RaftLeadership:
     def __init__(self, raft: RaftNode, dial: Dial) -> None:
         self._raft = raft
         self._dial = dial
-        self._caller: Caller | None = None
+        self._caller: RpcClient | None = None
         self._addr = ""
-        self._left: list[Caller] = []  # to earlier leaders, with calls in progress
-        self._relay: Caller | None = None
+        self._left: list[RpcClient] = []  # to earlier leaders, with calls in progress
+        self._relay: RpcClient | None = None
         self._closed = False
         # Held during one connection attempt, which has a time limit and needs no other lock.
         self._dialling = asyncio.Lock()
@@ -66,7 +66,7 @@ class RaftLeadership:
             raise NotLeader from error
         await answer
 
-    async def leader_caller(self) -> Caller:
+    async def leader_caller(self) -> RpcClient:
         """Return the connection to the leader; wait while it is being made. Do not close it.
 
         Raises `NotLeader` with the no-leader text when there has been no leader for too long,
@@ -81,14 +81,14 @@ class RaftLeadership:
         with changes(self._raft.subscribe) as changed:
             while True:
                 changed.clear()
-                caller, trouble = await self._try()
+                caller, error = await self._try()
                 if caller is not None:
                     return caller
                 if loop.time() >= end or self.relay() is not None:
-                    raise trouble
+                    raise error
                 await until(changed, LOOK_SECONDS)
 
-    def relay(self) -> Caller | None:
+    def relay(self) -> RpcClient | None:
         """Return the connection to a manager that reaches the leader, while this one does not."""
         return self._relay if self._relay is not None and self._is_cut_off() else None
 
@@ -137,7 +137,7 @@ class RaftLeadership:
         self._relay = None
         await caller.retire()
 
-    async def _check_relay(self, caller: Caller) -> None:
+    async def _check_relay(self, caller: RpcClient) -> None:
         """Raise `SwarmError` unless the manager forwards control calls to the leader of our group.
 
         A former member may lead a forced new cluster, with the same certificates but other data.
@@ -172,7 +172,7 @@ class RaftLeadership:
             return leader.node_id
         return ""
 
-    async def _try(self) -> tuple[Caller | None, Unavailable]:
+    async def _try(self) -> tuple[RpcClient | None, Unavailable]:
         """Return the connection to the leader, or None and the reason why there is none yet."""
         if self._closed:
             raise NotLeader(MANAGER_STOPPED)
@@ -181,7 +181,7 @@ class RaftLeadership:
         leader = self._raft.leader()
         if leader is None:
             # A node that is still joining has no raft id, and counts no ticks.
-            if not self._raft.id or self._raft.leaderless_ticks() > leaderless_ticks_max:
+            if not self._raft.id or self._raft.leaderless_ticks() > LEADERLESS_TICKS_MAX:
                 raise NotLeader(NO_LEADER)
             return None, Unavailable("the leader is being elected")
         if leader.raft_id == self._raft.id:

@@ -53,7 +53,7 @@ from swarmd.manager.services.watchapi import Watch
 from swarmd.manager.watch import StoreWatch
 from swarmd.rpc.client import dial
 from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Caller, Peer
+from swarmd.rpc.peer import Peer, RpcClient
 from swarmd.rpc.server import Credentials, Server
 
 log = logging.getLogger(__name__)
@@ -289,7 +289,7 @@ class Manager:
             roots = manager_roots(cluster.root_ca, roots, pair.cert_pem)
         return Credentials(roots, pair.cert_pem, pair.key_pem)
 
-    async def _dial_manager(self, addr: str, node_id: str = "") -> Caller:
+    async def _dial_manager(self, addr: str, node_id: str = "") -> RpcClient:
         """Connect to the manager at `addr`. With a node id, it must be that node."""
         return await dial(
             addr,

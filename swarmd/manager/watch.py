@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Self
 
 from swarmd.base.aio import Channel
-from swarmd.base.limits import watch_events_max
+from swarmd.base.limits import WATCH_EVENTS_MAX
 from swarmd.cluster.store import Batch, Event, Store
 
 
@@ -22,7 +22,7 @@ class StoreWatch:
         store: Store,
         wanted: Callable[[Event], bool] | None = None,
         *,
-        batches_max: int = watch_events_max,
+        batches_max: int = WATCH_EVENTS_MAX,
     ) -> None:
         """`wanted` selects events, and batches without any are skipped. None selects all events."""
         self._wanted = wanted

@@ -19,12 +19,12 @@ from collections.abc import Iterator
 from swarmd.net.tls import RECORD_HEAD_BYTES, record_size
 
 # Limits of a client's chain. A node sends one or two certificates of about 600 bytes.
-certificates_max = 5
-chain_bytes_max = 10 * 1024
+CERTIFICATES_MAX = 5
+CHAIN_BYTES_MAX = 10 * 1024
 # Maximum records and messages of a client's handshake together. A usual one has about ten.
-parts_max = 64
+PARTS_MAX = 64
 # Maximum bytes of a client's first message. A browser's has about 2 KiB.
-hello_bytes_max = 6 * 1024
+HELLO_BYTES_MAX = 6 * 1024
 # So many encrypted bytes pass unread. A client without a certificate sends no more, and no key that
 # takes long to read fits in.
 _HARMLESS_BYTES = 100
@@ -119,8 +119,8 @@ class ChainCheck:
             self._count_part()
             if data[0] == _CERTIFICATE:
                 _check_chain(data[4:end], is_tls13=self._key is not None)
-            elif data[0] == _HELLO and end > hello_bytes_max:
-                raise _refusal(f"a first message of more than {hello_bytes_max} bytes")
+            elif data[0] == _HELLO and end > HELLO_BYTES_MAX:
+                raise _refusal(f"a first message of more than {HELLO_BYTES_MAX} bytes")
             elif data[0] == _COMPRESSED_CERTIFICATE:
                 raise _refusal("compressed certificates")
             self._over = data[0] in (_KEY_EXCHANGE, _FINISHED)
@@ -129,8 +129,8 @@ class ChainCheck:
 
     def _count_part(self) -> None:
         self._parts += 1
-        if self._parts > parts_max:
-            raise _refusal(f"a handshake of more than {parts_max} records and messages")
+        if self._parts > PARTS_MAX:
+            raise _refusal(f"a handshake of more than {PARTS_MAX} records and messages")
 
 
 class _RecordKey:
@@ -168,12 +168,12 @@ class _RecordKey:
 
 
 def _check_chain(message: bytes, *, is_tls13: bool) -> None:
-    if len(message) > chain_bytes_max:
-        raise _refusal(f"certificates of more than {chain_bytes_max} bytes")
+    if len(message) > CHAIN_BYTES_MAX:
+        raise _refusal(f"certificates of more than {CHAIN_BYTES_MAX} bytes")
     if _FIELD_TYPE in message:
         raise _refusal("a certificate that describes its own curve")
-    if sum(1 for _ in _offsets(message, is_tls13)) > certificates_max:
-        raise _refusal(f"more than {certificates_max} certificates")
+    if sum(1 for _ in _offsets(message, is_tls13)) > CERTIFICATES_MAX:
+        raise _refusal(f"more than {CERTIFICATES_MAX} certificates")
 
 
 def _offsets(message: bytes, is_tls13: bool) -> Iterator[int]:

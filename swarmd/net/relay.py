@@ -7,7 +7,7 @@ import os
 import tempfile
 from collections.abc import Callable
 
-from swarmd.net.tlsconnection import TlsLink, TransportLink
+from swarmd.net.tlsconnection import TlsConnection, TransportConnection
 
 # In memory, because a node whose disk is full must still reach its manager.
 SOCKET_DIRECTORY = "/dev/shm"
@@ -49,12 +49,12 @@ def _private_directory() -> tempfile.TemporaryDirectory[str]:
         return tempfile.TemporaryDirectory(prefix="swarmd-")
 
 
-class Relay(TransportLink):
+class Relay(TransportConnection):
     """A plain connection that exchanges all bytes with a TLS connection. They end together."""
 
     __slots__ = ("_tls",)
 
-    def __init__(self, tls: TlsLink) -> None:
+    def __init__(self, tls: TlsConnection) -> None:
         super().__init__()
         # Already now: uvloop may deliver data before it calls `connection_made`.
         self.partner = self._tls = tls

@@ -40,7 +40,7 @@ _KEEPALIVE_SECONDS = 15
 UNANSWERED_SECONDS = 20
 
 
-class Partner(Protocol):
+class TlsHandler(Protocol):
     """Processes the data that a connection receives, and produces the data that it sends."""
 
     def send(self, data: bytes) -> None:
@@ -80,10 +80,10 @@ def keep_alive(sock: socket.socket, unanswered_seconds: int = 0) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unanswered_seconds * 1000)
 
 
-class TransportLink(asyncio.Protocol):
+class TransportConnection(asyncio.Protocol):
     """A connection whose data is processed by another object, its `partner`.
 
-    The common part of `TlsLink` and of `Relay`: flow control and closing.
+    The common part of `TlsConnection` and of `Relay`: flow control and closing.
     """
 
     __slots__ = ("_linger", "_transport", "partner")
@@ -91,7 +91,7 @@ class TransportLink(asyncio.Protocol):
     def __init__(self) -> None:
         self._transport: asyncio.Transport | None = None
         self._linger: asyncio.TimerHandle | None = None
-        self.partner: Partner | None = None
+        self.partner: TlsHandler | None = None
 
     @property
     def closing(self) -> bool:
@@ -167,7 +167,7 @@ class HandshakeEnded(ConnectionError):
     """The peer closed the connection before its TLS handshake was complete."""
 
 
-class TlsLink(TransportLink, abc.ABC):
+class TlsConnection(TransportConnection, abc.ABC):
     """A TLS connection, as server or client. `partner` processes the decrypted bytes.
 
     Subclasses call `use` before the first data, and define what happens next. `opened` is called
@@ -237,7 +237,7 @@ class TlsLink(TransportLink, abc.ABC):
         if not self.tls.server_side:
             self._shake()
 
-    def attach(self, partner: Partner) -> None:
+    def attach(self, partner: TlsHandler) -> None:
         """Start to read, and pass decrypted data to `partner`.
 
         Data that came since the handshake is delivered first.

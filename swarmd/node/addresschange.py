@@ -12,7 +12,7 @@ from swarmd.manager.manager import Manager
 
 log = logging.getLogger(__name__)
 
-names_shown_max = 5
+NAMES_SHOWN_MAX = 5
 
 
 def demand_found(manager: Manager, node_id: str, addr: str) -> None:
@@ -24,7 +24,7 @@ def demand_found(manager: Manager, node_id: str, addr: str) -> None:
     lost = left_behind(manager, node_id)
     if not lost:
         return
-    names = ", ".join(lost[:names_shown_max]) + (", ..." if len(lost) > names_shown_max else "")
+    names = ", ".join(lost[:NAMES_SHOWN_MAX]) + (", ..." if len(lost) > NAMES_SHOWN_MAX else "")
     raise FailedPrecondition(
         f"This is the only manager, and {len(lost)} node(s) that are not connected now know it by "
         f"its present address alone: {names}. They will not find it at {addr} and have to leave "

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from functools import partial
 
 from swarmd import api
-from swarmd.base.aio import Lane, subscribed
+from swarmd.base.aio import SerialExecutor, subscribed
 from swarmd.base.entropy import Entropy
 from swarmd.cluster.ca import envelope
 from swarmd.cluster.ca.errors import CAError
@@ -38,7 +38,7 @@ def unlock_key_of(cluster: api.Cluster) -> KEK:
     return KEK(key, cluster.meta.version.index)
 
 
-class Locker:
+class AutolockKeeper:
     """Encrypts the key file anew when the cluster's unlock key changes. Runs beside a manager."""
 
     def __init__(
@@ -46,7 +46,7 @@ class Locker:
         keys: KeyStore,
         store: Store,
         raft: RaftNode,
-        lane: Lane,
+        executor: SerialExecutor,
         entropy: Entropy,
         renew: Callable[[], None],
     ) -> None:
@@ -58,7 +58,7 @@ class Locker:
         self._keys = keys
         self._store = store
         self._raft = raft
-        self._lane = lane
+        self._executor = executor
         self._entropy = entropy
         self._renew = renew
         self._stir = asyncio.Event()
@@ -81,7 +81,9 @@ class Locker:
     async def _follow(self) -> None:
         if self._rotated:
             self._rotated = self._rotating = False
-            await self._lane.run(partial(self._keys.update, lambda file: file.finish_rotation()))
+            await self._executor.run(
+                partial(self._keys.update, lambda file: file.finish_rotation())
+            )
             log.info("the raft log is encrypted with its new key")
         cluster = self._store.view().cluster()
         if cluster is None:
@@ -96,7 +98,7 @@ class Locker:
 
     async def _take_over(self, before: KeyFile, wanted: KEK) -> None:
         try:
-            after = await self._lane.run(
+            after = await self._executor.run(
                 partial(self._keys.update, lambda file: file.with_kek(wanted))
             )
         except CAError as error:
@@ -111,7 +113,7 @@ class Locker:
         held = self._keys.file()
         if self._rotating or not (held.needs_rotation or held.pending_dek):
             return
-        file = await self._lane.run(
+        file = await self._executor.run(
             partial(self._keys.update, lambda file: file.begin_rotation(self._entropy))
         )
         if file.pending_dek:

@@ -17,12 +17,12 @@ from swarmd.cluster.ca.root import new_root, new_root_object
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.node.keystore import KeyStore
-from swarmd.node.options import Wishes
+from swarmd.node.options import NodeOptions
 from swarmd.node.statedir import StateDir
 
 
 def found(
-    state: StateDir, keys: KeyStore, wishes: Wishes, clock: Clock, entropy: Entropy
+    state: StateDir, keys: KeyStore, options: NodeOptions, clock: Clock, entropy: Entropy
 ) -> ClusterStart:
     """Create root CA, node certificate and log key on disk; return the store's first objects."""
     now = clock.now()
@@ -31,7 +31,7 @@ def found(
     key_pem, csr = new_key_and_csr()
     subject = Subject(node_id, cluster_id, (MANAGER_ROLE,))
     chain = sign(root, csr, subject, now=now, entropy=entropy)
-    unlock_key = envelope.new_key(entropy) if wishes.autolock else b""
+    unlock_key = envelope.new_key(entropy) if options.autolock else b""
     state.prepare()
     state.save_root(root.pem)
     keys.write(KeyPair(chain, key_pem), KEK(unlock_key, 1) if unlock_key else None)
@@ -45,11 +45,11 @@ def found(
         ca_cert_hash=described.ca_cert_hash,
         worker_token=described.join_tokens.worker,
         manager_token=described.join_tokens.manager,
-        node_addr=wishes.node_addr,
-        availability=wishes.availability,
-        default_address_pool=wishes.default_address_pool,
-        subnet_size=wishes.subnet_size,
-        data_path_port=wishes.data_path_port,
+        node_addr=options.node_addr,
+        availability=options.availability,
+        default_address_pool=options.default_address_pool,
+        subnet_size=options.subnet_size,
+        data_path_port=options.data_path_port,
         unlock_key=unlock_key,
     )
 

@@ -14,7 +14,7 @@ from swarmd.worker.agent import LocalEngine
 from swarmd.worker.executor import Executor
 
 
-class Outfit(Struct, frozen=True):
+class NodeDeps(Struct, frozen=True):
     """What a membership needs from its machine: clock, network, container engine, and others."""
 
     clock: Clock

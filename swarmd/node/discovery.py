@@ -16,7 +16,7 @@ from swarmd.base.errors import DeadlineExceeded, SwarmError, Unavailable
 from swarmd.manager.raft.membership.join import AGAIN_SECONDS, CannotJoin, is_final
 from swarmd.rpc.streams import as_generator
 from swarmd.worker.agent.agent import Connect, Describe
-from swarmd.worker.agent.session import INITIATION_TIMED_OUT, STREAM_ENDED, call_seconds
+from swarmd.worker.agent.session import CALL_SECONDS, INITIATION_TIMED_OUT, STREAM_ENDED
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +44,7 @@ async def meet_managers(
 
 async def _first_message(connect: Connect, describe: Describe) -> api.SessionMessage:
     try:
-        async with asyncio.timeout(call_seconds):
+        async with asyncio.timeout(CALL_SECONDS):
             caller = await connect()
             try:
                 request = api.SessionRequest(description=await describe())

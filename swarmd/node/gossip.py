@@ -42,7 +42,7 @@ NO_MANAGER_GOSSIPS = (
 OTHERS_GOSSIP = "This manager takes no part in the gossip of overlay networks: {}."
 
 
-class RingNode(Struct, frozen=True):
+class GossipNode(Struct, frozen=True):
     """One node in the gossip. `networks`: the ids of the overlay networks it is attached to."""
 
     hostname: str
@@ -67,7 +67,7 @@ class Ring:
         self._changed = asyncio.Event()
         self.cluster: GossipCluster | None = None
         """The node in the ring, while there is one."""
-        self.trouble = OFF if listen == "none" else ""
+        self.error = OFF if listen == "none" else ""
         """Why this manager takes no part; empty when it takes part or is about to."""
         self._others_answer = True
         """False once it is certain that no manager gossips."""
@@ -91,7 +91,7 @@ class Ring:
             own = self._own()
             if own is None or not self._keys:
                 known = self._address.known
-                self.trouble = ONLY_HERE.format(known) if known and own is None else ""
+                self.error = ONLY_HERE.format(known) if known and own is None else ""
                 await self._changed.wait()
             else:
                 await self._take_part(own)
@@ -103,7 +103,7 @@ class Ring:
         """
         while True:
             pause = RETRY_SECONDS
-            if self.trouble and self._keys:
+            if self.error and self._keys:
                 own = self._own()
                 places = [*self._others(), *([own] if own is not None else [])]
                 self._others_answer = await is_reachable(places, self._keys)
@@ -114,13 +114,13 @@ class Ring:
 
     def warning(self) -> str:
         """Return a warning for the operator; empty if all is well or no overlay network is used."""
-        if not self.trouble or not _uses_overlay(self._store.view()):
+        if not self.error or not _uses_overlay(self._store.view()):
             return ""
         if not self._others_answer:
-            return NO_MANAGER_GOSSIPS.format(self.trouble)
-        return "" if self.trouble == OFF else OTHERS_GOSSIP.format(self.trouble)
+            return NO_MANAGER_GOSSIPS.format(self.error)
+        return "" if self.error == OFF else OTHERS_GOSSIP.format(self.error)
 
-    def nodes(self) -> list[RingNode]:
+    def nodes(self) -> list[GossipNode]:
         """Return the nodes in the gossip as this manager sees them, sorted by host name."""
         cluster = self.cluster
         if cluster is None:
@@ -129,7 +129,7 @@ class Ring:
             node.status.addr: node.description.hostname for node in self._store.view().all(api.Node)
         }
         found = [
-            RingNode(
+            GossipNode(
                 hosts.get(one.address.ip, ""),
                 one.address.ip,
                 one.state.name.lower(),
@@ -186,7 +186,7 @@ class Ring:
                 tasks.spawn(server.run(ready, self._listen), "gossip-port")
                 await ready.wait()
                 log.info("gossip: this manager is in the ring as %s", own.ip)
-                self.cluster, self.trouble = cluster, ""
+                self.cluster, self.error = cluster, ""
                 while self._own() == own:
                     server.expect_managers(self._others())
                     self._changed.clear()
@@ -203,10 +203,10 @@ class Ring:
 
     def _stand_back(self, error: BaseException) -> None:
         taken = isinstance(error, OSError) and error.errno == errno.EADDRINUSE
-        trouble = PORT_TAKEN if taken else f"port 7946 cannot be opened: {error}"
-        if trouble != self.trouble:
-            log.warning("gossip: %s; trying again", trouble)
-        self.trouble = trouble
+        failure = PORT_TAKEN if taken else f"port 7946 cannot be opened: {error}"
+        if failure != self.error:
+            log.warning("gossip: %s; trying again", failure)
+        self.error = failure
 
 
 def _uses_overlay(view: View) -> bool:

@@ -40,14 +40,14 @@ from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import CA_ROLE, MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.model.nodes import PROBE_NODE_ID
 from swarmd.node.remotes import OBSERVATION, Remotes
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 from swarmd.rpc.tls import Credentials
 
 log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
-tries_max = 5
+TRIES_MAX = 5
 CALL_SECONDS = 5.0
 # How long a renewal polls for its certificate, in seconds. Then it asks again: the request may have
 # been refused by an external CA, or lost with the managers that knew of it.
@@ -62,7 +62,7 @@ class Dial(Protocol):
 
     def __call__(
         self, addr: str, credentials: Credentials, *, server_name: str, timeout: float
-    ) -> Awaitable[Caller]:
+    ) -> Awaitable[RpcClient]:
         """Connect to "host:port", where the server's certificate must be for `server_name`.
 
         Raises `SwarmError`.
@@ -125,7 +125,7 @@ class IdentityClient:
         remotes: Remotes,
         clock: Clock,
         entropy: Entropy,
-        local: Callable[[], Caller | None] = lambda: None,
+        local: Callable[[], RpcClient | None] = lambda: None,
     ) -> None:
         self._dial = dial
         self._remotes = remotes
@@ -180,14 +180,14 @@ class IdentityClient:
         """
         try:
             return await self._obtain_under(root_pem, request)
-        except _UnknownIssuer as trouble:
+        except _UnknownIssuer as error:
             current = request.current
-            if current is None or trouble.role != WORKER_ROLE:
-                raise UnknownAuthority from trouble
-            newer = await self._newer_root(current, trouble)
+            if current is None or error.role != WORKER_ROLE:
+                raise UnknownAuthority from error
+            newer = await self._newer_root(current, error)
         return await self._obtain_under(newer, request)
 
-    async def _newer_root(self, current: Identity, trouble: _UnknownIssuer) -> bytes:
+    async def _newer_root(self, current: Identity, failure: _UnknownIssuer) -> bytes:
         # The bundle was fetched without verification. So only that root of it is trusted which also
         # verifies the certificate from the old root. The others may come from an attacker.
         try:
@@ -195,7 +195,7 @@ class IdentityClient:
             verified = chains.verify(current.pair.cert_pem, newer, self._clock.now())
         except SwarmError as error:
             log.warning("no newer root certificate: %s", error)
-            raise UnknownAuthority from trouble
+            raise UnknownAuthority from failure
         return chains.to_pem(verified.path[-1])
 
     async def _obtain_under(self, root_pem: bytes, request: Request) -> Granted:
@@ -277,7 +277,7 @@ class IdentityClient:
             attempt += 1
         return None
 
-    async def _status(self, caller: Caller, node_id: str, csr: bytes) -> bytes | None:
+    async def _status(self, caller: RpcClient, node_id: str, csr: bytes) -> bytes | None:
         answer = await caller.unary(
             "NodeCA/NodeCertificateStatus",
             api.NodeCertificateStatusRequest(node_id=node_id),
@@ -306,7 +306,7 @@ class IdentityClient:
     @contextlib.asynccontextmanager
     async def _connection(
         self, credentials: Credentials, name: str, *, local: bool = False
-    ) -> AsyncIterator[Caller]:
+    ) -> AsyncIterator[RpcClient]:
         connection = await self._open(credentials, name, local=local)
         good = False
         try:
@@ -364,7 +364,7 @@ class IdentityClient:
             except SwarmError as error:
                 attempt += 1
                 alone = isinstance(error, WrongRoot) and len(self._remotes) < 2
-                if attempt == tries_max or alone:
+                if attempt == TRIES_MAX or alone:
                     raise
                 log.warning("could not get the %s: %s", what, error)
             await asyncio.sleep(pause_seconds)
@@ -376,7 +376,7 @@ class _Connection(Struct):
     `remote` is None for the local manager, which stays open.
     """
 
-    caller: Caller
+    caller: RpcClient
     remote: Remote | None
     credentials: Credentials
     name: str

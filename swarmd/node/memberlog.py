@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from swarmd.base.aio import Lane
+from swarmd.base.aio import SerialExecutor
 from swarmd.base.errors import FailedPrecondition
 from swarmd.cluster.model.managers import Remote
 from swarmd.manager.raft.membership.join import CannotJoin
@@ -29,7 +29,7 @@ log = logging.getLogger(__name__)
 
 # Maximum number of logs of removed members that are kept, each of them 64 MB or more. The oldest is
 # deleted first.
-logs_aside_max = 2
+LOGS_ASIDE_MAX = 2
 _ASIDE = "raft-removed-"
 
 
@@ -40,7 +40,7 @@ class MemberLog:
         self,
         state: StateDir,
         keys: KeyStore,
-        lane: Lane,
+        executor: SerialExecutor,
         remotes: Callable[[], Sequence[Remote]],
         known: Remotes,
     ) -> None:
@@ -50,7 +50,7 @@ class MemberLog:
         """
         self._state = state
         self._keys = keys
-        self._lane = lane
+        self._executor = executor
         self._remotes = remotes
         self._known = known
         self._moved: dict[str, str] = {}  # new addresses of known managers, by node id
@@ -81,26 +81,26 @@ class MemberLog:
 
     async def stored_ids(self) -> Collection[str]:
         """Return the node ids of the managers in the list on disk. Raises `StateError`."""
-        return {one.node_id for one in await self._lane.run(self._state.remotes) if one.node_id}
+        return {one.node_id for one in await self._executor.run(self._state.remotes) if one.node_id}
 
     async def store(self, node_id: str, addr: str) -> None:
         """Add a manager to the known ones, and write them to disk. Raises `StateError`."""
         self._known.add(Remote(node_id, addr))
         try:
-            await self._lane.run(partial(self._state.save_remotes, self._known.all()))
+            await self._executor.run(partial(self._state.save_remotes, self._known.all()))
         except OSError as error:
             raise StateError(f"the list of managers was not written down: {error}") from error
 
     async def has_asked(self) -> bool:
         """True if an earlier attempt to join ended without a clear answer."""
-        return (await self._lane.run(self._state.raft_ids))[-1:] == [0]
+        return (await self._executor.run(self._state.raft_ids))[-1:] == [0]
 
     async def prepare(self) -> Collection[int]:
         """Reserve disk space for the log, and write down that this node may soon be a member.
 
         Returns this node's earlier raft ids, if their logs are lost.
         """
-        return await self._lane.run(partial(self._prepare, self._remotes()))
+        return await self._executor.run(partial(self._prepare, self._remotes()))
 
     def _prepare(self, remotes: Sequence[Remote]) -> Collection[int]:
         try:
@@ -119,7 +119,7 @@ class MemberLog:
         Called with the id in the leader's answer to a join. If it is an old one, that member was
         not removed.
         """
-        await self._lane.run(partial(self._take_back, raft_id))
+        await self._executor.run(partial(self._take_back, raft_id))
 
     def _take_back(self, raft_id: int) -> None:
         aside = self._aside(raft_id)
@@ -148,13 +148,13 @@ class MemberLog:
             if not self.exists:
                 self._state.forget_log()
 
-        await self._lane.run(give_back)
+        await self._executor.run(give_back)
 
     # After a removal
 
     async def set_aside(self, raft_id: int) -> None:
         """Move the log away, with the key to read it, so that no manager uses it."""
-        await self._lane.run(partial(self._set_aside, raft_id))
+        await self._executor.run(partial(self._set_aside, raft_id))
 
     def _set_aside(self, raft_id: int) -> None:
         if not self.exists:
@@ -172,12 +172,12 @@ class MemberLog:
             raft_id,
             aside,
         )
-        for old in self._all_aside()[logs_aside_max:]:
+        for old in self._all_aside()[LOGS_ASIDE_MAX:]:
             shutil.rmtree(old, ignore_errors=True)
 
     async def forget(self) -> None:
         """Delete all that a manager leaves behind: its logs, and the keys to read them."""
-        await self._lane.run(self._forget)
+        await self._executor.run(self._forget)
 
     def _forget(self) -> None:
         self._state.forget_log()

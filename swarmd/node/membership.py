@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from swarmd import api
-from swarmd.base.aio import Lane, Tasks, first_of, subscribed, until, until_true
+from swarmd.base.aio import SerialExecutor, Tasks, first_of, subscribed, until, until_true
 from swarmd.base.backoff import Backoff
 from swarmd.base.errors import FailedPrecondition, PermissionDenied, SwarmError
 from swarmd.base.listeners import Listeners
@@ -25,21 +25,21 @@ from swarmd.manager.manager import Manager, ManagerConfig
 from swarmd.manager.raft.membership.join import CannotJoin
 from swarmd.manager.raft.node import MemberFiles, NotMember, RaftNode
 from swarmd.node.addresschange import follow_address
-from swarmd.node.autolock import Locker
+from swarmd.node.autolock import AutolockKeeper
 from swarmd.node.bootstrap import ensure_log_key
-from swarmd.node.dependencies import Outfit
+from swarmd.node.dependencies import NodeDeps
 from swarmd.node.discovery import meet_managers
 from swarmd.node.identity import Granted, IdentityClient, Request
 from swarmd.node.keystore import KeyStore
 from swarmd.node.lifecycle import VOTING, RoleAction, RoleEvent, RoleState, step
 from swarmd.node.memberlog import MemberLog
 from swarmd.node.picker import ManagerPicker
-from swarmd.node.previouscert import Former
+from swarmd.node.previouscert import PreviousCertificate
 from swarmd.node.remotes import NoRemotes, Remotes
 from swarmd.node.renewer import Renewed, Renewer
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.rpc.auth import BAD_FORWARDER, REMOVED
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 from swarmd.rpc.tls import Credentials
 from swarmd.worker.agent import Agent
 from swarmd.worker.agent.describe import describe
@@ -64,8 +64,8 @@ class Membership:
         state: StateDir,
         keys: KeyStore,
         settings: NodeSettings,
-        outfit: Outfit,
-        lane: Lane,
+        deps: NodeDeps,
+        executor: SerialExecutor,
         start: ClusterStart | None = None,
         *,
         alone: bool = False,
@@ -78,12 +78,12 @@ class Membership:
         self._state = state
         self._keys = keys
         self._settings = settings
-        self._outfit = outfit
-        self._lane = lane
+        self._deps = deps
+        self._executor = executor
         self._start = start
         self._alone = alone
         self._root_pem = keys.trusted_roots()
-        self._newest, self._former = keys.identity(), Former(state)
+        self._newest, self._former = keys.identity(), PreviousCertificate(state)
         self._role = RoleState.MANAGER if self._newest.is_manager else RoleState.WORKER
         self._transitions = Listeners[[]]()
         self._demoted_early = False  # a worker's certificate came before the removal
@@ -99,23 +99,23 @@ class Membership:
         self._refused = asyncio.Event()
         self.manager: Manager | None = None
         self.remotes = Remotes(state.remotes(), lambda _: self._remotes_changed.set())
-        self._picker = ManagerPicker(self._newest.node_id, self.remotes, outfit.entropy)
+        self._picker = ManagerPicker(self._newest.node_id, self.remotes, deps.entropy)
         self._client = IdentityClient(
-            outfit.dial, self.remotes, outfit.clock, outfit.entropy, self._own_manager
+            deps.dial, self.remotes, deps.clock, deps.entropy, self._own_manager
         )
         self._agent = Agent(
             self._connect,
             self._describe,
             self,
-            outfit.clock,
-            outfit.entropy,
+            deps.clock,
+            deps.entropy,
             self._root_pem,
-            outfit.executor() if outfit.executor is not None else None,
+            deps.executor() if deps.executor is not None else None,
         )
-        self._log = MemberLog(state, keys, lane, self._other_managers, self.remotes)
+        self._log = MemberLog(state, keys, executor, self._other_managers, self.remotes)
         self._granted: Granted | None = None
         self._renewer = Renewer(
-            lambda: self._identity, self._renew, self._on_renewed, outfit.clock, outfit.entropy
+            lambda: self._identity, self._renew, self._on_renewed, deps.clock, deps.entropy
         )
 
     @property
@@ -126,17 +126,17 @@ class Membership:
     @property
     def _identity(self) -> Identity:
         """The newest certificate. While that is not valid yet, the previous one."""
-        return self._former.valid(self._newest, self._outfit.clock.now())
+        return self._former.valid(self._newest, self._deps.clock.now())
 
     @property
     def early(self) -> bool:
         """True when the certificate is not valid yet: other nodes refuse it until then."""
-        return self._identity.not_before > self._outfit.clock.now()
+        return self._identity.not_before > self._deps.clock.now()
 
     @property
     def expired(self) -> bool:
         """True when the certificate has expired: other nodes refuse it, even for a renewal."""
-        return self._identity.not_after <= self._outfit.clock.now()
+        return self._identity.not_after <= self._deps.clock.now()
 
     def managers(self) -> list[Remote]:
         """The managers that this node knows. A manager takes them from its member list."""
@@ -160,7 +160,7 @@ class Membership:
         """
         async with Tasks() as tasks:
             tasks.spawn(self._save_remotes(), "node-remotes")
-            if network := self._outfit.network:
+            if network := self._deps.network:
                 tasks.spawn(network.run(lambda: self._settings, self._agent), "node-network")
             manager_ready = asyncio.Event()
             if self._identity.is_manager:
@@ -232,7 +232,7 @@ class Membership:
         that is just starting raises `CannotJoin`, unless it learns its role in time.
         """
         if self._role is RoleState.MANAGER:
-            await self._lane.run(self._state.remove_leftovers)
+            await self._executor.run(self._state.remove_leftovers)
         failures, error = 0, None
         while True:
             state = self._role
@@ -245,7 +245,7 @@ class Membership:
             else:
                 seconds = ROLE_SECONDS
                 if state is RoleState.JOIN_BACKOFF:
-                    seconds = REJOIN.delay(failures - 1, self._outfit.entropy)
+                    seconds = REJOIN.delay(failures - 1, self._deps.entropy)
                 if await self._until_left(state, seconds=seconds):
                     continue
                 self._handle(RoleEvent.TIMEOUT)
@@ -275,20 +275,20 @@ class Membership:
         return error
 
     async def _run_manager(self, ready: asyncio.Event) -> None:
-        await self._lane.run(partial(ensure_log_key, self._keys, self._outfit.entropy))
+        await self._executor.run(partial(ensure_log_key, self._keys, self._deps.entropy))
         manager = Manager(
             self._manager_config(),
             lambda: self._identity.pair,
             lambda: self._root_pem,
-            self._outfit.clock,
-            self._outfit.entropy,
+            self._deps.clock,
+            self._deps.entropy,
         )
-        locker = Locker(
+        locker = AutolockKeeper(
             self._keys,
             manager.store,
             manager.raft,
-            self._lane,
-            self._outfit.entropy,
+            self._executor,
+            self._deps.entropy,
             self._renewer.renew_now,
         )
         serving = asyncio.Event()
@@ -298,8 +298,8 @@ class Membership:
                 tasks.spawn(manager.run(serving), "manager")
                 await serving.wait()
                 tasks.spawn(locker.run(), "locker")
-                if network := self._outfit.network:
-                    tasks.spawn(network.run_relay(manager, self._outfit.entropy), "gossip-relay")
+                if network := self._deps.network:
+                    tasks.spawn(network.run_relay(manager, self._deps.entropy), "gossip-relay")
                 following = follow_address(manager, self._agent.reopen, self._keep_settings)
                 tasks.spawn(following, "manager-address")
                 tasks.spawn(self._come_home(manager.raft), "agent-home")
@@ -324,7 +324,7 @@ class Membership:
         """
         attempt = 0
         while True:
-            await asyncio.sleep(HOME.delay(attempt, self._outfit.entropy))
+            await asyncio.sleep(HOME.delay(attempt, self._deps.entropy))
             at_home = self._picker.picked is None
             if raft.leader() is None or (at_home and self._picker.in_session):
                 attempt = 0
@@ -362,7 +362,7 @@ class Membership:
             if self._state.settings() != settings:
                 self._state.save_settings(settings)
 
-        await self._lane.run(keep)
+        await self._executor.run(keep)
 
     def _other_managers(self) -> list[Remote]:
         """Return the other managers, the best first. Raises `NoRemotes`."""
@@ -381,7 +381,7 @@ class Membership:
             directory=self._state.raft,
             node_id=self._identity.node_id,
             addr=self._settings.advertise_addr or self._settings.listen_addr,
-            encryptor=envelope.secretbox(keys[0], self._outfit.entropy),
+            encryptor=envelope.secretbox(keys[0], self._deps.entropy),
             decryptor=envelope.decryptor(*keys),
             alone=self._alone,
             opened=self._log.note,
@@ -391,13 +391,13 @@ class Membership:
             organization=self._identity.organization,
             listen=(self._settings.listen_addr,),
             start=self._start,
-            tick_seconds=self._outfit.tick_seconds,
+            tick_seconds=self._deps.tick_seconds,
             joiner=self._log if self._start is None else None,
             wanted_addr=self._settings.advertise_addr,
             audit=self._state.audit,
         )
 
-    def _own_manager(self) -> Caller | None:
+    def _own_manager(self) -> RpcClient | None:
         """Return the way to this node's manager, if it serves. A removed one finds no leader."""
         manager = self.manager
         if manager is None or manager.raft.leaving:
@@ -406,14 +406,14 @@ class Membership:
 
     # Used by the agent
 
-    async def _connect(self) -> Caller:
+    async def _connect(self) -> RpcClient:
         self._handle(RoleEvent.DIALLED)
         own = self._own_manager()
         remote = self._picker.pick(own_serves=own is not None)
         if remote is None:
             assert own is not None
             return own
-        return await self._outfit.dial(
+        return await self._deps.dial(
             remote.addr, self.credentials(), server_name="swarm-manager", timeout=DIAL_SECONDS
         )
 
@@ -421,19 +421,19 @@ class Membership:
         verified = chains.verify(
             self._identity.pair.cert_pem,
             self._root_pem,
-            self._outfit.clock.now(),
+            self._deps.clock.now(),
             allow_expired=True,
         )
         info = chains.tls_info(self._root_pem, verified.issuer)
-        description = await describe(info, self._outfit.engine, self._outfit.hostname)
-        if network := self._outfit.network:
+        description = await describe(info, self._deps.engine, self._deps.hostname)
+        if network := self._deps.network:
             network.describe(description)
         return description
 
     def on_managers(self, managers: Sequence[api.WeightedPeer]) -> None:
         """Remember the list of managers that a session has sent."""
         self.remotes.replace((Remote(m.peer.node_id, m.peer.addr), m.weight) for m in managers)
-        if network := self._outfit.network:
+        if network := self._deps.network:
             network.on_managers(m.peer.addr for m in managers)
 
     def on_node(self, node: api.Node) -> None:
@@ -442,7 +442,7 @@ class Membership:
         It does so if the node has another role, or if its certificate is to be renewed.
         """
         before, self._node = self._node, node
-        if network := self._outfit.network:
+        if network := self._deps.network:
             network.on_node(node)
         if _is_promoted(node):
             self._handle(RoleEvent.PROMOTED)
@@ -461,13 +461,13 @@ class Membership:
 
     def on_network_keys(self, keys: Sequence[api.EncryptionKey]) -> None:
         """Pass the keys for gossip and IPsec on to the network service."""
-        if network := self._outfit.network:
+        if network := self._deps.network:
             network.on_keys(keys)
 
     def on_root_ca(self, pem: bytes) -> None:
         """Trust the cluster's new root, if it also verifies our own certificate."""
         try:
-            chains.verify(self._identity.pair.cert_pem, pem, self._outfit.clock.now())
+            chains.verify(self._identity.pair.cert_pem, pem, self._deps.clock.now())
             self._state.save_root(pem)
         except SwarmError as error:
             log.warning("the cluster's new root cannot be used: %s", error)
@@ -511,7 +511,7 @@ class Membership:
             await self._remotes_changed.wait()
             self._remotes_changed.clear()
             try:
-                await self._lane.run(partial(self._state.save_remotes, self.remotes.all()))
+                await self._executor.run(partial(self._state.save_remotes, self.remotes.all()))
             except OSError as error:  # the list in memory is used; the next change writes again
                 log.error("could not save the list of managers: %s", error)
 
@@ -529,7 +529,7 @@ class Membership:
                 "this node got a worker's certificate, but its raft member was not removed"
             )
         try:
-            await self._lane.run(partial(self._write, granted))
+            await self._executor.run(partial(self._write, granted))
         except OSError as error:  # the old one is still valid, and the disk may recover
             raise StateError(f"the new certificate was not written down: {error}") from error
         self._granted = granted

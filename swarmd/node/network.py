@@ -18,10 +18,10 @@ from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.model.networks import is_overlay
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL
 from swarmd.cluster.store import View
-from swarmd.http.errors import Refusal
-from swarmd.http.jsonclient import Calls
+from swarmd.http.errors import HTTPError
+from swarmd.http.jsonclient import JsonClient
 from swarmd.manager.manager import Manager
-from swarmd.node.gossip import Ring, RingNode
+from swarmd.node.gossip import GossipNode, Ring
 from swarmd.node.netcheck import check_request
 from swarmd.node.netservice import OTHER_VERSION, ServiceProcess
 from swarmd.node.statedir import NodeSettings
@@ -58,7 +58,7 @@ class NodeNetwork:
     def __init__(
         self,
         process: ServiceProcess,
-        calls: Callable[[], Calls],
+        calls: Callable[[], JsonClient],
         obstacle: Callable[[], str],
         listen: str = "auto",
         *,
@@ -119,17 +119,17 @@ class NodeNetwork:
                 found.append(OTHER_VERSION.format(self.status.version, protocol.SERVICE_VERSION))
         return list(filter(None, found))
 
-    async def members(self, view: View) -> list[RingNode]:
+    async def members(self, view: View) -> list[GossipNode]:
         """Return the nodes in the gossip, with host names from `view`. Raises `Unavailable`."""
-        if self.relay is not None and self.relay.trouble:
-            raise Unavailable(f"this manager does not gossip: {self.relay.trouble}")
+        if self.relay is not None and self.relay.error:
+            raise Unavailable(f"this manager does not gossip: {self.relay.error}")
         if not self.uses_service:
             return self.relay.nodes() if self.relay is not None else []
         status = await self.client.status()
         hosts = {node.status.addr: node.description.hostname for node in view.all(api.Node)}
         networks = sorted(status.networks.items())
         found = [
-            RingNode(
+            GossipNode(
                 hosts.get(one.address, ""),
                 one.address,
                 "alive",
@@ -294,7 +294,7 @@ class NodeNetwork:
         if self.node.id and self._has_engine:
             try:
                 await self.tasks.leave()
-            except (SwarmError, Refusal) as error:
+            except (SwarmError, HTTPError) as error:
                 log.warning("networks of the swarm may be left on the engine: %s", error)
         await self._end_service()
         self.endpoints.forget()

@@ -9,7 +9,7 @@ from swarmd.base.confidential import Confidential
 from swarmd.node.statedir import NodeSettings
 
 
-class Wishes(Struct, frozen=True):
+class NodeOptions(Struct, frozen=True):
     """What an operator has requested with an init."""
 
     availability: api.NodeSpec.Availability = api.NodeSpec.Availability.ACTIVE
@@ -20,7 +20,7 @@ class Wishes(Struct, frozen=True):
     node_addr: str = ""  # address of this node, without port
 
 
-class JoinWish(Confidential, frozen=True):
+class JoinOptions(Confidential, frozen=True):
     """What an operator has requested with a join; addresses are "host:port"."""
 
     token: str

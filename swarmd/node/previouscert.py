@@ -18,7 +18,7 @@ from swarmd.node.statedir import StateDir, write_atomically
 log = logging.getLogger(__name__)
 
 
-class Former:
+class PreviousCertificate:
     """The previous certificate and its key, in a file that stock engines do not know."""
 
     def __init__(self, state: StateDir) -> None:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from swarmd import api
-from swarmd.cluster.model.recovery import KnownManager, Outlook
+from swarmd.cluster.model.recovery import KnownManager, RecoveryPreview
 from swarmd.manager.manager import Manager
 
 
-async def look_out(manager: Manager, node_id: str) -> Outlook:
+async def look_out(manager: Manager, node_id: str) -> RecoveryPreview:
     """Return what `--force-new-cluster` would do to this running manager. Raises `NodeStopped`."""
     await manager.look_at_peers()
     view, raft = manager.store.view(), manager.raft
@@ -27,7 +27,7 @@ async def look_out(manager: Manager, node_id: str) -> Outlook:
                 member.node_id == node_id,
             )
         )
-    return Outlook(
+    return RecoveryPreview(
         cluster.id if cluster is not None else "",
         node_id,
         tuple(known),

@@ -17,11 +17,11 @@ from swarmd.base.errors import SwarmError
 from swarmd.cluster.model.managers import Remote
 
 OBSERVATION = 10
-weight_max = 256
+WEIGHT_MAX = 256
 # Maximum number of managers accepted from one list, and of characters in an id or address. The rest
 # is ignored, because the list must fit into the file that it is written to.
-managers_max = 200
-characters_max = 256
+MANAGERS_MAX = 200
+CHARACTERS_MAX = 256
 _BIAS = 0.001  # gives managers without weight equal chances
 
 
@@ -55,7 +55,7 @@ class Remotes:
         """Return a copy of the weights, sorted by manager."""
         return {remote: self._weights[remote] for remote in self.all()}
 
-    def select(self, chance: Entropy, exclude: Collection[str] = ()) -> Remote:
+    def select(self, rng: Entropy, exclude: Collection[str] = ()) -> Remote:
         """Choose a manager at random by weight. Raises `NoRemotes`.
 
         `exclude`: ids and addresses of managers that must not be chosen.
@@ -68,7 +68,7 @@ class Remotes:
         if not eligible:
             raise NoRemotes
         shares = [max(self._weights[remote], 0) + _BIAS for remote in eligible]
-        point = chance.uniform(0, math.fsum(shares))
+        point = rng.uniform(0, math.fsum(shares))
         for remote, share in zip(eligible, shares, strict=True):
             point -= share
             if point < 0:
@@ -106,7 +106,7 @@ class Remotes:
         changes, because this node would have no manager to connect to.
         """
         usable = ((remote, weight) for remote, weight in managers if _is_usable(remote))
-        wanted = dict(islice(usable, managers_max))
+        wanted = dict(islice(usable, MANAGERS_MAX))
         if not wanted:
             return
         before = self.all()
@@ -128,8 +128,8 @@ class Remotes:
 
 
 def _is_usable(remote: Remote) -> bool:
-    return 0 < len(remote.addr) <= characters_max and len(remote.node_id) <= characters_max
+    return 0 < len(remote.addr) <= CHARACTERS_MAX and len(remote.node_id) <= CHARACTERS_MAX
 
 
 def _clip(weight: int) -> int:
-    return max(-weight_max, min(weight_max, weight))
+    return max(-WEIGHT_MAX, min(WEIGHT_MAX, weight))

@@ -33,11 +33,11 @@ UNREADABLE_SECONDS = 300.0
 RETRY = Backoff(base_seconds=5.0, cap_seconds=3600.0, factor=2.0, step_seconds=5.0)
 # Maximum seconds until the wall clock is read again. Timers use the monotonic clock, which does not
 # show when the wall clock is set.
-look_again_seconds = 1800.0
+LOOK_AGAIN_SECONDS = 1800.0
 # Minimum seconds between two renewals. A CA whose clock is far behind ours issues certificates that
 # seem to be due already.
 APART_SECONDS = 60.0
-wait_seconds_min = 0.01  # rounding must not cause a busy loop
+WAIT_SECONDS_MIN = 0.01  # rounding must not cause a busy loop
 
 
 def renewal_time(not_before: float, not_after: float, entropy: Entropy) -> float:
@@ -115,7 +115,7 @@ class Renewer:
                 due, before = self._due(), now
                 continue
             before = now
-            pause = max(min(due - now, look_again_seconds), wait_seconds_min)
+            pause = max(min(due - now, LOOK_AGAIN_SECONDS), WAIT_SECONDS_MIN)
             if await until(self._wanted, pause):
                 break
         wanted = self._wanted.is_set()

@@ -9,7 +9,7 @@
     raft/, worker/, audit/                  used by other packages
 
 Every file is replaced as a whole: a temporary file is written, synced and renamed, then the
-directory is synced. Calls block on the disk, so run them in a `Lane`. Certificate and key are read
+directory is synced. Calls block on the disk, so run them in a `SerialExecutor`. Certificate and key are read
 and written by `keystore`, which a node without a swarm does not need.
 
 See docs/reference/protocol.md#files-of-a-node.
@@ -32,10 +32,10 @@ from swarmd.base.errors import SwarmError
 from swarmd.cluster.model.managers import Remote
 
 PUBLIC, PRIVATE = 0o644, 0o600
-state_bytes_max = 1 << 20  # maximum size of a file; a larger one is an error
+STATE_BYTES_MAX = 1 << 20  # maximum size of a file; a larger one is an error
 # Maximum raft ids written down per node. The oldest are dropped: a manager that still has one of
 # them in its member list would have missed as many promotions of this node.
-raft_ids_max = 1000
+RAFT_IDS_MAX = 1000
 
 
 class StateError(SwarmError):
@@ -186,7 +186,7 @@ class StateDir:
             self._save_raft_ids([*(known[:-1] if known[-1:] == [0] else known), raft_id])
 
     def _save_raft_ids(self, raft_ids: Sequence[int]) -> None:
-        text = "".join(f"{raft_id:016x}\n" for raft_id in raft_ids[-raft_ids_max:]).encode()
+        text = "".join(f"{raft_id:016x}\n" for raft_id in raft_ids[-RAFT_IDS_MAX:]).encode()
         known = read(self.member_path)
         if known is not None and len(known) == len(text):
             if known != text:
@@ -290,8 +290,8 @@ def write_atomically(path: Path, data: bytes, mode: int) -> None:
     Raises `OSError`, or `StateError` if `data` is too large to be read again; the old content is
     then still in place.
     """
-    if len(data) > state_bytes_max:
-        raise StateError(f"{path.name} would be larger than {state_bytes_max} bytes")
+    if len(data) > STATE_BYTES_MAX:
+        raise StateError(f"{path.name} would be larger than {STATE_BYTES_MAX} bytes")
     temp = path.with_name(f".tmp-{path.name}")
     fd = os.open(temp, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, mode)
     try:
@@ -340,9 +340,9 @@ def read(path: Path) -> bytes | None:
     """Return the content of a file, or None if there is none. Raises `StateError` if too large."""
     try:
         with path.open("rb") as file:
-            data = file.read(state_bytes_max + 1)
+            data = file.read(STATE_BYTES_MAX + 1)
     except FileNotFoundError:
         return None
-    if len(data) > state_bytes_max:
-        raise StateError(f"{path} is larger than {state_bytes_max} bytes")
+    if len(data) > STATE_BYTES_MAX:
+        raise StateError(f"{path} is larger than {STATE_BYTES_MAX} bytes")
     return data

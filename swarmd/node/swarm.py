@@ -21,24 +21,24 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.base.aio import Lane, Tasks, cancel_and_wait, first_of
+from swarmd.base.aio import SerialExecutor, Tasks, cancel_and_wait, first_of
 from swarmd.base.backoff import Backoff
 from swarmd.base.errors import FailedPrecondition, SwarmError, Unauthenticated, Unavailable
 from swarmd.cluster.ca.errors import InvalidKEK
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.managers import Remote
-from swarmd.cluster.model.recovery import Outlook
+from swarmd.cluster.model.recovery import RecoveryPreview
 from swarmd.manager.manager import Manager
 from swarmd.manager.raft.node import NodeStopped
 from swarmd.manager.raft.wal import RaftDisk
 from swarmd.node.addresschange import demand_found
 from swarmd.node.backup import Source, put_back, read, take_away
 from swarmd.node.bootstrap import found
-from swarmd.node.dependencies import Outfit
+from swarmd.node.dependencies import NodeDeps
 from swarmd.node.identity import Granted, IdentityClient, Request
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
-from swarmd.node.options import JoinWish, Wishes
+from swarmd.node.options import JoinOptions, NodeOptions
 from swarmd.node.recovery import look_out
 from swarmd.node.remotes import Remotes
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
@@ -51,7 +51,7 @@ Readdress = Callable[[NodeSettings], NodeSettings]
 
 # Maximum seconds that `docker swarm init` and `join` wait for the node. After that, a join
 # continues in the background.
-ready_seconds_max = 20.0
+READY_SECONDS_MAX = 20.0
 RETRY = Backoff(base_seconds=2.0, cap_seconds=30.0)
 
 NO_MANAGER = "no manager runs on this node now; its state and reason are in info"
@@ -68,15 +68,15 @@ class LocalNodeState(enum.Enum):
     LOCKED = "locked"
 
 
-class NotHere(FailedPrecondition):
+class WrongNodeState(FailedPrecondition):
     """This node refuses a command because of its current state."""
 
 
-class CannotBegin(SwarmError):
+class CannotStart(SwarmError):
     """This node could not start in the swarm. The text has the reason, as `docker info` does."""
 
 
-class JoinGoesOn(SwarmError):
+class JoinInProgress(SwarmError):
     """The join took too long to wait for; it continues in the background."""
 
 
@@ -102,17 +102,17 @@ class SwarmNode:
     """This machine as a node. Start `run` first; commands are possible once its `ready` is set."""
 
     def __init__(
-        self, state: StateDir, outfit: Outfit, readdress: Readdress = lambda settings: settings
+        self, state: StateDir, deps: NodeDeps, readdress: Readdress = lambda settings: settings
     ) -> None:
         """`readdress` applies the daemon's options to settings found on disk.
 
         It raises `SwarmError` if the options cannot be used; the settings then stay as they are.
         """
         self._state = state
-        self._outfit = outfit
-        self.network = outfit.network
+        self._deps = deps
+        self.network = deps.network
         self._readdress = readdress
-        self._lane = Lane("node-state")
+        self._executor = SerialExecutor("node-state")
         self._tasks: Tasks | None = None
         self._life: asyncio.Task[Any] | None = None
         # Only one command runs at a time. Each has a time limit, so this lock is always released.
@@ -139,8 +139,8 @@ class SwarmNode:
         """
         try:
             async with Tasks() as self._tasks:
-                if self._outfit.executor is not None:
-                    self._spawn(self._remove_abandoned(self._outfit.executor()), "abandoned-tasks")
+                if self._deps.executor is not None:
+                    self._spawn(self._remove_abandoned(self._deps.executor()), "abandoned-tasks")
                 await self._resume()
                 if self.place is LocalNodeState.INACTIVE:  # a leave may have been interrupted
                     await self._leave_networks()
@@ -148,7 +148,7 @@ class SwarmNode:
                 await asyncio.Event().wait()
         finally:
             self._tasks = None
-            self._lane.close()
+            self._executor.close()
 
     async def _resume(self) -> None:
         try:
@@ -209,12 +209,12 @@ class SwarmNode:
         `registered`: also until it leads and its own node is registered.
         """
         try:
-            async with asyncio.timeout(ready_seconds_max):
+            async with asyncio.timeout(READY_SECONDS_MAX):
                 await settled.wait()
                 if registered:
                     await self._registered()
         except TimeoutError:
-            log.warning("this manager does not serve yet after %.0f s", ready_seconds_max)
+            log.warning("this manager does not serve yet after %.0f s", READY_SECONDS_MAX)
 
     @property
     def is_manager(self) -> bool:
@@ -225,7 +225,7 @@ class SwarmNode:
 
     # Commands
 
-    async def init(self, wishes: Wishes, settings: NodeSettings) -> str:
+    async def init(self, options: NodeOptions, settings: NodeSettings) -> str:
         """Create a cluster; return this node's id once it is ready.
 
         If that fails, everything that was created is removed again.
@@ -234,18 +234,18 @@ class SwarmNode:
             self._demand(LocalNodeState.INACTIVE)
             self.settings, self.place = settings, LocalNodeState.PENDING
             try:
-                return await self._found(wishes)
+                return await self._found(options)
             except BaseException as error:
                 await self._undo(error)
                 raise
 
-    async def _found(self, wishes: Wishes) -> str:
+    async def _found(self, options: NodeOptions) -> str:
         settings, keys = self.settings, self._new_keys()
         # Until this node is registered, its log may not contain a cluster. After a crash, the next
         # start then deletes the state.
         await self._change_settings(replace(settings, join_in_progress=True))
         start = await self._blocking(
-            partial(found, self._state, keys, wishes, self._outfit.clock, self._outfit.entropy)
+            partial(found, self._state, keys, options, self._deps.clock, self._deps.entropy)
         )
         await self._settled(self._begin(keys, Start(self.settings, start, fresh=True)))
         await self._registered()
@@ -255,7 +255,7 @@ class SwarmNode:
     async def _registered(self) -> None:
         membership = self.membership
         if self.place is LocalNodeState.ACTIVE and membership is not None:
-            async with asyncio.timeout(ready_seconds_max):
+            async with asyncio.timeout(READY_SECONDS_MAX):
                 await membership.registered.wait()
 
     async def go_on_alone(self, settings: NodeSettings) -> str:
@@ -266,7 +266,7 @@ class SwarmNode:
         """
         async with self._command:
             if not self.is_manager or self.place is LocalNodeState.LOCKED:
-                raise NotHere("this node is not a manager")
+                raise WrongNodeState("this node is not a manager")
             keys = self._keys or await self._open_keys(b"")
             before, remotes = self.settings, await self._blocking(self._state.remotes)
             try:
@@ -295,12 +295,12 @@ class SwarmNode:
         Raises `Unavailable` when none runs here.
         """
         manager, keys = self._own_manager()
-        source = Source(self._state, keys, self.settings, self._outfit.hostname or gethostname())
+        source = Source(self._state, keys, self.settings, self._deps.hostname or gethostname())
         try:
             taken = manager.raft.checkpoint()
         except NodeStopped as error:
             raise Unavailable(NO_MANAGER) from error
-        clock, entropy = self._outfit.clock, self._outfit.entropy
+        clock, entropy = self._deps.clock, self._deps.entropy
         return await self._blocking(partial(take_away, source, taken, clock, entropy))
 
     async def restore(self, data: bytes, settings: NodeSettings) -> str:
@@ -310,10 +310,10 @@ class SwarmNode:
         """
         async with self._command:
             self._demand(LocalNodeState.INACTIVE)
-            found = await self._blocking(partial(read, data, self._outfit.clock))
+            found = await self._blocking(partial(read, data, self._deps.clock))
             self.settings, self.place = settings, LocalNodeState.PENDING
             try:
-                work = partial(put_back, self._state, found, settings, self._outfit.entropy)
+                work = partial(put_back, self._state, found, settings, self._deps.entropy)
                 keys, self.settings = await self._blocking(work)
                 start = Start(self.settings, fresh=True, alone=True)
                 await self._settled(self._begin(keys, start))
@@ -354,7 +354,7 @@ class SwarmNode:
             self.membership.change_settings(settings)
         await self._blocking(partial(self._state.save_settings, settings))
 
-    async def outlook(self) -> Outlook:
+    async def outlook(self) -> RecoveryPreview:
         """Return what `--force-new-cluster` would do.
 
         Raises `Unavailable` when no manager runs here.
@@ -371,26 +371,26 @@ class SwarmNode:
             raise Unavailable(NO_MANAGER)
         return membership.manager, self._keys
 
-    async def join(self, wish: JoinWish) -> None:
+    async def join(self, wish: JoinOptions) -> None:
         """Join a cluster; return when this node is registered.
 
-        Raises `JoinGoesOn` after 20 seconds.
+        Raises `JoinInProgress` after 20 seconds.
         """
         async with self._command:
             self._demand(LocalNodeState.INACTIVE)
             self.settings, self.place = wish.settings, LocalNodeState.PENDING
             task = self._spawn(self._join(wish), "node-join")
             self._life = task
-        done, _ = await asyncio.wait({task}, timeout=ready_seconds_max)
+        done, _ = await asyncio.wait({task}, timeout=READY_SECONDS_MAX)
         if not done:
-            raise JoinGoesOn
+            raise JoinInProgress
         if task.cancelled():
-            raise NotHere("the join was given up")
+            raise WrongNodeState("the join was given up")
         error = task.result()
         if error is not None:
             raise error
 
-    async def _join(self, wish: JoinWish) -> SwarmError | None:
+    async def _join(self, wish: JoinOptions) -> SwarmError | None:
         """Do the whole join. If it fails, undo it and return the error."""
         try:
             keys = await self._certify(wish)
@@ -401,10 +401,10 @@ class SwarmNode:
             return error
         return None
 
-    async def _certify(self, wish: JoinWish) -> KeyStore:
+    async def _certify(self, wish: JoinOptions) -> KeyStore:
         remotes = Remotes([Remote("", wish.settings.remote_addr)])
-        outfit = self._outfit
-        client = IdentityClient(outfit.dial, remotes, outfit.clock, outfit.entropy)
+        deps = self._deps
+        client = IdentityClient(deps.dial, remotes, deps.clock, deps.entropy)
         root_pem = await client.download_root(wish.token)
         availability = wish.availability
         self.joined_drained = (
@@ -431,7 +431,7 @@ class SwarmNode:
             await self.hand_over()
             node_id = self._keys.identity().node_id if self._keys is not None else ""
             await self._end_life()
-            executor = self._outfit.executor() if self._outfit.executor else NoExecutor()
+            executor = self._deps.executor() if self._deps.executor else NoExecutor()
             await executor.abandon(node_id)  # first, so that a crash from here on leaves nothing
             await self._end()
             if await remove_abandoned(executor):
@@ -448,7 +448,7 @@ class SwarmNode:
         while error := await remove_abandoned(executor):
             level = logging.DEBUG if attempt else logging.WARNING
             log.log(level, "containers of the former swarm are removed later: %s", error)
-            await asyncio.sleep(RETRY.delay(attempt, self._outfit.entropy))
+            await asyncio.sleep(RETRY.delay(attempt, self._deps.entropy))
             attempt += 1
 
     async def hand_over(self) -> None:
@@ -471,22 +471,22 @@ class SwarmNode:
 
     def _demand(self, place: LocalNodeState) -> None:
         if self.place is not place:
-            raise NotHere(f"this node is {self.place.value}, not {place.value}")
+            raise WrongNodeState(f"this node is {self.place.value}, not {place.value}")
 
     def _spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         if self._tasks is None:
             work.close()
-            raise NotHere("the node is not running")
+            raise WrongNodeState("the node is not running")
         return self._tasks.spawn(work, name)
 
     async def _blocking(self, work: Callable[[], T]) -> T:
         try:
-            return await self._lane.run(work)
+            return await self._executor.run(work)
         except OSError as error:
             raise StateError(f"the swarm's state on disk cannot be used: {error}") from error
 
     def _new_keys(self) -> KeyStore:
-        return KeyStore(self._state, self._outfit.entropy)
+        return KeyStore(self._state, self._deps.entropy)
 
     async def _open_keys(self, kek: bytes) -> KeyStore:
         keys = self._new_keys()
@@ -504,7 +504,7 @@ class SwarmNode:
         """Wait until this node takes part in the cluster; raise an error if that has failed."""
         await settled.wait()
         if self.place is LocalNodeState.ERROR:
-            raise CannotBegin(self.error)
+            raise CannotStart(self.error)
 
     async def _live(self, keys: KeyStore, start: Start, settled: asyncio.Event) -> None:
         """Take part in a cluster until cancelled.
@@ -530,7 +530,7 @@ class SwarmNode:
                 if first:
                     return
             start = replace(start, settings=self.settings, cluster=None, fresh=goes_on, alone=False)
-            await asyncio.sleep(RETRY.delay(attempt, self._outfit.entropy))
+            await asyncio.sleep(RETRY.delay(attempt, self._deps.entropy))
             attempt += 1
 
     async def _once(self, keys: KeyStore, start: Start, settled: asyncio.Event) -> None:
@@ -538,8 +538,8 @@ class SwarmNode:
             self._state,
             keys,
             start.settings,
-            self._outfit,
-            self._lane,
+            self._deps,
+            self._executor,
             start.cluster,
             alone=start.alone,
         )

@@ -22,7 +22,7 @@ from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.errors import Code, SwarmError
 from swarmd.base.ratelimit import LogThrottle
 from swarmd.net.relay import PrivateSocket, Relay
-from swarmd.net.tlsconnection import TlsLink
+from swarmd.net.tlsconnection import TlsConnection
 from swarmd.rpc.handlers import Handlers
 from swarmd.rpc.identity import ShownSubject
 from swarmd.rpc.leaderproxy import told
@@ -89,7 +89,7 @@ class GrpcBackend:
         if self._tasks:
             await asyncio.wait(self._tasks)
 
-    async def serve(self, link: TlsLink, client: ClientInfo, closed: asyncio.Event) -> None:
+    async def serve(self, link: TlsConnection, client: ClientInfo, closed: asyncio.Event) -> None:
         """Relay the connection `link` to gRPC until `closed` is set. Raises `OSError`."""
         name = f"swarmd-{new_id(SystemEntropy())}"
         peer = f"unix-abstract:{name}"

@@ -15,13 +15,13 @@ from swarmd.base.errors import Code, SwarmError, Unavailable, error_for
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.rpc import methods
 from swarmd.rpc.methods import Method
-from swarmd.rpc.peer import Caller, ClosedHere, Disconnected, Metadata
+from swarmd.rpc.peer import ClosedHere, Disconnected, Metadata, RpcClient
 from swarmd.rpc.reconnect import CLOSING, Reconnecting
 from swarmd.rpc.streams import being_cancelled
 from swarmd.rpc.tls import Credentials
 from swarmd.rpc.tunnel import Tunnel, open_link, unreachable
 
-__all__ = ["Caller", "GrpcClient", "Metadata", "dial"]
+__all__ = ["RpcClient", "GrpcClient", "Metadata", "dial"]
 
 _NEVER_MS = 2**31 - 1
 # Maximum size in bytes of an answer from a manager that is not verified: a few root certificates.
@@ -51,7 +51,7 @@ async def dial(
 
 
 class GrpcClient(Reconnecting["_Connection"]):
-    """Implements `Caller`. Made by `dial`."""
+    """Implements `RpcClient`. Made by `dial`."""
 
     async def unary(
         self,

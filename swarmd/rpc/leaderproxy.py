@@ -34,7 +34,7 @@ from swarmd.base.errors import (
 from swarmd.rpc import identity
 from swarmd.rpc.identity import ShownSubject
 from swarmd.rpc.methods import Method
-from swarmd.rpc.peer import Caller, ClosedHere, Disconnected, Leadership, Metadata
+from swarmd.rpc.peer import ClosedHere, Disconnected, Leadership, Metadata, RpcClient
 from swarmd.rpc.streams import as_generator
 
 CONNECTION_POLL_SECONDS = 1.0
@@ -99,7 +99,7 @@ class Origin(Struct, frozen=True):
 class _Hop(Struct, frozen=True):
     """The connection on which a call is sent on: to the leader, or to a relay."""
 
-    caller: Caller
+    caller: RpcClient
     to_relay: bool = False
 
     def metadata(self, origin: Origin) -> Metadata:

@@ -27,7 +27,7 @@ from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.net.limits import ConnectionLimiter, network_of, peer_of
 from swarmd.net.sockets import ListeningSockets
 from swarmd.net.throttle import Throttle, ThrottledProtocol
-from swarmd.net.tlsconnection import HandshakeEnded, TlsLink
+from swarmd.net.tlsconnection import HandshakeEnded, TlsConnection
 from swarmd.rpc import address
 from swarmd.rpc.anchors import Anchors
 from swarmd.rpc.backend import ClientInfo, GrpcBackend
@@ -281,7 +281,7 @@ class TlsListener:
         return self._anchors is not None and self._anchors.cover(connection.tls, self._clock.now())
 
 
-class _Connection(TlsLink):
+class _Connection(TlsConnection):
     """One connection to port 2377. It reports each stage to the listener."""
 
     def __init__(self, listener: TlsListener, limiter: ConnectionLimiter[_Connection]) -> None:

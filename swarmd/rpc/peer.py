@@ -51,7 +51,7 @@ class ClosedHere(SwarmError):
     code = Code.CANCELLED
 
 
-class Caller(Protocol):
+class RpcClient(Protocol):
     """The client side of every service; `method` is written "CA/GetRootCACertificate".
 
     Failures are raised as `swarmd.base.errors`. `timeout` is in seconds.
@@ -142,11 +142,11 @@ class Leadership(Protocol):
         """Wait until the leader has changed, but at most for `seconds`."""
         ...
 
-    def relay(self) -> Caller | None:
+    def relay(self) -> RpcClient | None:
         """Return the connection to a manager that reaches the leader, while this one does not."""
         ...
 
-    async def leader_caller(self) -> Caller:
+    async def leader_caller(self) -> RpcClient:
         """Return the connection to the leader. The caller must not close it.
 
         Raises `SwarmError(NO_LEADER)` when there has been no leader for too long, and `Unavailable`

@@ -23,7 +23,7 @@ from swarmd.base.clock import Clock
 from swarmd.cluster.ca import chains
 from swarmd.cluster.ca.errors import CertificateExpired, ChainError
 from swarmd.net.relay import PrivateSocket, Relay
-from swarmd.net.tlsconnection import UNANSWERED_SECONDS, TlsLink, keep_alive
+from swarmd.net.tlsconnection import UNANSWERED_SECONDS, TlsConnection, keep_alive
 from swarmd.rpc import address
 from swarmd.rpc.peer import Disconnected
 from swarmd.rpc.tls import (
@@ -42,7 +42,7 @@ _SELF_SIGNED_IN_CHAIN = 19
 _OUT_OF_DATE = (9, 10)
 
 
-class ClientLink(TlsLink):
+class ClientTlsConnection(TlsConnection):
     """A client's TLS connection to a manager.
 
     The future `ready` gets the result of the handshake.
@@ -74,7 +74,7 @@ class ClientLink(TlsLink):
 class Tunnel:
     """A verified TLS connection to a manager, for one gRPC channel that connects to `target`."""
 
-    def __init__(self, link: ClientLink, sock: socket.socket) -> None:
+    def __init__(self, link: ClientTlsConnection, sock: socket.socket) -> None:
         self.link = link
         self._socket = PrivateSocket(sock.bind)
         self._listener: asyncio.Server | None = None
@@ -82,7 +82,7 @@ class Tunnel:
         self.target = f"unix:{self._socket.path}"
 
     @classmethod
-    async def open(cls, link: ClientLink) -> Tunnel:
+    async def open(cls, link: ClientTlsConnection) -> Tunnel:
         """Listen for the channel. Closes `link` if that fails. Raises `OSError`."""
         with ExitStack() as undo:
             undo.callback(link.abort)
@@ -124,7 +124,7 @@ class _Rejected(asyncio.Protocol):
 
 async def open_link(
     addr: str, credentials: Credentials, server_name: str, clock: Clock
-) -> ClientLink:
+) -> ClientTlsConnection:
     """Connect to the manager at `addr` and verify it as `server_name`.
 
     No application data is read until the caller calls `attach` on the result. Raises `Disconnected`
@@ -153,7 +153,7 @@ def unreachable(addr: str, reason: Exception | str) -> str:
 
 async def _verified(
     host: str, port: int, credentials: Credentials, server_name: str, clock: Clock
-) -> ClientLink:
+) -> ClientTlsConnection:
     if credentials.roots_pem is None:
         return await _handshake(host, port, client_context(credentials), None)
     roots = trusted(credentials, clock.now())
@@ -198,14 +198,14 @@ def _with_times(
 
 async def _handshake(
     host: str, port: int, context: ssl.SSLContext, server_name: str | None
-) -> ClientLink:
+) -> ClientTlsConnection:
     """Open a TCP connection, and do a TLS handshake that verifies the server as `context` says.
 
     `server_name` is the name to verify, or None if the server is not verified.
     """
     loop = asyncio.get_running_loop()
     transport, link = await loop.create_connection(
-        lambda: ClientLink(context, server_name), host, port
+        lambda: ClientTlsConnection(context, server_name), host, port
     )
     keep_alive(transport.get_extra_info("socket"), UNANSWERED_SECONDS)
     try:

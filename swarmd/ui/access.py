@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from aiohttp import web
 
 from swarmd.base.entropy import Entropy
-from swarmd.http.errors import Refusal
+from swarmd.http.errors import HTTPError
 
 HTTP_PORT = 80
 # Random bytes in a key and in a token. Nobody can guess that many, so wrong guesses need no limit,
@@ -25,7 +25,7 @@ SECRET_BYTES = 32
 # Seconds in which a key must be used.
 KEY_SECONDS = 300.0
 # Maximum number of sessions. At the limit, the oldest one ends.
-sessions_max = 1024
+SESSIONS_MAX = 1024
 
 
 def loopback_names(host: str, port: int) -> frozenset[str]:
@@ -35,7 +35,7 @@ def loopback_names(host: str, port: int) -> frozenset[str]:
     return frozenset(with_port | names if port == HTTP_PORT else with_port)
 
 
-class OriginGuard:
+class HostCheck:
     """Refuses requests that other web pages have caused.
 
     `hosts`: the allowed `Host` headers; None if TLS proves the server's name.
@@ -46,18 +46,18 @@ class OriginGuard:
         self._scheme = "http" if hosts is not None else "https"
 
     def check_host(self, request: web.BaseRequest) -> None:
-        """Raise a 403 `Refusal` if the browser reached us under another name."""
+        """Raise a 403 `HTTPError` if the browser reached us under another name."""
         host = _only(request.headers.getall("Host", ()))
         if not host or (self._hosts is not None and host not in self._hosts):
-            raise Refusal(403, "open this page by the printed address")
+            raise HTTPError(403, "open this page by the printed address")
 
     def check_caller(self, request: web.BaseRequest) -> None:
-        """Raise a 403 `Refusal` if another web page makes the request. Call `check_host` before."""
+        """Raise a 403 `HTTPError` if another web page makes the request. Call `check_host` before."""
         origins = request.headers.getall("Origin", ())
         site = request.headers.getall("Sec-Fetch-Site", ())
         own = f"{self._scheme}://{request.headers['Host']}"
         if (origins and _only(origins) != own) or (site and _only(site) != "same-origin"):
-            raise Refusal(403, "requests of other pages are refused")
+            raise HTTPError(403, "requests of other pages are refused")
 
 
 def _only(values: Sequence[str]) -> str:
@@ -88,23 +88,23 @@ class Sessions:
         return key
 
     def use(self, key: str, now: float) -> None:
-        """Use up a key. Raises a 401 `Refusal` if it was used before or is too old."""
+        """Use up a key. Raises a 401 `HTTPError` if it was used before or is too old."""
         made = self._keys.pop(_hash(key), None)
         if made is None or now - made > KEY_SECONDS:
-            raise Refusal(401, "this address works only once, and soon: run `swarmctl ui` again")
+            raise HTTPError(401, "this address works only once, and soon: run `swarmctl ui` again")
 
     def open(self) -> str:
         """Return the token of a new session."""
-        if len(self._tokens) >= sessions_max:
+        if len(self._tokens) >= SESSIONS_MAX:
             del self._tokens[next(iter(self._tokens))]
         token = self._secret()
         self._tokens[_hash(token)] = None
         return token
 
     def check(self, token: str) -> None:
-        """Raise a 401 `Refusal` if this is not the token of an open session."""
+        """Raise a 401 `HTTPError` if this is not the token of an open session."""
         if _hash(token) not in self._tokens:
-            raise Refusal(401, "this session has ended")
+            raise HTTPError(401, "this session has ended")
 
     def proof(self, number: str) -> str:
         """Return the HMAC of `number` with this server's identity as the key.

@@ -1,6 +1,6 @@
 """Answers the requests of a browser: the page's files, its session, and calls to the daemon.
 
-Start reading at `PageApp.handle`.
+Start reading at `UIApp.handle`.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from typing import Any, NamedTuple
 from aiohttp import web
 
 from swarmd.base.clock import Clock
-from swarmd.http.errors import Refusal
-from swarmd.ui.access import OriginGuard, Sessions
+from swarmd.http.errors import HTTPError
+from swarmd.ui.access import HostCheck, Sessions
 from swarmd.ui.calls import pass_on, target_of
 from swarmd.ui.daemon import Daemon
-from swarmd.ui.files import PageFile, find_file
+from swarmd.ui.files import StaticFile, find_file
 
 log = logging.getLogger("page")
 
@@ -36,7 +36,7 @@ _ANSWER = {**SECURITY, "Cache-Control": "no-store"}
 _FILE = {**SECURITY, "Cache-Control": "no-cache", "Vary": "Accept-Encoding"}
 
 
-class PageFacts(NamedTuple):
+class UIInfo(NamedTuple):
     """Facts that the server tells the page, about itself and the daemon."""
 
     daemon: str  # the address of the daemon, for people
@@ -45,11 +45,11 @@ class PageFacts(NamedTuple):
     needs_key: bool = True  # False if TLS has identified the client
 
 
-class PageApp:
+class UIApp:
     """Answers the browser's requests for the page that shows one daemon's swarm."""
 
     def __init__(
-        self, daemon: Daemon, facts: PageFacts, guard: OriginGuard, sessions: Sessions, clock: Clock
+        self, daemon: Daemon, facts: UIInfo, guard: HostCheck, sessions: Sessions, clock: Clock
     ) -> None:
         self._daemon = daemon
         self._facts = facts
@@ -64,7 +64,7 @@ class PageApp:
         """Answer one request. Every error becomes a status and a JSON message."""
         try:
             return await self._dispatch(request)
-        except Refusal as error:
+        except HTTPError as error:
             return _json({"message": error.message}, error.status)
         except web.HTTPRequestEntityTooLarge:
             return _json({"message": "the request is too large"}, 413)
@@ -91,10 +91,10 @@ class PageApp:
             target = target_of(request.method, raw.removeprefix(API), changes=changes)
             return await pass_on(request, self._daemon, target, changes, _ANSWER)
         if request.method not in ("GET", "HEAD"):
-            raise Refusal(405, "method not allowed")
+            raise HTTPError(405, "method not allowed")
         file = find_file(path)
         if file is None:
-            raise Refusal(404, "page not found")
+            raise HTTPError(404, "page not found")
         return _file(request, file)
 
     def _session(self, request: web.BaseRequest) -> web.Response:
@@ -106,7 +106,7 @@ class PageApp:
                 self._sessions.use(secret, self._clock.monotonic())
             opened = {"token": self._shared or self._sessions.open()}
         else:
-            raise Refusal(405, "method not allowed")
+            raise HTTPError(405, "method not allowed")
         facts = self._facts
         shown = {
             "changes": facts.changes,
@@ -129,7 +129,7 @@ def _json(value: Any, status: int = 200) -> web.Response:
     )
 
 
-def _file(request: web.BaseRequest, file: PageFile) -> web.Response:
+def _file(request: web.BaseRequest, file: StaticFile) -> web.Response:
     headers = {**_FILE, "ETag": file.tag, "Content-Type": file.content_type}
     if request.headers.get("If-None-Match", "").removeprefix("W/") == file.tag:
         return web.Response(status=304, headers=headers)

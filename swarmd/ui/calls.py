@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from aiohttp import web
 from multidict import CIMultiDict
 
-from swarmd.http.errors import Refusal
+from swarmd.http.errors import HTTPError
 from swarmd.http.hijack import when_lost
 from swarmd.http.relay import send_answer
 from swarmd.ui.daemon import Daemon
@@ -62,21 +62,21 @@ _PASSED = ("Api-Version", "Content-Length", "Content-Type", "Swarm")
 def target_of(method: str, raw: str, *, changes: bool) -> str:
     """Return the daemon's path and query for `raw`, the request's target below /api.
 
-    Raises a `Refusal` for calls that the page does not need. Without `changes`, only `READS`
+    Raises a `HTTPError` for calls that the page does not need. Without `changes`, only `READS`
     are allowed.
     """
     path, mark, query = raw.partition("?")
     found = _PATH.fullmatch(path)
     if found is None or not _QUERY.fullmatch(query):
-        raise Refusal(404, "page not found")
+        raise HTTPError(404, "page not found")
     called = found[1] or path
     shapes = _shapes(_IMAGE.sub("*", called))
     if method == "GET" and not shapes.isdisjoint(READS):
         return path + mark + query
     if not any((method, shape) in CHANGES for shape in shapes):
-        raise Refusal(403, f"the page may not call {method} {called}")
+        raise HTTPError(403, f"the page may not call {method} {called}")
     if not changes:
-        raise Refusal(403, "this page may only read: start it with --allow-changes")
+        raise HTTPError(403, "this page may only read: start it with --allow-changes")
     return path + mark + query
 
 
@@ -113,7 +113,7 @@ async def pass_on(
     """Send a call to the daemon, and the daemon's answer to the browser as it arrives.
 
     The browser's headers are not sent on, and the answer also gets the `common` headers. Without
-    `changes`, join tokens are removed from the answer. Raises a 503 `Refusal` if the daemon does
+    `changes`, join tokens are removed from the answer. Raises a 503 `HTTPError` if the daemon does
     not answer.
     """
     reads, link = request.method == "GET", daemon.link
@@ -128,7 +128,7 @@ async def pass_on(
             connection.writer.write(body)
             try:
                 head = await connection.head()
-            except (OSError, Refusal) as error:  # it may be restarting
+            except (OSError, HTTPError) as error:  # it may be restarting
                 raise link.gone(str(error)) from error
             headers = CIMultiDict(common)
             headers.extend((name, head.header(name) or "") for name in _PASSED if head.header(name))

@@ -13,12 +13,12 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import NamedTuple
 
-from swarmd.http.client import Connection, Dialer, Head, Link, TcpLink, head_bytes_max
+from swarmd.http.client import HEAD_BYTES_MAX, Connection, Dialer, Head, TcpClient, UnixClient
 
 _NOUN = "the daemon"
 
 
-class ShownDaemon(NamedTuple):
+class DaemonAddress(NamedTuple):
     """The address of the daemon behind the page: `unix://PATH` or `tcp://HOST:PORT`.
 
     With `tls`, TCP connections use TLS. If `dial` is given, it opens each connection instead.
@@ -32,13 +32,13 @@ class ShownDaemon(NamedTuple):
         """Return an object that connects to the daemon. No connection is made yet."""
         scheme, _, rest = self.url.partition("://")
         if self.dial is not None:
-            return DialledLink(self.url, self.dial)
+            return SocketDialer(self.url, self.dial)
         if scheme == "unix":
-            return Link(rest, _NOUN)
-        return TcpLink(rest, _NOUN, self.tls, host=rest)
+            return UnixClient(rest, _NOUN)
+        return TcpClient(rest, _NOUN, self.tls, host=rest)
 
 
-class DialledLink(Dialer):
+class SocketDialer(Dialer):
     """Connects to a daemon by a function that opens the sockets, for example through ssh."""
 
     def __init__(self, url: str, dial: Callable[[], socket.socket]) -> None:
@@ -47,10 +47,10 @@ class DialledLink(Dialer):
 
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Open a socket to the daemon and return its streams. Raises `OSError`."""
-        return await asyncio.open_unix_connection(sock=self._dial(), limit=head_bytes_max)
+        return await asyncio.open_unix_connection(sock=self._dial(), limit=HEAD_BYTES_MAX)
 
 
-class KeptConnection(Connection):
+class PooledConnection(Connection):
     """A connection to the daemon that may serve several calls.
 
     `is_free` is true when the last answer was read to its end, so that another call can follow.
@@ -78,11 +78,11 @@ class Daemon:
 
     def __init__(self, link: Dialer) -> None:
         self.link = link
-        self._free: list[KeptConnection] = []  # at most as many as browsers had calls at a time
+        self._free: list[PooledConnection] = []  # at most as many as browsers had calls at a time
 
     @asynccontextmanager
     async def connection(self, *, new: bool) -> AsyncIterator[Connection]:
-        """Yield a connection for one call. Raises a 503 `Refusal` if the daemon cannot be reached.
+        """Yield a connection for one call. Raises a 503 `HTTPError` if the daemon cannot be reached.
 
         A call that must not be sent twice needs a `new` connection: the daemon may be closing an
         old one.
@@ -90,7 +90,7 @@ class Daemon:
         connection = None if new else self._take()
         if connection is None:
             made = await self.link.open()
-            connection = KeptConnection(made.reader, made.writer, made.noun)
+            connection = PooledConnection(made.reader, made.writer, made.noun)
         connection.is_free = False
         try:
             yield connection
@@ -100,7 +100,7 @@ class Daemon:
             else:
                 await connection.close()
 
-    def _take(self) -> KeptConnection | None:
+    def _take(self) -> PooledConnection | None:
         """Return the idle connection that was used last, or None.
 
         Closes those that the daemon has closed.

@@ -17,10 +17,10 @@ _TYPES = {
     ".svg": "image/svg+xml",
 }
 # Maximum number of files kept in memory. The page has fewer.
-files_kept_max = 64
+FILES_KEPT_MAX = 64
 
 
-class PageFile(NamedTuple):
+class StaticFile(NamedTuple):
     """A file's content, plain and compressed, and the tag by which browsers ask if it changed."""
 
     content_type: str
@@ -29,7 +29,7 @@ class PageFile(NamedTuple):
     packed: bytes
 
 
-def find_file(path: str, folder: Path = FOLDER) -> PageFile | None:
+def find_file(path: str, folder: Path = FOLDER) -> StaticFile | None:
     """Return the file for a request's path, or None. Only files directly in `folder` are served."""
     name = path.removeprefix("/") or INDEX
     content_type = _TYPES.get(Path(name).suffix)
@@ -39,12 +39,12 @@ def find_file(path: str, folder: Path = FOLDER) -> PageFile | None:
     return _read(file, file.stat().st_mtime_ns, content_type)
 
 
-@lru_cache(files_kept_max)
-def _read(file: Path, changed: int, content_type: str) -> PageFile:
+@lru_cache(FILES_KEPT_MAX)
+def _read(file: Path, changed: int, content_type: str) -> StaticFile:
     """Read and compress a file.
 
     The result is cached until `changed`, the file's time of change, differs.
     """
     plain = file.read_bytes()
     tag = f'"{hashlib.sha256(plain).hexdigest()[:32]}"'
-    return PageFile(content_type, tag, plain, gzip.compress(plain, mtime=0))
+    return StaticFile(content_type, tag, plain, gzip.compress(plain, mtime=0))

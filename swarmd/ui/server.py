@@ -17,21 +17,21 @@ from swarmd.base.entropy import SystemEntropy
 from swarmd.http.client import Dialer
 from swarmd.http.connlimit import limited, listen_mutual
 from swarmd.http.server import RawServer
-from swarmd.ui.access import OriginGuard, Sessions, loopback_names
-from swarmd.ui.app import PageApp, PageFacts
-from swarmd.ui.daemon import Daemon, ShownDaemon
+from swarmd.ui.access import HostCheck, Sessions, loopback_names
+from swarmd.ui.app import UIApp, UIInfo
+from swarmd.ui.daemon import Daemon, DaemonAddress
 
 # Maximum connections of browsers, each of which opens up to six. At the limit, the oldest one
 # without a request is closed.
-browsers_max = 128
+BROWSERS_MAX = 128
 # Connections that are accepted before the requests of earlier ones are read. If there were as many
-# as `browsers_max`, a stranger who connects all the time could have each new connection closed.
+# as `BROWSERS_MAX`, a stranger who connects all the time could have each new connection closed.
 ACCEPTED_AT_ONCE = 8
 # Maximum connections that the kernel keeps until they are accepted.
 WAITING_MAX = 1024
 
 
-class PagePlace(NamedTuple):
+class UIAddress(NamedTuple):
     """The address on which the page is served.
 
     Port 0 takes a free one. Without TLS, `host` must be a loopback address.
@@ -42,7 +42,7 @@ class PagePlace(NamedTuple):
     tls: ssl.SSLContext | None = None
 
 
-class OpenPage(NamedTuple):
+class RunningUI(NamedTuple):
     """A running server of the page: its port, and a function that returns a key for one session."""
 
     port: int
@@ -50,33 +50,33 @@ class OpenPage(NamedTuple):
 
 
 @asynccontextmanager
-async def serving(link: Dialer, facts: PageFacts, place: PagePlace) -> AsyncIterator[OpenPage]:
+async def serving(link: Dialer, facts: UIInfo, place: UIAddress) -> AsyncIterator[RunningUI]:
     """Serve the page for the daemon behind `link` until the block ends. Raises `OSError`."""
     clock, sessions = SystemClock(), Sessions(SystemEntropy())
     family = socket.AF_INET6 if ":" in place.host else socket.AF_INET
     # Bound before the server is made, which must know the port to recognize its own address.
-    bound = socket.create_server((place.host, place.port), family=family, backlog=browsers_max)
+    bound = socket.create_server((place.host, place.port), family=family, backlog=BROWSERS_MAX)
     port = int(bound.getsockname()[1])
-    guard = OriginGuard(None if place.tls is not None else loopback_names(place.host, port))
+    guard = HostCheck(None if place.tls is not None else loopback_names(place.host, port))
     daemon = Daemon(link)
-    page = PageApp(daemon, facts._replace(needs_key=place.tls is None), guard, sessions, clock)
+    page = UIApp(daemon, facts._replace(needs_key=place.tls is None), guard, sessions, clock)
     async with AsyncExitStack() as stack:
         stack.callback(daemon.close)
         server = RawServer(page.handle)
         stack.push_async_callback(server.shut_down)
         where: dict[str, Any] = {"sock": bound, "backlog": ACCEPTED_AT_ONCE}
         if place.tls is None:
-            factory = limited(server, browsers_max, browsers_max)
+            factory = limited(server, BROWSERS_MAX, BROWSERS_MAX)
             listener = await asyncio.get_running_loop().create_server(factory, **where)
             stack.callback(listener.close)
         else:
-            await listen_mutual(stack, server, place.tls, browsers_max, browsers_max, **where)
+            await listen_mutual(stack, server, place.tls, BROWSERS_MAX, BROWSERS_MAX, **where)
         bound.listen(WAITING_MAX)
-        yield OpenPage(port, lambda: sessions.new_key(clock.monotonic()))
+        yield RunningUI(port, lambda: sessions.new_key(clock.monotonic()))
 
 
 async def serve_locally(
-    daemon: ShownDaemon, host: str, port: int, *, changes: bool, announce: Callable[[str], None]
+    daemon: DaemonAddress, host: str, port: int, *, changes: bool, announce: Callable[[str], None]
 ) -> None:
     """Serve the page until SIGINT, SIGTERM or SIGHUP. Raises `OSError` if it cannot listen.
 
@@ -87,8 +87,8 @@ async def serve_locally(
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    facts = PageFacts(daemon.url, VERSION, changes)
-    async with serving(daemon.link(), facts, PagePlace(host, port)) as page:
+    facts = UIInfo(daemon.url, VERSION, changes)
+    async with serving(daemon.link(), facts, UIAddress(host, port)) as page:
         name = f"[{host}]" if ":" in host else host
         announce(f"http://{name}:{page.port}/#key={page.new_key()}")
         await stop.wait()

@@ -78,8 +78,11 @@ def scene() -> Iterator[Scene]:
             import_busybox(engine)
             engine.docker("swarm", "join", "--token", manager.token(), f"{manager.ip}:2377")
         manager.ctl("network", "create", "--driver", "overlay", "--subnet", "10.9.8.0/24", "back")
-        desk = lan.host("desk")
-        with PageServer(desk, manager, "--allow-changes") as server, Browser(desk) as browser:
+        reservations = lan.host("desk")
+        with (
+            PageServer(reservations, manager, "--allow-changes") as server,
+            Browser(reservations) as browser,
+        ):
             yield Scene(lan, manager, browser.open(server.address))
 
 

@@ -48,7 +48,7 @@ BORROW = """() => {
 
 
 @pytest.fixture(scope="module")
-def desk() -> Iterator[tuple[Host, Swarmd]]:
+def reservations() -> Iterator[tuple[Host, Swarmd]]:
     """Return the host of a user and a manager that it can reach."""
     require_browser()
     with Lan() as lan, Swarmd("m1", lan=lan) as manager:
@@ -57,21 +57,21 @@ def desk() -> Iterator[tuple[Host, Swarmd]]:
 
 
 @pytest.fixture(scope="module")
-def browser(desk: tuple[Host, Swarmd]) -> Iterator[Browser]:
-    with Browser(desk[0], [f"--host-resolver-rules=MAP {REBOUND} 127.0.0.1"]) as made:
+def browser(reservations: tuple[Host, Swarmd]) -> Iterator[Browser]:
+    with Browser(reservations[0], [f"--host-resolver-rules=MAP {REBOUND} 127.0.0.1"]) as made:
         yield made
 
 
 @pytest.fixture
-def server(desk: tuple[Host, Swarmd]) -> Iterator[PageServer]:
-    with PageServer(*desk) as made:
+def server(reservations: tuple[Host, Swarmd]) -> Iterator[PageServer]:
+    with PageServer(*reservations) as made:
         yield made
 
 
 @pytest.fixture
-def other_page(desk: tuple[Host, Swarmd]) -> Iterator[str]:
+def other_page(reservations: tuple[Host, Swarmd]) -> Iterator[str]:
     """Serve an empty page at another port. Returns its address."""
-    with site_of(desk[0], EmptyPage) as port:
+    with site_of(reservations[0], EmptyPage) as port:
         yield f"http://127.0.0.1:{port}/"
 
 
@@ -144,7 +144,7 @@ def test_a_name_that_was_rebound_to_loopback_is_refused(
 
 
 def test_a_stranger_at_the_port_of_an_ended_server_is_not_believed(
-    desk: tuple[Host, Swarmd], browser: Browser
+    reservations: tuple[Host, Swarmd], browser: Browser
 ) -> None:
     heard = []
 
@@ -155,10 +155,10 @@ def test_a_stranger_at_the_port_of_an_ended_server_is_not_believed(
             heard.append((self.path.partition("?")[0], self.headers["Authorization"]))
             super().do_GET()
 
-    with PageServer(*desk) as server:
+    with PageServer(*reservations) as server:
         page = browser.open(server.address)
         port = urlsplit(server.origin).port or 0
-    with site_of(desk[0], Stranger, port):
+    with site_of(reservations[0], Stranger, port):
         expect(page.locator("main")).to_contain_text("This page has no session", timeout=45_000)
         assert heard == [("/session/proof", None)]
         other = page.context.new_page()

@@ -49,11 +49,11 @@ def scene() -> Iterator[Scene]:
         manager.docker(
             "swarm", "init", "--advertise-addr", manager.ip, "--dispatcher-heartbeat", "1s"
         )
-        desk = lan.host("desk")
+        reservations = lan.host("desk")
         with (
-            PageServer(desk, manager, "--allow-changes") as server,
-            PageServer(desk, manager) as reading,
-            Browser(desk) as browser,
+            PageServer(reservations, manager, "--allow-changes") as server,
+            PageServer(reservations, manager) as reading,
+            Browser(reservations) as browser,
         ):
             pages = [browser.open(each.address) for each in (server, reading)]
             yield Scene(lan, manager, *pages)

@@ -23,7 +23,7 @@ from swarmd.manager.manager import Manager, ManagerConfig
 from swarmd.manager.raft.node import MemberFiles
 from swarmd.node.bootstrap import found
 from swarmd.node.keystore import KeyStore
-from swarmd.node.options import Wishes
+from swarmd.node.options import NodeOptions
 from swarmd.node.statedir import StateDir
 from tests.harness.engines import Engine, Lan, import_busybox, require_engine, wait_until
 from tests.harness.lan import Host
@@ -77,7 +77,7 @@ class Boss:
         self._loop, self._task = asyncio.get_running_loop(), asyncio.current_task()
         state = StateDir(self._directory)
         keys = KeyStore(state, ENTROPY)
-        start = found(state, keys, Wishes(), CLOCK, ENTROPY)
+        start = found(state, keys, NodeOptions(), CLOCK, ENTROPY)
         self.token, self.node_id = start.worker_token, start.node_id
         member_files = MemberFiles(
             directory=state.raft,

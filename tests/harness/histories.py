@@ -76,7 +76,7 @@ class Outcome:
 
     seed: int
     counts: Counter[str] = field(default_factory=Counter)
-    trouble: list[str] = field(default_factory=list)
+    error: list[str] = field(default_factory=list)
     terms: int = 0
     violation: str = ""
     story: str = ""
@@ -104,10 +104,10 @@ class Recorder:
 class Client:
     """A simulated user, with one connection to one manager and one request at a time."""
 
-    def __init__(self, name: str, node: Node, recorder: Recorder, chance: random.Random) -> None:
+    def __init__(self, name: str, node: Node, recorder: Recorder, rng: random.Random) -> None:
         self._name = name
         self._recorder = recorder
-        self._chance = chance
+        self._rng = rng
         self._known: dict[str, Read] = {}
         self._specs: dict[str, dict[str, Any]] = {}
         self._writes = 0
@@ -122,12 +122,12 @@ class Client:
 
     async def run(self, until: float) -> None:
         """Read and update random configs until the event loop's time is `until`."""
-        loop, chance = asyncio.get_running_loop(), self._chance
+        loop, rng = asyncio.get_running_loop(), self._rng
         keys = sorted(self._recorder.initial)
         while loop.time() < until:
-            await asyncio.sleep(chance.uniform(0, THINK_SECONDS_MAX))
-            key = chance.choice(keys)
-            if key not in self._known or chance.random() < 0.5:
+            await asyncio.sleep(rng.uniform(0, THINK_SECONDS_MAX))
+            key = rng.choice(keys)
+            if key not in self._known or rng.random() < 0.5:
                 await self.read(key)
             else:
                 await self.swap(key)
@@ -240,9 +240,9 @@ async def record(
 def run_seed(nodes: Sequence[Node], seed: int, seconds: float) -> Outcome:
     """Let clients and faults work on running managers, as `seed` decides, and check the answers."""
     before = elections(nodes)
-    recorder, trouble = asyncio.run(record(nodes, seed, seconds, make_keys(nodes[0], seed)))
+    recorder, failure = asyncio.run(record(nodes, seed, seconds, make_keys(nodes[0], seed)))
     led = elections(nodes)
-    outcome = Outcome(seed, recorder.counts, trouble, len(led) - len(before))
+    outcome = Outcome(seed, recorder.counts, failure, len(led) - len(before))
     split = {term: ids for term, ids in led.items() if len(ids) > 1}
     if split:
         outcome.violation = f"two leaders in one term: {split}"
@@ -256,7 +256,7 @@ def run_seed(nodes: Sequence[Node], seed: int, seconds: float) -> Outcome:
     if outcome.violation:
         outcome.story = story(recorder)
         plan = "\n".join(f"  {step}" for step in schedule(seed, len(nodes), seconds))
-        done = "\n".join(f"  {line}" for line in trouble)
+        done = "\n".join(f"  {line}" for line in failure)
         outcome.violation = f"seed {seed}: {outcome.violation}\nplanned:\n{plan}\ndone:\n{done}"
     return outcome
 

@@ -89,7 +89,7 @@ class Roles:
                     if self.outlives(plan):
                         yield plan
 
-    def draw(self, leader: str, chance: random.Random) -> Plan | None:
+    def draw(self, leader: str, rng: random.Random) -> Plan | None:
         """Choose a plan at random. Returns None if no plan leaves a quorum alive.
 
         Plans that kill the leader or the subject of the change are more likely.
@@ -97,15 +97,15 @@ class Roles:
         plans = list(self.plans())
         if not plans:
             return None
-        kind = chance.choice(sorted({plan.change.kind for plan in plans}))
+        kind = rng.choice(sorted({plan.change.kind for plan in plans}))
         plans = [plan for plan in plans if plan.change.kind == kind]
         sizes = {len(plan.killed) for plan in plans}
-        size = min(sizes) if chance.random() >= TWO_AT_ONCE else max(sizes)
+        size = min(sizes) if rng.random() >= TWO_AT_ONCE else max(sizes)
         plans = [plan for plan in plans if len(plan.killed) == size]
         weights = [
             1 + 2 * (leader in plan.killed) + (plan.change.subject in plan.killed) for plan in plans
         ]
-        return chance.choices(plans, weights)[0]
+        return rng.choices(plans, weights)[0]
 
     def is_quick(self, plan: Plan) -> bool:
         """Whether a new leader is expected after one or two seconds (docs/decisions/0007).

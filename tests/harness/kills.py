@@ -104,7 +104,7 @@ class Swarm:
         self.nodes = {node.name: node for node in nodes}
         self._lan = lan
         self._pool = pool
-        self._chance = random.Random(f"kills {seed}")
+        self._rng = random.Random(f"kills {seed}")
         self._away: set[str] = set()
         self._ids: dict[str, str] = {}  # host -> last known id of its node
         self._rows: dict[str, dict[str, Any]] = {}  # host -> its node as managers list it
@@ -168,7 +168,7 @@ class Swarm:
         change = plan.change
         leader = self._leader()
         running = set(self.nodes) - self._away
-        via = self._chance.choice(sorted(self.roles().managers - self._away))
+        via = self._rng.choice(sorted(self.roles().managers - self._away))
         operation = self._pool.submit(self._change, change, self.nodes[via])
         self._wait_for_the_moment(change, operation)
         killed = time.perf_counter()
@@ -185,10 +185,10 @@ class Swarm:
         except TimeoutError:
             raise Broken(f"{story}: no leader within {limit:.0f} s") from None
         self._come_back(plan)
-        trouble = operation.exception(2 * CALL_SECONDS)
-        if trouble is not None and not isinstance(trouble, TROUBLE):
-            raise trouble
-        tally.broken_off += trouble is not None
+        failure = operation.exception(2 * CALL_SECONDS)
+        if failure is not None and not isinstance(failure, TROUBLE):
+            raise failure
+        tally.broken_off += failure is not None
         try:
             seconds = self.settle()
         except TimeoutError as error:
@@ -198,7 +198,7 @@ class Swarm:
         tally.leaderless[kind] = max(silent, tally.leaderless.get(kind, 0.0))
         if silent > SLOW_SECONDS_MAX:
             raise Broken(f"{story}: no accepted write for {silent:.0f} s")
-        end = f"broken off ({trouble})"[:90] if trouble is not None else "done"
+        end = f"broken off ({failure})"[:90] if failure is not None else "done"
         return f"{story}: {silent:.1f} s without a write, {end}, settled after {seconds:.1f} s"
 
     def _write_seconds(self) -> float:
@@ -207,16 +207,16 @@ class Swarm:
         return max((one.ended - one.begun for one in accepted[-20:]), default=0.0)
 
     def _draw(self) -> Plan:
-        plan = self.roles().draw(self._leader(), self._chance)
+        plan = self.roles().draw(self._leader(), self._rng)
         while plan is None:  # too many managers are stopped
             self._start(sorted(self._away)[0])
             self.settle()
-            plan = self.roles().draw(self._leader(), self._chance)
+            plan = self.roles().draw(self._leader(), self._rng)
         return plan
 
     def _wait_for_the_moment(self, change: Change, operation: Future[None]) -> None:
         """Wait for a random time, so that the kill can interrupt `operation` at any point."""
-        seconds = self._chance.uniform(0, MOMENT_SECONDS_MAX[change.kind])
+        seconds = self._rng.uniform(0, MOMENT_SECONDS_MAX[change.kind])
         end = time.perf_counter() + seconds
         wait([operation], seconds)
         if change.kind in ("promote", "demote"):
@@ -227,17 +227,17 @@ class Swarm:
 
         If only one is stopped, it may stay so during the next kill.
         """
-        chance, managers = self._chance, self.roles().managers
+        rng, managers = self._rng, self.roles().managers
         back = sorted(self._away | plan.killed)
-        chance.shuffle(back)
+        rng.shuffle(back)
         sure = plan.killed & managers - {plan.change.subject}
         self._away |= plan.killed
-        if sure and len(self._away) == 1 and chance.random() < 0.25:
+        if sure and len(self._away) == 1 and rng.random() < 0.25:
             return
         for name in back:
-            time.sleep(chance.uniform(0, AWAY_SECONDS_MAX))
+            time.sleep(rng.uniform(0, AWAY_SECONDS_MAX))
             node = self.nodes[name]
-            if name in sure and isinstance(node, OurManager) and chance.random() < 0.25:
+            if name in sure and isinstance(node, OurManager) and rng.random() < 0.25:
                 host_of(node).change_ip(self._lan.spare_ip())
             self._start(name)
 
@@ -401,7 +401,7 @@ class Swarm:
     def make_room(self) -> None:
         """Sometimes make a worker leave the swarm, if there is no host left that could join."""
         roles = self.roles()
-        if roles.workers and not roles.outside and self._chance.random() < 0.5:
+        if roles.workers and not roles.outside and self._rng.random() < 0.5:
             name = sorted(roles.workers)[0]
             ask(self.nodes[name], "POST", "/swarm/leave")
             self.settle()

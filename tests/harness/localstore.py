@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from swarmd.base.clock import Clock
 from swarmd.base.errors import SwarmError
-from swarmd.base.limits import entry_bytes_max
+from swarmd.base.limits import ENTRY_BYTES_MAX
 from swarmd.cluster.store import Object, Store, Transaction, edit
 from swarmd.manager.raft.node import RequestTooLarge
 
@@ -21,7 +21,7 @@ Kind = TypeVar("Kind", bound=Object)
 
 
 @dataclass(frozen=True, slots=True)
-class Caller:
+class RpcClient:
     """The caller of a gRPC method, as the method's handler gets it."""
 
     node_id: str
@@ -64,7 +64,7 @@ class LocalCommitter:
         """Do the same as `update`, but immediately, without the delays and errors set by a test."""
         tx = self.store.begin(self.index, self.clock.now())
         result = change(tx)
-        if sum(action.ByteSize() for action in tx.actions) > entry_bytes_max:
+        if sum(action.ByteSize() for action in tx.actions) > ENTRY_BYTES_MAX:
             raise RequestTooLarge
         if tx.actions:
             self.index += 1

@@ -48,20 +48,20 @@ def schedule(seed: int, members: int, seconds: float) -> list[Trouble]:
     Often the leader is cut off first, for longer than the others need to elect another one (2 s).
     Then two managers believe that they lead, which happens in no other way.
     """
-    chance = random.Random(f"trouble-{seed}")
+    rng = random.Random(f"trouble-{seed}")
     found: list[Trouble] = []
-    at = chance.uniform(0.2, 1.0)
-    if chance.random() < 0.5:
-        found.append(Trouble(at, "isolate", 0, 1, chance.uniform(3.0, 5.0)))
-        at += chance.uniform(1.0, 4.0)
+    at = rng.uniform(0.2, 1.0)
+    if rng.random() < 0.5:
+        found.append(Trouble(at, "isolate", 0, 1, rng.uniform(3.0, 5.0)))
+        at += rng.uniform(1.0, 4.0)
     while at < seconds - 1.0:
-        kind = chance.choice(CUTS * 2 + PROCESS)
-        rank = 0 if chance.random() < 0.6 else chance.randrange(members)
-        other = chance.choice([one for one in range(members) if one != rank])
-        longest = LONG_SECONDS if kind in CUTS or chance.random() < 0.3 else 1.5
-        lasts = min(chance.uniform(0.3, longest), seconds - at)
+        kind = rng.choice(CUTS * 2 + PROCESS)
+        rank = 0 if rng.random() < 0.6 else rng.randrange(members)
+        other = rng.choice([one for one in range(members) if one != rank])
+        longest = LONG_SECONDS if kind in CUTS or rng.random() < 0.3 else 1.5
+        lasts = min(rng.uniform(0.3, longest), seconds - at)
         found.append(Trouble(at, kind, rank, other, lasts))
-        at += chance.uniform(0.5, 2.0)
+        at += rng.uniform(0.5, 2.0)
     return found
 
 
@@ -109,26 +109,26 @@ class Nemesis:
     async def run(self) -> None:
         """Cause all planned faults. Each of them is ended again."""
         async with asyncio.TaskGroup() as group:
-            for trouble in self._planned:
-                group.create_task(self._one(trouble))
+            for error in self._planned:
+                group.create_task(self._one(error))
 
-    async def _one(self, trouble: Trouble) -> None:
-        await asyncio.sleep(trouble.at)
+    async def _one(self, error: Trouble) -> None:
+        await asyncio.sleep(error.at)
         order = await asyncio.to_thread(ranked, self._nodes)
-        victim, other = order[trouble.rank], order[trouble.other]
-        if trouble.kind in CUTS:
-            await self._cut(trouble, victim, other)
+        victim, other = order[error.rank], order[error.other]
+        if error.kind in CUTS:
+            await self._cut(error, victim, other)
             return
         if victim.name in self._taken:
             return
         self._taken.add(victim.name)
         try:
-            await self._stop(trouble, victim)
+            await self._stop(error, victim)
         finally:
             self._taken.discard(victim.name)
 
-    async def _cut(self, trouble: Trouble, victim: Node, other: Node) -> None:
-        self.done.append(f"{trouble.at:.1f} {trouble.kind} {victim.name} {other.name}")
+    async def _cut(self, error: Trouble, victim: Node, other: Node) -> None:
+        self.done.append(f"{error.at:.1f} {error.kind} {victim.name} {other.name}")
         pairs = {
             "one-way": [(other, victim)],
             "pair": [(other, victim), (victim, other)],
@@ -138,10 +138,10 @@ class Nemesis:
                 if node is not victim
                 for pair in ((node, victim), (victim, node))
             ],
-        }[trouble.kind]
+        }[error.kind]
         await self._deafen(pairs, "deafen")
         try:
-            await asyncio.sleep(trouble.seconds)
+            await asyncio.sleep(error.seconds)
         finally:
             await self._deafen(pairs, "listen_again")
 
@@ -156,17 +156,17 @@ class Nemesis:
         ]
         await asyncio.gather(*calls)
 
-    async def _stop(self, trouble: Trouble, victim: Node) -> None:
-        self.done.append(f"{trouble.at:.1f} {trouble.kind} {victim.name}")
-        if trouble.kind == "pause":
+    async def _stop(self, error: Trouble, victim: Node) -> None:
+        self.done.append(f"{error.at:.1f} {error.kind} {victim.name}")
+        if error.kind == "pause":
             os.kill(victim.pid, signal.SIGSTOP)
             try:
-                await asyncio.sleep(trouble.seconds)
+                await asyncio.sleep(error.seconds)
             finally:
                 os.kill(victim.pid, signal.SIGCONT)
             return
-        await asyncio.to_thread(victim.kill if trouble.kind == "kill" else victim.stop)
-        await asyncio.sleep(min(trouble.seconds, 1.0))
+        await asyncio.to_thread(victim.kill if error.kind == "kill" else victim.stop)
+        await asyncio.sleep(min(error.seconds, 1.0))
         await asyncio.to_thread(victim.start, START_SECONDS)
 
 

@@ -80,7 +80,7 @@ class _Clocks:
 
 
 class _Disk:
-    """Replaces `Lane`, the thread that writes to a member's disk, by waits in virtual time."""
+    """Replaces `SerialExecutor`, the thread that writes to a member's disk, by waits in virtual time."""
 
     def __init__(self, times: Times) -> None:
         self._times = times
@@ -213,7 +213,7 @@ def run_members(
         async with Tasks() as tasks:
             group = Paused(root, tasks)
             monkeypatch.setattr(driver, "asyncio", _Clocks(group.times))
-            monkeypatch.setattr(driver, "Lane", lambda name: _Disk(group.times))
+            monkeypatch.setattr(driver, "SerialExecutor", lambda name: _Disk(group.times))
             await story(group)
             for one in group.all:
                 await group.stop(one)

@@ -10,7 +10,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from swarmd.base.entropy import SeededEntropy, new_id
-from swarmd.cluster.planning import Key, Moment, Plan, Planner, demand_ownership, make
+from swarmd.cluster.planning import Key, Plan, PlanContext, Planner, demand_ownership, make
 from swarmd.cluster.store import Object, Store, Transaction
 
 T = TypeVar("T")
@@ -47,13 +47,15 @@ class StoreCommitter:
         return result
 
 
-def a_moment(now: float = 1_700_000_000.0, seed: int = 1, memo: object | None = None) -> Moment:
+def a_moment(
+    now: float = 1_700_000_000.0, seed: int = 1, memo: object | None = None
+) -> PlanContext:
     """Return a planner's inputs besides the store: the time, a source of ids, and `memo`.
 
     `memo` is what the planner has kept from its last plan for the same key.
     """
     entropy = SeededEntropy(seed)
-    return Moment(now, partial(new_id, entropy), memo, entropy.token, uptime=now)
+    return PlanContext(now, partial(new_id, entropy), memo, entropy.token, uptime=now)
 
 
 def store_of(*objects: Object) -> Store:
@@ -66,7 +68,7 @@ def store_of(*objects: Object) -> Store:
     return store
 
 
-def plan_twice(planner: Planner, store: Store, key: Key, moment: Moment) -> Plan:
+def plan_twice(planner: Planner, store: Store, key: Key, moment: PlanContext) -> Plan:
     """Let a planner compute the changes for `key` twice, and return them.
 
     Fails if the two results differ, or if they write fields that the planner does not own.

@@ -66,9 +66,9 @@ class Disk:
         """Make all writes so far safe against a crash."""
         self._synced = len(self._writes)
 
-    def crash(self, chance: random.Random) -> int:
+    def crash(self, rng: random.Random) -> int:
         """Lose some of the last unsynced writes, at random. Returns how many were lost."""
-        kept = chance.randint(self._synced, len(self._writes))
+        kept = rng.randint(self._synced, len(self._writes))
         lost = len(self._writes) - kept
         del self._writes[kept:]
         return lost

@@ -16,7 +16,7 @@ class Faults:
 
     def __init__(self, world: World) -> None:
         self.world = world
-        self.chance = world.chance
+        self.rng = world.rng
         self._kinds = (
             (4, self._crash),
             (8, self._restart),
@@ -44,17 +44,17 @@ class Faults:
     def _propose(self) -> None:
         if not self.world.healed:
             self.world.propose()
-            pause = self.chance.expovariate(1 / self.world.weather.propose_every)
+            pause = self.rng.expovariate(1 / self.world.weather.propose_every)
             self.world.after(pause, self._propose)
 
     def _next(self) -> None:
-        self.world.after(self.chance.expovariate(1 / self.world.weather.fault_every), self._strike)
+        self.world.after(self.rng.expovariate(1 / self.world.weather.fault_every), self._strike)
 
     def _strike(self) -> None:
         if self.world.healed:
             return
         weights = [weight for weight, _ in self._kinds]
-        self.chance.choices([act for _, act in self._kinds], weights)[0]()
+        self.rng.choices([act for _, act in self._kinds], weights)[0]()
         self._next()
 
     def _awake(self) -> Member | None:
@@ -64,19 +64,19 @@ class Faults:
 
     def _any(self, *, up: bool) -> Member | None:
         found = [m for m in self.world.members.values() if (m.node is not None) == up]
-        return self.chance.choice(found) if found else None
+        return self.rng.choice(found) if found else None
 
     def _crash(self) -> None:
         """Crash one member, often the leader."""
         leaders = self.world.leaders()
         member = self._any(up=True)
-        if leaders and self.chance.random() < 0.4:
+        if leaders and self.rng.random() < 0.4:
             member = leaders[-1]
         if member is not None:
             self.world.crash(member)
-            if self.chance.random() < 0.8:
+            if self.rng.random() < 0.8:
                 self.world.after(
-                    self.chance.uniform(0.1, 2 * self.world.weather.election_ticks),
+                    self.rng.uniform(0.1, 2 * self.world.weather.election_ticks),
                     partial(self._back, member),
                 )
 
@@ -91,7 +91,7 @@ class Faults:
         Sometimes a swarmd member returns as a stock member, or the other way round.
         """
         if member.node is None and not self.world.healed and member.id not in member.removed:
-            if self.chance.random() < 0.2 and member.kind is not Kind.BARE:
+            if self.rng.random() < 0.2 and member.kind is not Kind.BARE:
                 member.kind = member.kind.other
                 self.world.tally["came back as the other kind"] += 1
             self.world.start(member)
@@ -103,7 +103,7 @@ class Faults:
         """
         leaders = self.world.leaders()
         member = self._any(up=True)
-        if leaders and self.chance.random() < 0.5:
+        if leaders and self.rng.random() < 0.5:
             member = leaders[-1]
         if member is not None:
             self._cut([member.id])
@@ -112,13 +112,13 @@ class Faults:
         """Cut the network into two parts. Often the leader keeps only one follower."""
         ids = list(self.world.members)
         leaders = self.world.leaders()
-        if leaders and self.chance.random() < 0.5:
-            self._cut(sorted({leaders[-1].id, self.chance.choice(ids)}))
+        if leaders and self.rng.random() < 0.5:
+            self._cut(sorted({leaders[-1].id, self.rng.choice(ids)}))
         else:
-            self._cut([id for id in ids if self.chance.random() < 0.5])
+            self._cut([id for id in ids if self.rng.random() < 0.5])
 
     def _cut(self, ids: list[int]) -> None:
-        if self.chance.random() < 0.6:
+        if self.rng.random() < 0.6:
             self.world.cut.clear()
         self.world.note("cut off", ids)
         self.world.tally["cut both ways"] += 1
@@ -131,8 +131,8 @@ class Faults:
         ids = list(self.world.members)
         if len(ids) > 1:
             self.world.tally["cut one way"] += 1
-            for _ in range(self.chance.randint(1, len(ids))):
-                pair = tuple(self.chance.sample(ids, 2))
+            for _ in range(self.rng.randint(1, len(ids))):
+                pair = tuple(self.rng.sample(ids, 2))
                 self.world.note("cut", pair)
                 self.world.cut.add((pair[0], pair[1]))
 
@@ -144,7 +144,7 @@ class Faults:
     def _freeze(self) -> None:
         member = self._any(up=True)
         if member is not None:
-            member.frozen_until = self.world.now + self.chance.uniform(
+            member.frozen_until = self.world.now + self.rng.uniform(
                 1, 2.5 * self.world.weather.election_ticks
             )
             self.world.tally["pause"] += 1
@@ -154,18 +154,18 @@ class Faults:
         world = self.world
         if len(world.members) >= MEMBERS_MAX or not world.leaders():
             return
-        if self.chance.random() < 0.85:
+        if self.rng.random() < 0.85:
             kind = raftpb.ConfChangeAddNode
         else:
             kind = raftpb.ConfChangeAddLearnerNode
         world.change(kind, world.join().id)
 
     def _remove(self) -> None:
-        id = self.chance.choice(list(self.world.members))
+        id = self.rng.choice(list(self.world.members))
         self.world.change(raftpb.ConfChangeRemoveNode, id)
 
     def _update(self) -> None:
-        id = self.chance.choice(list(self.world.members))
+        id = self.rng.choice(list(self.world.members))
         self.world.change(raftpb.ConfChangeUpdateNode, id)
 
     def _transfer(self) -> None:
@@ -189,17 +189,17 @@ class Faults:
         if self.world.healed:
             return
         leaders = self.world.leaders()
-        member = self.chance.choice(leaders) if leaders else self._any(up=True)
-        if self.chance.random() < 0.3:
+        member = self.rng.choice(leaders) if leaders else self._any(up=True)
+        if self.rng.random() < 0.3:
             member = self._any(up=True)
         if member is not None:
             self.world.read(member)
-        self.world.after(self.chance.expovariate(1 / self.world.weather.read_every), self._read)
+        self.world.after(self.rng.expovariate(1 / self.world.weather.read_every), self._read)
 
     def _retime(self) -> None:
         member = self._any(up=True)
         if member is not None and member.kind is Kind.BARE:
-            member.retime(self.chance.choice((3, 5, 6, 10, 14)))
+            member.retime(self.rng.choice((3, 5, 6, 10, 14)))
             self.world.note("timers", member.id, member.first_timers)
             self.world.tally["timers changed"] += 1
 
@@ -208,13 +208,13 @@ class Faults:
         leaders = self.world.leaders()
         learners = leaders[-1].learners() if leaders else ()
         if learners:
-            self.world.change(raftpb.ConfChangeAddNode, self.chance.choice(learners))
+            self.world.change(raftpb.ConfChangeAddNode, self.rng.choice(learners))
 
     def _stick(self) -> None:
         """Make a disk hang, so that everything that needs a sync waits."""
         member = self._any(up=True)
         if member is not None:
             ticks = self.world.weather.election_ticks
-            member.stuck_until = self.world.now + self.chance.uniform(0.1, 1.5) * ticks
+            member.stuck_until = self.world.now + self.rng.uniform(0.1, 1.5) * ticks
             self.world.note("disk of", member.id, "hangs until", round(member.stuck_until, 2))
             self.world.tally["disk hung"] += 1

@@ -61,35 +61,35 @@ KINDS = (
 )
 
 
-def draw(chance: random.Random) -> Weather:
+def draw(rng: random.Random) -> Weather:
     """Return random settings for a simulated group whose network loses nothing by chance.
 
     The tests themselves cut links and crash members, and do not repair them.
     """
-    weather = Weather.draw(chance)
+    weather = Weather.draw(rng)
     return replace(
         weather,
-        members=chance.choice((2, 2, 3, 4, 4, 5)),
+        members=rng.choice((2, 2, 3, 4, 4, 5)),
         check_quorum=True,
         election_ticks=ELECTION_TICKS,
         loss=0.0,
         double=0.0,
-        delay=chance.choice((0.03, 0.03, 0.3)),
-        disk_delay=chance.choice((0.0, 0.03)),
-        snapshot_every=chance.choice((5, 1000)),
-        size_per_message=chance.choice((1, 65535)),
+        delay=rng.choice((0.03, 0.03, 0.3)),
+        disk_delay=rng.choice((0.0, 0.03)),
+        snapshot_every=rng.choice((5, 1000)),
+        size_per_message=rng.choice((1, 65535)),
         inflight=256,
         paced=False,
     )
 
 
-def draw_rare(number: int, chance: random.Random) -> Weather:
+def draw_rare(number: int, rng: random.Random) -> Weather:
     """Return the settings for one of the four rare sequences of events in `Live.run`.
 
     Messages carry one entry, so that two logs can differ by a single entry.
     """
     members = (5, 5, 4, 4)[number]
-    return replace(draw(chance), members=members, size_per_message=1, snapshot_every=1000)
+    return replace(draw(rng), members=members, size_per_message=1, snapshot_every=1000)
 
 
 WAITS = "leader that was due, election timeouts"
@@ -117,7 +117,7 @@ class Live:
     def __init__(self, seed: int) -> None:
         self._rare = None if seed % RARE_EVERY else seed // RARE_EVERY % 4
         self.world = _Asking(seed, draw if self._rare is None else partial(draw_rare, self._rare))
-        self.chance = self.world.chance
+        self.rng = self.world.rng
         self.waits: list[float] = []
         self._troubles: tuple[tuple[int, Callable[[], None]], ...] = (
             (4, self._crash),
@@ -143,25 +143,25 @@ class Live:
             rare[self._rare]()
             self._ask(must=False)
             return
-        for _ in range(self.chance.randint(2, 4)):
+        for _ in range(self.rng.randint(2, 4)):
             works = self._works_now()
             self._one_of(self._changes)
-            if self.chance.random() < 0.4:
+            if self.rng.random() < 0.4:
                 self._ask(must=works)
                 continue
             self._wait(MOMENTS)
-            for _ in range(self.chance.randint(1, 3)):
+            for _ in range(self.rng.randint(1, 3)):
                 self._one_of(self._troubles)
                 self._wait(MOMENTS[:-1])
             self._ask(must=False)
 
     def _one_of(self, kinds: tuple[tuple[int, Callable[[], None]], ...]) -> None:
-        self.chance.choices([act for _, act in kinds], [weight for weight, _ in kinds])[0]()
+        self.rng.choices([act for _, act in kinds], [weight for weight, _ in kinds])[0]()
 
     def _wait(self, moments: tuple[float, ...]) -> None:
-        if self.chance.random() < 0.5:
+        if self.rng.random() < 0.5:
             self.world.propose()
-        self.world.run_until(self.world.now + self.chance.choice(moments))
+        self.world.run_until(self.world.now + self.rng.choice(moments))
 
     # -- the questions -----------------------------------------------------------------------
 
@@ -272,7 +272,7 @@ class Live:
             return
         leader = leaders[-1]
         voters = self._core(leader.id).membership.voters
-        gone = self.chance.choice(voters)
+        gone = self.rng.choice(voters)
         if gone == leader.id:
             self._hand_over()  # then the next leader can remove it
             return
@@ -288,7 +288,7 @@ class Live:
     def _hand_over(self) -> None:
         leaders = self.world.leaders()
         if leaders and leaders[-1].node is not None:
-            heir = self.chance.choice(core_of(leaders[-1].node).membership.voters)
+            heir = self.rng.choice(core_of(leaders[-1].node).membership.voters)
             leaders[-1].node.transfer_leadership(heir)
             self.world.tally["handed over"] += 1
             self.world.note("hand over to", heir)
@@ -299,10 +299,10 @@ class Live:
     def _up(self) -> Member | None:
         """Return a random running member, often the newest leader, or None if none is running."""
         leaders = self.world.leaders()
-        if leaders and self.chance.random() < 0.5:
+        if leaders and self.rng.random() < 0.5:
             return leaders[-1]
         up = [member for member in self.world.members.values() if member.node is not None]
-        return self.chance.choice(up) if up else None
+        return self.rng.choice(up) if up else None
 
     def _crash(self) -> None:
         member = self._up()
@@ -315,13 +315,13 @@ class Live:
         member = self._up()
         if member is not None:
             self.world.tally["crashed between two steps"] += 1
-            self.world.doomed[member.id] = self.chance.randint(1, 12)
+            self.world.doomed[member.id] = self.rng.randint(1, 12)
 
     def _flicker(self) -> None:
         """Crash a member and start it again immediately, often during an election."""
-        if self.chance.random() < 0.7:
+        if self.rng.random() < 0.7:
             self._until(3 * ELECTION_TICKS, self._votes)
-            self.world.run_until(self.world.now + self.chance.choice(MOMENTS[:4]))
+            self.world.run_until(self.world.now + self.rng.choice(MOMENTS[:4]))
         member = self._up()
         if member is not None:
             self.world.tally["restarted at once"] += 1
@@ -344,7 +344,7 @@ class Live:
         world = self.world
         first = world.leaders()[-1]
         others = [id for id in world.members if id != first.id]
-        apart = {first.id, others.pop(self.chance.randrange(4))}
+        apart = {first.id, others.pop(self.rng.randrange(4))}
         world.cut.update(
             (a, b) for a in world.members for b in world.members if (a in apart) != (b in apart)
         )
@@ -362,7 +362,7 @@ class Live:
         terms = len(world.leader_log)
         self._until(6 * ELECTION_TICKS, lambda: len(world.leader_log) > terms)
         third = world.members[world.leader_log[-1][1]]
-        world.doomed[third.id] = self.chance.randint(4, 16)
+        world.doomed[third.id] = self.rng.randint(4, 16)
         self._until(1.0, lambda: third.node is None)
         world.start(second)
         self.world.tally["old entry spread"] += 1
@@ -373,13 +373,13 @@ class Live:
         world.crash(world.leaders()[-1])
         up = [member for member in world.members.values() if member.node is not None]
         world.run_until(world.now + 1.35 * ELECTION_TICKS)  # until the leader's leases have ended
-        voter, *rest = self.chance.sample(up, len(up))
+        voter, *rest = self.rng.sample(up, len(up))
         for member in rest:
             if member.node is not None and not member.leads():
                 member.node.campaign()
                 world.touched(member)
         for _ in range(6):
-            world.doomed[voter.id] = self.chance.randint(1, 4)
+            world.doomed[voter.id] = self.rng.randint(1, 4)
             self._until(0.5, lambda: voter.node is None)
             if voter.node is None:
                 world.start(voter)
@@ -389,7 +389,7 @@ class Live:
         """Crash a leader while it removes a member. That member becomes leader and then leaves."""
         world = self.world
         leader = world.leaders()[-1]
-        gone = world.members[self.chance.choice([id for id in world.members if id != leader.id])]
+        gone = world.members[self.rng.choice([id for id in world.members if id != leader.id])]
         last = self._core(gone.id).log.last_index()
         if world.change(raftpb.ConfChangeRemoveNode, gone.id):
             self._until(
@@ -410,10 +410,10 @@ class Live:
         """
         world = self.world
         leader = world.leaders()[-1]
-        gone, *rest = self.chance.sample([id for id in world.members if id != leader.id], 3)
+        gone, *rest = self.rng.sample([id for id in world.members if id != leader.id], 3)
         if world.change(raftpb.ConfChangeRemoveNode, gone):
-            for _ in range(self.chance.randint(0, 3)):
-                world.after(self.chance.uniform(0, 3 * world.weather.delay), world.propose)
+            for _ in range(self.rng.randint(0, 3)):
+                world.after(self.rng.uniform(0, 3 * world.weather.delay), world.propose)
             self._until(1.0, lambda: any(gone in world.members[id].removed for id in rest))
             for id in (leader.id, gone):
                 if world.members[id].node is not None:
@@ -426,9 +426,9 @@ class Live:
 
     def _cut(self) -> None:
         ids = list(self.world.members)
-        one, other = self.chance.sample(ids, 2)
+        one, other = self.rng.sample(ids, 2)
         self.world.cut.add((one, other))
-        both = self.chance.random() < 0.6
+        both = self.rng.random() < 0.6
         if both:
             self.world.cut.add((other, one))
         self.world.note("cut", one, other, "both ways" if both else "one way")
@@ -437,7 +437,7 @@ class Live:
     def _mend(self) -> None:
         """Restore one link. Other cut links remain cut."""
         if self.world.cut:
-            one, other = self.chance.choice(sorted(self.world.cut))
+            one, other = self.rng.choice(sorted(self.world.cut))
             self.world.cut -= {(one, other), (other, one)}
             self.world.note("mended", one, other)
             self.world.tally["link mended"] += 1
@@ -447,4 +447,4 @@ class Live:
         down = [member for member in self.world.members.values() if member.node is None]
         if down:
             self.world.tally["came back"] += 1
-            self.world.start(self.chance.choice(down))
+            self.world.start(self.rng.choice(down))

@@ -61,37 +61,37 @@ class Weather:
     """Largest error of a member's clock in a paced world. 0.02 means 2 % too fast or too slow."""
 
     @staticmethod
-    def draw(chance: random.Random) -> Weather:
+    def draw(rng: random.Random) -> Weather:
         """Return random settings, from almost no faults to very many."""
-        paced = chance.random() < 0.25
-        election_ticks = STOCK_TICKS if paced else chance.choice((3, 4, 6, 10))
-        length = chance.uniform(5, 12) if paced else chance.uniform(12, 26)
-        size, window = chance.choice(((1, 1), (1, 16), (60, 4), (60, 256), (65535, 256)))
+        paced = rng.random() < 0.25
+        election_ticks = STOCK_TICKS if paced else rng.choice((3, 4, 6, 10))
+        length = rng.uniform(5, 12) if paced else rng.uniform(12, 26)
+        size, window = rng.choice(((1, 1), (1, 16), (60, 4), (60, 256), (65535, 256)))
         return Weather(
             duration=election_ticks * length,
-            members=chance.choice((1, 2, 3, 3, 3, 4, 5, 5)),
-            check_quorum=paced or chance.random() < 0.8,
+            members=rng.choice((1, 2, 3, 3, 3, 4, 5, 5)),
+            check_quorum=paced or rng.random() < 0.8,
             election_ticks=election_ticks,
-            loss=chance.choice((0.0, 0.01, 0.05, 0.2)),
-            double=chance.choice((0.0, 0.02, 0.15)),
-            delay=election_ticks * chance.choice((0.002, 0.01, 0.05, 0.2, 0.6)),
-            disk_delay=election_ticks * chance.choice((0.0, 0.0, 0.03, 0.2, 0.6)),
-            fault_every=election_ticks * chance.choice((0.2, 0.4, 0.8)),
-            propose_every=chance.choice((0.5, 2.0, 6.0)),
-            read_every=chance.choice((0.7, 5.0)),
-            snapshot_every=chance.choice((5, 20, 1000)),
+            loss=rng.choice((0.0, 0.01, 0.05, 0.2)),
+            double=rng.choice((0.0, 0.02, 0.15)),
+            delay=election_ticks * rng.choice((0.002, 0.01, 0.05, 0.2, 0.6)),
+            disk_delay=election_ticks * rng.choice((0.0, 0.0, 0.03, 0.2, 0.6)),
+            fault_every=election_ticks * rng.choice((0.2, 0.4, 0.8)),
+            propose_every=rng.choice((0.5, 2.0, 6.0)),
+            read_every=rng.choice((0.7, 5.0)),
+            snapshot_every=rng.choice((5, 20, 1000)),
             size_per_message=size,
             inflight=window,
             paced=paced,
-            stock_share=chance.choice((0.0, 0.3, 0.7)),
-            skew=chance.choice((0.02, 0.3)),
+            stock_share=rng.choice((0.0, 0.3, 0.7)),
+            skew=rng.choice((0.02, 0.3)),
         )
 
 
 class Member:
     """One simulated manager: a disk that survives crashes, and the Raft core while it runs."""
 
-    def __init__(self, id: int, chance: random.Random, weather: Weather) -> None:
+    def __init__(self, id: int, rng: random.Random, weather: Weather) -> None:
         self.id = id
         self.kind = Kind.BARE
         self.disk = Disk()
@@ -104,10 +104,10 @@ class Member:
         self.frozen_until = 0.0
         self.stuck_until = 0.0  # until then the disk finishes no write
         self.stuck_ticks = 0
-        self.skew = chance.uniform(0.75, 1.35)
-        self._bare_ticks = weather.election_ticks + chance.choice((0, 0, 0, 2))
+        self.skew = rng.uniform(0.75, 1.35)
+        self._bare_ticks = weather.election_ticks + rng.choice((0, 0, 0, 2))
         # Members without pre-vote behave like stock managers.
-        self._bare_pre_vote = chance.random() < 0.6
+        self._bare_pre_vote = rng.random() < 0.6
         self.leaving = Leaving()  # as in the driver
         self.removal: tuple[int, tuple[int, ...]] = (0, ())
         """The index of the entry that removed it, and the voters after it, known to it or not."""
@@ -118,8 +118,8 @@ class Member:
         self.snapshot_index = 0
         self.asked_over = 0  # the term in which a leader asked it to take over
         if weather.paced:
-            self.kind = Kind.STOCK if chance.random() < weather.stock_share else Kind.SWARMD
-            self.skew = chance.uniform(1 - weather.skew, 1 + weather.skew)
+            self.kind = Kind.STOCK if rng.random() < weather.stock_share else Kind.SWARMD
+            self.skew = rng.uniform(1 - weather.skew, 1 + weather.skew)
 
     @property
     def tick_seconds(self) -> float:

@@ -65,26 +65,26 @@ EPISODES = (
 )
 
 
-def draw(chance: random.Random) -> Weather:
+def draw(rng: random.Random) -> Weather:
     """Return settings without losses or random faults, for swarmd members, stock ones, or both."""
     return Weather(
         duration=0.0,
-        members=chance.choice((2, 3, 3, 4, 5, 5)),
+        members=rng.choice((2, 3, 3, 4, 5, 5)),
         check_quorum=True,
         election_ticks=STOCK_ELECTION // PARTS,
         loss=0.0,
         double=0.0,
-        delay=chance.choice((0.002, 0.01, 0.03)),
-        disk_delay=chance.choice((0.0, 0.005, 0.03)),
+        delay=rng.choice((0.002, 0.01, 0.03)),
+        disk_delay=rng.choice((0.0, 0.005, 0.03)),
         fault_every=0.0,
-        propose_every=chance.choice((0.3, 2.0)),
+        propose_every=rng.choice((0.3, 2.0)),
         read_every=2.0,
-        snapshot_every=chance.choice((50, 1000)),
+        snapshot_every=rng.choice((50, 1000)),
         size_per_message=65535,
         inflight=256,
         paced=True,
-        stock_share=chance.choice((0.0, 0.0, 0.0, 0.2, 0.3, 0.6, 1.0)),
-        skew=chance.choice((0.0, 0.02, 0.1)),
+        stock_share=rng.choice((0.0, 0.0, 0.0, 0.2, 0.3, 0.6, 1.0)),
+        skew=rng.choice((0.0, 0.02, 0.1)),
     )
 
 
@@ -108,7 +108,7 @@ class Pace:
 
     def __init__(self, seed: int) -> None:
         self.world = World(seed, draw)
-        self.chance = self.world.chance
+        self.rng = self.world.rng
         self.world.episode = "founding"
         self.fast: list[float] = []
         self.stock: list[float] = []
@@ -141,8 +141,8 @@ class Pace:
         self._rest()
         weights = [weight for weight, _ in self._episodes]
         acts = [act for _, act in self._episodes]
-        for _ in range(self.chance.randint(6, 10)):
-            if self.chance.choices(acts, weights)[0]():
+        for _ in range(self.rng.randint(6, 10)):
+            if self.rng.choices(acts, weights)[0]():
                 self._rest()
                 self._linger(0.0, 3.0)
 
@@ -150,15 +150,13 @@ class Pace:
 
     def _propose(self) -> None:
         self.world.propose()
-        self.world.after(
-            self.chance.expovariate(1 / self.world.weather.propose_every), self._propose
-        )
+        self.world.after(self.rng.expovariate(1 / self.world.weather.propose_every), self._propose)
 
     def _read(self) -> None:
         up = [m for m in self.world.members.values() if m.node is not None]
         if up:
-            self.world.read(self.chance.choice(up))
-        self.world.after(self.chance.expovariate(1 / self.world.weather.read_every), self._read)
+            self.world.read(self.rng.choice(up))
+        self.world.after(self.rng.expovariate(1 / self.world.weather.read_every), self._read)
 
     # -- what is the case --------------------------------------------------------------------
 
@@ -241,7 +239,7 @@ class Pace:
         self.world.note("episode", name)
 
     def _linger(self, low: float, high: float) -> None:
-        self.world.run_until(self.world.now + self.chance.uniform(low, high))
+        self.world.run_until(self.world.now + self.rng.uniform(low, high))
 
     def _rest(self) -> None:
         """Check that all members soon follow one leader and use the right timing."""
@@ -335,10 +333,10 @@ class Pace:
         return True
 
     def _jitter(self) -> None:
-        for _ in range(self.chance.randint(1, 8)):
+        for _ in range(self.rng.randint(1, 8)):
             for member in [self.leader, *self.followers]:
-                if member.leads() or self.chance.random() < 0.5:
-                    self._pause(member, self._pause_limit() * self.chance.uniform(0.5, 1.0))
+                if member.leads() or self.rng.random() < 0.5:
+                    self._pause(member, self._pause_limit() * self.rng.uniform(0.5, 1.0))
             longest = max(member.frozen_until for member in self.voters) - self.world.now
             # Leave time for a heartbeat in between, because the limit is for one pause.
             self._linger(longest + 2.5 * self._slowest(), longest + 4.0)
@@ -351,8 +349,8 @@ class Pace:
 
     def _pause_followers(self) -> None:
         followers = self.followers
-        for member in self.chance.sample(followers, self.chance.randint(1, len(followers))):
-            self._pause(member, self.chance.uniform(1.0, 7.0))
+        for member in self.rng.sample(followers, self.rng.randint(1, len(followers))):
+            self._pause(member, self.rng.uniform(1.0, 7.0))
         self._linger(8.0, 9.0)
 
     def _follower_cut_off(self) -> bool:
@@ -360,12 +358,12 @@ class Pace:
 
         Returns False if there are fewer than three voters.
         """
-        follower = self.chance.choice(self.followers)
+        follower = self.rng.choice(self.followers)
         if len(self.voters) < 3:
             return False
         self._begin("follower cut off")
         longest = 35.0 if follower.kind is Kind.SWARMD else 7.0
-        self._undisturbed(partial(self._cut, follower, longest, self.chance.randint(1, 3)))
+        self._undisturbed(partial(self._cut, follower, longest, self.rng.randint(1, 3)))
         return True
 
     def _leader_deaf(self) -> bool:
@@ -394,11 +392,11 @@ class Pace:
 
     def _follower_disk_hangs(self) -> bool:
         self._begin("disk of a follower hangs")
-        self._undisturbed(partial(self._hang, self.chance.choice(self.followers), 6.0))
+        self._undisturbed(partial(self._hang, self.rng.choice(self.followers), 6.0))
         return True
 
     def _hang(self, member: Member, longest: float) -> None:
-        seconds = self.chance.uniform(0.5, longest)
+        seconds = self.rng.uniform(0.5, longest)
         if member.kind is Kind.STOCK:
             self._pause(member, seconds)
         else:
@@ -408,14 +406,14 @@ class Pace:
 
     def _restart(self) -> bool:
         self._begin("follower restarted")
-        follower = self.chance.choice(self.followers)
+        follower = self.rng.choice(self.followers)
         self._undisturbed(partial(self._bounce, follower, follower.kind))
         return True
 
     def _turn(self) -> bool:
         """Turn a swarmd follower into a stock one, or back. Always possible: returns True."""
         self._begin("came back as the other kind")
-        follower = self.chance.choice(self.followers)
+        follower = self.rng.choice(self.followers)
         self._undisturbed(partial(self._bounce, follower, follower.kind.other))
         return True
 
@@ -439,7 +437,7 @@ class Pace:
         self._change(raftpb.ConfChangeAddNode, member.id)
         if not self.world.run_until(self.world.now + 1.0, lambda: member in self.voters):
             raise Broken(f"{member.id} was not added")
-        late = self.chance.choice((0.0, 0.5, 5.0))
+        late = self.rng.choice((0.0, 0.5, 5.0))
         self._linger(0.0, late)
         self.world.start(member)
         if late > 1.0 or self.leader.kind is Kind.STOCK:
@@ -456,7 +454,7 @@ class Pace:
         if len(self.voters) < 3:
             return False
         self._begin("member removed")
-        follower = self.chance.choice(self.followers)
+        follower = self.rng.choice(self.followers)
         self._undisturbed(partial(self._drop, follower))
         return True
 
@@ -513,7 +511,7 @@ class Pace:
         leader, fast = self.leader, self._fast_expected()
         begun, since = len(self.world.leader_log), self.world.now
         low = self._pause_limit()
-        self._pause(leader, self.chance.uniform(low, low + (4.0 if fast else 14.0)))
+        self._pause(leader, self.rng.uniform(low, low + (4.0 if fast else 14.0)))
         self.world.run_until(leader.frozen_until + 0.5)
         self._rest()
         self._others_lead(begun, self._changes_max())
@@ -531,7 +529,7 @@ class Pace:
         self._begin("leader cut off")
         leader, fast = self.leader, self._fast_expected()
         begun = len(self.world.leader_log)
-        ways = self.chance.choice((2, 3))
+        ways = self.rng.choice((2, 3))
         for other in self.world.members:
             self.world.cut.add((leader.id, other))
             if ways == 3:
@@ -575,7 +573,7 @@ class Pace:
     def _hand_over(self) -> bool:
         """Let the leader hand over, and check who leads next. Always possible: returns True."""
         self._begin("handed over")
-        heir, term = self.chance.choice(self.followers), self._terms()
+        heir, term = self.rng.choice(self.followers), self._terms()
         begun = len(self.world.leader_log)
         self._transfer(heir)
         self._linger(1.0, 1.5)
@@ -587,7 +585,7 @@ class Pace:
 
     def _heir_killed(self) -> bool:
         """Kill a leader in its first moments. False unless the group is fast under both leaders."""
-        heir = self.chance.choice(self.followers)
+        heir = self.rng.choice(self.followers)
         if not self._fast_expected() or heir.kind is Kind.STOCK:
             return False
         self._begin("leader killed just after it took over")

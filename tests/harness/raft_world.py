@@ -45,8 +45,8 @@ class World:
 
     def __init__(self, seed: int, draw: Callable[[random.Random], Weather] = Weather.draw) -> None:
         """Prepare a run. `draw` chooses its settings with the random numbers of the seed."""
-        self.chance = random.Random(seed)
-        self.weather = draw(self.chance)
+        self.rng = random.Random(seed)
+        self.weather = draw(self.rng)
         self.checker = Checker()
         self.tally: Counter[str] = Counter()
         self.leader_log: list[tuple[float, int]] = []
@@ -132,13 +132,13 @@ class World:
         """Start the first members as one group."""
         ids = list(range(1, self.weather.members + 1))
         for id in ids:
-            self.members[id] = Member(id, self.chance, self.weather)
+            self.members[id] = Member(id, self.rng, self.weather)
             self.members[id].founders = ids
             self.start(self.members[id])
 
     def newcomer(self) -> Member:
         """Create a member with an empty disk. It is in no configuration yet and is not started."""
-        member = Member(len(self.members) + 1, self.chance, self.weather)
+        member = Member(len(self.members) + 1, self.rng, self.weather)
         self.members[member.id] = member
         return member
 
@@ -170,8 +170,8 @@ class World:
             size_per_message_max=self.weather.size_per_message,
             inflight_messages_max=self.weather.inflight,
             applied=snapshot.metadata.index,
-            committed_size_max=self.chance.choice((1, 200, 1 << 20)),
-            seed=self.chance.getrandbits(32),
+            committed_size_max=self.rng.choice((1, 200, 1 << 20)),
+            seed=self.rng.getrandbits(32),
         )
         member.node = RawNode(config, storage, self._trace)
         member.leaving = Leaving()
@@ -185,7 +185,7 @@ class World:
         self.note("start", member.kind.value, member.id, "commit", storage.hard_state.commit)
         if found:
             member.node.bootstrap([(id, b"") for id in member.founders])
-        first = self.chance.uniform(0, member.tick_seconds)
+        first = self.rng.uniform(0, member.tick_seconds)
         self.after(first, partial(self._tick, member, member.life))
         self.touched(member)
 
@@ -195,7 +195,7 @@ class World:
         member.node = None
         member.pending = None
         self.tally["crash"] += 1
-        self.tally["unsynced writes lost"] += member.disk.crash(self.chance) > 0
+        self.tally["unsynced writes lost"] += member.disk.crash(self.rng) > 0
 
     def stop(self, member: Member) -> None:
         """Stop a removed member in an orderly way: unlike in a crash, its disk loses no writes."""
@@ -290,7 +290,7 @@ class World:
         """
         if self.healed or (member.kind is Kind.SWARMD and not ready.must_sync):
             return 0.0
-        delay = self.chance.uniform(0, self.weather.disk_delay)
+        delay = self.rng.uniform(0, self.weather.disk_delay)
         self.tally["disk slow"] += delay > 0.0
         return max(delay, member.stuck_until - self.now)
 
@@ -406,7 +406,7 @@ class World:
         if member.node is None or fresh == 0:
             return
         if fresh >= self.weather.snapshot_every or force:
-            keep = self.chance.choice((0, 0, 3, 10))
+            keep = self.rng.choice((0, 0, 3, 10))
             conf_state = member.node.conf_state()
             drop_to = member.applied - keep
             write = Compaction(member.applied, conf_state, member.encode(), drop_to)
@@ -428,21 +428,21 @@ class World:
             message = self._freshen(member, message)
         if member.timers is not None:
             member.timers.mark(message)
-        if self.chance.random() < 0.1:
+        if self.rng.random() < 0.1:
             message = raftpb.Message.FromString(message.SerializeToString())
         copies = 1
         if not self.healed:
-            if (member.id, message.to) in self.cut or self.chance.random() < self.weather.loss:
+            if (member.id, message.to) in self.cut or self.rng.random() < self.weather.loss:
                 self.note("lost", line(message))
                 self.tally["message lost"] += 1
                 self.tally["snapshot lost"] += message.type == raftpb.MsgSnap
                 self.after(0.0, partial(self._report, member, message, ok=False))
                 return
-            copies += self.chance.random() < self.weather.double
+            copies += self.rng.random() < self.weather.double
         self.tally["message doubled"] += copies > 1
         self._sent += 1
         for _ in range(copies):
-            delay = self.chance.uniform(0.001, 0.1 if self.healed else self.weather.delay)
+            delay = self.rng.uniform(0.001, 0.1 if self.healed else self.weather.delay)
             self.after(delay, partial(self._deliver, member, message, self._sent))
 
     def _freshen(self, member: Member, message: raftpb.Message) -> raftpb.Message:
@@ -469,14 +469,14 @@ class World:
             return
         if message.type == raftpb.MsgSnap:
             member.node.report_snapshot(message.to, ok)
-        if not ok and self.chance.random() < 0.5:
+        if not ok and self.rng.random() < 0.5:
             member.node.report_unreachable(message.to)
         self.touched(member)
 
     def _deliver(self, origin: Member, message: raftpb.Message, number: int) -> None:
         target = self.members[message.to]
         node = target.node
-        if origin.node is None and not self.healed and self.chance.random() < 0.5:
+        if origin.node is None and not self.healed and self.rng.random() < 0.5:
             self.note("lost with its sender", line(message))
         elif node is None:
             self._report(origin, message, ok=False)
@@ -531,9 +531,9 @@ class World:
         for member in self.leaders():
             if member.frozen_until > self.now:
                 continue
-            for _ in range(self.chance.choice((1, 1, 1, 5))):
+            for _ in range(self.rng.choice((1, 1, 1, 5))):
                 self._value += 1
-                data = f"v{self._value}".encode() + b"." * self.chance.choice((0, 0, 50))
+                data = f"v{self._value}".encode() + b"." * self.rng.choice((0, 0, 50))
                 try:
                     if member.node is not None:
                         member.node.propose(data)
@@ -561,7 +561,7 @@ class World:
             return False
         if id == member.id and kind == raftpb.ConfChangeRemoveNode:
             # Drivers hand over before a leader is removed. The next leader removes it.
-            node.transfer_leadership(self.chance.choice(list(self.members)))
+            node.transfer_leadership(self.rng.choice(list(self.members)))
             self.touched(member)
             return False
         try:

@@ -17,7 +17,7 @@ from swarmd.cluster.store import Action, Batch, edit
 from swarmd.engineapi.convert.fields import Fields
 from swarmd.engineapi.convert.network import network_spec
 from swarmd.engineapi.convert.service import service_json, service_spec, status_json
-from swarmd.engineapi.errors import Refusal, answer
+from swarmd.engineapi.errors import HTTPError, answer
 from tests.harness import simswarm
 from tests.harness.simswarm import Behaviour, SimSwarm
 from tests.harness.virtual import run_virtual
@@ -197,7 +197,7 @@ class _Run:
         begun, said = loop.time(), "ok"
         try:
             await self._act(step)
-        except (Refusal, SwarmError) as error:
+        except (HTTPError, SwarmError) as error:
             status, message = answer(error)
             said = f"{status} {message}"
         quiet = await self._settle(step)
@@ -299,7 +299,7 @@ class _Run:
     def _service(self, name: str) -> api.Service:
         found = self._swarm.store.view().named(api.Service, name)
         if found is None:
-            raise Refusal(404, f"service {name} not found")
+            raise HTTPError(404, f"service {name} not found")
         return found
 
     def _resolved(self, value: Any) -> Any:

@@ -100,20 +100,20 @@ def run(seed: int, size: Size = DEFAULT) -> int:
 
 
 async def _run(seed: int, size: Size) -> int:
-    chance = random.Random(seed)
-    moods = _Moods(chance, size.bad)
+    rng = random.Random(seed)
+    moods = _Moods(rng, size.bad)
     # Each node needs an address in it, and so does each task of a service that publishes a port.
     ingress = "10.64.0.0/13" if size.nodes > DEFAULT.nodes else ""
     async with simswarm.running(
         moods, seed, strict=size.strict, ingress=ingress, committer=simswarm.MergingCommitter
     ) as swarm:
         watch = Invariants(swarm)
-        await swarm.set_history_limit(chance.choice((2, 5)))
-        world = _World(swarm, moods, chance, size)
+        await swarm.set_history_limit(rng.choice((2, 5)))
+        world = _World(swarm, moods, rng, size)
         await world.begin()
         for _ in range(size.steps):
             await world.disturb()
-            await asyncio.sleep(chance.choice((0.0, 0.02, 0.3, 1.0, 4.0)))
+            await asyncio.sleep(rng.choice((0.0, 0.02, 0.3, 1.0, 4.0)))
             watch.check()
         await world.calm()
         await _converge(swarm, world, size.converge_seconds)
@@ -124,9 +124,9 @@ async def _run(seed: int, size: Size) -> int:
 class _Moods(simswarm.Behaviour):
     """Random behaviour of tasks: they start slowly, fail, or take long to stop."""
 
-    def __init__(self, chance: random.Random, bad: float) -> None:
+    def __init__(self, rng: random.Random, bad: float) -> None:
         super().__init__()
-        self._chance = chance
+        self._rng = rng
         self._bad = bad
         self.calm = False
 
@@ -134,24 +134,24 @@ class _Moods(simswarm.Behaviour):
         """Choose the behaviour of a task. After the faults have ended all tasks work."""
         if self.calm:
             return {}
-        mood = self._chance.random()
-        rule: dict[str, Any] = {"start": self._chance.uniform(0, 2)}
+        mood = self._rng.random()
+        rule: dict[str, Any] = {"start": self._rng.uniform(0, 2)}
         if mood < self._bad / 4:
             rule["fail"] = "cannot start"
         elif mood < self._bad / 2:
             rule["reject"] = "no such image"
         elif mood < self._bad:
-            rule |= {"run": self._chance.uniform(0, 8), "exit": self._chance.choice((0, 1))}
-        return rule | {"stop": self._chance.choice((0.0, 0.1, 5.0))}
+            rule |= {"run": self._rng.uniform(0, 8), "exit": self._rng.choice((0, 1))}
+        return rule | {"stop": self._rng.choice((0.0, 0.1, 5.0))}
 
 
 class _World:
     """Causes random actions of operators, and failures of nodes and managers."""
 
-    def __init__(self, swarm: SimSwarm, moods: _Moods, chance: random.Random, size: Size) -> None:
+    def __init__(self, swarm: SimSwarm, moods: _Moods, rng: random.Random, size: Size) -> None:
         self._swarm = swarm
         self._moods = moods
-        self._chance = chance
+        self._rng = rng
         self._size = size
         self._control: Any = swarm.control
         self._elections = 0
@@ -179,12 +179,12 @@ class _World:
         spec.task.container.image = "app:1"
         spec.task.restart.condition = api.RestartPolicy.RestartCondition.ANY
         spec.task.restart.delay.nanos = 500_000_000
-        spec.task.resources.reservations.nano_cpus = self._chance.choice((0, 10**7, 10**8))
-        spec.task.resources.reservations.memory_bytes = self._chance.choice((0, 256 << 20))
+        spec.task.resources.reservations.nano_cpus = self._rng.choice((0, 10**7, 10**8))
+        spec.task.resources.reservations.memory_bytes = self._rng.choice((0, 256 << 20))
         self._choose_networks(spec)
-        if self._chance.random() < 0.2:
-            spec.task.restart.max_attempts = self._chance.choice((1, 1000))
-        if self._chance.random() < self._size.job_share:
+        if self._rng.random() < 0.2:
+            spec.task.restart.max_attempts = self._rng.choice((1, 1000))
+        if self._rng.random() < self._size.job_share:
             self._make_job(spec)
         else:
             self._make_service(spec)
@@ -193,34 +193,34 @@ class _World:
 
     def _make_job(self, spec: api.ServiceSpec) -> None:
         spec.task.restart.condition = api.RestartPolicy.RestartCondition.ON_FAILURE
-        if self._chance.random() < 0.5:
+        if self._rng.random() < 0.5:
             spec.global_job.SetInParent()
         else:
             spec.replicated_job.max_concurrent = 2
-            spec.replicated_job.total_completions = self._chance.randint(1, 4)
+            spec.replicated_job.total_completions = self._rng.randint(1, 4)
 
     def _make_service(self, spec: api.ServiceSpec) -> None:
-        spec.update.parallelism = self._chance.randint(0, self._size.parallelism)
-        spec.update.delay.seconds = self._chance.randint(0, 1)
-        spec.update.monitor.seconds = self._chance.randint(0, 2)
+        spec.update.parallelism = self._rng.randint(0, self._size.parallelism)
+        spec.update.delay.seconds = self._rng.randint(0, 1)
+        spec.update.monitor.seconds = self._rng.randint(0, 2)
         actions, orders = api.UpdateConfig.FailureAction, api.UpdateConfig.UpdateOrder
-        spec.update.failure_action = self._chance.choice(
+        spec.update.failure_action = self._rng.choice(
             (actions.PAUSE, actions.CONTINUE, actions.ROLLBACK)
         )
-        spec.update.order = self._chance.choice((orders.STOP_FIRST, orders.START_FIRST))
+        spec.update.order = self._rng.choice((orders.STOP_FIRST, orders.START_FIRST))
         spec.rollback.CopyFrom(spec.update)
         spec.rollback.failure_action = actions.PAUSE
-        if self._chance.random() < 0.5:
+        if self._rng.random() < 0.5:
             spec.endpoint.ports.add(target_port=80, protocol=0)
-        everywhere = self._chance.random() < self._size.global_share
-        if self._chance.random() < (0.6 if everywhere else 0.2):
+        everywhere = self._rng.random() < self._size.global_share
+        if self._rng.random() < (0.6 if everywhere else 0.2):
             port = 9000 + int(spec.annotations.name.removeprefix("s"))
             spec.endpoint.ports.add(target_port=99, published_port=port, publish_mode=_HOST)
-        elif self._chance.random() < 0.3:
-            spec.task.placement.constraints.append(f"node.labels.zone!={self._chance.choice('01')}")
+        elif self._rng.random() < 0.3:
+            spec.task.placement.constraints.append(f"node.labels.zone!={self._rng.choice('01')}")
         elif not everywhere:
             loose = self._size.replicas // self._size.sure + 1
-            spec.task.placement.max_replicas = self._chance.choice((0, 1, loose, loose))
+            spec.task.placement.max_replicas = self._rng.choice((0, 1, loose, loose))
         if everywhere:
             getattr(spec, "global").SetInParent()
         else:
@@ -231,7 +231,7 @@ class _World:
         has_port = any(port.publish_mode == _HOST for port in spec.endpoint.ports)
         per_node = 1 if has_port else spec.task.placement.max_replicas or self._size.replicas
         most = min(self._size.replicas, per_node * self._size.sure)
-        spec.replicated.replicas = self._chance.randint(0, most)
+        spec.replicated.replicas = self._rng.randint(0, most)
 
     async def disturb(self) -> None:
         """Cause one random action or failure."""
@@ -240,11 +240,11 @@ class _World:
             *(self._power, self._lead, self._remove, self._rollback),
             *(self._describe, self._describe, self._networks, self._ports),
         )
-        await self._chance.choice(acts)()
+        await self._rng.choice(acts)()
 
     def _some_service(self) -> api.Service | None:
         services = self._swarm.store.view().all(api.Service)
-        return self._chance.choice(services) if services else None
+        return self._rng.choice(services) if services else None
 
     async def _scale(self) -> None:
         service = self._some_service()
@@ -254,20 +254,20 @@ class _World:
             await self._change(service, spec)
         elif service is not None and service.spec.HasField("replicated_job"):
             spec = edit(service).spec
-            spec.replicated_job.total_completions = self._chance.randint(1, 4)
+            spec.replicated_job.total_completions = self._rng.randint(1, 4)
             await self._change(service, spec)
 
     async def _update(self) -> None:
         service = self._some_service()
         if service is not None:
             spec = edit(service).spec
-            spec.task.container.image = f"app:{self._chance.randint(1, 9)}"
+            spec.task.container.image = f"app:{self._rng.randint(1, 9)}"
             await self._change(service, spec)
 
     def _choose_networks(self, spec: api.ServiceSpec) -> None:
         del spec.task.networks[:]
         for network in self._swarm.store.view().all(api.Network):
-            if network.spec.annotations.name in NETWORKS and self._chance.random() < 0.3:
+            if network.spec.annotations.name in NETWORKS and self._rng.random() < 0.3:
                 spec.task.networks.add(target=network.id)
 
     async def _networks(self) -> None:
@@ -285,13 +285,13 @@ class _World:
             own = 7000 + int(spec.annotations.name.removeprefix("s"))
             for port in spec.endpoint.ports:
                 if port.publish_mode != _HOST:
-                    port.target_port = self._chance.randint(80, 85)
-                    port.published_port = self._chance.choice((0, own))
+                    port.target_port = self._rng.randint(80, 85)
+                    port.published_port = self._rng.choice((0, own))
             await self._change(service, spec)
 
     async def _describe(self) -> None:
         """Change the descriptions of some nodes while their tasks start and end."""
-        text = str(self._chance.random())
+        text = str(self._rng.random())
 
         def change(tx: Any) -> None:
             for id in ids:
@@ -321,7 +321,7 @@ class _World:
 
     async def _remove(self) -> None:
         service = self._some_service()
-        if service is not None and self._chance.random() < 0.5:
+        if service is not None and self._rng.random() < 0.5:
             await self._control.remove_service(
                 api.RemoveServiceRequest(service_id=service.id), None
             )
@@ -329,13 +329,13 @@ class _World:
 
     def _some_nodes(self) -> list[str]:
         """Return the ids of the nodes that one fault affects. They have consecutive numbers."""
-        first = self._chance.randrange(self._size.nodes)
+        first = self._rng.randrange(self._size.nodes)
         count = self._size.at_once
         return [f"n{(first + number) % self._size.nodes}" for number in range(count)]
 
     async def _node(self) -> None:
         names = (_Availability.ACTIVE, _Availability.PAUSE, _Availability.DRAIN)
-        await self._set_availability(self._some_nodes(), self._chance.choice(names))
+        await self._set_availability(self._some_nodes(), self._rng.choice(names))
 
     async def _set_availability(
         self, ids: Iterable[str], availability: api.NodeSpec.Availability

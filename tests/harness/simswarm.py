@@ -451,7 +451,7 @@ class SimSwarm:
             unsent[task.id] = event
             if timer := self._send_timers.get(worker):
                 timer.cancel()
-            full = len(unsent) >= dispatcher.modifications_max
+            full = len(unsent) >= dispatcher.MODIFICATIONS_MAX
             self._send_timers[worker] = loop.call_later(0 if full else pause, self._send, worker)
 
     def _send(self, worker: SimWorker) -> None:

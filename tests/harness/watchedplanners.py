@@ -8,7 +8,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from swarmd.base.errors import InvariantViolation
-from swarmd.cluster.planning import Key, Moment, Plan, Planner, demand_ownership
+from swarmd.cluster.planning import Key, Plan, PlanContext, Planner, demand_ownership
 from swarmd.cluster.store import Event, View
 
 
@@ -34,7 +34,7 @@ class Watched(Planner):
         """Return the wrapped planner's answer: the keys to plan again because of an event."""
         return self._planner.keys_for(event, view)
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, moment: PlanContext) -> Plan:
         """Return the wrapped planner's plan for `key`, after checking which fields it changes."""
         plan = self._planner.plan(view, key, moment)
         demand_ownership(self, plan, view)
@@ -44,7 +44,7 @@ class Watched(Planner):
 class Twice(Watched):
     """Wraps a planner, lets it make every plan twice, and checks that both are equal."""
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, moment: PlanContext) -> Plan:
         """Return the plan, after comparing it with a second one made with the same ids."""
         ids: list[str] = []
 

@@ -12,7 +12,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Unavailable
-from swarmd.cluster.planning import Effect, Key, Moment, Plan, Planner, Update, make_possible
+from swarmd.cluster.planning import Effect, Key, Plan, PlanContext, Planner, Update, make_possible
 from swarmd.cluster.store import Event, Store, View, edit
 from swarmd.manager.leader import reconciler
 from tests.harness.planners import StoreCommitter
@@ -43,12 +43,12 @@ class Echo(Planner):
     owns = {"Node.status"}
     burst_seconds = BURST_SECONDS
 
-    def __init__(self, name: str, chance: random.Random, committer: StoreCommitter) -> None:
+    def __init__(self, name: str, rng: random.Random, committer: StoreCommitter) -> None:
         self.name, self._committer = name, committer
-        self.quiet_seconds = chance.choice((0, BURST_SECONDS / 2))
-        troubles = chance.choices(("", *chance.sample(TROUBLES, 2)), k=chance.randint(1, 20))
-        if chance.random() < 0.1:  # this loop is stuck altogether
-            troubles = ["hangs"] * (reconciler.plans_in_flight_max + 1)
+        self.quiet_seconds = rng.choice((0, BURST_SECONDS / 2))
+        troubles = rng.choices(("", *rng.sample(TROUBLES, 2)), k=rng.randint(1, 20))
+        if rng.random() < 0.1:  # this loop is stuck altogether
+            troubles = ["hangs"] * (reconciler.PLANS_IN_FLIGHT_MAX + 1)
         self.ids = {str(key): [f"{name}/{key}/0/{one}"] for key, one in enumerate(troubles)}
         if "" in troubles:  # one plan for several objects, as the scheduler makes
             self.ids["both"] = [f"{name}/both/0/conflicts", f"{name}/both/1/"]
@@ -60,15 +60,15 @@ class Echo(Planner):
         name, key, *_ = event.object.id.split("/")
         return [key] if name == self.name else []
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, moment: PlanContext) -> Plan:
         first = self.ids[key][0]
-        match trouble := first.rpartition("/")[2]:
+        match error := first.rpartition("/")[2]:
             case "raises":
                 raise ValueError(first)
             case "sleeps":
                 return Plan(wake_at=moment.now + 3600)
             case "hangs" | "fails":
-                return Plan(effects=(Call(trouble == "hangs"),))
+                return Plan(effects=(Call(error == "hangs"),))
             case "conflicts":
                 asyncio.get_running_loop().call_soon(touch, self._committer, first)
         drafts = [edit(node(view, id)) for id in self.ids[key] if not is_done(view, id)]
@@ -96,9 +96,9 @@ def touch(committer: StoreCommitter, id: str) -> None:
 
 async def story(seed: int) -> list[str]:
     """Keep changing nodes. Return the first ones without trouble that were not done in time."""
-    chance, store = random.Random(seed), Store()
+    rng, store = random.Random(seed), Store()
     committer = StoreCommitter(store, COMMIT_SECONDS)
-    loops = [Echo(name, chance, committer) for name in "abcd"]
+    loops = [Echo(name, rng, committer) for name in "abcd"]
     ids = [id for loop in loops for ids in loop.ids.values() for id in ids]
     committer.now(lambda tx: [tx.create(api.Node(id=id)) for id in ids])
     runner = reconciler.Reconciler(
@@ -107,8 +107,8 @@ async def story(seed: int) -> list[str]:
     async with Tasks() as tasks:
         tasks.spawn(runner.run(asyncio.Event()), "reconciler")
         for _ in range(ROUNDS):
-            await asyncio.sleep(chance.random())
-            for id in chance.sample(ids, len(ids) // 2):
+            await asyncio.sleep(rng.random())
+            for id in rng.sample(ids, len(ids) // 2):
                 touch(committer, id)
             # Objects of one plan share its pause after a conflict.
             for shared, seconds in (
@@ -138,7 +138,7 @@ def pause_all_keys(self, queue, key, entry, *rule, back_off=reconciler.Reconcile
 
 
 def share_the_limit(self, queue, tasks, plan_due=reconciler.Reconciler._plan_due):
-    if sum(one.flying for one in self._queues) >= reconciler.plans_in_flight_max:
+    if sum(one.flying for one in self._queues) >= reconciler.PLANS_IN_FLIGHT_MAX:
         queue.due = self._now() + 1
     plan_due(self, queue, tasks)
 
@@ -150,7 +150,7 @@ def all_or_nothing(changes, tx):
 
 
 PLANTED = {
-    "plans_in_flight_max": 1,
+    "PLANS_IN_FLIGHT_MAX": 1,
     "Reconciler._back_off": pause_all_keys,
     "Reconciler._plan_due": share_the_limit,
     "make_possible": all_or_nothing,

@@ -189,7 +189,7 @@ def test_no_node_is_down_when_its_manager_loses_the_link_to_the_leader(
         while story._network.at(d.membership._picker.picked.addr) is not c:
             d.membership._agent.reopen()
             await asyncio.sleep(3)
-        await asyncio.sleep(story._chance.uniform(6, 9))
+        await asyncio.sleep(story._rng.uniform(6, 9))
         getattr(story._network, link).add((c, a))
         if link == "cut":
             story._network.cut.add((a, c))
@@ -314,8 +314,8 @@ async def no_lost_ids(log):
     return ()
 
 
-async def no_marks(tenure):
-    tenure._marks.clear()
+async def no_marks(leader_state):
+    leader_state._marks.clear()
 
 
 def obey_removed(service, message, peer):
@@ -361,7 +361,7 @@ PLANTED = {
     "each request makes a node": Planted(
         "R4",
         "manager.caserver.NodeCA._joining_id",
-        lambda self, csr: PROCESS.get().host.world.chance.randbytes(12).hex(),
+        lambda self, csr: PROCESS.get().host.world.rng.randbytes(12).hex(),
         "lose_answers join glance glance",
         1,
     ),

@@ -37,19 +37,19 @@ def undisturbed(monkeypatch: pytest.MonkeyPatch, root: Path, pauses, seconds: fl
 @pytest.mark.parametrize("seconds", [0.3, 0.7])
 def test_short_pauses_of_the_leader(monkeypatch, tmp_path, seconds) -> None:
     async def pauses(group: Paused, end: float) -> None:
-        chance = random.Random(seconds)
+        rng = random.Random(seconds)
         while asyncio.get_running_loop().time() < end:
             group.times.pause("a", seconds)
-            await asyncio.sleep(seconds + chance.uniform(0.2, 1.0))
+            await asyncio.sleep(seconds + rng.uniform(0.2, 1.0))
 
     undisturbed(monkeypatch, tmp_path, pauses, 40)
 
 
 def test_long_pauses_of_a_follower(monkeypatch, tmp_path) -> None:
     async def pauses(group: Paused, end: float) -> None:
-        chance = random.Random(1)
+        rng = random.Random(1)
         while asyncio.get_running_loop().time() < end:
-            group.times.pause("b", chance.uniform(2, 8))
+            group.times.pause("b", rng.uniform(2, 8))
             await asyncio.sleep(9)
 
     undisturbed(monkeypatch, tmp_path, pauses, 60)
@@ -59,12 +59,12 @@ def test_collections_everywhere(monkeypatch, tmp_path) -> None:
     """All three members pause now and then, also at the same time."""
 
     async def pauses(group: Paused, end: float) -> None:
-        chance = random.Random(2)
+        rng = random.Random(2)
         while asyncio.get_running_loop().time() < end:
-            await asyncio.sleep(chance.uniform(0.1, 1.5))
-            for name in chance.sample("abc", chance.randint(1, 3)):
+            await asyncio.sleep(rng.uniform(0.1, 1.5))
+            for name in rng.sample("abc", rng.randint(1, 3)):
                 if group.times.left(name) < -0.3:
-                    group.times.pause(name, chance.uniform(0.1, 0.6))
+                    group.times.pause(name, rng.uniform(0.1, 0.6))
 
     undisturbed(monkeypatch, tmp_path, pauses, 60)
 

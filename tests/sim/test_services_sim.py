@@ -43,7 +43,7 @@ def test_services_keep_their_promises_and_come_to_rest(first: int) -> None:
 
 def test_plans_with_few_changes_lead_to_the_same_end(monkeypatch: pytest.MonkeyPatch) -> None:
     """Updates of large services need several plans for each step."""
-    limit = "changes_per_plan_max"
+    limit = "CHANGES_PER_PLAN_MAX"
     modules = [module for name, module in sys.modules.items() if name.startswith("swarmd.")]
     for module in modules:
         if hasattr(module, limit):
@@ -64,7 +64,7 @@ PLANTED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
     ),
     "an address is given twice": (ledger.Ledger, "holders", lambda self, network_id: {}),
     "a port is given twice": (
-        reservations.Desk,
+        reservations.Reservations,
         "_is_port_taken",
         lambda self, protocol, number: False,
     ),

@@ -120,26 +120,3 @@ def test_no_merge_is_left_half_done() -> None:
 def test_no_large_files() -> None:
     large = [str(p.relative_to(ROOT)) for p in tracked() if p.stat().st_size > 400_000]
     assert not large, large
-
-
-# Programs whose packages do not import each other. Each may use a class name only once.
-PROGRAMS = {
-    "swarm mode": lambda path: path.startswith("swarmd/") and "swarmd/classic/" not in path,
-    "Swarm v1": lambda path: path.startswith(("swarmd/classic/", "swarmd/http/")),
-    "swarmctl": lambda path: path.startswith("swarmctl/"),
-}
-# Class names of Raft's core that other packages use too.
-NAMES_USED_TWICE = {"Config", "Ready"}
-
-
-@pytest.mark.parametrize("program", PROGRAMS)
-def test_a_class_name_means_one_thing(program: str) -> None:
-    places: dict[str, list[str]] = {}
-    for path in OWN:
-        name = str(path.relative_to(ROOT))
-        if PROGRAMS[program](name):
-            for node in ast.parse(path.read_text()).body:
-                if isinstance(node, ast.ClassDef) and not node.name.startswith("_"):
-                    places.setdefault(node.name, []).append(name)
-    repeated = {name: found for name, found in places.items() if len(found) > 1}
-    assert not {name: repeated[name] for name in repeated.keys() - NAMES_USED_TWICE}

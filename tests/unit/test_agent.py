@@ -591,7 +591,7 @@ async def test_everything_is_reported_again_in_a_new_session(world: World) -> No
 async def test_many_reports_go_in_portions(world: World) -> None:
     async with world.running():
         line = await world.next_session()
-        count = session_module.reports_per_call_max + 1
+        count = session_module.REPORTS_PER_CALL_MAX + 1
         changes = [change(a_task(f"t{n}")) for n in range(count)]
         line.assignments[0].queue.put_nowait(assigned(COMPLETE, "", "1", *changes))
         sizes = [len((await line.reports.get()).updates) for _ in range(2)]

@@ -11,8 +11,8 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Unavailable
 from swarmd.rpc.limits import Limits
 from swarmd.worker.agent import logs
-from swarmd.worker.agent.logs import Outlet, collect
-from swarmd.worker.agent.tasks import TaskBook
+from swarmd.worker.agent.logs import LogBatcher, collect
+from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
 from swarmd.worker.executor import Container, NoExecutor, Phase
 from tests.harness.virtual import LoopClock, run_virtual
@@ -43,7 +43,7 @@ class Talker(NoExecutor):
 
 def a_worker() -> tuple[Worker, Talker]:
     talker = Talker()
-    return Worker(TaskBook(), talker, LoopClock(), SeededEntropy(1), lambda: None), talker
+    return Worker(AssignedTasks(), talker, LoopClock(), SeededEntropy(1), lambda: None), talker
 
 
 def assign(worker: Worker, id: str, service: str) -> None:
@@ -66,7 +66,7 @@ def test_a_client_gets_the_logs_of_its_service_and_the_end() -> None:
         for id, service in (("a", "s"), ("b", "s"), ("c", "other")):
             assign(worker, id, service)
         talker.broken.add("b")
-        outlet = Outlet("x")
+        outlet = LogBatcher("x")
         async with Tasks() as tasks:
             tasks.spawn(collect(worker, a_wish(follow=False), outlet), "collect")
             return [message async for message in outlet.messages()]
@@ -81,7 +81,7 @@ def test_a_client_gets_the_logs_of_its_service_and_the_end() -> None:
 def test_a_client_that_follows_gets_tasks_that_begin_later() -> None:
     async def work() -> list[bytes]:
         worker, talker = a_worker()
-        outlet, lines = Outlet("x"), []
+        outlet, lines = LogBatcher("x"), []
 
         async def read() -> None:
             async for message in outlet.messages():
@@ -105,21 +105,21 @@ def test_a_client_that_follows_gets_tasks_that_begin_later() -> None:
 
 def test_a_slow_client_holds_up_the_reading() -> None:
     async def work() -> None:
-        outlet = Outlet("x")
-        for _ in range(logs.lines_waiting_max):
+        outlet = LogBatcher("x")
+        for _ in range(logs.LINES_WAITING_MAX):
             await outlet.put(api.LogMessage(data=b"line"))
         full = asyncio.ensure_future(outlet.put(None))
         await asyncio.sleep(1)
         assert not full.done()
         sizes = [len(message.messages) async for message in outlet.messages()]
-        assert sizes == [logs.lines_gathered_max] * 4 + [0]
+        assert sizes == [logs.LINES_GATHERED_MAX] * 4 + [0]
 
     run_virtual(work())
 
 
 def test_long_lines_make_no_message_that_a_manager_refuses() -> None:
     async def work() -> list[api.PublishLogsMessage]:
-        outlet = Outlet("x")
+        outlet = LogBatcher("x")
         for _ in range(100):
             await outlet.put(api.LogMessage(data=bytes(16 << 10)))
         await outlet.put(None)

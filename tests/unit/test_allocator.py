@@ -16,7 +16,7 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.allocator import Allocator, nodes, planner
 from swarmd.cluster.allocator.ledger import Ledger
 from swarmd.cluster.allocator.planner import KEY
-from swarmd.cluster.allocator.reservations import Desk
+from swarmd.cluster.allocator.reservations import Reservations
 from swarmd.cluster.model.defaults import ClusterStart, ensure_started
 from swarmd.cluster.planning import Plan, Update
 from swarmd.cluster.store import Batch, Store, Transaction, edit
@@ -187,7 +187,7 @@ class TestAfterInit:
         assert lab.addresses("n0") == {"ingress": ["10.0.0.4/24"]}
 
     def test_more_nodes_than_fit_one_plan(self, lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr(planner, "changes_per_plan_max", 200)
+        monkeypatch.setattr(planner, "CHANGES_PER_PLAN_MAX", 200)
         lab.change(lambda tx: [tx.create(api.Node(id=f"x{n:03}")) for n in range(250)])
         plan = lab.plan()
         assert len(plan.changes) == 200
@@ -508,9 +508,9 @@ class TestNodes:
         assert [id for id in ("n5", "n6", "n7", "n8") if lab.addresses(id)] == ["n5"]
         looked_at = []
 
-        def attach(node: api.Node, wanted: list[api.Network], desk: Desk) -> object:
+        def attach(node: api.Node, wanted: list[api.Network], reservations: Reservations) -> object:
             looked_at.append(node.id)
-            return nodes.attach(node, wanted, desk)
+            return nodes.attach(node, wanted, reservations)
 
         monkeypatch.setattr(planner, "attach", attach)
         lab.node("n9")

@@ -12,7 +12,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
-from swarmd.base.limits import entry_bytes_max
+from swarmd.base.limits import ENTRY_BYTES_MAX
 from swarmd.cluster.allocator import Allocator
 from swarmd.cluster.allocator.planner import KEY
 from swarmd.manager.leader.reconciler import Reconciler
@@ -56,7 +56,7 @@ def test_many_nodes_are_attached_in_several_entries(lab: Lab, count: int, size: 
 def test_a_node_too_large_for_any_entry_does_not_hold_up_the_others(
     lab: Lab, caplog: pytest.LogCaptureFixture
 ) -> None:
-    add_nodes(lab, 1, entry_bytes_max - 100)
+    add_nodes(lab, 1, ENTRY_BYTES_MAX - 100)
     lab.change(lambda tx: tx.create(api.Node(id="zz")))
     last = lab.settle()
     assert lab.addresses("zz")["ingress"] and not lab.addresses("node000")

@@ -138,8 +138,8 @@ async def test_entries_right_after_a_write_wait_for_the_next_one(
         await eventually(lambda: not audit._pending)
         audit.note("token-rotate", "")
         for _ in range(20):
-            assert audit._lane is not None
-            await audit._lane.run(lambda: None)  # a write that has begun is over after this
+            assert audit._executor is not None
+            await audit._executor.run(lambda: None)  # a write that has begun is over after this
         assert len(audit._pending) == 1
     assert len(shown(tmp_path / "audit")) == 2
 
@@ -297,14 +297,14 @@ async def test_a_log_without_its_head_goes_on_and_says_so(tmp_path: Path) -> Non
 
 
 async def test_old_entries_make_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(auditfiles, "segment_bytes_max", 1000)
+    monkeypatch.setattr(auditfiles, "SEGMENT_BYTES_MAX", 1000)
     files = AuditFiles(tmp_path / "audit")
     files.open()
     for number in range(60):
         files.append([Entry(0.0, "settings", detail=str(number))], number)
     found = entries(tmp_path / "audit")
     assert found[-1]["Detail"] == "59" and found[0]["Number"] == files.first > 1
-    assert len(list((tmp_path / "audit").glob("*.log"))) == auditfiles.segments_max
+    assert len(list((tmp_path / "audit").glob("*.log"))) == auditfiles.SEGMENTS_MAX
 
 
 async def test_the_leader_knows_who_asked(tmp_path: Path) -> None:
@@ -341,7 +341,7 @@ def test_wrong_tokens_are_answered_late_and_right_ones_at_once(tmp_path: Path) -
                     assert token == "guess"
                 return time() - begun
 
-            for _ in range(rejections.guesses_burst):
+            for _ in range(rejections.GUESSES_BURST):
                 assert await seconds("guess", "10.0.0.9:1") == 0
             assert await seconds("guess", "10.0.0.9:2") == rejections.GUESS_WAIT_SECONDS
             right = world.cluster.root_ca.join_tokens.worker
@@ -354,7 +354,7 @@ def test_wrong_tokens_are_answered_late_and_right_ones_at_once(tmp_path: Path) -
 async def test_refused_joins_stand_in_the_log_and_cannot_fill_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rejections, "entries_burst", 2)
+    monkeypatch.setattr(rejections, "ENTRIES_BURST", 2)
     world, directory = World(), tmp_path / "audit"
     async with following(directory, world) as audit:
         taking = rejections.RefusedJoins(audit)
@@ -403,7 +403,7 @@ async def test_a_node_with_another_id_than_usual_has_its_address_in_the_log(tmp_
 async def test_joins_with_one_token_cannot_fill_the_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(auditlog, "joins_burst", 2)
+    monkeypatch.setattr(auditlog, "JOINS_BURST", 2)
     world, directory = World(), tmp_path / "audit"
     async with following(directory, world) as audit:
         for number in range(5):

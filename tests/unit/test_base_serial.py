@@ -7,7 +7,7 @@ import weakref
 
 import pytest
 
-from swarmd.base.aio import Lane
+from swarmd.base.aio import SerialExecutor
 
 
 class Large:
@@ -15,7 +15,7 @@ class Large:
 
 
 async def test_a_failed_call_leaves_nothing_in_memory() -> None:
-    lane = Lane("test")
+    executor = SerialExecutor("test")
 
     async def fail() -> weakref.ref[Large]:
         held = Large()
@@ -25,14 +25,14 @@ async def test_a_failed_call_leaves_nothing_in_memory() -> None:
             raise ValueError("refused")
 
         with pytest.raises(ValueError, match="refused"):
-            await lane.run(work)
+            await executor.run(work)
         return found
 
     gc.disable()  # as if it came late
     try:
         found = await fail()
-        await lane.run(int)  # the thread has let go of the call before
+        await executor.run(int)  # the thread has let go of the call before
         assert found() is None
     finally:
         gc.enable()
-        lane.close()
+        executor.close()

@@ -16,7 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmd.base import logs, varint
-from swarmd.base.aio import Channel, ChannelClosed, Lane, Tasks
+from swarmd.base.aio import Channel, ChannelClosed, SerialExecutor, Tasks
 from swarmd.base.backoff import Backoff
 from swarmd.base.entropy import SeededEntropy, base36, new_id
 from swarmd.base.errors import Code, NotFound, SwarmError, error_for
@@ -137,25 +137,25 @@ async def test_leaving_tasks_ends_children_and_failures_come_out() -> None:
 
 
 async def test_lane_runs_in_order() -> None:
-    lane = Lane("test")
+    executor = SerialExecutor("test")
     order: list[int] = []
-    await asyncio.gather(*(lane.run(lambda n=n: order.append(n)) for n in range(20)))
+    await asyncio.gather(*(executor.run(lambda n=n: order.append(n)) for n in range(20)))
     assert order == list(range(20))
-    lane.close()
+    executor.close()
 
 
 async def test_a_lane_tells_what_went_wrong_and_goes_on() -> None:
-    lane = Lane("test")
+    executor = SerialExecutor("test")
     with pytest.raises(ZeroDivisionError):
-        await lane.run(lambda: 1 // 0)
-    assert await lane.run(lambda: 7) == 7
-    lane.close()
+        await executor.run(lambda: 1 // 0)
+    assert await executor.run(lambda: 7) == 7
+    executor.close()
     with pytest.raises(RuntimeError, match="after shutdown"):
-        await lane.run(lambda: 7)
+        await executor.run(lambda: 7)
 
 
 async def test_a_lane_skips_what_nobody_waits_for_and_finishes_what_it_began() -> None:
-    lane = Lane("test")
+    executor = SerialExecutor("test")
     begun, go, done = threading.Event(), threading.Event(), []
 
     def slow() -> None:
@@ -164,15 +164,15 @@ async def test_a_lane_skips_what_nobody_waits_for_and_finishes_what_it_began() -
         done.append("begun")
 
     async with Tasks() as tasks:
-        running = tasks.spawn(lane.run(slow), "begun")
-        waiting = tasks.spawn(lane.run(lambda: done.append("waiting")), "waiting")
+        running = tasks.spawn(executor.run(slow), "begun")
+        waiting = tasks.spawn(executor.run(lambda: done.append("waiting")), "waiting")
         await asyncio.to_thread(begun.wait, 10)
         for task in (running, waiting):
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task
     go.set()
-    lane.close()
+    executor.close()
     assert done == ["begun"]
 
 

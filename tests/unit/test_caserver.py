@@ -28,7 +28,7 @@ from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.store import Store
 from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer, NodeCA, StoreAuthorizer
-from swarmd.manager.caserver.service import renewals_burst
+from swarmd.manager.caserver.service import RENEWALS_BURST
 from swarmd.rpc.methods import find
 from swarmd.rpc.peer import Peer
 from tests.harness.ca_kit import CLUSTER_ID, State, World
@@ -228,7 +228,7 @@ async def test_a_node_that_renews_without_end_is_refused(caplog: pytest.LogCaptu
     world.add_node("n1")
     world.add_node("n2")
     async with running(ca_server(world)) as service:
-        for _ in range(renewals_burst):
+        for _ in range(RENEWALS_BURST):
             await service.issue_node_certificate(ask(), member("n1"))
         before = world.node("n1")
         with pytest.raises(ResourceExhausted, match="too many certificate requests"):

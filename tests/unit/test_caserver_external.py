@@ -252,7 +252,7 @@ async def garbled(_: dict[str, Any]) -> web.StreamResponse:
 
 
 async def endless(_: dict[str, Any]) -> web.StreamResponse:
-    return web.Response(body=b'"' + b"x" * (external.answer_bytes_max + 10))
+    return web.Response(body=b'"' + b"x" * (external.ANSWER_BYTES_MAX + 10))
 
 
 async def elsewhere(_: dict[str, Any]) -> web.StreamResponse:
@@ -273,7 +273,7 @@ async def test_trouble_leaves_the_request_waiting(reply: Any, place: Place, tmp_
 async def test_a_silent_signer_costs_the_time_limit_only(
     place: Place, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(external, "timeout_seconds", 0.3)
+    monkeypatch.setattr(external, "TIMEOUT_SECONDS", 0.3)
     hung = asyncio.Event()
 
     async def hang(_: dict[str, Any]) -> web.StreamResponse:

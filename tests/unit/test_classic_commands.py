@@ -24,7 +24,7 @@ from swarmd.classic.commands.program import program
 from swarmd.classic.commands.tls import contexts
 from swarmd.classic.discovery.registry import is_token
 from swarmd.classic.discovery.server import DiscoveryListen, DiscoveryServer
-from swarmd.http.origin import PageGuard
+from swarmd.http.origin import OriginCheck
 from tests.harness.tlsfiles import Authority
 
 
@@ -200,8 +200,8 @@ def test_web_pages_are_refused_where_clients_need_no_certificate(tmp_path: Path)
         api = ClassicAPI(cast(Any, None), cast(Any, None), cors=cors)
         ClassicServer(api, ["Master.example:2375"], context)
         found.append(api.guard)
-    plain = PageGuard(frozenset({"master.example"}))
-    assert found == [plain, plain, PageGuard(None), None]
+    plain = OriginCheck(frozenset({"master.example"}))
+    assert found == [plain, plain, OriginCheck(None), None]
     api = ClassicAPI(cast(Any, None), cast(Any, None))
     ClassicServer(api, ["Master.example:2375"], verified)
     assert api.guard is None

@@ -21,11 +21,11 @@ from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import InvalidArgument, NotFound, ResourceExhausted, SwarmError
 from swarmd.classic.discovery import backends, entries
-from swarmd.classic.discovery.connections import DoorLimits, granted
+from swarmd.classic.discovery.connections import ConnectionLimits, granted
 from swarmd.classic.discovery.registry import RegistryLimits, TokenRegistry, is_token
 from swarmd.classic.discovery.server import DiscoveryListen, DiscoveryServer, parse_listen
 from swarmd.gocompat.hostport import join_host_port, split_host_port
-from swarmd.http.client import Head, TcpLink
+from swarmd.http.client import Head, TcpClient
 from tests.harness.tlsfiles import Authority
 
 PATTERNS: list[tuple[str, list[str]]] = [
@@ -282,17 +282,17 @@ async def serving(
 async def ask(
     port: int, method: str, target: str, body: bytes = b"", kind: str = ""
 ) -> tuple[Head, bytes]:
-    return await TcpLink(f"127.0.0.1:{port}", "hub", None).call(method, target, body, kind)
+    return await TcpClient(f"127.0.0.1:{port}", "hub", None).call(method, target, body, kind)
 
 
 def test_where_few_files_are_granted_few_connections_are_taken(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(resource, "getrlimit", lambda _: (256, 256))
-    lowered = granted(DoorLimits())
+    lowered = granted(ConnectionLimits())
     assert (lowered.connections_max, lowered.per_address_max) == (8, 2)
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1 << 20, 1 << 20))
-    assert granted(DoorLimits()) == DoorLimits()
+    assert granted(ConnectionLimits()) == ConnectionLimits()
 
 
 async def test_the_protocol_as_stock_clients_speak_it(tmp_path: Path) -> None:
@@ -360,7 +360,7 @@ async def test_a_full_disk_during_a_sweep_ends_nothing(
 
 async def test_web_pages_are_refused(tmp_path: Path) -> None:
     async with serving(tmp_path / "d.db", ManualClock()) as port:
-        link = TcpLink(f"127.0.0.1:{port}", "hub", None)
+        link = TcpClient(f"127.0.0.1:{port}", "hub", None)
         head, _ = await link.call("POST", "/clusters", headers={"Origin": "http://evil.example"})
         assert head.status == 403
 

@@ -27,7 +27,7 @@ from swarmd.classic.engines.creation import ContainerCreator
 from swarmd.classic.engines.engine import Engine, EngineSettings, EngineStatus
 from swarmd.classic.engines.watchdog import Watchdog
 from swarmd.classic.scheduler.select import ContainerScheduler
-from swarmd.http.client import Head, Link, TcpLink
+from swarmd.http.client import Head, TcpClient, UnixClient
 from tests.harness.fakeengine import FakeEngine, fake_engines
 from tests.harness.waiting import eventually
 
@@ -53,7 +53,7 @@ class Managed:
 
     cluster: Cluster
     members: Members
-    link: TcpLink
+    link: TcpClient
 
     async def ask(self, method: str, target: str, body: Any = None) -> tuple[Head, Any]:
         data = b"" if body is None else json.dumps(body).encode()
@@ -93,7 +93,7 @@ async def managing(
         await ready.wait()
         await eventually(lambda: len(cluster.members()) == len(engines))
         await eventually(lambda: all(engine.listeners for engine in engines))
-        yield Managed(cluster, members, TcpLink(f"127.0.0.1:{server.ports[0]}", "manager", None))
+        yield Managed(cluster, members, TcpClient(f"127.0.0.1:{server.ports[0]}", "manager", None))
 
 
 async def test_lists_show_nodes_in_front_of_names() -> None:
@@ -329,7 +329,7 @@ async def test_an_engine_fails_comes_back_and_leaves() -> None:
             assert made["Id"] in one.containers
             await two.start()
             await eventually(lambda: engine.healthy)
-            await eventually(lambda: "db" in str(engine.picture.containers))
+            await eventually(lambda: "db" in str(engine.engine_state.containers))
             it.members.addresses.remove(two.address)
             await eventually(lambda: two.address not in it.cluster.engines)
             assert engine.status is EngineStatus.DISCONNECTED
@@ -390,7 +390,7 @@ async def test_a_web_page_cannot_create_containers(headers: dict[str, str], stat
     async with fake_engines("n1") as (one,), managing(one) as it:
         one.images = [BOX]
         fields = {"Content-Type": "application/json", **headers}
-        link = TcpLink(it.link.address, "manager", None, host=fields.pop("Host", "docker"))
+        link = TcpClient(it.link.address, "manager", None, host=fields.pop("Host", "docker"))
         body = json.dumps({"Image": "box", "HostConfig": {"Privileged": True}}).encode()
         head, _ = await link.call("POST", "/containers/create", body, headers=fields)
         assert head.status == status
@@ -399,7 +399,7 @@ async def test_a_web_page_cannot_create_containers(headers: dict[str, str], stat
 
 async def test_a_web_page_cannot_read_through_a_name_of_its_own() -> None:
     async with fake_engines("n1") as (one,), managing(one) as it:
-        link = TcpLink(it.link.address, "manager", None, host="evil.example")
+        link = TcpClient(it.link.address, "manager", None, host="evil.example")
         head, answer = await link.call("GET", "/containers/json")
         assert (head.status, b"use an IP address" in answer) == (403, True)
 
@@ -409,7 +409,7 @@ async def test_a_unix_socket_takes_any_host_and_content_type(tmp_path: Path) -> 
     path = tmp_path / "manage.sock"
     async with fake_engines("n1") as (one,), managing(one, hosts=[f"unix://{path}"]):
         one.images = [BOX]
-        link = Link(str(path), "manager", host="evil.example")
+        link = UnixClient(str(path), "manager", host="evil.example")
         body = json.dumps({"Image": "box"}).encode()
         head, _ = await link.call("POST", "/containers/create", body, "text/plain")
         assert head.status == 201
@@ -435,7 +435,7 @@ async def test_an_engine_that_answers_nonsense_costs_only_itself(nonsense: dict[
             setattr(one, name, value)
         await eventually(lambda: "no answer of an engine" in it.cluster.engines[one.address].error)
         two.add("db")
-        await eventually(lambda: len(it.cluster.engines[two.address].picture.containers) == 2)
+        await eventually(lambda: len(it.cluster.engines[two.address].engine_state.containers) == 2)
         assert await it.names() == ["/n2/db", "/n2/web"]
         assert (await it.ask("GET", "/images/json"))[0].status == 200
 
@@ -456,7 +456,7 @@ async def test_an_error_nothing_handles_costs_only_its_engine(
         await eventually(lambda: "a mistake of ours" in broken.error)
         assert broken.status is EngineStatus.DISCONNECTED
         two.add("web")
-        await eventually(lambda: bool(it.cluster.engines[two.address].picture.containers))
+        await eventually(lambda: bool(it.cluster.engines[two.address].engine_state.containers))
         assert await it.names() == ["/n2/web"]
 
 

@@ -14,7 +14,7 @@ import pytest
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
-from swarmd.classic.discovery.connections import DoorLimits
+from swarmd.classic.discovery.connections import ConnectionLimits
 from swarmd.classic.discovery.server import DiscoveryListen, DiscoveryServer
 from tests.harness.tlsfiles import Authority, trusting
 
@@ -99,7 +99,7 @@ class Hub:
 
 @asynccontextmanager
 async def hub(
-    path: Path, limits: DoorLimits | None = None, authority: Authority | None = None
+    path: Path, limits: ConnectionLimits | None = None, authority: Authority | None = None
 ) -> AsyncIterator[Hub]:
     files = authority.issue("hub") if authority else None
     listen = DiscoveryListen(
@@ -141,7 +141,7 @@ async def test_the_recorded_exchange_is_answered_as_the_client_wants(tmp_path: P
 
 
 async def test_one_address_gets_so_many_connections(tmp_path: Path) -> None:
-    async with hub(tmp_path, DoorLimits(per_address_max=3)) as service:
+    async with hub(tmp_path, ConnectionLimits(per_address_max=3)) as service:
         guests = [await service.client() for _ in range(3)]
         for guest in guests:
             assert (await guest.ask(LIST, "no"))[0] == 404
@@ -154,7 +154,7 @@ async def test_one_address_gets_so_many_connections(tmp_path: Path) -> None:
 
 async def test_all_addresses_together_get_so_many(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca")
-    async with hub(tmp_path, DoorLimits(connections_max=1), authority) as service:
+    async with hub(tmp_path, ConnectionLimits(connections_max=1), authority) as service:
         guest = await service.client()
         newest = await service.client()
         assert await guest.over() == b""
@@ -168,7 +168,7 @@ async def test_who_does_not_finish_a_question_loses_the_place(
     tmp_path: Path, said: str, tls: bool
 ) -> None:
     authority = Authority(tmp_path / "ca") if tls else None
-    async with hub(tmp_path, DoorLimits(request_seconds_max=0.3), authority) as service:
+    async with hub(tmp_path, ConnectionLimits(request_seconds_max=0.3), authority) as service:
         reader, writer = await asyncio.open_connection("127.0.0.1", service.server.port)
         slow = Client(service.server.port, reader, writer)
         slow.say(said)  # with TLS, not even this much is accepted
@@ -178,7 +178,7 @@ async def test_who_does_not_finish_a_question_loses_the_place(
 
 
 async def test_who_asked_once_may_be_silent(tmp_path: Path) -> None:
-    async with hub(tmp_path, DoorLimits(request_seconds_max=1.0)) as service:
+    async with hub(tmp_path, ConnectionLimits(request_seconds_max=1.0)) as service:
         client = await service.client()
         assert (await client.ask(LIST, "no"))[0] == 404
         await asyncio.sleep(1.5)  # longer than the limit, but the connection stays open
@@ -186,7 +186,7 @@ async def test_who_asked_once_may_be_silent(tmp_path: Path) -> None:
 
 
 async def test_a_body_that_does_not_come_is_not_waited_for(tmp_path: Path) -> None:
-    async with hub(tmp_path, DoorLimits(body_seconds_max=0.2)) as service:
+    async with hub(tmp_path, ConnectionLimits(body_seconds_max=0.2)) as service:
         client = await service.client()
         _, token = await client.ask(CREATE)
         status, _ = await client.ask(JOIN.removesuffix("10.0.0.11:2376") + "10.", token)
@@ -196,7 +196,7 @@ async def test_a_body_that_does_not_come_is_not_waited_for(tmp_path: Path) -> No
 
 
 async def test_who_does_not_read_the_answers_loses_the_place(tmp_path: Path) -> None:
-    async with hub(tmp_path, DoorLimits(stalled_seconds_max=0.3)) as service:
+    async with hub(tmp_path, ConnectionLimits(stalled_seconds_max=0.3)) as service:
         client = await service.client()
         _, token = await client.ask(CREATE)
         for number in range(50):  # to make the answer long

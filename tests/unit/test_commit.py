@@ -11,9 +11,9 @@ import pytest
 from swarmd import api
 from swarmd.base.clock import ManualClock
 from swarmd.base.errors import Conflict, NotLeader
-from swarmd.base.limits import changes_per_entry_max, entry_bytes_max
+from swarmd.base.limits import CHANGES_PER_ENTRY_MAX, ENTRY_BYTES_MAX
 from swarmd.cluster.store import Batch, NameConflict, ObjectMissing, Store, Transaction, edit
-from swarmd.manager.commit import Committer, gather_seconds_max, transaction_seconds_max
+from swarmd.manager.commit import GATHER_SECONDS_MAX, TRANSACTION_SECONDS_MAX, Committer
 from swarmd.manager.raft.node import Confirmation, Proposal, RequestTooLarge
 from swarmd.manager.raft.node.proposals import encode_request
 from tests.harness.virtual import run_virtual
@@ -251,13 +251,13 @@ async def test_each_change_runs_exactly_once(scene: Scene) -> None:
 
 
 async def test_entries_are_limited_in_changes(scene: Scene) -> None:
-    asked = [scene.ask(make(f"c{number:04}")) for number in range(changes_per_entry_max * 2 + 5)]
+    asked = [scene.ask(make(f"c{number:04}")) for number in range(CHANGES_PER_ENTRY_MAX * 2 + 5)]
     for _ in range(3):
         await scene.turn()
         scene.log.commit()
     await asyncio.gather(*asked)
     sizes = [len(scene.log.actions(entry)) for entry in range(3)]
-    assert sizes == [changes_per_entry_max, changes_per_entry_max, 5]
+    assert sizes == [CHANGES_PER_ENTRY_MAX, CHANGES_PER_ENTRY_MAX, 5]
 
 
 async def test_entries_are_limited_in_bytes(scene: Scene) -> None:
@@ -268,11 +268,11 @@ async def test_entries_are_limited_in_bytes(scene: Scene) -> None:
             scene.log.commit()
     await asyncio.gather(*asked)
     assert [len(scene.log.actions(entry)) for entry in range(3)] == [4, 4, 2]
-    assert all(len(data) <= entry_bytes_max for data, _ in scene.log.entries)
+    assert all(len(data) <= ENTRY_BYTES_MAX for data, _ in scene.log.entries)
 
 
 async def test_a_change_too_large_for_an_entry_fails_alone(scene: Scene) -> None:
-    asked = [scene.ask(make("a")), scene.ask(make("big", size=entry_bytes_max))]
+    asked = [scene.ask(make("a")), scene.ask(make("big", size=ENTRY_BYTES_MAX))]
     asked.append(scene.ask(make("b")))
     await scene.turn()
     scene.log.commit()
@@ -391,7 +391,7 @@ async def test_slow_changes_leave_time_for_other_work_even_if_they_are_refused()
     scene = Scene()
 
     def slow(tx: Transaction) -> None:
-        scene.clock.advance(0.3 * transaction_seconds_max)
+        scene.clock.advance(0.3 * TRANSACTION_SECONDS_MAX)
         raise ObjectMissing
 
     asked = [scene.ask(slow) for _ in range(12)]
@@ -481,7 +481,7 @@ def test_a_slow_disk_makes_nobody_wait_longer() -> None:
     async def work(scene: Scene) -> None:
         await some_came_and_went(scene, 5)
         scene.ask(make("a"))
-        await asyncio.sleep(gather_seconds_max + 0.001)
+        await asyncio.sleep(GATHER_SECONDS_MAX + 0.001)
         assert len(scene.log.entries) == 2
 
     timed(work)
@@ -519,19 +519,19 @@ async def test_callers_do_not_wait_for_all_that_control_loops_want(scene: Scene)
         return tasks.create_task(scene.committer.for_loops.update(make(id, size=size)))
 
     tasks = asyncio.get_running_loop()
-    wishes = [wish(f"w{number}") for number in range(5 * changes_per_entry_max)]
+    options = [wish(f"w{number}") for number in range(5 * CHANGES_PER_ENTRY_MAX)]
     await scene.turn()
     caller = scene.ask(make("a"))
     scene.log.commit()
     await scene.turn()
     scene.log.commit()
     await scene.turn()
-    assert caller.done() and not wishes[-1].done()
-    while not wishes[-1].done():
+    assert caller.done() and not options[-1].done()
+    while not options[-1].done():
         scene.log.commit()
         await scene.turn()
 
-    large = [scene.ask(make(f"b{number}", size=entry_bytes_max - 500)) for number in range(5)]
+    large = [scene.ask(make(f"b{number}", size=ENTRY_BYTES_MAX - 500)) for number in range(5)]
     late = wish("late")
     await scene.turn()
     scene.log.commit()

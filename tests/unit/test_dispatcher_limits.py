@@ -14,7 +14,7 @@ from swarmd.base.aio import Tasks
 from swarmd.base.errors import InvalidArgument, ResourceExhausted
 from swarmd.cluster.store import edit
 from swarmd.manager.dispatcher import budgets, dispatcher, hub, leaderstate, sessions, writes
-from tests.harness.localstore import Caller
+from tests.harness.localstore import RpcClient
 from tests.harness.virtual import run_virtual
 from tests.unit.test_dispatcher_service import N, S, World, a_node, a_task, named, soon
 
@@ -26,13 +26,13 @@ def world() -> World:
 
 def swollen(node: api.Node, spare: int = 100) -> api.Node:
     """Return a node that nearly fills a log entry, as a stock leader may have stored it."""
-    node.description.hostname = "x" * (limits.entry_bytes_max - node.ByteSize() - spare)
+    node.description.hostname = "x" * (limits.ENTRY_BYTES_MAX - node.ByteSize() - spare)
     return node
 
 
 async def test_a_description_that_would_fill_an_entry_is_refused(world: World) -> None:
     async with world.leading():
-        stream = world.session("a", hostname="x" * writes.description_bytes_max)
+        stream = world.session("a", hostname="x" * writes.DESCRIPTION_BYTES_MAX)
         with pytest.raises(InvalidArgument, match=r"node description of \d+ bytes is larger than"):
             await soon(stream)
         assert not world.node("a").HasField("description")
@@ -59,7 +59,7 @@ async def test_a_node_that_fills_an_entry_does_not_hide_that_others_are_down(
         await world.pass_seconds(20)
         assert world.node("b").status.state == N.DOWN
         caplog.clear()
-        await world.tenure.flush()
+        await world.leader_state.flush()
         assert not caplog.messages, "said once"
         for stream in streams:
             await stream.aclose()
@@ -75,8 +75,8 @@ async def test_volumes_that_are_not_the_nodes_are_not_queued(world: World) -> No
         request.updates.add(id="v", unpublished=True)
         for number in range(1000):
             request.updates.add(id=f"{number}", unpublished=True)
-        await world.dispatcher.update_volume_status(request, Caller("a"))
-        assert not world.tenure._unpublished
+        await world.dispatcher.update_volume_status(request, RpcClient("a"))
+        assert not world.leader_state._unpublished
         await stream.aclose()
 
 
@@ -85,15 +85,15 @@ async def test_a_call_with_too_many_updates_is_refused_before_they_are_read(worl
         stream, message = await world.register("a")
         tasks = api.UpdateTaskStatusRequest(session_id=message.session_id)
         volumes = api.UpdateVolumeStatusRequest(session_id=message.session_id)
-        for _ in range(budgets.updates_per_call_max):
+        for _ in range(budgets.UPDATES_PER_CALL_MAX):
             tasks.updates.add()
-        await world.dispatcher.update_task_status(tasks, Caller("a"))
+        await world.dispatcher.update_task_status(tasks, RpcClient("a"))
         tasks.updates.add()
         volumes.updates.extend(api.UpdateVolumeStatusRequest(updates=[{}] * 1025).updates)
         with pytest.raises(ResourceExhausted, match="more than 1024 updates"):
-            await world.dispatcher.update_task_status(tasks, Caller("a"))
+            await world.dispatcher.update_task_status(tasks, RpcClient("a"))
         with pytest.raises(ResourceExhausted, match="more than 1024 updates"):
-            await world.dispatcher.update_volume_status(volumes, Caller("a"))
+            await world.dispatcher.update_volume_status(volumes, RpcClient("a"))
         await stream.aclose()
 
 
@@ -102,13 +102,13 @@ async def test_a_node_that_reports_without_pause_is_refused_for_a_while(world: W
         stream, message = await world.register("a")
         other, others = await world.register("b")
         request = api.UpdateTaskStatusRequest(session_id=message.session_id, updates=[{}] * 1000)
-        for _ in range(budgets.updates_burst // 1000):
-            await world.dispatcher.update_task_status(request, Caller("a"))
+        for _ in range(budgets.UPDATES_BURST // 1000):
+            await world.dispatcher.update_task_status(request, RpcClient("a"))
         with pytest.raises(ResourceExhausted, match="too many updates"):
-            await world.dispatcher.update_task_status(request, Caller("a"))
+            await world.dispatcher.update_task_status(request, RpcClient("a"))
         await world.report("b", others.session_id)
         world.clock.advance(1)
-        await world.dispatcher.update_task_status(request, Caller("a"))
+        await world.dispatcher.update_task_status(request, RpcClient("a"))
         await stream.aclose()
         await other.aclose()
 
@@ -137,8 +137,8 @@ async def test_a_node_that_changes_its_description_all_the_time_waits(
 async def test_reports_beyond_a_nodes_share_of_the_log_wait_and_the_last_one_counts(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(budgets, "report_bytes_burst", 1000)
-    monkeypatch.setattr(budgets, "report_bytes_per_second", 100)
+    monkeypatch.setattr(budgets, "REPORT_BYTES_BURST", 1000)
+    monkeypatch.setattr(budgets, "REPORT_BYTES_PER_SECOND", 100)
     world.put(a_task("mine"), a_task("theirs", "b"))
     async with world.leading():
         stream, message = await world.register("a")
@@ -148,11 +148,11 @@ async def test_reports_beyond_a_nodes_share_of_the_log_wait_and_the_last_one_cou
             request = api.UpdateTaskStatusRequest(session_id=message.session_id)
             status = api.TaskStatus(state=S.RUNNING, message=f"{number}")
             request.updates.add(task_id="mine", status=status)
-            await world.dispatcher.update_task_status(request, Caller("a"))
-            await world.tenure.flush()
+            await world.dispatcher.update_task_status(request, RpcClient("a"))
+            await world.leader_state.flush()
         assert world.committer.commits - before < 30
         await world.report("b", others.session_id, theirs=S.RUNNING)
-        await world.tenure.flush()
+        await world.leader_state.flush()
         assert world.task("theirs").status.state == S.RUNNING
         assert world.task("mine").status.message != "199"
         await world.pass_seconds(10)
@@ -164,8 +164,8 @@ async def test_reports_beyond_a_nodes_share_of_the_log_wait_and_the_last_one_cou
 def test_many_reports_that_wait_for_their_nodes_share_are_not_tried_without_a_pause(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(budgets, "report_bytes_burst", 1)
-    monkeypatch.setattr(leaderstate, "reports_max", 2)
+    monkeypatch.setattr(budgets, "REPORT_BYTES_BURST", 1)
+    monkeypatch.setattr(leaderstate, "REPORTS_MAX", 2)
 
     async def main() -> int:
         world, flushes = World(), 0
@@ -173,7 +173,7 @@ def test_many_reports_that_wait_for_their_nodes_share_are_not_tried_without_a_pa
         world.put(*map(a_task, ids))
         async with world.leading():
             stream, message = await world.register("a")
-            flush = world.tenure.flush
+            flush = world.leader_state.flush
 
             async def count() -> None:
                 nonlocal flushes
@@ -181,7 +181,7 @@ def test_many_reports_that_wait_for_their_nodes_share_are_not_tried_without_a_pa
                 assert flushes < 100, "nothing else gets a turn"
                 await flush()
 
-            monkeypatch.setattr(world.tenure, "flush", count)
+            monkeypatch.setattr(world.leader_state, "flush", count)
             await world.report("a", message.session_id, **dict.fromkeys(ids, S.RUNNING))
             await asyncio.sleep(1)
             await stream.aclose()
@@ -194,7 +194,7 @@ async def test_a_node_has_so_many_unread_streams_and_no_more(world: World) -> No
     async with world.leading():
         stream, message = await world.register("a")
         streams = [stream]
-        for _ in range(hub.streams_per_node_max):
+        for _ in range(hub.STREAMS_PER_NODE_MAX):
             streams.append(world.assignments("a", message.session_id))
             await soon(streams[-1])
         with pytest.raises(ResourceExhausted):
@@ -210,7 +210,7 @@ async def test_a_node_has_so_many_unread_streams_and_no_more(world: World) -> No
 async def test_a_new_stream_of_a_node_ends_the_one_before(world: World) -> None:
     async with world.leading():
         stream, message = await world.register("a")
-        for _ in range(3 * hub.streams_per_node_max):
+        for _ in range(3 * hub.STREAMS_PER_NODE_MAX):
             old = world.assignments("a", message.session_id)
             await soon(old)
             new = world.assignments("a", message.session_id)
@@ -224,27 +224,27 @@ async def test_a_new_stream_of_a_node_ends_the_one_before(world: World) -> None:
 async def test_a_description_with_thousands_of_small_items_is_refused(world: World) -> None:
     async with world.leading():
         message = api.SessionRequest()
-        for number in range(writes.description_items_max // 2):
+        for number in range(writes.DESCRIPTION_ITEMS_MAX // 2):
             named = api.NamedGenericResource(kind="gpu", value=f"{number}")
             message.description.resources.generic.add(named_resource_spec=named)
             message.description.engine.plugins.add()
         writes.check_description(message.description)
         message.description.engine.labels["one"] = "more"
         with pytest.raises(InvalidArgument, match="4097 resources, plugins and labels"):
-            await soon(world.dispatcher.session(message, Caller("a")))
+            await soon(world.dispatcher.session(message, RpcClient("a")))
 
 
 def test_the_topology_of_a_storage_plugin_counts_as_labels() -> None:
     description = api.NodeDescription()
     segments = description.csi_info.add().accessible_topology.segments
-    segments.update({str(number): "" for number in range(writes.description_items_max)})
+    segments.update({str(number): "" for number in range(writes.DESCRIPTION_ITEMS_MAX)})
     with pytest.raises(InvalidArgument, match="4097 resources, plugins and labels"):
         writes.check_description(description)
 
 
 def test_a_status_with_thousands_of_empty_ports_loses_them() -> None:
     status = api.TaskStatus(state=S.RUNNING, message="started")
-    status.port_status.ports.extend([api.PortConfig()] * writes.status_ports_max)
+    status.port_status.ports.extend([api.PortConfig()] * writes.STATUS_PORTS_MAX)
     assert writes.shortened(status) == status
     status.port_status.ports.add()
     assert writes.shortened(status) == api.TaskStatus(
@@ -264,7 +264,7 @@ def test_a_status_cannot_hide_its_size_in_unknown_fields_of_its_time() -> None:
     plain = api.TaskStatus(state=S.RUNNING)
     plain.timestamp.FromNanoseconds(1_000_000_002)
     status = api.TaskStatus(state=S.RUNNING, timestamp=plain.timestamp)
-    status.timestamp.MergeFromString(b"\x78\x00" * writes.status_bytes_max)
+    status.timestamp.MergeFromString(b"\x78\x00" * writes.STATUS_BYTES_MAX)
     assert writes.shortened(status).SerializeToString() == plain.SerializeToString()
 
 
@@ -272,7 +272,7 @@ def test_a_status_cannot_hide_its_size_in_unknown_fields_of_its_time() -> None:
 def test_in_a_crowded_swarm_nodes_get_new_tasks_one_after_the_other(
     monkeypatch: pytest.MonkeyPatch, crowded: bool
 ) -> None:
-    monkeypatch.setattr(sessions, "heartbeats_per_second_max", 0.1 if crowded else 400)
+    monkeypatch.setattr(sessions, "HEARTBEATS_PER_SECOND_MAX", 0.1 if crowded else 400)
 
     async def main() -> list[float]:
         world, loop = World(), asyncio.get_running_loop()
@@ -298,13 +298,13 @@ def test_in_a_crowded_swarm_nodes_get_new_tasks_one_after_the_other(
         return told
 
     first, second = run_virtual(main())
-    assert second - first == pytest.approx(50 * leaderstate.task_seconds if crowded else 0)
+    assert second - first == pytest.approx(50 * leaderstate.TASK_SECONDS if crowded else 0)
 
 
 def test_a_node_that_waits_for_new_tasks_is_told_their_newest_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(sessions, "heartbeats_per_second_max", 0.1)
+    monkeypatch.setattr(sessions, "HEARTBEATS_PER_SECOND_MAX", 0.1)
 
     async def main() -> None:
         world = World()
@@ -316,7 +316,7 @@ def test_a_node_that_waits_for_new_tasks_is_told_their_newest_state(
             await anext(stream)
             world.put(a_task("t", "a"))
             loop = asyncio.get_running_loop()
-            stop = dispatcher.quiet_seconds + leaderstate.task_seconds / 2
+            stop = dispatcher.quiet_seconds + leaderstate.TASK_SECONDS / 2
             loop.call_later(stop, lambda: world.edit(api.Task, "t", _shut_down))
             (change,) = (await anext(stream)).changes
             assert change.assignment.task.desired_state == S.SHUTDOWN

@@ -26,11 +26,11 @@ from swarmd.base.errors import (
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model.nodes import STOPPING_LABEL
 from swarmd.cluster.store import Batch, Store, edit
-from swarmd.manager.batches import portion_objects_max
+from swarmd.manager.batches import PORTION_OBJECTS_MAX
 from swarmd.manager.dispatcher import Dispatcher, dispatcher, hub, writes
-from swarmd.manager.dispatcher import leaderstate as tenure
+from swarmd.manager.dispatcher import leaderstate as leader_state
 from swarmd.worker.agent.describe import describe
-from tests.harness.localstore import Caller, FixedMembers, LocalCommitter, LocalWorld, Manager
+from tests.harness.localstore import FixedMembers, LocalCommitter, LocalWorld, Manager, RpcClient
 from tests.harness.waiting import soon
 
 S = api.TaskState
@@ -41,7 +41,9 @@ DAY = 24 * 3600.0
 class World(LocalWorld):
     """A cluster with nodes a and b, and its dispatcher."""
 
-    def __init__(self, on_refused: tenure.OnRefused = lambda node, hostname, addr: None) -> None:
+    def __init__(
+        self, on_refused: leader_state.OnRefused = lambda node, hostname, addr: None
+    ) -> None:
         self.clock = ManualClock()
         self.store = Store(strict=True)
         self.committer = LocalCommitter(self.store, self.clock)
@@ -73,9 +75,9 @@ class World(LocalWorld):
         return task
 
     @property
-    def tenure(self):
-        assert self.dispatcher.tenure is not None
-        return self.dispatcher.tenure
+    def leader_state(self):
+        assert self.dispatcher.leader_state is not None
+        return self.dispatcher.leader_state
 
     @asynccontextmanager
     async def leading(self) -> AsyncIterator[None]:
@@ -91,8 +93,8 @@ class World(LocalWorld):
     async def pass_seconds(self, seconds: float) -> None:
         """Let time pass, act on it, and commit the changes."""
         self.clock.advance(seconds)
-        self.tenure.tick(self.clock.monotonic())
-        await self.tenure.flush()
+        self.leader_state.tick(self.clock.monotonic())
+        await self.leader_state.flush()
 
     async def register(self, node_id: str = "a", session_id: str = "", **how) -> tuple:
         stream = self.session(node_id, session_id, **how)
@@ -102,11 +104,11 @@ class World(LocalWorld):
         request = api.SessionRequest(session_id=session_id)
         if hostname:
             request.description.hostname = hostname
-        return self.dispatcher.session(request, Caller(node_id, addr))
+        return self.dispatcher.session(request, RpcClient(node_id, addr))
 
     async def heartbeat(self, node_id: str, session_id: str) -> float:
         request = api.HeartbeatRequest(session_id=session_id)
-        response = await self.dispatcher.heartbeat(request, Caller(node_id))
+        response = await self.dispatcher.heartbeat(request, RpcClient(node_id))
         return response.period.seconds + response.period.nanos / 1e9
 
     async def report(self, node_id: str, session_id: str, **statuses) -> None:
@@ -114,11 +116,11 @@ class World(LocalWorld):
         for task_id, state in statuses.items():
             status = api.TaskStatus(state=state, message="from the node")
             request.updates.add(task_id=task_id, status=status)
-        await self.dispatcher.update_task_status(request, Caller(node_id))
+        await self.dispatcher.update_task_status(request, RpcClient(node_id))
 
     def assignments(self, node_id: str, session_id: str):
         request = api.AssignmentsRequest(session_id=session_id)
-        return self.dispatcher.assignments(request, Caller(node_id))
+        return self.dispatcher.assignments(request, RpcClient(node_id))
 
 
 def named(kind, name: str):
@@ -168,7 +170,7 @@ def world() -> World:
 
 
 async def test_without_leadership_every_call_is_aborted(world: World) -> None:
-    d, peer = world.dispatcher, Caller("a")
+    d, peer = world.dispatcher, RpcClient("a")
     calls = [
         soon(d.session(api.SessionRequest(), peer)),
         d.heartbeat(api.HeartbeatRequest(session_id="x"), peer),
@@ -388,7 +390,7 @@ async def test_a_node_sent_away_gets_a_last_message_and_is_disconnected(world: W
         assert not world.dispatcher.disconnect("b")
         assert (await soon(stream)).session_id == message.session_id
         await ends(stream, Aborted, "node must disconnect")
-        await world.tenure.flush()
+        await world.leader_state.flush()
         status = world.node("a").status
         assert status.state == N.DISCONNECTED
         assert status.message == "node is currently trying to find new manager"
@@ -420,8 +422,8 @@ async def test_heartbeats_keep_a_node_up_and_write_nothing(world: World) -> None
         for _ in range(100):
             assert 4.5 <= await world.heartbeat("a", message.session_id) <= 5.5
             world.clock.advance(5)
-            world.tenure.tick(world.clock.monotonic())
-        await world.tenure.flush()
+            world.leader_state.tick(world.clock.monotonic())
+        await world.leader_state.flush()
         assert world.node("a").status.state == N.READY
         # b did not return after the change of leadership. Marking it is the only write.
         assert world.committer.commits == commits + 1
@@ -451,7 +453,7 @@ async def test_a_node_has_no_session_under_a_name_its_join_token_does_not_admit(
         refusal = 'join token is not valid for the host name "db-1", only for web-*'
         for _ in range(2):
             denied = world.session("a", hostname="db-1")
-            await ends(denied, PermissionDenied, refusal + tenure.GIVE_UP)
+            await ends(denied, PermissionDenied, refusal + leader_state.GIVE_UP)
         await world.pass_seconds(60)
         assert world.node("a").status == api.NodeStatus(
             state=N.DOWN, message=refusal, addr="192.168.1.9"
@@ -467,7 +469,7 @@ async def test_a_node_has_no_session_under_a_name_its_join_token_does_not_admit(
 async def test_a_new_node_that_never_registers_is_down(world: World, period: float) -> None:
     """Its join was broken off. Updates of global services would wait for it."""
     async with world.leading():
-        world.tenure.table.period = period
+        world.leader_state.table.period = period
         world.put(a_node("late"))
         await world.pass_seconds(25)
         assert world.node("late").status.state == N.UNKNOWN
@@ -482,7 +484,7 @@ async def test_of_two_reports_the_higher_state_is_stored(world: World) -> None:
         stream, message = await world.register("a")
         await world.report("a", message.session_id, t=S.FAILED)
         await world.report("a", message.session_id, t=S.RUNNING)
-        await world.tenure.flush()
+        await world.leader_state.flush()
         assert world.task("t").status.state == S.FAILED
         await stream.aclose()
 
@@ -519,7 +521,7 @@ async def test_a_stock_node_whose_connection_was_closed_is_down_soon(
     request.description.engine.plugins.add(type="Network", name="overlay")
     async with world.leading():
         staying, _ = await world.register("b")
-        stream = world.dispatcher.session(request, Caller("a", forwarded_by=forwarded_by))
+        stream = world.dispatcher.session(request, RpcClient("a", forwarded_by=forwarded_by))
         await soon(stream)
         await stream.aclose()
         await world.pass_seconds(3.9)
@@ -533,7 +535,7 @@ async def test_a_stock_node_whose_connection_was_closed_is_down_soon(
 async def announce_stop(world: World, session_id: str) -> None:
     request = api.SessionRequest(session_id=session_id, description=await describe(None))
     request.description.engine.labels[STOPPING_LABEL] = "true"
-    stream = world.dispatcher.session(request, Caller("a"))
+    stream = world.dispatcher.session(request, RpcClient("a"))
     message = await soon(stream)
     await world.heartbeat("a", message.session_id)
     await stream.aclose()
@@ -585,7 +587,7 @@ async def test_the_period_of_the_spec_is_followed_live(world: World) -> None:
 
 
 async def test_many_silent_nodes_go_down_in_few_writes(world: World) -> None:
-    world.put(*[a_node(f"n{i:04}") for i in range(portion_objects_max + 100)])
+    world.put(*[a_node(f"n{i:04}") for i in range(PORTION_OBJECTS_MAX + 100)])
     async with world.leading():
         before = world.committer.commits
         await world.pass_seconds(40)
@@ -600,11 +602,11 @@ async def test_a_registration_under_way_is_not_overtaken_by_expiry(world: World)
         call = tasks.spawn(world.register(), "again")
         await asyncio.sleep(0)
         world.clock.advance(100)
-        world.tenure.tick(world.clock.monotonic())
+        world.leader_state.tick(world.clock.monotonic())
         world.committer.gate.set()
         async with asyncio.timeout(5):
             stream, message = await call
-        await world.tenure.flush()
+        await world.leader_state.flush()
         assert world.node("a").status.state == N.READY
         await world.heartbeat("a", message.session_id)
         await old.aclose()
@@ -634,8 +636,8 @@ async def test_a_mark_is_dropped_when_the_node_is_back_before_it_is_written(
         old, _ = await world.register()
         world.committer.gate.clear()
         world.clock.advance(100)
-        world.tenure.tick(world.clock.monotonic())
-        flush = tasks.spawn(world.tenure.flush(), "flush")
+        world.leader_state.tick(world.clock.monotonic())
+        flush = tasks.spawn(world.leader_state.flush(), "flush")
         await asyncio.sleep(0)
         call = tasks.spawn(world.register(), "again")
         await asyncio.sleep(0)
@@ -721,7 +723,7 @@ async def test_reports_are_written_with_the_leaders_stamp(world: World) -> None:
         stream, message = await world.register()
         await world.report("a", message.session_id, t1=S.ACCEPTED)
         await world.report("a", message.session_id, t1=S.RUNNING, t2=S.PREPARING)
-        await world.tenure.flush()
+        await world.leader_state.flush()
         status = world.task("t1").status
         assert (status.state, status.message) == (S.RUNNING, "from the node")
         assert status.applied_by == "m1"
@@ -735,14 +737,14 @@ async def test_a_state_never_goes_back_and_no_news_is_not_written(world: World) 
     async with world.leading():
         stream, message = await world.register()
         await world.report("a", message.session_id, t1=S.RUNNING)
-        await world.tenure.flush()
+        await world.leader_state.flush()
         before = world.task("t1")
         commits = world.committer.commits
         world.clock.advance(1)
         await world.report("a", message.session_id, t1=S.PREPARING)
-        await world.tenure.flush()
+        await world.leader_state.flush()
         await world.report("a", message.session_id, t1=S.RUNNING)  # a node that registers again
-        await world.tenure.flush()
+        await world.leader_state.flush()
         assert world.task("t1") == before
         assert world.committer.commits == commits
         await stream.aclose()
@@ -760,7 +762,7 @@ async def test_the_time_until_a_task_runs_is_measured_once(world: World) -> None
         world.clock.advance(3.0)
         for state in (S.STARTING, S.RUNNING, S.COMPLETE):
             await world.report("a", message.session_id, t1=state)
-            await world.tenure.flush()
+            await world.leader_state.flush()
         assert measured("count") - count == 1
         assert measured("sum") - total == pytest.approx(3.0)
         await stream.aclose()
@@ -776,8 +778,8 @@ async def test_foreign_unknown_and_empty_reports(world: World) -> None:
         await world.report("a", message.session_id, unknown=S.RUNNING)
         empty = api.UpdateTaskStatusRequest(session_id=message.session_id)
         empty.updates.add(task_id="theirs")  # has no status, so it is skipped first
-        await world.dispatcher.update_task_status(empty, Caller("a"))
-        await world.tenure.flush()
+        await world.dispatcher.update_task_status(empty, RpcClient("a"))
+        await world.leader_state.flush()
         assert world.task("mine").status.state == S.ASSIGNED
         for session_id, error in (("", InvalidArgument), ("x", InvalidArgument)):
             with pytest.raises(error, match="session invalid"):
@@ -790,14 +792,14 @@ async def test_foreign_unknown_and_empty_reports(world: World) -> None:
 async def test_many_reports_are_cut_into_entries(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmd.manager.batches.portion_objects_max", 500)
-    monkeypatch.setattr("swarmd.manager.dispatcher.budgets.reports_per_write_max", 1020)
+    monkeypatch.setattr("swarmd.manager.batches.PORTION_OBJECTS_MAX", 500)
+    monkeypatch.setattr("swarmd.manager.dispatcher.budgets.REPORTS_PER_WRITE_MAX", 1020)
     world.put(*[a_task(f"t{i:04}") for i in range(1020)])
     async with world.leading():
         stream, message = await world.register()
         before = len(world.committer.objects)
         await world.report("a", message.session_id, **{f"t{i:04}": S.RUNNING for i in range(1020)})
-        await world.tenure.flush()
+        await world.leader_state.flush()
         assert world.committer.objects[before:] == [500, 500, 20]
         await stream.aclose()
 
@@ -810,9 +812,9 @@ async def test_one_node_gets_a_share_of_each_write(
     status = api.TaskStatus(state=S.RUNNING, port_status={"ports": [{}] * ports})
     async with world.leading():
         before = len(world.committer.objects)
-        world.tenure.queue_statuses((f"t{i:03}", status) for i in range(150))
+        world.leader_state.queue_statuses((f"t{i:03}", status) for i in range(150))
         for _ in written:
-            await world.tenure.flush()
+            await world.leader_state.flush()
         assert world.committer.objects[before:] == written
 
 
@@ -823,11 +825,11 @@ async def test_of_a_report_that_is_too_large_the_state_is_kept(world: World) -> 
         request = api.UpdateTaskStatusRequest(session_id=message.session_id)
         huge = api.TaskStatus(state=S.FAILED, err="x" * 1_400_000)
         request.updates.add(task_id="t1", status=huge)
-        await world.dispatcher.update_task_status(request, Caller("a"))
+        await world.dispatcher.update_task_status(request, RpcClient("a"))
         await world.report("a", message.session_id, t2=S.RUNNING)
-        await world.tenure.flush()
+        await world.leader_state.flush()
         assert world.task("t1").status.state == S.FAILED
-        assert world.task("t1").status.err == "x" * writes.status_text_max
+        assert world.task("t1").status.err == "x" * writes.STATUS_TEXT_MAX
         assert world.task("t2").status.state == S.RUNNING
         await stream.aclose()
 
@@ -839,10 +841,10 @@ async def test_reports_survive_a_failed_write(world: World) -> None:
         world.committer.failure = NotLeader()
         await world.report("a", message.session_id, t1=S.PREPARING, t2=S.PREPARING)
         with pytest.raises(NotLeader):
-            await world.tenure.flush()
+            await world.leader_state.flush()
         await world.report("a", message.session_id, t1=S.RUNNING)
         world.committer.failure = None
-        await world.tenure.flush()
+        await world.leader_state.flush()
         assert world.task("t1").status.state == S.RUNNING
         assert world.task("t2").status.state == S.PREPARING
         await stream.aclose()
@@ -862,8 +864,8 @@ async def test_reports_are_written_without_being_asked(world: World) -> None:
 async def test_a_full_queue_is_written_at_once(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tenure, "reports_max", 3)
-    monkeypatch.setattr(tenure, "flush_seconds", 3600.0)
+    monkeypatch.setattr(leader_state, "REPORTS_MAX", 3)
+    monkeypatch.setattr(leader_state, "FLUSH_SECONDS", 3600.0)
     world.put(*[a_task(f"t{i}") for i in range(4)])
     async with world.leading():
         stream, message = await world.register()
@@ -880,8 +882,8 @@ async def test_a_full_queue_is_written_at_once(
 async def test_only_the_last_of_several_reports_is_written(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tenure, "reports_max", 2)
-    monkeypatch.setattr(tenure, "flush_seconds", 3600.0)
+    monkeypatch.setattr(leader_state, "REPORTS_MAX", 2)
+    monkeypatch.setattr(leader_state, "FLUSH_SECONDS", 3600.0)
     async with world.leading():
         world.put(a_task("t0"), a_task("t1"))
         stream, message = await world.register()
@@ -909,8 +911,8 @@ async def test_unpublished_volumes_are_written_for_the_reporting_node_only(world
         request.updates.add(id="v", unpublished=True)
         request.updates.add(id="gone", unpublished=True)
         request.updates.add(id="v2", unpublished=False)
-        await world.dispatcher.update_volume_status(request, Caller("a"))
-        await world.tenure.flush()
+        await world.dispatcher.update_volume_status(request, RpcClient("a"))
+        await world.leader_state.flush()
         stored = world.store.view().get(api.Volume, "v")
         assert [s.state for s in stored.publish_status] == [
             publish.PENDING_UNPUBLISH,
@@ -918,7 +920,7 @@ async def test_unpublished_volumes_are_written_for_the_reporting_node_only(world
         ]
         with pytest.raises(InvalidArgument, match="session invalid"):
             await world.dispatcher.update_volume_status(
-                api.UpdateVolumeStatusRequest(session_id="x"), Caller("a")
+                api.UpdateVolumeStatusRequest(session_id="x"), RpcClient("a")
             )
         await stream.aclose()
 
@@ -1030,7 +1032,7 @@ async def test_the_deprecated_stream_sends_all_tasks_each_time(world: World) -> 
     async with world.leading():
         session, message = await world.register()
         request = api.TasksRequest(session_id=message.session_id)
-        stream = world.dispatcher.tasks(request, Caller("a"))
+        stream = world.dispatcher.tasks(request, RpcClient("a"))
         assert [t.id for t in (await soon(stream)).tasks] == ["t1"]
         world.edit(api.Task, "t2", lambda t: setattr(t.status, "state", S.ASSIGNED))
         assert [t.id for t in (await soon(stream)).tasks] == ["t1", "t2"]
@@ -1045,7 +1047,7 @@ async def test_streams_leave_no_trace(world: World) -> None:
         session, message = await world.register()
         stream = world.assignments("a", message.session_id)
         await soon(stream)
-        hub = world.tenure.hub
+        hub = world.leader_state.hub
         assert hub.sessions.of("a")
         assert hub.assignments.of("a")
         await stream.aclose()
@@ -1089,7 +1091,7 @@ async def turns() -> None:
 async def test_labels_are_told_at_once_and_then_no_more_for_a_while(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hub, "idle_news_seconds", 3600.0)
+    monkeypatch.setattr(hub, "IDLE_NEWS_SECONDS", 3600.0)
     async with world.leading(), told_of(world) as told:
         await turns()
         relabel(world, "1")
@@ -1110,7 +1112,7 @@ async def test_labels_are_told_at_once_and_then_no_more_for_a_while(
 async def test_a_change_of_the_spec_alone_waits_only_if_it_is_one_of_labels(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hub, "idle_news_seconds", 3600.0)
+    monkeypatch.setattr(hub, "IDLE_NEWS_SECONDS", 3600.0)
     active, drain = api.NodeSpec.Availability.ACTIVE, api.NodeSpec.Availability.DRAIN
     async with world.leading(), told_of(world) as told:
         for rack, availability in (("1", active), ("2", active), ("3", drain)):
@@ -1130,7 +1132,7 @@ async def test_a_change_of_the_spec_alone_waits_only_if_it_is_one_of_labels(
 async def test_labels_that_waited_are_told_in_the_end(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hub, "idle_news_seconds", 0.05)
+    monkeypatch.setattr(hub, "IDLE_NEWS_SECONDS", 0.05)
     async with world.leading():
         stream, _ = await world.register()
         relabel(world, "1")
@@ -1189,7 +1191,7 @@ async def racks_told_after(world: World, change: Edit) -> list[str]:
 async def test_what_a_node_acts_upon_never_waits(
     world: World, monkeypatch: pytest.MonkeyPatch, what: str
 ) -> None:
-    monkeypatch.setattr(hub, "idle_news_seconds", 3600.0)
+    monkeypatch.setattr(hub, "IDLE_NEWS_SECONDS", 3600.0)
     assert await racks_told_after(world, ACTED_UPON[what]) == ["1", "9"]
 
 
@@ -1197,5 +1199,5 @@ async def test_what_a_node_acts_upon_never_waits(
 async def test_what_a_node_does_nothing_about_waits_with_its_labels(
     world: World, monkeypatch: pytest.MonkeyPatch, what: str
 ) -> None:
-    monkeypatch.setattr(hub, "idle_news_seconds", 3600.0)
+    monkeypatch.setattr(hub, "IDLE_NEWS_SECONDS", 3600.0)
     assert await racks_told_after(world, NOT_ACTED_UPON[what]) == ["1"]

@@ -17,7 +17,7 @@ from swarmd.base.errors import SwarmError
 from swarmd.daemon import engine as module
 from swarmd.daemon.engine import DockerEngine
 from swarmd.engineapi.routes.swarm import engine_in_swarm
-from swarmd.manager.dispatcher.writes import description_bytes_max
+from swarmd.manager.dispatcher.writes import DESCRIPTION_BYTES_MAX
 from swarmd.worker.executor import EngineExecutor, MemoryFiles
 
 
@@ -66,7 +66,7 @@ async def test_labels_that_do_not_fit_a_description_are_left_out(tmp_path: Path)
         found = await DockerEngine(lambda: socket).describe()
     assert found is not None and found.engine.engine_version == "20.10"
     assert 500 < len(found.engine.labels) < 700
-    assert found.ByteSize() < module.engine_bytes_max < description_bytes_max
+    assert found.ByteSize() < module.ENGINE_BYTES_MAX < DESCRIPTION_BYTES_MAX
 
 
 async def test_podman_knows_the_usual_log_driver_of_docker(tmp_path: Path) -> None:

@@ -30,7 +30,7 @@ from swarmd.engineapi.convert.fields import Fields, WrongType
 from swarmd.engineapi.convert.issuer import issuer
 from swarmd.engineapi.convert.network import network_json, network_spec
 from swarmd.engineapi.convert.node import node_json, node_spec
-from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.errors import HTTPError
 from tests.wire.rest_kit import recorded
 
 V41 = (1, 41)
@@ -287,7 +287,7 @@ def test_node_update_becomes_a_spec_without_membership() -> None:
     ],
 )
 def test_bad_node_specs_are_refused(body: Any, message: str) -> None:
-    with pytest.raises(Refusal) as caught:
+    with pytest.raises(HTTPError) as caught:
         node_spec(Fields(body, "NodeSpec"))
     assert (caught.value.status, caught.value.message) == (400, message)
 
@@ -351,7 +351,7 @@ def test_external_cas_are_read_and_unknown_protocols_refused() -> None:
     (ca,) = cluster_spec(Fields(body, "Spec")).ca_config.external_cas
     assert (ca.url, ca.ca_cert) == ("u", b"c")
     body["CAConfig"]["ExternalCAs"][0]["Protocol"] = "acme"
-    with pytest.raises(Refusal, match='invalid protocol: "acme"'):
+    with pytest.raises(HTTPError, match='invalid protocol: "acme"'):
         cluster_spec(Fields(body, "Spec"))
 
 
@@ -476,9 +476,9 @@ def test_json_members_are_found_as_go_finds_them() -> None:
     assert fields.text("Role") == ""
     assert Fields({"A": "x", "a": "y"}, "T").text("a") == "y"
     for read in (lambda: fields.number("n"), lambda: fields.number("Big")):
-        with pytest.raises(Refusal, match="cannot unmarshal number"):
+        with pytest.raises(HTTPError, match="cannot unmarshal number"):
             read()
-    with pytest.raises(Refusal, match="cannot unmarshal array into Go value of type T"):
+    with pytest.raises(HTTPError, match="cannot unmarshal array into Go value of type T"):
         Fields([], "T")
 
 

@@ -12,7 +12,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.engineapi.backend import Changes
-from swarmd.engineapi.eventlog import RETRY_SECONDS, EventLog, events_kept_max
+from swarmd.engineapi.eventlog import EVENTS_KEPT_MAX, RETRY_SECONDS, EventLog
 from tests.wire.rest_kit import FakeBackend
 
 
@@ -25,7 +25,7 @@ def entry(first: int, count: int) -> api.WatchMessage:
     return message
 
 
-@pytest.mark.parametrize("count", [1, 7, 100, events_kept_max, 2 * events_kept_max])
+@pytest.mark.parametrize("count", [1, 7, 100, EVENTS_KEPT_MAX, 2 * EVENTS_KEPT_MAX])
 async def test_the_last_events_are_kept_and_little_more(count: int) -> None:
     backend = FakeBackend()
     log = EventLog(backend, ManualClock())
@@ -33,16 +33,16 @@ async def test_the_last_events_are_kept_and_little_more(count: int) -> None:
     async with Tasks() as tasks:
         tasks.spawn(log.run(), "events")
         with log.listen() as heard:
-            while total < 3 * events_kept_max:
+            while total < 3 * EVENTS_KEPT_MAX:
                 assert backend.messages.put_nowait(entry(total, count))
                 for _ in range(count):
                     async with asyncio.timeout(10):
                         await heard.get()
                 total += count
     kept = [event["Actor"]["ID"] for event in log.past(0, None)]
-    assert kept == [str(number) for number in range(total - events_kept_max, total)]
+    assert kept == [str(number) for number in range(total - EVENTS_KEPT_MAX, total)]
     # Whole entries are kept, but none that the newer ones make unnecessary.
-    assert sum(changes.count for changes, _ in log._kept) < events_kept_max + count
+    assert sum(changes.count for changes, _ in log._kept) < EVENTS_KEPT_MAX + count
 
 
 async def test_events_go_on_after_the_system_refused_a_file() -> None:

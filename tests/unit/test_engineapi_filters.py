@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition, NotFound, SwarmError
-from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.errors import HTTPError
 from swarmd.engineapi.filters import (
     CONFIG_KEYS,
     SECRET_KEYS,
@@ -54,11 +54,11 @@ def test_both_json_forms_mean_the_same(text: str) -> None:
 )
 def test_junk_is_refused_as_the_clients_time_did(text: str, why: str) -> None:
     for status in (400, 500):
-        with pytest.raises(Refusal) as caught:
+        with pytest.raises(HTTPError) as caught:
             parse_filters(text, old_status=status)
         assert caught.value.status == status
         assert caught.value.message.removeprefix("json: ") == why
-    with pytest.raises(Refusal) as caught:
+    with pytest.raises(HTTPError) as caught:
         parse_filters(text)
     assert (caught.value.status, caught.value.message) == (400, "invalid filter")
     assert len(Filters.parse("")) == len(Filters.parse("null")) == 0
@@ -72,7 +72,7 @@ def test_null_is_an_empty_value_or_a_flag() -> None:
 def test_unknown_keys_are_named() -> None:
     stored = (partial(stored_filters, keys=keys) for keys in (SECRET_KEYS, CONFIG_KEYS))
     for convert in (node_filters, *stored, NetworkFilter):
-        with pytest.raises(Refusal) as caught:
+        with pytest.raises(HTTPError) as caught:
             convert(Filters({"foo": ["x"]}))
         assert (caught.value.status, caught.value.message) == (400, "Invalid filter 'foo'")
 
@@ -105,7 +105,7 @@ def test_node_filters_carry_every_key() -> None:
     ],
 )
 def test_unknown_words_are_500(convert: Any, key: str, text: str) -> None:
-    with pytest.raises(Refusal) as caught:
+    with pytest.raises(HTTPError) as caught:
         convert(Filters({key: ["foo"]}))
     assert (caught.value.status, caught.value.message) == (500, text)
     convert(Filters({key: [""]}))
@@ -158,7 +158,7 @@ def test_network_filters(filters: dict[str, list[str]], names: list[str]) -> Non
     [({"dangling": ["true", "false"]}, 400), ({"dangling": ["x"]}, 400), ({"type": ["x"]}, 500)],
 )
 def test_bad_network_filter_values(filters: dict[str, list[str]], status: int) -> None:
-    with pytest.raises(Refusal) as caught:
+    with pytest.raises(HTTPError) as caught:
         NetworkFilter(Filters(filters))
     assert caught.value.status == status
 
@@ -178,10 +178,10 @@ async def test_a_host_name_means_the_node_that_is_not_down() -> None:
     assert (await find(control, NODE, "host")).id == "left"
     control.answers["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes[:2])
     assert (await find(control, NODE, "host")).id == "joined"
-    with pytest.raises(Refusal, match="ambiguous"):
+    with pytest.raises(HTTPError, match="ambiguous"):
         await find(control, NODE, "host", strict=True)
     control.answers["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes)
-    with pytest.raises(Refusal, match="ambiguous"):
+    with pytest.raises(HTTPError, match="ambiguous"):
         await find(control, NODE, "host")
 
 
@@ -200,11 +200,11 @@ async def test_then_the_name_then_the_prefix() -> None:
     control.answers["Control/ListNodes"] = listed
     assert (await find(control, NODE, "se1")).id == "by-name"
     assert (await find(control, NODE, "by-p")).id == "by-prefix"
-    with pytest.raises(Refusal) as caught:
+    with pytest.raises(HTTPError) as caught:
         await find(control, NODE, "by")
     assert caught.value.message == "node by is ambiguous (2 matches found)"
     assert caught.value.status == 400
-    with pytest.raises(Refusal) as caught:
+    with pytest.raises(HTTPError) as caught:
         await find(control, NODE, "nosuch")
     assert (caught.value.status, caught.value.message) == (404, "node nosuch not found")
 

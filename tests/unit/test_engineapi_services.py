@@ -27,7 +27,7 @@ from swarmd.engineapi.convert.service import (
     spec_json,
 )
 from swarmd.engineapi.convert.task import task_json, task_spec
-from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.errors import HTTPError
 from swarmd.engineapi.routes.logs import log_line
 from tests.unit.test_engineapi_convert import stamp, with_meta
 from tests.wire.rest_kit import FIXTURES, recorded
@@ -282,13 +282,13 @@ def test_bad_service_specs(path: str, value: Any, status: int, message: str) -> 
     for name in parents:
         at = at[name]
     at[last] = value
-    with pytest.raises(Refusal) as caught:
+    with pytest.raises(HTTPError) as caught:
         spec_of(body, NEW)
     assert (caught.value.status, caught.value.message) == (status, message)
 
 
 def test_plugins_need_an_experimental_engine() -> None:
-    with pytest.raises(Refusal) as caught:
+    with pytest.raises(HTTPError) as caught:
         spec_of({"TaskTemplate": {"Runtime": "plugin", "PluginSpec": {"name": "x"}}})
     text = 'runtime type "plugin" only supported in experimental'
     assert (caught.value.status, caught.value.message) == (500, text)
@@ -331,7 +331,7 @@ def test_a_secrets_driver_survives_both_ways() -> None:
     [("!", 0), ("AAA!", 3), ("AAAAA", 4), ("AA=", 2), ("AAAA=", 4), ("äAAA", 0), ("AAAAAÄ", 5)],
 )
 def test_bad_base64_is_refused_at_its_place(text: str, place: int) -> None:
-    with pytest.raises(Refusal) as caught:
+    with pytest.raises(HTTPError) as caught:
         read_base64(text)
     assert caught.value.message == f"illegal base64 data at input byte {place}"
 

@@ -9,7 +9,7 @@ import pytest
 from swarmd import api
 from swarmd.engineapi import taskcache
 from swarmd.engineapi.convert.task import task_json
-from swarmd.engineapi.taskcache import TaskTexts
+from swarmd.engineapi.taskcache import TaskJsonCache
 
 V41, V42 = (1, 41), (1, 42)
 
@@ -24,7 +24,7 @@ def a_task(id: str, version: int = 1, second: int = 1, image: str = "app:1") -> 
 
 async def test_a_list_is_what_its_tasks_are() -> None:
     tasks = [a_task("a"), a_task("b", image="app:2"), a_task("c")]
-    texts = TaskTexts()
+    texts = TaskJsonCache()
     for version in (V41, V42, V41):
         shown = b"".join(await texts.of(tasks, version))
         assert shown.endswith(b"]\n")
@@ -34,15 +34,15 @@ async def test_a_list_is_what_its_tasks_are() -> None:
 
 @pytest.mark.parametrize("change", [{"version": 2}, {"second": 2}])
 async def test_a_task_that_changed_is_shown_anew(change: dict[str, int]) -> None:
-    texts = TaskTexts()
+    texts = TaskJsonCache()
     await texts.of([a_task("a")], V41)
     shown = json.loads(b"".join(await texts.of([a_task("a", image="app:2", **change)], V41)))
     assert shown[0]["Spec"]["ContainerSpec"]["Image"] == "app:2"
 
 
 async def test_no_more_texts_are_kept_than_allowed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(taskcache, "texts_max", 10)
-    texts = TaskTexts()
+    monkeypatch.setattr(taskcache, "TEXTS_MAX", 10)
+    texts = TaskJsonCache()
     for number in range(50):
         await texts.of([a_task("asked for each time"), a_task(f"t{number}")], V41)
         kept = texts._young.keys() | texts._old.keys()

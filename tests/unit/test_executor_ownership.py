@@ -142,7 +142,7 @@ async def run_with_secret(place: Place) -> Path:
 async def test_secrets_are_erased_when_the_task_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
-    monkeypatch.setattr(worker_module, "engine_seconds_max", 0)
+    monkeypatch.setattr(worker_module, "ENGINE_SECONDS_MAX", 0)
     async with a_place(tmp_path) as place:
         with (await run_with_secret(place)).open("rb", buffering=0) as held_by_a_mount:
             if end == "exit":

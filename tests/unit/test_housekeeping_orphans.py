@@ -13,7 +13,7 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import NotLeader
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.controllers.orphans import ORPHANED_MESSAGE, Orphans
-from swarmd.cluster.planning import changes_per_plan_max
+from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX
 from swarmd.cluster.store import Batch, Store
 from swarmd.manager.controlapi import Control
 from swarmd.manager.leader.reconciler import Reconciler
@@ -65,7 +65,7 @@ def test_a_new_replacement_on_a_missing_node_is_left_to_the_orchestrator() -> No
     assert not settle(Orphans(), store_of(task), NOW)
 
 
-@pytest.mark.parametrize(("count", "size"), [(4, 800_000), (changes_per_plan_max + 10, 10)])
+@pytest.mark.parametrize(("count", "size"), [(4, 800_000), (CHANGES_PER_PLAN_MAX + 10, 10)])
 def test_a_node_is_removed_however_many_tasks_it_had(count: int, size: int) -> None:
     """The first leader ends after the first part of the tasks. The next leader does the rest."""
     room = Room()

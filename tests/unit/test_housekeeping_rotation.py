@@ -16,15 +16,15 @@ from swarmd.cluster.controllers.rotation import (
     Round,
     prune_blacklist,
 )
-from swarmd.cluster.planning import Moment, Plan, Update
+from swarmd.cluster.planning import Plan, PlanContext, Update
 from swarmd.cluster.store import Action, Event, edit
 from tests.harness.ca_kit import NOW, State, World, report
 
 NEW = new_root(NOW, SeededEntropy(50))
 
 
-def moment(now: float = NOW, memo: object | None = None) -> Moment:
-    return Moment(now=now, new_id=lambda: "id", memo=memo, token=SeededEntropy(1).token)
+def moment(now: float = NOW, memo: object | None = None) -> PlanContext:
+    return PlanContext(now=now, new_id=lambda: "id", memo=memo, token=SeededEntropy(1).token)
 
 
 def rotating(nodes: int = 0, *, external: bool = False) -> World:
@@ -43,7 +43,7 @@ def rotating(nodes: int = 0, *, external: bool = False) -> World:
     return world
 
 
-def plan(world: World, at: Moment | None = None) -> Plan:
+def plan(world: World, at: PlanContext | None = None) -> Plan:
     return RootRotation().plan(world.store.view(), "root", at or moment())
 
 

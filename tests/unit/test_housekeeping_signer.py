@@ -16,7 +16,7 @@ from swarmd.cluster.ca.root import new_root
 from swarmd.cluster.controllers import signer
 from swarmd.cluster.controllers.signer import RETRY_SECONDS, Signer, SignExternally, Tried
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
-from swarmd.cluster.planning import Moment, Plan, Update
+from swarmd.cluster.planning import Plan, PlanContext, Update
 from swarmd.cluster.store import Action, Event
 from tests.harness.ca_kit import CLUSTER_ID, NOW, State, World
 
@@ -24,12 +24,12 @@ KEY, CSR = new_key_and_csr()
 URL = "https://ca.example/sign"
 
 
-def moment(now: float = NOW, memo: object | None = None, seed: int = 1) -> Moment:
+def moment(now: float = NOW, memo: object | None = None, seed: int = 1) -> PlanContext:
     entropy = SeededEntropy(seed)
-    return Moment(now=now, new_id=lambda: "id", memo=memo, token=entropy.token)
+    return PlanContext(now=now, new_id=lambda: "id", memo=memo, token=entropy.token)
 
 
-def plan(world: World, node_id: str = "n1", at: Moment | None = None) -> Plan:
+def plan(world: World, node_id: str = "n1", at: PlanContext | None = None) -> Plan:
     return Signer().plan(world.store.view(), node_id, at or moment())
 
 
@@ -121,15 +121,15 @@ def test_a_new_node_gets_the_certificate_that_a_plan_would_give_it() -> None:
 
 
 @pytest.mark.parametrize("trouble", ["request", "not accepted", "no key", "external CA"])
-def test_a_new_node_that_the_local_key_cannot_sign_is_left_to_the_plan(trouble: str) -> None:
+def test_a_new_node_that_the_local_key_cannot_sign_is_left_to_the_plan(error: str) -> None:
     world = World()
-    world.add_node("n1", state=State.PENDING, csr=b"junk" if trouble == "request" else CSR)
-    if trouble == "not accepted":
+    world.add_node("n1", state=State.PENDING, csr=b"junk" if error == "request" else CSR)
+    if error == "not accepted":
         pending = api.NodeSpec.Membership.PENDING
         world.change_node("n1", lambda draft: setattr(draft.spec, "membership", pending))
-    elif trouble == "no key":
+    elif error == "no key":
         world.change_cluster(lambda draft: draft.root_ca.ClearField("ca_key"))
-    elif trouble == "external CA":
+    elif error == "external CA":
         world.change_cluster(lambda draft: draft.spec.ca_config.external_cas.add(url=URL))
     node, signed = sign_new(world)
     assert signed == node

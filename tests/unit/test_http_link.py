@@ -7,9 +7,9 @@ from typing import Any, cast
 
 import pytest
 
-from swarmd.http.client import Connection, TcpLink, parse_head
-from swarmd.http.errors import Refusal, Unreachable
-from swarmd.http.jsonclient import Calls
+from swarmd.http.client import Connection, TcpClient, parse_head
+from swarmd.http.errors import HTTPError, Unreachable
+from swarmd.http.jsonclient import JsonClient
 
 
 def answered(data: bytes) -> Connection:
@@ -36,7 +36,7 @@ async def test_chunks_are_put_together() -> None:
 
 
 def test_only_plain_digits_are_numbers() -> None:
-    with pytest.raises(Refusal, match="sent no HTTP response"):
+    with pytest.raises(HTTPError, match="sent no HTTP response"):
         parse_head("HTTP/1.1 20² OK\r\n\r\n".encode("latin-1"))
     head = parse_head("HTTP/1.1 200 OK\r\nContent-Length: 5²\r\n\r\n".encode("latin-1"))
     assert head.length is None
@@ -44,7 +44,7 @@ def test_only_plain_digits_are_numbers() -> None:
 
 @pytest.mark.parametrize("status", ["2" * 5000, "20", "099", "2000"])
 def test_a_status_has_three_digits(status: str) -> None:
-    with pytest.raises(Refusal, match="sent no HTTP response"):
+    with pytest.raises(HTTPError, match="sent no HTTP response"):
         parse_head(f"HTTP/1.1 {status} OK\r\n\r\n".encode())
 
 
@@ -55,7 +55,7 @@ def test_a_length_has_a_limit() -> None:
 @pytest.mark.parametrize("port", ["", "http", "²", "65536", "9" * 5000])
 async def test_an_impossible_port_cannot_be_reached(port: str) -> None:
     with pytest.raises(Unreachable, match="invalid port"):
-        await TcpLink(f"127.0.0.1:{port}", "engine", None).open()
+        await TcpClient(f"127.0.0.1:{port}", "engine", None).open()
 
 
 async def test_the_body_of_a_refusal_has_an_end() -> None:
@@ -77,7 +77,7 @@ async def test_the_body_of_a_refusal_has_an_end() -> None:
 
     async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
-        calls = Calls(TcpLink(f"127.0.0.1:{port}", "engine", None))
-        with pytest.raises(Refusal, match="too large"):
+        calls = JsonClient(TcpClient(f"127.0.0.1:{port}", "engine", None))
+        with pytest.raises(HTTPError, match="too large"):
             await anext(calls.lines("GET", "/events"))
         assert taken < 32 << 20

@@ -20,7 +20,7 @@ from swarmd.base.errors import (
 )
 from swarmd.manager.raft.membership.join import CannotJoin, ask_to_join, join_group
 from swarmd.manager.raft.transport.membership import CANNOT_DIAL_BACK, UNKNOWN_MANAGER
-from swarmd.rpc.peer import Caller, Disconnected
+from swarmd.rpc.peer import Disconnected, RpcClient
 from tests.harness.virtual import run_virtual
 
 QUORUM = "raft: member cannot be removed, because removing it may result in loss of quorum"
@@ -33,18 +33,18 @@ class Group:
         self.raft_id = raft_id
         self.calls: list[str] = []
         self.open = 0
-        self.trouble: dict[str, SwarmError] = {}
+        self.error: dict[str, SwarmError] = {}
         self.changes_of_leader: list[SwarmError] = []
         self.managers = ["10.0.0.1:2377"]
         self.dead: set[str] = set()
         self.asked: list[str] = []
 
-    async def dial(self, via: str) -> Caller:
+    async def dial(self, via: str) -> RpcClient:
         self.asked.append(via)
         if via in self.dead:
             raise Disconnected("connection refused")
         self.open += 1
-        return cast(Caller, self)
+        return cast(RpcClient, self)
 
     async def unary(
         self, method: str, request: Any, *, timeout: float | None = None, metadata: Any = ()
@@ -53,8 +53,8 @@ class Group:
         self.calls.append(method)
         if self.changes_of_leader:
             raise self.changes_of_leader.pop()
-        if method in self.trouble:
-            raise self.trouble[method]
+        if method in self.error:
+            raise self.error[method]
         return getattr(self, method.partition("/")[2])(request)
 
     def Leave(self, request: api.LeaveRequest) -> api.LeaveResponse:
@@ -103,7 +103,7 @@ async def test_a_member_that_lost_its_log_starts_over_under_another_id() -> None
 def test_no_former_raft_id_is_taken_from_an_old_member_list() -> None:
     """Without a leader a manager answers from its own list, which may be older than the removal."""
     group = Group(raft_id=5)
-    group.trouble[LEAVE] = SwarmError(LOST_LEADERSHIP)
+    group.error[LEAVE] = SwarmError(LOST_LEADERSHIP)
     with pytest.raises(CannotJoin, match="node lost leader status"):
         run_virtual(group.join(3, 5, 8))
     assert set(group.calls) == {JOIN, LEAVE}
@@ -117,7 +117,7 @@ async def test_a_lost_member_that_was_removed_meanwhile_is_a_newcomer() -> None:
 
 async def test_a_lost_member_the_others_cannot_spare_does_not_join() -> None:
     group = Group(raft_id=0xAB)
-    group.trouble[LEAVE] = SwarmError(QUORUM)
+    group.error[LEAVE] = SwarmError(QUORUM)
     with pytest.raises(CannotJoin) as refused:
         await group.join(0xAB)
     assert "this manager's log is lost" in refused.value.message
@@ -196,16 +196,16 @@ def test_a_request_without_a_clear_answer_is_repeated_until_there_is_one(
     async def main() -> None:
         group = Group()
         group.managers = ["10.0.0.1:2377", "10.0.0.3:2377"]
-        group.trouble[JOIN] = answer
+        group.error[JOIN] = answer
         async with asyncio.timeout(3600), asyncio.TaskGroup() as tasks:
             joining = tasks.create_task(group.join())
             await asyncio.sleep(5)
             group.dead.add("10.0.0.1:2377")
             # A failed connection back to this node does not tell whether the node is a member.
-            group.trouble[JOIN] = SwarmError(f"{CANNOT_DIAL_BACK}: x")
+            group.error[JOIN] = SwarmError(f"{CANNOT_DIAL_BACK}: x")
             await asyncio.sleep(600)
             assert not joining.done()
-            del group.trouble[JOIN]
+            del group.error[JOIN]
             assert await joining == 7
         assert group.asked[-1] == "10.0.0.3:2377"
 

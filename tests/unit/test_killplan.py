@@ -42,8 +42,8 @@ def test_a_stock_newcomer_is_not_counted_on() -> None:
 def test_a_seed_draws_the_same_plans(seed: int) -> None:
     roles = Roles(ABC, frozenset("d"), frozenset("e"))
     first, second = (
-        [roles.draw("a", chance) for _ in range(60)]
-        for chance in (random.Random(seed), random.Random(seed))
+        [roles.draw("a", rng) for _ in range(60)]
+        for rng in (random.Random(seed), random.Random(seed))
     )
     assert first == second
     assert {plan.change.kind for plan in first if plan} == {"join", "promote", "demote", "move"}

@@ -15,7 +15,7 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Code, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarmd.cluster.store import Store, edit
 from swarmd.manager.logbroker import Broker, broker, routing
-from tests.harness.localstore import Caller, LocalCommitter
+from tests.harness.localstore import LocalCommitter, RpcClient
 from tests.harness.waiting import soon
 
 S = api.TaskState
@@ -58,11 +58,11 @@ class World:
     def subscribe(self, follow: bool = False, **selector):
         request = api.SubscribeLogsRequest(selector=api.LogSelector(**selector))
         request.options.follow = follow
-        return self.broker.logs.subscribe_logs(request, Caller("manager"))
+        return self.broker.logs.subscribe_logs(request, RpcClient("manager"))
 
     def listen(self, node: str):
         request = api.ListenSubscriptionsRequest()
-        return self.broker.log_broker.listen_subscriptions(request, Caller(node))
+        return self.broker.log_broker.listen_subscriptions(request, RpcClient(node))
 
     async def publish(self, node: str, *messages: api.PublishLogsMessage):
         async def stream():
@@ -70,7 +70,7 @@ class World:
                 yield message
 
         async with asyncio.timeout(5):
-            return await self.broker.log_broker.publish_logs(stream(), Caller(node))
+            return await self.broker.log_broker.publish_logs(stream(), RpcClient(node))
 
 
 def lines(id: str, node: str, *texts: str, close: bool = False) -> api.PublishLogsMessage:
@@ -147,7 +147,7 @@ def world() -> World:
 async def test_selectors_are_needed(world: World, request_, text: str) -> None:
     async with world.leading():
         with pytest.raises(InvalidArgument) as caught:
-            await soon(world.broker.logs.subscribe_logs(request_, Caller("m")))
+            await soon(world.broker.logs.subscribe_logs(request_, RpcClient("m")))
         assert caught.value.message == text
 
 
@@ -189,9 +189,9 @@ async def test_what_nodes_may_not_publish(world: World) -> None:
                 await world.publish("a", *messages)
             assert caught.value.message == text
         await world.publish("b", lines(id, "b", "fine"), lines(id, "b", close=True))
-        texts, trouble = await client
+        texts, failure = await client
         assert texts == ["x", "fine"]
-        assert trouble == (
+        assert failure == (
             INCOMPLETE + "rpc error: code = InvalidArgument desc = different subscription IDs "
             "in the same session, rpc error: code = PermissionDenied desc = "
             "invalid NodeID: expected=a;received=b"
@@ -222,7 +222,7 @@ async def test_logs_come_from_all_nodes_and_then_it_ends(world: World) -> None:
 
 async def test_options_are_always_sent(world: World) -> None:
     request = api.SubscribeLogsRequest(selector=api.LogSelector(task_ids=["t1"]))
-    stream = world.broker.logs.subscribe_logs(request, Caller("m"))
+    stream = world.broker.logs.subscribe_logs(request, RpcClient("m"))
     async with world.leading(), listening(world, "a") as nodes, reading(stream):
         assert (await heard(nodes["a"])).HasField("options")
 
@@ -299,10 +299,10 @@ async def test_tasks_without_a_node_are_named_and_young_ones_skipped(world: Worl
     world.put("t3", "", S.PENDING)
     world.put("t4", "c", S.PREPARING)
     async with world.leading():
-        texts, trouble = await all_of(world.subscribe(task_ids=["t3"]))
-        assert (texts, trouble) == ([], INCOMPLETE + "task t3 has not been scheduled")
-        _, trouble = await all_of(world.subscribe(service_ids=["s"]))
-        assert trouble == INCOMPLETE + "node a is not available, node b is not available"
+        texts, error = await all_of(world.subscribe(task_ids=["t3"]))
+        assert (texts, error) == ([], INCOMPLETE + "task t3 has not been scheduled")
+        _, error = await all_of(world.subscribe(service_ids=["s"]))
+        assert error == INCOMPLETE + "node a is not available, node b is not available"
 
 
 async def test_following_goes_on_and_finds_new_tasks(world: World) -> None:
@@ -355,16 +355,16 @@ async def test_a_slow_client_slows_the_node_down(world: World) -> None:
         stream = world.subscribe(task_ids=["t1"])
         first = tasks.spawn(soon(stream), "client")
         id = (await heard(nodes["a"])).id
-        limit = broker.outbox_messages_max
+        limit = broker.OUTBOX_MESSAGES_MAX
         texts = [str(n) for n in range(limit + 10)]
         sent = tasks.spawn(world.publish("a", *(lines(id, "a", t) for t in texts)), "node")
         got = [m.data.decode() for m in (await first).messages]
         for _ in range(limit * 3):
             await asyncio.sleep(0)
         assert not sent.done()
-        rest, trouble = await all_of(stream)
+        rest, error = await all_of(stream)
         assert got + rest == texts
-        assert trouble == ""
+        assert error == ""
         await sent
 
 
@@ -373,7 +373,7 @@ async def test_a_writer_is_let_go_when_the_client_leaves(world: World) -> None:
         stream = world.subscribe(follow=True, task_ids=["t1"])
         first = tasks.spawn(soon(stream), "client")
         id = (await heard(nodes["a"])).id
-        many = (lines(id, "a", "x") for _ in range(broker.outbox_messages_max * 3))
+        many = (lines(id, "a", "x") for _ in range(broker.OUTBOX_MESSAGES_MAX * 3))
         sent = tasks.spawn(world.publish("a", *many), "node")
         await first
         await stream.aclose()
@@ -400,7 +400,7 @@ async def all_of_listen(stream) -> int:
 async def test_a_node_that_does_not_read_is_cut_off(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(broker, "subscriptions_waiting_max", 2)
+    monkeypatch.setattr(broker, "SUBSCRIPTIONS_WAITING_MAX", 2)
     async with world.leading(), Tasks() as tasks:
         stream = world.listen("a")
         first = tasks.spawn(soon(stream), "node")
@@ -426,7 +426,7 @@ async def test_large_messages_for_a_slow_client_are_bounded_by_their_bytes(world
         await soon_result(first)
         await asyncio.sleep(0.1)
         (outbox,) = world.broker.require().outboxes.values()
-        assert sum(item.ByteSize() for item in outbox._items) < 3 * broker.outbox_bytes_max
+        assert sum(item.ByteSize() for item in outbox._items) < 3 * broker.OUTBOX_BYTES_MAX
         for _ in range(19):
             await soon(client)
         await soon_result(writing)
@@ -439,11 +439,11 @@ async def test_a_node_that_fails_again_and_again_is_noted_so_often_only(world: W
         client = world.subscribe(follow=True, service_ids=["s"])
         waiting = asyncio.ensure_future(anext(client))
         id = (await nodes["a"].get()).id
-        for _ in range(2 * routing.errors_max):
+        for _ in range(2 * routing.ERRORS_MAX):
             with pytest.raises(PermissionDenied):
                 await world.publish("a", lines(id, "b", "not mine"))
         (subscription,) = world.broker.require().routing.subscriptions.values()
-        assert len(subscription.errors) == routing.errors_max
+        assert len(subscription.errors) == routing.ERRORS_MAX
         waiting.cancel()
         await asyncio.wait({waiting})
         await client.aclose()
@@ -461,7 +461,7 @@ async def test_lines_lose_countless_details_but_not_their_text() -> None:
         first = asyncio.ensure_future(anext(stream))
         sent = lines((await heard(nodes["a"])).id, "a", "few", "many")
         sent.messages[0].attrs.add(key="a")
-        sent.messages[1].attrs.extend([api.LogAttr()] * broker.details_per_message_max)
+        sent.messages[1].attrs.extend([api.LogAttr()] * broker.DETAILS_PER_MESSAGE_MAX)
         await world.publish("a", sent)
         got = (await first).messages
         assert [(one.data, len(one.attrs)) for one in got] == [(b"few", 1), (b"many", 0)]
@@ -469,7 +469,7 @@ async def test_lines_lose_countless_details_but_not_their_text() -> None:
 
 
 @pytest.mark.parametrize(
-    ("count", "task_id"), [(broker.lines_per_message_max + 1, "t1"), (1, "x" * 600)]
+    ("count", "task_id"), [(broker.LINES_PER_MESSAGE_MAX + 1, "t1"), (1, "x" * 600)]
 )
 async def test_countless_lines_and_overlong_ids_are_refused(count: int, task_id: str) -> None:
     world = World()

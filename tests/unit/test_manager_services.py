@@ -16,14 +16,14 @@ from swarmd.base.errors import (
     ResourceExhausted,
     SwarmError,
 )
-from swarmd.base.limits import watch_events_max
+from swarmd.base.limits import WATCH_EVENTS_MAX
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.store import Action, Event, Store
 from swarmd.manager.services.health import HealthService
 from swarmd.manager.services.resource import ResourceAllocator
 from swarmd.manager.services.watchapi import Watch
 from swarmd.manager.services.watchfilter import compile_entries
-from tests.harness.localstore import Caller, LocalCommitter, LocalWorld
+from tests.harness.localstore import LocalCommitter, LocalWorld, RpcClient
 from tests.harness.waiting import soon
 
 S = api.TaskState
@@ -54,7 +54,7 @@ async def test_health_knows_its_names_only() -> None:
     health = HealthService("Raft")
 
     async def check(name: str) -> int:
-        return (await health.check(api.HealthCheckRequest(service=name), Caller("x"))).status
+        return (await health.check(api.HealthCheckRequest(service=name), RpcClient("x"))).status
 
     assert await check("") == SERVING
     assert await check("Raft") == NOT_SERVING
@@ -79,7 +79,7 @@ async def attach(world: World, target: str, *addresses: str) -> str:
     request = api.AttachNetworkRequest(container_id="c1")
     request.config.target = target
     request.config.addresses.extend(addresses)
-    return (await world.allocator.attach_network(request, Caller("a"))).attachment_id
+    return (await world.allocator.attach_network(request, RpcClient("a"))).attachment_id
 
 
 @pytest.mark.parametrize("target", ["net1", "Overlay"])
@@ -108,7 +108,7 @@ async def test_networks_that_cannot_be_attached(world: World) -> None:
             await attach(world, target)
         assert refused.value.message == f"network {target} not manually attachable"
     with pytest.raises(InvalidArgument, match="invalid argument"):
-        await world.allocator.attach_network(api.AttachNetworkRequest(), Caller("a"))
+        await world.allocator.attach_network(api.AttachNetworkRequest(), RpcClient("a"))
     assert world.store.view().all(api.Task) == []
 
 
@@ -124,14 +124,14 @@ async def test_a_request_to_attach_that_is_too_large_is_refused(world: World) ->
     request = api.AttachNetworkRequest(container_id="c" * 5000)
     request.config.target = "net1"
     with pytest.raises(InvalidArgument, match="larger than 4096"):
-        await world.allocator.attach_network(request, Caller("a"))
+        await world.allocator.attach_network(request, RpcClient("a"))
     assert world.store.view().all(api.Task) == []
 
 
 async def test_attachments_of_a_node_are_limited(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmd.manager.services.resource.attachments_per_node_max", 2)
+    monkeypatch.setattr("swarmd.manager.services.resource.ATTACHMENTS_PER_NODE_MAX", 2)
     world.put(a_network("net1", "inner"), api.Task(id="other", node_id="a"))
     first = await attach(world, "net1")
     await attach(world, "net1")
@@ -149,7 +149,7 @@ async def test_only_the_own_attachment_can_be_detached(world: World) -> None:
 
     async def detach(id: str, node: str) -> None:
         await world.allocator.detach_network(
-            api.DetachNetworkRequest(attachment_id=id), Caller(node)
+            api.DetachNetworkRequest(attachment_id=id), RpcClient(node)
         )
 
     with pytest.raises(InvalidArgument) as empty:
@@ -315,7 +315,7 @@ def test_actions_are_a_mask_and_entries_are_alternatives() -> None:
 )
 async def test_requests_that_make_no_sense(world: World, entries, text: str) -> None:
     with pytest.raises(InvalidArgument) as caught:
-        await soon(Watch(world.store).watch(api.WatchRequest(entries=entries), Caller("m")))
+        await soon(Watch(world.store).watch(api.WatchRequest(entries=entries), RpcClient("m")))
     assert caught.value.message == text
 
 
@@ -328,7 +328,7 @@ def a_task(id: str) -> api.Task:
 
 def watching(world: World, *entries, history=None, **how):
     request = api.WatchRequest(entries=entries, **how)
-    return Watch(world.store, history).watch(request, Caller("m"))
+    return Watch(world.store, history).watch(request, RpcClient("m"))
 
 
 async def test_the_first_message_is_empty_then_one_per_entry(world: World) -> None:
@@ -380,15 +380,15 @@ async def test_a_slow_reader_is_cut_off(world: World) -> None:
     world.put(a_task("first"))
     assert (await soon(stream)).events[0].object.task.id == "first"
     store = Store()  # does not compute fingerprints, because this makes many writes
-    stream = Watch(store).watch(api.WatchRequest(entries=[entry("task")]), Caller("m"))
+    stream = Watch(store).watch(api.WatchRequest(entries=[entry("task")]), RpcClient("m"))
     await soon(stream)
-    for number in range(watch_events_max + 1):
+    for number in range(WATCH_EVENTS_MAX + 1):
         store.apply([action(1, task=a_task(str(number)))])
     read = 0
     with pytest.raises(ResourceExhausted) as caught:
         async for _ in stream:
             read += 1
-    assert read == watch_events_max
+    assert read == WATCH_EVENTS_MAX
     assert caught.value.message == "watch: the reader fell too far behind"
 
 

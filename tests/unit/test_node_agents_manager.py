@@ -7,13 +7,13 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from swarmd.base.aio import Lane
+from swarmd.base.aio import SerialExecutor
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import NotLeader, Unavailable
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_ROLE
-from swarmd.node.dependencies import Outfit
+from swarmd.node.dependencies import NodeDeps
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
 from swarmd.node.statedir import NodeSettings, StateDir
@@ -31,9 +31,9 @@ def a_manager(directory: Path, *others: Remote) -> Membership:
     async def dial(addr: str, *_: object, **__: object) -> Any:
         return addr
 
-    outfit = Outfit(SystemClock(), SeededEntropy(2), dial, "host")
-    lane: Any = Lane
-    node = Membership(state, keys, NodeSettings(), outfit, lane)
+    deps = NodeDeps(SystemClock(), SeededEntropy(2), dial, "host")
+    executor: Any = SerialExecutor
+    node = Membership(state, keys, NodeSettings(), deps, executor)
     for remote in (Remote("n1", "10.0.0.1:2377"), *others):
         node.remotes.observe(remote, 1)
     serving = asyncio.Event()

@@ -10,7 +10,7 @@ import pytest
 
 from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.daemon.backend import NodeBackend
-from swarmd.engineapi import JoinRequest, Refusal, texts
+from swarmd.engineapi import HTTPError, JoinRequest, texts
 from swarmd.engineapi.context import why_no_manager
 from swarmd.engineapi.errors import answer
 from swarmd.node.statedir import NodeSettings, StateError
@@ -30,7 +30,7 @@ def node(
 
     `alive` says whether its membership is running, `manager` whether that has a manager.
     """
-    address = SimpleNamespace(known="", trouble="")
+    address = SimpleNamespace(known="", error="")
     running = SimpleNamespace(address=address, ready=asyncio.Event()) if manager else None
     membership = SimpleNamespace(
         manager=running,
@@ -120,6 +120,6 @@ async def test_only_what_a_manager_said_of_a_join_is_called_an_rpc_error(
 
     backend = NodeBackend(cast(Any, SimpleNamespace(join=join)))
     request = JoinRequest("0.0.0.0:2377", "", "127.0.0.1:2377", "token", "", "drain")
-    with pytest.raises((Refusal, SwarmError)) as caught:
+    with pytest.raises((HTTPError, SwarmError)) as caught:
         await backend.join(request)
     assert answer(caught.value) == answered

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from swarmd.base.aio import Lane
+from swarmd.base.aio import SerialExecutor
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca.certificates import Identity, KeyPair, identity, new_key_and_csr, sign
 from swarmd.cluster.ca.chains import Subject, verify
 from swarmd.cluster.ca.keyfile import KEK
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
-from swarmd.node.dependencies import Outfit
+from swarmd.node.dependencies import NodeDeps
 from swarmd.node.identity import Granted
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
@@ -41,7 +41,7 @@ class Node:
     """A worker whose certificates are signed by a manager with the same clock."""
 
     def __init__(self, path: Path) -> None:
-        self.world, self.clock, self.lane = World(), Clock(), Lane("node-state")
+        self.world, self.clock, self.executor = World(), Clock(), SerialExecutor("node-state")
         self.state = StateDir(path)
         self.state.save_root(self.world.root.pem)
         self.keys = KeyStore(self.state, SeededEntropy(1))
@@ -52,8 +52,8 @@ class Node:
         """Start the node, or restart it with the files on disk."""
         self.keys = KeyStore(self.state, SeededEntropy(1))
         self.keys.open(b"kek" if self.keys.is_locked() else b"")
-        outfit = Outfit(self.clock, SeededEntropy(4), self.dial, "host")
-        self.membership = Membership(self.state, self.keys, NodeSettings(), outfit, self.lane)
+        deps = NodeDeps(self.clock, SeededEntropy(4), self.dial, "host")
+        self.membership = Membership(self.state, self.keys, NodeSettings(), deps, self.executor)
 
     async def dial(self, *_: object, **__: object) -> Any:
         raise AssertionError("no manager is asked")
@@ -77,7 +77,7 @@ class Node:
 def node(tmp_path: Path) -> Iterator[Node]:
     made = Node(tmp_path / "swarm")
     yield made
-    made.lane.close()
+    made.executor.close()
 
 
 @pytest.mark.parametrize("restarted", [False, True])

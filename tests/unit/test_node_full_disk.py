@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from swarmd.base.aio import Lane, cancel_and_wait
+from swarmd.base.aio import SerialExecutor, cancel_and_wait
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca.certificates import KeyPair, RootCA, identity, new_key_and_csr, sign
@@ -22,7 +22,7 @@ from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.node import membership as module
 from swarmd.node import statedir
-from swarmd.node.dependencies import Outfit
+from swarmd.node.dependencies import NodeDeps
 from swarmd.node.identity import Granted
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
@@ -40,9 +40,9 @@ class Node:
         self.keys = KeyStore(self.state, SeededEntropy(1))
         self.state.save_root(self.world.root.pem)
         self.identity = self.keys.write(self.world.pair("n1", WORKER_ROLE))
-        self.lane = Lane("node-state")
-        outfit = Outfit(SystemClock(), SeededEntropy(4), self.dial, "host")
-        self.membership = Membership(self.state, self.keys, NodeSettings(), outfit, self.lane)
+        self.executor = SerialExecutor("node-state")
+        deps = NodeDeps(SystemClock(), SeededEntropy(4), self.dial, "host")
+        self.membership = Membership(self.state, self.keys, NodeSettings(), deps, self.executor)
         self._patch = patch
 
     async def dial(self, *_: object, **__: object) -> Any:
@@ -62,7 +62,7 @@ class Node:
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     made = Node(tmp_path / "swarm", monkeypatch)
     yield made
-    made.lane.close()
+    made.executor.close()
 
 
 async def test_managers_that_cannot_be_written_down_are_known_all_the_same(
@@ -122,7 +122,7 @@ async def test_a_root_that_could_not_be_read_again_is_not_trusted(node: Node) ->
     """Blank lines after a root certificate change only its size."""
     root = node.membership.credentials().roots_pem
     assert root is not None
-    node.membership.on_root_ca(root + b"\n" * statedir.state_bytes_max)
+    node.membership.on_root_ca(root + b"\n" * statedir.STATE_BYTES_MAX)
     assert node.membership.credentials().roots_pem == node.keys.trusted_roots() == root
 
 

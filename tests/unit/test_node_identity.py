@@ -37,7 +37,7 @@ from swarmd.manager.leader.reconciler import Reconciler
 from swarmd.node.identity import Granted, IdentityClient, Request, WrongRoot
 from swarmd.node.remotes import Remotes
 from swarmd.rpc.methods import python_name
-from swarmd.rpc.peer import Caller, Peer
+from swarmd.rpc.peer import Peer, RpcClient
 from swarmd.rpc.tls import Credentials
 from tests.harness.ca_kit import CLUSTER_ID, NOW, State, World
 from tests.harness.virtual import LoopClock, run_virtual
@@ -57,9 +57,9 @@ class FakeCaller:
     async def unary(self, method: str, request: Message, *, timeout: float | None = None) -> Any:
         manager = self.manager
         manager.calls.append((method, request, self.peer))
-        trouble = manager.trouble.get(method, [])
-        if trouble:
-            error = trouble.pop(0)
+        failure = manager.error.get(method, [])
+        if failure:
+            error = failure.pop(0)
             if isinstance(error, SwarmError):
                 raise error
             return error
@@ -76,7 +76,7 @@ class FakeCaller:
 
 
 class Manager:
-    """A manager that accepts connections. `trouble` has errors or answers to return first."""
+    """A manager that accepts connections. `error` has errors or answers to return first."""
 
     def __init__(self, world: World) -> None:
         self.world = world
@@ -85,7 +85,7 @@ class Manager:
         )
         self.services: dict[str, Any] = {"CA": CA(self.server), "NodeCA": NodeCA(self.server)}
         self.calls: list[tuple[str, Any, Peer]] = []
-        self.trouble: dict[str, list[Any]] = {}
+        self.error: dict[str, list[Any]] = {}
         self.dialled: list[tuple[str, Credentials, str]] = []
         self.down: set[str] = set()
         self.callers: list[FakeCaller] = []
@@ -130,7 +130,7 @@ async def running(manager: Manager) -> AsyncIterator[None]:
 def client_of(
     manager: Manager,
     *remotes: Remote,
-    local: Callable[[], Caller | None] = lambda: None,
+    local: Callable[[], RpcClient | None] = lambda: None,
 ) -> IdentityClient:
     return IdentityClient(
         manager.dial, Remotes(remotes or [ONE]), LoopClock(NOW), SeededEntropy(5), local
@@ -183,7 +183,7 @@ def test_another_root_than_the_token_says_ends_the_join() -> None:
 def test_with_several_managers_others_are_asked_too() -> None:
     async def test(manager: Manager) -> None:
         evil = api.GetRootCACertificateResponse(certificate=b"evil")
-        manager.trouble["CA/GetRootCACertificate"] = [evil, evil]
+        manager.error["CA/GetRootCACertificate"] = [evil, evil]
         root_pem = await client_of(manager, ONE, TWO).download_root(token_of(manager.world))
         assert root_pem == manager.world.root.pem
         assert asyncio.get_running_loop().time() == pytest.approx(4, abs=0.2)
@@ -281,7 +281,7 @@ def test_joining_as_manager_asks_for_the_unlock_key() -> None:
 
 def test_a_manager_that_knows_no_autolock() -> None:
     async def test(manager: Manager) -> None:
-        manager.trouble["CA/GetUnlockKey"] = [Unavailable("x"), Unimplemented("unknown method")]
+        manager.error["CA/GetUnlockKey"] = [Unavailable("x"), Unimplemented("unknown method")]
         assert (await join(manager, "manager")).kek == KEK()
 
     play(test)
@@ -301,10 +301,10 @@ def test_a_wrong_secret_is_told_at_once() -> None:
 
 def test_asking_is_repeated() -> None:
     async def test(manager: Manager) -> None:
-        manager.trouble["NodeCA/IssueNodeCertificate"] = [Aborted("CA signer is stopped")] * 4
+        manager.error["NodeCA/IssueNodeCertificate"] = [Aborted("CA signer is stopped")] * 4
         await join(manager)
         assert asyncio.get_running_loop().time() == pytest.approx(8, abs=0.2)
-        manager.trouble["NodeCA/IssueNodeCertificate"] = [Aborted("CA signer is stopped")] * 5
+        manager.error["NodeCA/IssueNodeCertificate"] = [Aborted("CA signer is stopped")] * 5
         with pytest.raises(Aborted):
             await join(manager)
 
@@ -320,7 +320,7 @@ def status(state: api.IssuanceStatus.State, csr: bytes = b"") -> Message:
 
 def test_answers_that_do_not_count_are_polled_past() -> None:
     async def test(manager: Manager) -> None:
-        manager.trouble["NodeCA/NodeCertificateStatus"] = [
+        manager.error["NodeCA/NodeCertificateStatus"] = [
             status(State.ISSUED, b"an earlier request"),
             status(State.ROTATE),
             status(State.FAILED),
@@ -336,7 +336,7 @@ def test_answers_that_do_not_count_are_polled_past() -> None:
 
 def test_a_lost_connection_while_waiting_does_not_lose_the_request() -> None:
     async def test(manager: Manager) -> None:
-        manager.trouble["NodeCA/NodeCertificateStatus"] = [Unavailable("gone")] * 2
+        manager.error["NodeCA/NodeCertificateStatus"] = [Unavailable("gone")] * 2
         await join(manager)
         assert manager.methods().count("NodeCA/IssueNodeCertificate") == 1
         assert len(manager.dialled) == 4
@@ -432,7 +432,7 @@ def test_a_renewal_whose_request_was_lost_asks_again() -> None:
         before = edit(manager.world.node(node_id)).certificate
         for lost in (before, api.Certificate(status=api.IssuanceStatus(state=State.FAILED))):
             manager.calls.clear()
-            manager.trouble["NodeCA/IssueNodeCertificate"] = [
+            manager.error["NodeCA/IssueNodeCertificate"] = [
                 api.IssueNodeCertificateResponse(node_id=node_id)
             ]
             manager.world.change_node(node_id, lambda d, c=lost: d.certificate.CopyFrom(c))
@@ -452,7 +452,7 @@ def test_a_manager_asks_itself_first_then_others() -> None:
         again = Request(current=first.identity)
         await client_of(manager, local=lambda: own).obtain(first.root_pem, again)
         assert (len(manager.dialled), own.closed) == (before, 0)
-        manager.trouble["NodeCA/IssueNodeCertificate"] = [Unavailable("being demoted")]
+        manager.error["NodeCA/IssueNodeCertificate"] = [Unavailable("being demoted")]
         await client_of(manager, local=lambda: own).obtain(first.root_pem, again)
         assert len(manager.dialled) == before + 1
         assert own.closed == 0
@@ -543,7 +543,7 @@ def test_a_new_root_is_not_believed_unless_it_vouches_for_the_old_certificate() 
         evil = World(seed=9)
         evil.add_node(first.identity.node_id)
         manager.services["NodeCA"] = Impostor(evil)
-        manager.trouble["CA/GetRootCACertificate"] = [
+        manager.error["CA/GetRootCACertificate"] = [
             api.GetRootCACertificateResponse(certificate=evil.root.pem)
         ]
         with pytest.raises(UnknownAuthority):
@@ -557,7 +557,7 @@ def test_a_strangers_root_beside_the_right_one_is_not_believed() -> None:
         first = await join(manager)
         evil = World(seed=9)
         manager.services["NodeCA"] = Impostor(evil)
-        manager.trouble["CA/GetRootCACertificate"] = [
+        manager.error["CA/GetRootCACertificate"] = [
             api.GetRootCACertificateResponse(certificate=first.root_pem + evil.root.pem)
         ]
         with pytest.raises(UnknownAuthority):

@@ -20,13 +20,13 @@ from swarmd.cluster.ca.keyfile import KEK
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.daemon.backend import NodeBackend
-from swarmd.engineapi import JoinRequest, Refusal
+from swarmd.engineapi import HTTPError, JoinRequest
 from swarmd.node import statedir
 from swarmd.node import swarm as module
-from swarmd.node.dependencies import Outfit
+from swarmd.node.dependencies import NodeDeps
 from swarmd.node.identity import Granted
 from swarmd.node.keystore import KeyStore
-from swarmd.node.options import JoinWish, Wishes
+from swarmd.node.options import JoinOptions, NodeOptions
 from swarmd.node.statedir import NodeSettings, StateDir
 from swarmd.node.swarm import LocalNodeState, SwarmNode, write_joined
 from tests.harness.ca_kit import NOW, World
@@ -47,9 +47,9 @@ async def test_a_refused_join_ends_nothing_but_itself(
 
     if broken:
         monkeypatch.setattr(state, "forget", failing)
-    node = SwarmNode(state, Outfit(SystemClock(), SeededEntropy(1), refuse, "host"))
+    node = SwarmNode(state, NodeDeps(SystemClock(), SeededEntropy(1), refuse, "host"))
     token = World().cluster.root_ca.join_tokens.worker
-    wish = JoinWish(token, NodeSettings(remote_addr="127.0.0.1:1"))
+    wish = JoinOptions(token, NodeSettings(remote_addr="127.0.0.1:1"))
     async with Tasks() as tasks:
         ready = asyncio.Event()
         running = tasks.spawn(node.run(ready), "node")
@@ -66,13 +66,13 @@ async def test_a_port_in_use_is_told_of_a_join_as_of_an_init(
 ) -> None:
     state = StateDir(tmp_path / "swarm")
 
-    async def certify(wish: JoinWish) -> KeyStore:
+    async def certify(wish: JoinOptions) -> KeyStore:
         return KeyStore(state, SeededEntropy(1))
 
     async def once(*_: object) -> None:
         raise OSError(errno.EADDRINUSE, "in use")
 
-    node = SwarmNode(state, Outfit(SystemClock(), SeededEntropy(1), refuse, "host"))
+    node = SwarmNode(state, NodeDeps(SystemClock(), SeededEntropy(1), refuse, "host"))
     monkeypatch.setattr(node, "_certify", certify)
     monkeypatch.setattr(node, "_once", once)
     async with Tasks() as tasks:
@@ -80,7 +80,7 @@ async def test_a_port_in_use_is_told_of_a_join_as_of_an_init(
         running = tasks.spawn(node.run(ready), "node")
         await ready.wait()
         request = JoinRequest("0.0.0.0:2377", "", "127.0.0.1:2377", "", availability="drain")
-        with pytest.raises(Refusal) as caught:
+        with pytest.raises(HTTPError) as caught:
             await asyncio.wait_for(NodeBackend(node).join(request), 10)
         running.cancel()
     assert caught.value.status == 500
@@ -95,7 +95,7 @@ class Killed(BaseException):
 
 
 async def place_after_start(state: StateDir) -> LocalNodeState:
-    node = SwarmNode(state, Outfit(SystemClock(), SeededEntropy(1), refuse, "host"))
+    node = SwarmNode(state, NodeDeps(SystemClock(), SeededEntropy(1), refuse, "host"))
     async with Tasks() as tasks:
         ready = asyncio.Event()
         running = tasks.spawn(node.run(ready), "node")
@@ -167,7 +167,7 @@ async def test_killed_at_any_step_of_an_init_it_is_a_stranger(
         copies.append(StateDir(copy))
 
     state, settings = StateDir(tmp_path / "swarm"), NodeSettings(listen_addr="127.0.0.1:0")
-    node = SwarmNode(state, Outfit(SystemClock(), SeededEntropy(1), refuse, "host"))
+    node = SwarmNode(state, NodeDeps(SystemClock(), SeededEntropy(1), refuse, "host"))
     async with Tasks() as tasks:
         ready = asyncio.Event()
         running = tasks.spawn(node.run(ready), "node")
@@ -176,7 +176,7 @@ async def test_killed_at_any_step_of_an_init_it_is_a_stranger(
             patch.setattr("swarmd.node.statedir.write_atomically", copied)
             patch.setattr(module, "Membership", Waiting)
             Waiting.begun = asyncio.Queue()
-            init = tasks.spawn(node.init(Wishes(), settings), "init")
+            init = tasks.spawn(node.init(NodeOptions(), settings), "init")
             (await asyncio.wait_for(Waiting.begun.get(), 10)).registered.set()
             await asyncio.wait_for(init, 10)
         running.cancel()

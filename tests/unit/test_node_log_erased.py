@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from swarmd.base.aio import Lane, cancel_and_wait
+from swarmd.base.aio import SerialExecutor, cancel_and_wait
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca import envelope
@@ -17,7 +17,7 @@ from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.manager.raft.node.members import raft_member
 from swarmd.manager.raft.wal import RaftDisk
 from swarmd.node.bootstrap import ensure_log_key
-from swarmd.node.dependencies import Outfit
+from swarmd.node.dependencies import NodeDeps
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
 from swarmd.node.statedir import NodeSettings, StateDir
@@ -90,10 +90,10 @@ async def test_a_worker_that_starts_erases_the_log_it_still_has(state: StateDir)
     async def dial(*_: object, **__: object) -> Any:
         raise AssertionError("nobody is asked")
 
-    outfit = Outfit(SystemClock(), SeededEntropy(4), dial, "host")
-    lane = Lane("node-state")
-    membership = Membership(state, keys, NodeSettings(), outfit, lane)
+    deps = NodeDeps(SystemClock(), SeededEntropy(4), dial, "host")
+    executor = SerialExecutor("node-state")
+    membership = Membership(state, keys, NodeSettings(), deps, executor)
     task = asyncio.get_running_loop().create_task(membership._manage(asyncio.Event()))
     await eventually(lambda: not RaftDisk.exists(state.raft) and not keys.file().dek)
     await cancel_and_wait(task)
-    lane.close()
+    executor.close()

@@ -8,7 +8,7 @@ from swarmd import api
 from swarmd.base.errors import PermissionDenied, SwarmError, Unavailable
 from swarmd.manager.raft.membership.join import CannotJoin
 from swarmd.node.discovery import meet_managers
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 from tests.harness.virtual import run_virtual
 
 
@@ -19,7 +19,7 @@ class Failing:
         self.error = error
         self.attempts = 0
 
-    async def connect(self) -> Caller:
+    async def connect(self) -> RpcClient:
         self.attempts += 1
         raise self.error
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmd.base.aio import Lane
+from swarmd.base.aio import SerialExecutor
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca import envelope
 from swarmd.cluster.model.managers import Remote
@@ -20,9 +20,9 @@ from swarmd.manager.raft.wal import RaftDisk
 from swarmd.manager.raft.wal.files import Files
 from swarmd.node.bootstrap import ensure_log_key
 from swarmd.node.keystore import KeyStore
-from swarmd.node.memberlog import MemberLog, logs_aside_max
+from swarmd.node.memberlog import LOGS_ASIDE_MAX, MemberLog
 from swarmd.node.remotes import Remotes
-from swarmd.node.statedir import StateDir, raft_ids_max
+from swarmd.node.statedir import RAFT_IDS_MAX, StateDir
 from tests.harness.ca_kit import World
 
 OTHERS = [Remote("n2", "10.0.0.2:2377"), Remote("n3", "10.0.0.3:2377")]
@@ -32,13 +32,13 @@ SEGMENT_BYTES = 65_536
 class Node:
     """A manager's state directory."""
 
-    def __init__(self, path: Path, lane: Lane) -> None:
+    def __init__(self, path: Path, executor: SerialExecutor) -> None:
         world = World()
         self.state = StateDir(path)
         self.keys = KeyStore(self.state, SeededEntropy(1))
         self.state.save_root(world.root.pem)
         self.keys.write(world.pair("n1", MANAGER_ROLE))
-        self.log = MemberLog(self.state, self.keys, lane, lambda: OTHERS, Remotes(OTHERS))
+        self.log = MemberLog(self.state, self.keys, executor, lambda: OTHERS, Remotes(OTHERS))
 
     def make_log(self, raft_id: int) -> None:
         """Create the log that a member with this id leaves on disk."""
@@ -51,9 +51,9 @@ class Node:
 
 @pytest.fixture
 def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
-    lane = Lane("node-state")
-    yield Node(tmp_path / "swarm", lane)
-    lane.close()
+    executor = SerialExecutor("node-state")
+    yield Node(tmp_path / "swarm", executor)
+    executor.close()
 
 
 def read(directory: Path, keys: KeyStore) -> int:
@@ -157,13 +157,13 @@ async def test_the_raft_ids_of_removed_members_outlive_their_logs(node: Node) ->
 
 
 async def test_the_oldest_raft_ids_are_dropped(node: Node) -> None:
-    for raft_id in range(1, raft_ids_max + 3):
+    for raft_id in range(1, RAFT_IDS_MAX + 3):
         node.log.note(raft_id)
-    assert node.state.raft_ids() == list(range(3, raft_ids_max + 3))
+    assert node.state.raft_ids() == list(range(3, RAFT_IDS_MAX + 3))
 
 
 async def test_few_logs_are_kept_and_none_on_a_worker(node: Node) -> None:
-    for raft_id in range(1, logs_aside_max + 3):
+    for raft_id in range(1, LOGS_ASIDE_MAX + 3):
         node.make_log(raft_id)
         await node.log.set_aside(raft_id)
     kept = sorted(path.name for path in node.state.path.glob("raft-removed-*"))

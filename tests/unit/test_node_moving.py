@@ -20,7 +20,7 @@ from swarmd.cluster.store import Store
 from swarmd.daemon.backend import NodeBackend, at_start
 from swarmd.engineapi.interfaces import Interface, Interfaces
 from swarmd.node.addresschange import demand_found, follow_address, left_behind
-from swarmd.node.dependencies import Outfit
+from swarmd.node.dependencies import NodeDeps
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.node.swarm import SwarmNode
 from tests.harness.localstore import LocalCommitter
@@ -76,7 +76,7 @@ async def test_an_option_that_cannot_be_used_changes_nothing_and_is_told(
     state.save_settings(BEFORE)
     node = SwarmNode(
         state,
-        Outfit(SystemClock(), SeededEntropy(1), undialled, "host"),
+        NodeDeps(SystemClock(), SeededEntropy(1), undialled, "host"),
         partial(at_start, option, found),
     )
     async with Tasks() as tasks:

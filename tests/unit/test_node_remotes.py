@@ -35,32 +35,32 @@ def test_weights_move_half_way_rounded_up(observations: list[int], weight: int) 
 
 
 def test_choice_follows_the_weights() -> None:
-    remotes, chance = Remotes([A, B, C]), SeededEntropy(1)
+    remotes, rng = Remotes([A, B, C]), SeededEntropy(1)
     for _ in range(10):
         remotes.observe(A, 30)
         remotes.observe(B, 10)
         remotes.observe(C, -10)
-    counts = Counter(remotes.select(chance) for _ in range(4000))
+    counts = Counter(remotes.select(rng) for _ in range(4000))
     assert 2700 < counts[A] < 3300 and 800 < counts[B] < 1300
     assert counts[C] < 10
 
 
 def test_without_weight_all_are_equal() -> None:
-    remotes, chance = Remotes([A, B]), SeededEntropy(1)
+    remotes, rng = Remotes([A, B]), SeededEntropy(1)
     for _ in range(20):
         remotes.observe(A, -10)
         remotes.observe(B, -100)
-    counts = Counter(remotes.select(chance) for _ in range(1000))
+    counts = Counter(remotes.select(rng) for _ in range(1000))
     assert 400 < counts[A] < 600
 
 
 def test_exclusion_by_id_and_address() -> None:
-    remotes, chance = Remotes([A, B, C]), SeededEntropy(1)
-    assert {remotes.select(chance, ["a", B.addr]) for _ in range(50)} == {C}
+    remotes, rng = Remotes([A, B, C]), SeededEntropy(1)
+    assert {remotes.select(rng, ["a", B.addr]) for _ in range(50)} == {C}
     with pytest.raises(NoRemotes, match="no remote hosts provided"):
-        remotes.select(chance, ["a", "b", "c"])
+        remotes.select(rng, ["a", "b", "c"])
     with pytest.raises(NoRemotes):
-        Remotes().select(chance)
+        Remotes().select(rng)
 
 
 def test_the_edge_of_chance_is_safe() -> None:

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from swarmd import api
-from swarmd.base.aio import Lane, Tasks
+from swarmd.base.aio import SerialExecutor, Tasks
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import NO_LEADER, NotLeader, PermissionDenied, Unavailable
 from swarmd.cluster.ca.certificates import identity
@@ -22,7 +22,7 @@ from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.manager.raft.membership.join import CannotJoin
 from swarmd.manager.raft.node import NotMember
-from swarmd.node.dependencies import Outfit
+from swarmd.node.dependencies import NodeDeps
 from swarmd.node.identity import Granted
 from swarmd.node.keystore import KeyStore
 from swarmd.node.lifecycle import RoleEvent, RoleState, step
@@ -81,8 +81,8 @@ class Kit:
         async def dial(*_: object, **__: object) -> Any:
             raise AssertionError("no manager is asked")
 
-        outfit = Outfit(LoopClock(NOW), SeededEntropy(2), dial, "host")
-        self.node = Membership(self.state, self.keys, NodeSettings(), outfit, InLoop())
+        deps = NodeDeps(LoopClock(NOW), SeededEntropy(2), dial, "host")
+        self.node = Membership(self.state, self.keys, NodeSettings(), deps, InLoop())
         self.leaderless_until = 0.0
         self.asked = 0
         self.offered = role
@@ -115,7 +115,7 @@ class Kit:
                 await asyncio.sleep(60)
 
 
-class InLoop(Lane):
+class InLoop(SerialExecutor):
     """Runs work directly in the event loop, so that no virtual time passes."""
 
     def __init__(self) -> None:

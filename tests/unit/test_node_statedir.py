@@ -19,7 +19,7 @@ from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.node import statedir
 from swarmd.node.keystore import KeyStore
-from swarmd.node.remotes import Remotes, characters_max, managers_max
+from swarmd.node.remotes import CHARACTERS_MAX, MANAGERS_MAX, Remotes
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from tests.harness.ca_kit import STOCK, World
 
@@ -305,12 +305,12 @@ def test_damaged_list_of_managers(text: bytes, state: StateDir) -> None:
 def test_the_longest_list_of_managers_can_be_read_again(state: StateDir) -> None:
     """A longer list from a manager once produced a file that the next start refused."""
     remotes = Remotes()
-    longest = "\x01" * characters_max
+    longest = "\x01" * CHARACTERS_MAX
     remotes.replace((Remote(longest, f"{number:05}{longest[5:]}"), 1) for number in range(10_000))
     remotes.replace([(Remote("a", "1" * 100_000), 1)])
     state.save_remotes(remotes.all())
     assert state.remotes() == remotes.all()
-    assert len(remotes) == managers_max
+    assert len(remotes) == MANAGERS_MAX
 
 
 def test_list_of_managers(state: StateDir) -> None:
@@ -345,7 +345,7 @@ def test_settings_of_other_releases() -> None:
 
 
 def test_oversized_files_are_neither_written_nor_read(state: StateDir) -> None:
-    large = b"x" * (statedir.state_bytes_max + 1)
+    large = b"x" * (statedir.STATE_BYTES_MAX + 1)
     state.save_root(b"root")
     with pytest.raises(StateError, match="larger than"):
         state.save_root(large)

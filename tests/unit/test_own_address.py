@@ -167,11 +167,11 @@ PASSING = [
 
 
 @pytest.mark.parametrize("trouble", PASSING, ids=lambda error: error.message[:20])
-def test_what_passes_is_waited_out(trouble: SwarmError) -> None:
+def test_what_passes_is_waited_out(failure: SwarmError) -> None:
     raft = FakeRaft()
-    ways = FakeWays(raft, *[trouble] * 7)
+    ways = FakeWays(raft, *[failure] * 7)
     assert moving(raft, ways).settled
-    assert not is_final(trouble)
+    assert not is_final(failure)
 
 
 @pytest.mark.parametrize(
@@ -263,7 +263,7 @@ def test_a_start_with_another_address_tells_it() -> None:
     ways = FakeWays(raft, *PASSING)
     made = address(raft, ways, NEW)
     keeping(made, 300)
-    assert made.settled and made.trouble == ""
+    assert made.settled and made.error == ""
     assert ways.asked[-1] == ("10.0.0.2:2377", NEW)
 
 
@@ -283,13 +283,13 @@ def test_refusals_are_shown_and_asked_again_more_and_more_rarely() -> None:
     seen: list[str] = []
 
     def look() -> None:
-        seen.append(made.trouble)
+        seen.append(made.error)
         ways.answers.clear()
 
     keeping(made, 3600, look)
     assert seen[0].startswith(f"this manager is still known as {OLD}, not as {NEW}: {CANNOT_DIAL}")
     assert 60 < len(ways.asked) < 200
-    assert made.settled and made.trouble == ""
+    assert made.settled and made.error == ""
 
 
 CANNOT_DIAL = CANNOT_DIAL_BACK[:20]

@@ -22,7 +22,12 @@ from swarmd.base.errors import (
 from swarmd.manager.raft.node import NotMember
 from swarmd.manager.raft.node.members import Members, raft_member
 from swarmd.manager.raft.transport import REMOVED, Peers, requests_for
-from swarmd.manager.raft.transport.peer import NEWS_SECONDS, PeerLink, Reports, queue_messages_max
+from swarmd.manager.raft.transport.peer import (
+    NEWS_SECONDS,
+    QUEUE_MESSAGES_MAX,
+    PeerConnection,
+    Reports,
+)
 from swarmd.rpc.peer import ClosedHere, Disconnected
 from tests.harness.virtual import run_virtual
 
@@ -147,11 +152,13 @@ class Told:
         )
 
 
-def with_link(far: Far, told: Told, work: Callable[[PeerLink], Coroutine[Any, Any, None]]) -> None:
+def with_link(
+    far: Far, told: Told, work: Callable[[PeerConnection], Coroutine[Any, Any, None]]
+) -> None:
     """Run `work` with a link to `far`, in virtual time."""
 
     async def main() -> None:
-        link = PeerLink(2, "10.0.0.2:2377", far.dial, told.reports(), SeededEntropy(1))
+        link = PeerConnection(2, "10.0.0.2:2377", far.dial, told.reports(), SeededEntropy(1))
         async with asyncio.TaskGroup() as group:
             running = group.create_task(link.run())
             await work(link)
@@ -201,7 +208,7 @@ def test_messages_arrive_one_by_one_in_order() -> None:
 
     far.take = slow
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         for commit in range(5):
             assert link.put(message(commit=commit))
         await asyncio.sleep(10)
@@ -216,7 +223,7 @@ def test_only_snapshots_are_streamed() -> None:
     far, told = Far(), Told()
     kinds = [raftpb.MsgHeartbeat, raftpb.MsgApp, raftpb.MsgSnap, raftpb.MsgAppResp]
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         for kind in kinds:
             link.put(message(kind))
             await asyncio.sleep(1)
@@ -229,7 +236,7 @@ def test_only_snapshots_are_streamed() -> None:
 def test_a_commit_index_waits_a_moment_for_entries_to_go_with() -> None:
     far, told = Far(), Told()
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         await asyncio.sleep(0.1)
         link.put(append(7, commit=7))
         await asyncio.sleep(NEWS_SECONDS / 2)
@@ -256,7 +263,7 @@ def test_old_managers_get_unary_calls_and_are_asked_again_after_a_redial() -> No
 
     far.take = old
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         for commit in range(2):
             link.put(message(raftpb.MsgSnap, commit=commit))
             await asyncio.sleep(1)
@@ -279,7 +286,7 @@ def test_a_message_without_answer_is_lost_after_two_seconds() -> None:
 
     far.take = hang
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         await asyncio.sleep(0.1)
         assert link.active
         for commit in (1, 2):
@@ -310,7 +317,7 @@ def test_a_big_snapshot_may_take_long_while_pieces_get_through(
 
     far.take = slow
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         link.put(message(raftpb.MsgSnap, data=b"s" * 9000))
         for commit in range(1, 11):
             await asyncio.sleep(1)
@@ -333,7 +340,7 @@ def test_a_snapshot_that_stalls_is_reported_and_leaves_the_connection_alone() ->
 
     far.take = stall
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         link.put(message(raftpb.MsgSnap, data=b"s"))
         await asyncio.sleep(2.1)
         assert told == Told(unreachable=[2], snapshots=[(2, False)])
@@ -352,15 +359,15 @@ def test_a_full_queue_takes_no_more() -> None:
 
     far.take = hang
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         link.put(message())
         await asyncio.sleep(0.1)  # this message is being sent now
-        assert all(link.put(message(commit=n)) for n in range(queue_messages_max))
+        assert all(link.put(message(commit=n)) for n in range(QUEUE_MESSAGES_MAX))
         assert not link.put(message())
         await asyncio.sleep(0.1)
 
     with_link(far, told, work)
-    assert len(told.unreachable) == queue_messages_max, "what was never sent is reported"
+    assert len(told.unreachable) == QUEUE_MESSAGES_MAX, "what was never sent is reported"
 
 
 @pytest.mark.parametrize(
@@ -380,7 +387,7 @@ def test_only_the_exact_words_mean_removal(error: SwarmError, removed: int) -> N
 
     far.take = refuse
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         link.put(message())
         await asyncio.sleep(1)
 
@@ -396,7 +403,7 @@ def test_the_words_of_removal_are_those_we_answer_with() -> None:
 def test_a_dead_peer_is_dialled_in_bounded_steps_and_found_again() -> None:
     far, told = Far(up=False), Told()
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         for commit in range(60):
             link.put(message(commit=commit))
             await asyncio.sleep(1)
@@ -414,7 +421,7 @@ def test_a_dead_peer_is_dialled_in_bounded_steps_and_found_again() -> None:
 def test_an_unreachable_peer_nobody_writes_to_is_looked_for() -> None:
     far, told = Far(up=False), Told()
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         await asyncio.sleep(12)
         assert not link.active
         far.up = True
@@ -428,7 +435,7 @@ def test_an_unreachable_peer_nobody_writes_to_is_looked_for() -> None:
 def test_a_peer_that_does_not_serve_is_not_active() -> None:
     far, told = Far(health=api.HealthCheckResponse.ServingStatus.NOT_SERVING), Told()
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         await asyncio.sleep(1)
         assert not link.active and far.checks == 1
         with pytest.raises(SwarmError, match="NOT_SERVING"):
@@ -441,7 +448,7 @@ def test_a_peer_with_a_status_nobody_knows_is_not_active_and_ends_nothing() -> N
     """gRPC's health protocol also has 3, SERVICE_UNKNOWN. It used to end all links of the group."""
     far, told = Far(health=cast("Any", 3)), Told()
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         await asyncio.sleep(1)
         assert not link.active and far.checks == 1
         with pytest.raises(SwarmError, match="status 3"):
@@ -454,7 +461,7 @@ def test_a_retired_link_sends_what_it_has_and_ends() -> None:
     far, told = Far(), Told()
 
     async def main() -> None:
-        link = PeerLink(2, "a:1", far.dial, told.reports(), SeededEntropy(1))
+        link = PeerConnection(2, "a:1", far.dial, told.reports(), SeededEntropy(1))
         link.put(message(commit=1))
         link.put(message(commit=2))
         link.retire()
@@ -470,7 +477,7 @@ def test_a_retired_link_to_a_dead_peer_ends_too() -> None:
     far, told = Far(up=False), Told()
 
     async def main() -> None:
-        link = PeerLink(2, "a:1", far.dial, told.reports(), SeededEntropy(1))
+        link = PeerConnection(2, "a:1", far.dial, told.reports(), SeededEntropy(1))
         link.put(message(commit=1))
         link.put(message(commit=2))
         link.retire()
@@ -766,7 +773,7 @@ def test_a_peer_is_not_called_unreachable_when_we_close_the_connection(
 
     far, told = Far(take=closed), Told()
 
-    async def work(link: PeerLink) -> None:
+    async def work(link: PeerConnection) -> None:
         link.put(message())
         await asyncio.sleep(1)
         assert "is unreachable" not in caplog.text

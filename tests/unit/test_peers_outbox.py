@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmd.api import raftpb
-from swarmd.manager.raft.transport.outbox import Outbox, append_bytes_max
+from swarmd.manager.raft.transport.outbox import APPEND_BYTES_MAX, Outbox
 from tests.unit.test_peers import append
 
 
@@ -50,7 +50,7 @@ def test_acknowledgements_end_in_the_highest() -> None:
 
 
 def test_what_says_something_else_stays_by_itself() -> None:
-    half = append_bytes_max // 2
+    half = APPEND_BYTES_MAX // 2
     resent = append(4, 5, 6)  # after a reported loss, the leader starts again
     older = append(4, 5)
     older.entries[0].Term = 2

@@ -15,7 +15,7 @@ from swarmd.base.errors import NO_LEADER, NotLeader
 from swarmd.cluster.store import Transaction
 from swarmd.manager.leadership import RaftLeadership
 from swarmd.manager.raft.node import Confirmation, NodeStopped
-from swarmd.manager.raft.node.readindex import ROUND_TICKS_MAX, Confirming
+from swarmd.manager.raft.node.readindex import ROUND_TICKS_MAX, ReadIndexer
 from tests.harness import raft_group
 from tests.harness.pauses import Paused, run_paused
 from tests.harness.raftnodes import Group, One
@@ -25,12 +25,12 @@ TICK = 0.2  # seconds
 
 
 class Asked:
-    """Callers of one member's `Confirming`, with the answers they got."""
+    """Callers of one member's `ReadIndexer`, with the answers they got."""
 
     def __init__(self, group: raft_group.Group, id: int = 1) -> None:
         self.peer = group[id]
         self.raw = self.peer.node
-        self.confirming = Confirming()
+        self.confirming = ReadIndexer()
         self.told: list[str] = []
 
     def ask(self, name: str) -> None:

@@ -569,13 +569,13 @@ async def test_leadership_goes_to_a_member_that_stays_a_manager(group: Group) ->
     one, two, three_ = await three(group)
     first, second = sorted((two, three_), key=lambda other: other.node.id)
 
-    def wishes(tx: Transaction) -> None:
+    def options(tx: Transaction) -> None:
         for other, desired in ((first, api.NodeRole.WORKER), (second, api.NodeRole.MANAGER)):
             node = api.Node(id=f"node-{other.name}", role=api.NodeRole.MANAGER)
             node.spec.desired_role = desired
             tx.create(node)
 
-    await one.committer.update(wishes)
+    await one.committer.update(options)
     successor = await one.membership.transfer()
     assert successor.raft_id == second.node.id
 

@@ -33,7 +33,7 @@ class OwnNode:
         self.leads = True
         self.led = False
         self.stepped: list[raftpb.Message] = []
-        self.trouble: SwarmError | None = None
+        self.error: SwarmError | None = None
         for raft_id in (1, 2, 3):
             addr = f"10.0.0.{raft_id}:2377"
             self.membership.add(raft_member(raft_id, f"node{raft_id}", addr))
@@ -46,8 +46,8 @@ class OwnNode:
         return self if self.leads or self.led else None
 
     def step(self, message: raftpb.Message) -> None:
-        if self.trouble is not None:
-            raise self.trouble
+        if self.error is not None:
+            raise self.error
         self.stepped.append(message)
 
 
@@ -67,7 +67,7 @@ class Checks:
             raise DeadlineExceeded("no answer")
 
 
-class Desk:
+class Reservations:
     """The service with the objects it uses."""
 
     def __init__(self) -> None:
@@ -105,14 +105,14 @@ WAYS = pytest.mark.parametrize("way", ["unary", "stream"])
 @WAYS
 def test_a_former_manager_speaks_only_for_itself(way: str) -> None:
     async def test() -> None:
-        desk, peer = Desk(), Peer(node_id="node2")
-        desk.former.add("node2")
+        reservations, peer = Reservations(), Peer(node_id="node2")
+        reservations.former.add("node2")
         with pytest.raises(PermissionDenied, match="node node2 is not a manager any more"):
-            await desk.take(message(sender=77), way, peer)
+            await reservations.take(message(sender=77), way, peer)
         with pytest.raises(NotMember):  # this error ends the manager of the removed member
-            await desk.take(message(sender=3), way, peer)
-        await desk.take(message(sender=2), way, peer)  # still a member, so its votes count
-        assert len(desk.node.stepped) == 1
+            await reservations.take(message(sender=3), way, peer)
+        await reservations.take(message(sender=2), way, peer)  # still a member, so its votes count
+        assert len(reservations.node.stepped) == 1
 
     run_virtual(test())
 
@@ -122,26 +122,26 @@ def test_a_former_manager_speaks_only_for_itself(way: str) -> None:
 async def test_no_node_speaks_for_another_member_even_without_a_leader(
     way: str, kind: raftpb.MessageType
 ) -> None:
-    desk = Desk()
-    desk.node.leads = False
+    reservations = Reservations()
+    reservations.node.leads = False
     with pytest.raises(PermissionDenied, match="node joiner is not raft member 2"):
-        await desk.take(message(kind), way, PEER)
-    assert desk.node.stepped == []
+        await reservations.take(message(kind), way, PEER)
+    assert reservations.node.stepped == []
 
 
 @WAYS
 async def test_without_a_leader_a_node_that_no_member_knows_sends_in_vain(way: str) -> None:
     """A demoted manager may invent a raft id. A newly promoted leader is known to other members."""
-    desk = Desk()
-    desk.node.leads = False
-    desk.former.add("joiner")
-    desk.checks.healthy = False
+    reservations = Reservations()
+    reservations.node.leads = False
+    reservations.former.add("joiner")
+    reservations.checks.healthy = False
     request = api.ProcessRaftMessageRequest(message=message(raftpb.MsgSnap, sender=77))
-    await desk.take(request.message, way, PEER)
-    assert desk.node.stepped == []
-    desk.checks.healthy = True
-    await desk.take(request.message, way, PEER)
-    assert desk.node.stepped == [request.message]
+    await reservations.take(request.message, way, PEER)
+    assert reservations.node.stepped == []
+    reservations.checks.healthy = True
+    await reservations.take(request.message, way, PEER)
+    assert reservations.node.stepped == [request.message]
 
 
 @WAYS
@@ -164,12 +164,12 @@ async def test_without_a_leader_a_node_that_no_member_knows_sends_in_vain(way: s
 async def test_what_is_taken(
     way: str, kind: raftpb.MessageType, sender: int, to: int, taken: bool
 ) -> None:
-    desk = Desk()
+    reservations = Reservations()
     sent = message(kind, sender=sender, to=to)
-    await desk.take(sent, way)
-    assert desk.node.stepped == ([sent] if taken else [])
+    await reservations.take(sent, way)
+    assert reservations.node.stepped == ([sent] if taken else [])
     votes = (raftpb.MsgVote, raftpb.MsgPreVote)
-    assert desk.checks.asked == ([sender] if kind in votes else [])
+    assert reservations.checks.asked == ([sender] if kind in votes else [])
 
 
 @WAYS
@@ -177,58 +177,58 @@ async def test_what_is_taken(
 async def test_a_candidate_that_cannot_be_reached_gets_no_vote(
     way: str, kind: raftpb.MessageType
 ) -> None:
-    desk = Desk()
-    desk.checks.healthy = False
-    await desk.take(message(kind), way)
-    assert desk.node.stepped == []
-    await desk.take(message(raftpb.MsgApp), way)
-    assert len(desk.node.stepped) == 1, "others need no check"
+    reservations = Reservations()
+    reservations.checks.healthy = False
+    await reservations.take(message(kind), way)
+    assert reservations.node.stepped == []
+    await reservations.take(message(raftpb.MsgApp), way)
+    assert len(reservations.node.stepped) == 1, "others need no check"
 
 
 @WAYS
 @pytest.mark.parametrize("kind", [raftpb.MsgApp, raftpb.MsgProp, raftpb.MsgVote])
 async def test_a_removed_sender_is_told_so(way: str, kind: raftpb.MessageType) -> None:
-    desk = Desk()
+    reservations = Reservations()
     with pytest.raises(SwarmError) as caught:
-        await desk.take(message(kind, sender=3, to=9), way)
+        await reservations.take(message(kind, sender=3, to=9), way)
     assert caught.value.code is Code.NOT_FOUND
     assert caught.value.message == "raft: member was removed from the cluster"
-    assert desk.node.stepped == []
+    assert reservations.node.stepped == []
 
 
 @WAYS
 async def test_what_raft_thinks_of_a_message_is_not_the_senders_business(way: str) -> None:
-    desk = Desk()
-    desk.node.trouble = NodeStopped("no disk")
-    await desk.take(message(), way)
+    reservations = Reservations()
+    reservations.node.error = NodeStopped("no disk")
+    await reservations.take(message(), way)
 
 
 async def test_empty_requests_are_fine() -> None:
-    desk = Desk()
-    await desk.service.process_raft_message(api.ProcessRaftMessageRequest(), PEER)
-    await desk.service.stream_raft_message(stream([]), PEER)
-    await desk.service.stream_raft_message(stream([api.StreamRaftMessageRequest()]), PEER)
-    assert desk.node.stepped == []
+    reservations = Reservations()
+    await reservations.service.process_raft_message(api.ProcessRaftMessageRequest(), PEER)
+    await reservations.service.stream_raft_message(stream([]), PEER)
+    await reservations.service.stream_raft_message(stream([api.StreamRaftMessageRequest()]), PEER)
+    assert reservations.node.stepped == []
 
 
 def test_the_first_words_of_a_leader_wait_for_the_log_to_open() -> None:
     async def main() -> None:
-        desk = Desk()
-        desk.opened.clear()
-        desk.node.id = 0
+        reservations = Reservations()
+        reservations.opened.clear()
+        reservations.node.id = 0
         async with asyncio.TaskGroup() as group:
-            taking = group.create_task(desk.take(message()))
+            taking = group.create_task(reservations.take(message()))
             await asyncio.sleep(0.5)
             assert not taking.done()
-            desk.node.id = 1
-            desk.opened.set()
-        assert len(desk.node.stepped) == 1
-        desk.opened.clear()
-        desk.node.id = 0
+            reservations.node.id = 1
+            reservations.opened.set()
+        assert len(reservations.node.stepped) == 1
+        reservations.opened.clear()
+        reservations.node.id = 0
         begun = asyncio.get_running_loop().time()
-        await desk.take(message())
+        await reservations.take(message())
         assert asyncio.get_running_loop().time() - begun < 2, "the sender gave up"
-        assert len(desk.node.stepped) == 1
+        assert len(reservations.node.stepped) == 1
 
     run_virtual(main())
 
@@ -252,11 +252,11 @@ def snapshot(data: bytes) -> raftpb.Message:
 
 @pytest.mark.parametrize("size", [0, 10, 999, 1000, 4500])
 async def test_a_snapshot_in_pieces_is_one_message(size: int) -> None:
-    desk = Desk()
+    reservations = Reservations()
     whole = snapshot(state(size) if size else b"")
     pieces = list(requests_for(whole, 500))
-    await desk.service.stream_raft_message(stream(pieces), SENDER)
-    assert desk.node.stepped == [whole]
+    await reservations.service.stream_raft_message(stream(pieces), SENDER)
+    assert reservations.node.stepped == [whole]
 
 
 @pytest.mark.parametrize(
@@ -274,37 +274,39 @@ async def test_a_snapshot_in_pieces_is_one_message(size: int) -> None:
     ],
 )
 async def test_pieces_that_do_not_belong_together(change: Callable[[Any], None], text: str) -> None:
-    desk = Desk()
+    reservations = Reservations()
     pieces = list(requests_for(snapshot(b"s" * 900), 500))
     change(pieces[1])
     with pytest.raises(SwarmError) as caught:
-        await desk.service.stream_raft_message(stream(pieces), SENDER)
+        await reservations.service.stream_raft_message(stream(pieces), SENDER)
     assert (caught.value.code, caught.value.message) == (Code.INVALID_ARGUMENT, text)
-    assert desk.node.stepped == []
+    assert reservations.node.stepped == []
 
 
 async def test_two_ordinary_messages_in_one_stream() -> None:
-    desk = Desk()
+    reservations = Reservations()
     twice = [*requests_for(message()), *requests_for(message())]
     with pytest.raises(SwarmError, match="Raft message chunk is not of type 7"):
-        await desk.service.stream_raft_message(stream(twice), SENDER)
-    assert desk.node.stepped == []
+        await reservations.service.stream_raft_message(stream(twice), SENDER)
+    assert reservations.node.stepped == []
 
 
 # Addresses
 
 
 async def test_addresses_of_members() -> None:
-    desk = Desk()
-    answer = await desk.service.resolve_address(api.ResolveAddressRequest(raft_id=2), PEER)
+    reservations = Reservations()
+    answer = await reservations.service.resolve_address(api.ResolveAddressRequest(raft_id=2), PEER)
     assert answer.addr == "10.0.0.2:2377"
     for raft_id, text in ((3, "member 3 not found"), (0xABC, "member abc not found")):
         with pytest.raises(SwarmError) as caught:
-            await desk.service.resolve_address(api.ResolveAddressRequest(raft_id=raft_id), PEER)
+            await reservations.service.resolve_address(
+                api.ResolveAddressRequest(raft_id=raft_id), PEER
+            )
         assert (caught.value.code, caught.value.message) == (Code.NOT_FOUND, text)
-    desk.node.id = 0
+    reservations.node.id = 0
     with pytest.raises(SwarmError) as caught:
-        await desk.service.resolve_address(api.ResolveAddressRequest(raft_id=2), PEER)
+        await reservations.service.resolve_address(api.ResolveAddressRequest(raft_id=2), PEER)
     assert caught.value.code is Code.FAILED_PRECONDITION
     assert caught.value.message == "raft: node is not yet part of a raft cluster"
 
@@ -343,7 +345,7 @@ class Changes:
         self.node = node
         self.added: list[tuple[str, str]] = []
         self.removed: list[int] = []
-        self.trouble: SwarmError | None = None
+        self.error: SwarmError | None = None
 
     async def add(self, node_id: str, addr: str, admit: object) -> int:
         self.added.append((node_id, addr))
@@ -351,8 +353,8 @@ class Changes:
         return 99
 
     async def remove(self, raft_id: int) -> None:
-        if self.trouble is not None:
-            raise self.trouble
+        if self.error is not None:
+            raise self.error
         self.removed.append(raft_id)
 
 
@@ -363,7 +365,7 @@ class Hall:
         self.node = OwnNode()
         self.changes = Changes(self.node)
         self.checked: list[tuple[str, float, str]] = []
-        self.trouble: SwarmError | None = None
+        self.error: SwarmError | None = None
         self.found: dict[int, str] = {}
         self.managers = {"joiner"}
         self.moved: dict[str, str] = {}
@@ -384,8 +386,8 @@ class Hall:
 
     async def check(self, addr: str, seconds: float, node_id: str) -> None:
         self.checked.append((addr, seconds, node_id))
-        if self.trouble is not None:
-            raise self.trouble
+        if self.error is not None:
+            raise self.error
 
 
 async def test_a_manager_joins_at_the_address_it_calls_from() -> None:
@@ -489,7 +491,7 @@ async def test_a_member_that_is_removed_while_it_moves_does_not_join_again() -> 
 
 async def test_who_cannot_be_called_back_does_not_join() -> None:
     hall = Hall()
-    hall.trouble = DeadlineExceeded("context deadline exceeded")
+    hall.error = DeadlineExceeded("context deadline exceeded")
     with pytest.raises(SwarmError) as caught:
         await hall.service.join(api.JoinRequest(addr="10.0.0.5:2377"), PEER)
     assert caught.value.code is Code.UNKNOWN
@@ -536,7 +538,7 @@ async def test_leaving_and_why_not() -> None:
     request = api.LeaveRequest(node=api.RaftMember(raft_id=2))
     await hall.service.leave(request, PEER)
     assert hall.changes.removed == [2]
-    hall.changes.trouble = QuorumAtRisk()
+    hall.changes.error = QuorumAtRisk()
     with pytest.raises(SwarmError) as caught:
         await hall.service.leave(request, PEER)
     assert caught.value.code is Code.UNKNOWN

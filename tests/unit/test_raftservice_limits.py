@@ -13,7 +13,7 @@ from swarmd.manager.raft.node import NotMember
 from swarmd.manager.raft.transport import raft
 from swarmd.rpc.peer import Peer
 from tests.harness.virtual import run_virtual
-from tests.unit.test_raftservice import PEER, SENDER, Desk, message, snapshot, state
+from tests.unit.test_raftservice import PEER, SENDER, Reservations, message, snapshot, state
 
 
 class Pieces:
@@ -39,10 +39,10 @@ class Pieces:
 async def test_a_former_manager_is_refused_at_the_first_piece(
     sender: int, error: type[SwarmError]
 ) -> None:
-    desk, pieces = Desk(), Pieces(sender, 50)
-    desk.former.add(PEER.node_id)
+    reservations, pieces = Reservations(), Pieces(sender, 50)
+    reservations.former.add(PEER.node_id)
     with pytest.raises(error):
-        await desk.service.stream_raft_message(pieces, PEER)
+        await reservations.service.stream_raft_message(pieces, PEER)
     assert pieces.read == 1
 
 
@@ -50,57 +50,63 @@ async def test_a_former_manager_is_refused_at_the_first_piece(
 async def test_without_a_leader_pieces_are_read_only_if_others_know_the_sender(
     is_known: bool,
 ) -> None:
-    desk, pieces = Desk(), Pieces(77, 50)
-    desk.former.add(PEER.node_id)
-    desk.node.leads, desk.checks.healthy = False, is_known
-    await desk.service.stream_raft_message(pieces, PEER)
+    reservations, pieces = Reservations(), Pieces(77, 50)
+    reservations.former.add(PEER.node_id)
+    reservations.node.leads, reservations.checks.healthy = False, is_known
+    await reservations.service.stream_raft_message(pieces, PEER)
     assert pieces.read == (50 if is_known else 1)
-    assert [len(one.snapshot.data) for one in desk.node.stepped] == [50_000] * is_known
+    assert [len(one.snapshot.data) for one in reservations.node.stepped] == [50_000] * is_known
 
 
 @pytest.mark.parametrize("count", [1, 50])
 async def test_a_member_that_is_removed_while_it_sends_is_refused(count: int) -> None:
-    desk = Desk()
-    pieces = Pieces(2, count, lambda: desk.node.membership.remove(2))
+    reservations = Reservations()
+    pieces = Pieces(2, count, lambda: reservations.node.membership.remove(2))
     with pytest.raises(NotMember):
-        await desk.service.stream_raft_message(pieces, SENDER)
+        await reservations.service.stream_raft_message(pieces, SENDER)
     assert pieces.read <= 2
 
 
 @pytest.mark.parametrize(
     ("limit", "sender", "peer"),
-    [("streams_bytes_max", 2, SENDER), ("unlisted_bytes_max", 77, PEER)],
+    [("STREAMS_BYTES_MAX", 2, SENDER), ("UNLISTED_BYTES_MAX", 77, PEER)],
 )
 async def test_streams_share_a_limit_and_free_their_part(
     limit: str, sender: int, peer: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(raft, limit, 10_500)
-    desk = Desk()
-    both = [desk.service.stream_raft_message(Pieces(sender, 10), peer) for _ in range(2)]
+    reservations = Reservations()
+    both = [reservations.service.stream_raft_message(Pieces(sender, 10), peer) for _ in range(2)]
     results = await asyncio.gather(*both, return_exceptions=True)
     assert sum(isinstance(one, ResourceExhausted) for one in results) == 1
-    await desk.service.stream_raft_message(Pieces(sender, 10), peer)
-    assert len(desk.node.stepped) == 2
+    await reservations.service.stream_raft_message(Pieces(sender, 10), peer)
+    assert len(reservations.node.stepped) == 2
 
 
 def test_few_messages_of_one_node_wait_for_a_search(monkeypatch: pytest.MonkeyPatch) -> None:
     async def test() -> None:
-        desk = Desk()
-        desk.former.add(PEER.node_id)
-        desk.node.leads = False
-        monkeypatch.setattr(desk.checks, "health_check", lambda _: asyncio.sleep(2))
+        reservations = Reservations()
+        reservations.former.add(PEER.node_id)
+        reservations.node.leads = False
+        monkeypatch.setattr(reservations.checks, "health_check", lambda _: asyncio.sleep(2))
         for rounds in (1, 2):
-            await asyncio.gather(*(desk.take(message(sender=77), peer=PEER) for _ in range(50)))
-            assert len(desk.node.stepped) == rounds * raft.searches_per_node_max
+            await asyncio.gather(
+                *(reservations.take(message(sender=77), peer=PEER) for _ in range(50))
+            )
+            assert len(reservations.node.stepped) == rounds * raft.SEARCHES_PER_NODE_MAX
 
     run_virtual(test())
 
 
 async def test_a_former_manager_gets_no_addresses_while_a_leader_is_known() -> None:
-    desk, request = Desk(), api.ResolveAddressRequest(raft_id=1)
-    desk.former |= {PEER.node_id, SENDER.node_id}
+    reservations, request = Reservations(), api.ResolveAddressRequest(raft_id=1)
+    reservations.former |= {PEER.node_id, SENDER.node_id}
     with pytest.raises(PermissionDenied, match="node joiner is not a manager any more"):
-        await desk.service.resolve_address(request, PEER)
-    assert (await desk.service.resolve_address(request, SENDER)).addr, "it is still a member"
-    desk.node.leads = False
-    assert (await desk.service.resolve_address(request, PEER)).addr, "it may have been promoted"
+        await reservations.service.resolve_address(request, PEER)
+    assert (await reservations.service.resolve_address(request, SENDER)).addr, (
+        "it is still a member"
+    )
+    reservations.node.leads = False
+    assert (await reservations.service.resolve_address(request, PEER)).addr, (
+        "it may have been promoted"
+    )

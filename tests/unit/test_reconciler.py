@@ -14,20 +14,20 @@ from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Conflict, InvariantViolation, NotLeader, Unavailable
 from swarmd.cluster.planning import (
+    CHANGES_PER_PLAN_MAX,
     Create,
     Delete,
     Effect,
     Key,
-    Moment,
     Plan,
+    PlanContext,
     Planner,
     Together,
     Update,
-    changes_per_plan_max,
 )
 from swarmd.cluster.store import Action, Event, Store, Transaction, View, edit
 from swarmd.manager.leader.loops import control_loops
-from swarmd.manager.leader.reconciler import Reconciler, clock_check_seconds
+from swarmd.manager.leader.reconciler import CLOCK_CHECK_SECONDS, Reconciler
 from tests.harness.localstore import LocalCommitter
 from tests.harness.planners import StoreCommitter, store_of
 from tests.harness.virtual import LoopClock, VirtualLoop, run_virtual
@@ -45,7 +45,10 @@ class Scripted(Planner):
     owns = {"Node", "Node.status", "Task"}
 
     def __init__(
-        self, decide: Callable[[View, Key, Moment], Plan], quiet: float = 0.0, name: str = "test"
+        self,
+        decide: Callable[[View, Key, PlanContext], Plan],
+        quiet: float = 0.0,
+        name: str = "test",
     ) -> None:
         self.name = name
         self.quiet_seconds = quiet
@@ -58,16 +61,16 @@ class Scripted(Planner):
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
         return [event.object.id] if isinstance(event.object, api.Node) else []
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, moment: PlanContext) -> Plan:
         self.looks.append((round(asyncio.get_running_loop().time(), 6), key))
         return self.decide(view, key, moment)
 
 
-def nothing(view: View, key: Key, moment: Moment) -> Plan:
+def nothing(view: View, key: Key, moment: PlanContext) -> Plan:
     return Plan()
 
 
-def address(view: View, key: Key, moment: Moment) -> Plan:
+def address(view: View, key: Key, moment: PlanContext) -> Plan:
     """Return a plan that gives every node an address."""
     node = view.get(api.Node, key)
     if node is None or node.status.addr:
@@ -90,10 +93,10 @@ class OneKey(Planner):
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
         return ["all"]
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, moment: PlanContext) -> Plan:
         plans = [address(view, node.id, moment) for node in view.all(api.Node)]
         changes = [change for plan in plans for change in plan.changes]
-        return Plan(tuple(changes[:changes_per_plan_max]))
+        return Plan(tuple(changes[:CHANGES_PER_PLAN_MAX]))
 
 
 @dataclass
@@ -171,7 +174,7 @@ class TestLooking:
         with_rig([planner], script, nodes="cab")
 
     def test_others_get_as_much_time_as_the_first_plans_of_each_planner(self) -> None:
-        def decide(view: View, key: Key, moment: Moment) -> Plan:
+        def decide(view: View, key: Key, moment: PlanContext) -> Plan:
             loop = asyncio.get_running_loop()
             assert isinstance(loop, VirtualLoop)
             loop.passed += 0.1  # planning takes this long
@@ -287,7 +290,7 @@ class TestLooking:
     def test_more_events_than_are_kept_have_everything_looked_at(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("swarmd.manager.leader.reconciler.watch_events_max", 3)
+        monkeypatch.setattr("swarmd.manager.leader.reconciler.WATCH_EVENTS_MAX", 3)
         planner = Scripted(nothing)
 
         async def script(rig: Rig) -> None:
@@ -347,7 +350,7 @@ class TestCommitting:
         with_rig([planner], script, nodes="a", delay=1.0)
 
     def test_creates_do_not_double(self) -> None:
-        def one_task_each(view: View, key: Key, moment: Moment) -> Plan:
+        def one_task_each(view: View, key: Key, moment: PlanContext) -> Plan:
             if view.by(api.Task, "node", key):
                 return Plan()
             return Plan((Create(api.Task(id=moment.new_id(), node_id=key)),))
@@ -364,7 +367,7 @@ class TestCommitting:
         with_rig([planner], script, nodes="a", delay=1.0)
 
     def test_changes_that_belong_together_are_made_together_or_not_at_all(self) -> None:
-        def both(view: View, key: Key, moment: Moment) -> Plan:
+        def both(view: View, key: Key, moment: PlanContext) -> Plan:
             node = view.get(api.Node, key)
             if node is None or node.status.addr:
                 return Plan()
@@ -434,11 +437,11 @@ class TestCommitting:
             await wait(1)
             assert {node.status.addr for node in rig.store.view().all(api.Node)} == {"here"}
 
-        nodes = [f"n{number}" for number in range(2 * changes_per_plan_max + 1)]
+        nodes = [f"n{number}" for number in range(2 * CHANGES_PER_PLAN_MAX + 1)]
         with_rig([Deaf()], script, nodes=nodes)
 
     def test_a_delete_minds_the_version(self) -> None:
-        def remove(view: View, key: Key, moment: Moment) -> Plan:
+        def remove(view: View, key: Key, moment: PlanContext) -> Plan:
             node = view.get(api.Node, key)
             if node is None or node.status.message == "..":
                 return Plan()
@@ -455,7 +458,7 @@ class TestCommitting:
         with_rig([planner], script, nodes="a", delay=1.0)
 
     def test_flights_are_limited(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        monkeypatch.setattr("swarmd.manager.leader.reconciler.plans_in_flight_max", 2)
+        monkeypatch.setattr("swarmd.manager.leader.reconciler.PLANS_IN_FLIGHT_MAX", 2)
         planner = Scripted(address)
 
         async def script(rig: Rig) -> None:
@@ -470,7 +473,7 @@ class TestCommitting:
     def test_a_planner_whose_plans_wait_does_not_hold_up_another(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr("swarmd.manager.leader.reconciler.plans_in_flight_max", 2)
+        monkeypatch.setattr("swarmd.manager.leader.reconciler.PLANS_IN_FLIGHT_MAX", 2)
         waits = Scripted(lambda view, key, moment: Plan(effects=(Ring(key),)), name="waits")
         planner = Scripted(address)
 
@@ -500,7 +503,7 @@ class TestFailing:
     ) -> None:
         broken = True
 
-        def sometimes(view: View, key: Key, moment: Moment) -> Plan:
+        def sometimes(view: View, key: Key, moment: PlanContext) -> Plan:
             if key == "a" and broken:
                 raise ValueError("no")
             return address(view, key, moment)
@@ -565,7 +568,7 @@ class TestFailing:
         with_rig([planner], script, nodes="ab")
 
     def test_a_broken_invariant_ends_the_run(self) -> None:
-        def broken(view: View, key: Key, moment: Moment) -> Plan:
+        def broken(view: View, key: Key, moment: PlanContext) -> Plan:
             raise InvariantViolation("impossible")
 
         async def never(rig: Rig) -> None:
@@ -576,7 +579,7 @@ class TestFailing:
         assert caught.group_contains(InvariantViolation, match="impossible", depth=None)
 
     def test_a_plan_that_writes_a_field_of_another_loop_is_a_bug(self) -> None:
-        def promote(view: View, key: Key, moment: Moment) -> Plan:
+        def promote(view: View, key: Key, moment: PlanContext) -> Plan:
             draft = edit(view.get(api.Node, key) or api.Node())
             draft.role = api.NodeRole.MANAGER
             return Plan((Together((Update(draft),)),))
@@ -612,7 +615,7 @@ class TestFailing:
 
 class TestTimers:
     def test_a_planner_is_woken_when_it_asked(self) -> None:
-        def daily(view: View, key: Key, moment: Moment) -> Plan:
+        def daily(view: View, key: Key, moment: PlanContext) -> Plan:
             return Plan(wake_at=moment.now + 86_400)
 
         planner = Scripted(daily)
@@ -639,7 +642,7 @@ class TestTimers:
         with_rig([planner], script, nodes="a")
 
     def test_a_clock_that_is_set_forward_brings_wishes_forward(self) -> None:
-        def until_tomorrow(view: View, key: Key, moment: Moment) -> Plan:
+        def until_tomorrow(view: View, key: Key, moment: PlanContext) -> Plan:
             return Plan(wake_at=LoopClock().start + 86_400)
 
         planner = Scripted(until_tomorrow)
@@ -647,16 +650,16 @@ class TestTimers:
         async def script(rig: Rig) -> None:
             await wait(7)
             rig.clock.start += 86_400
-            await wait(clock_check_seconds)
+            await wait(CLOCK_CHECK_SECONDS)
             assert len(planner.looks) > 1
 
         with_rig([planner], script, nodes="a")
 
     def test_the_last_wish_counts(self) -> None:
-        wishes = iter((100.0, 50.0, None, None))
+        options = iter((100.0, 50.0, None, None))
 
-        def decide(view: View, key: Key, moment: Moment) -> Plan:
-            wish = next(wishes)
+        def decide(view: View, key: Key, moment: PlanContext) -> Plan:
+            wish = next(options)
             return Plan(wake_at=None if wish is None else moment.now + wish)
 
         planner = Scripted(decide)
@@ -697,7 +700,7 @@ class TestTimers:
     def test_memos_come_back_once_committed(self) -> None:
         memos: list[object] = []
 
-        def remember(view: View, key: Key, moment: Moment) -> Plan:
+        def remember(view: View, key: Key, moment: PlanContext) -> Plan:
             memos.append(moment.memo)
             count = moment.memo if isinstance(moment.memo, int) else 0
             plan = address(view, key, moment)
@@ -716,7 +719,7 @@ class TestTimers:
         with_rig([planner], script, nodes="a")
 
     def test_nothing_is_kept_for_keys_that_are_gone(self) -> None:
-        def woken(view: View, key: Key, moment: Moment) -> Plan:
+        def woken(view: View, key: Key, moment: PlanContext) -> Plan:
             there = view.get(api.Node, key) is not None
             return Plan(wake_at=moment.now + 9) if there else Plan()
 
@@ -732,7 +735,7 @@ class TestTimers:
 
 class TestEffects:
     def test_effects_run_after_the_commit_and_once(self) -> None:
-        def decide(view: View, key: Key, moment: Moment) -> Plan:
+        def decide(view: View, key: Key, moment: PlanContext) -> Plan:
             plan = address(view, key, moment)
             return Plan(plan.changes, (Ring(key),) if plan.changes else ())
 
@@ -790,7 +793,7 @@ class TestEffects:
 
 def test_a_run_is_the_same_every_time() -> None:
     def trace() -> list[tuple[float, Key]]:
-        def shaky(view: View, key: Key, moment: Moment) -> Plan:
+        def shaky(view: View, key: Key, moment: PlanContext) -> Plan:
             if moment.token(1)[0] < 60:
                 raise ValueError("unlucky")
             return address(view, key, moment)

@@ -182,7 +182,7 @@ class Raft:
         self.peers = [replace(peer, leader=peer.node_id == "n2") for peer in self.peers]
 
 
-async def run(raft: Raft, store: Store, seconds: float, *wishes: api.Node) -> StoreCommitter:
+async def run(raft: Raft, store: Store, seconds: float, *options: api.Node) -> StoreCommitter:
     committer = StoreCommitter(store)
     runner = Reconciler(
         [RoleManager(raft.members)],
@@ -196,7 +196,7 @@ async def run(raft: Raft, store: Store, seconds: float, *wishes: api.Node) -> St
         ready = asyncio.Event()
         tasks.spawn(runner.run(ready), "reconciler")
         await ready.wait()
-        for wish in wishes:
+        for wish in options:
             held = store.view().get(api.Node, wish.id)
             assert held is not None
             draft = edit(held)

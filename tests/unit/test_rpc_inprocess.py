@@ -23,7 +23,7 @@ from swarmd.base.errors import (
 )
 from swarmd.rpc import methods
 from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Caller, Peer
+from swarmd.rpc.peer import Peer, RpcClient
 from swarmd.rpc.streams import ActiveCalls, as_generator
 from tests.harness.virtual import run_virtual
 from tests.wire.rpc_kit import Seen, call, dummy_services
@@ -31,7 +31,7 @@ from tests.wire.rpc_kit import Seen, call, dummy_services
 LOCAL = Peer("m1", "c", ("swarm-manager",), "192.0.2.1:2377", local=True)
 
 
-def local(overrides: dict[str, Any] | None = None, seen: list[Seen] | None = None) -> Caller:
+def local(overrides: dict[str, Any] | None = None, seen: list[Seen] | None = None) -> RpcClient:
     return InProcess(dummy_services([] if seen is None else seen, overrides), LOCAL, None)
 
 

@@ -125,7 +125,7 @@ def test_resources_that_a_task_frees_are_given_to_the_next(monkeypatch: pytest.M
 
 
 def test_a_plan_has_a_limit_and_the_next_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(planner, "checks_per_plan_max", 3 * 2 * NODES)
+    monkeypatch.setattr(planner, "CHECKS_PER_PLAN_MAX", 3 * 2 * NODES)
     services = [each for n in range(8) for each in waiting(n, f"node.labels.zone=={n}")]
     lab = Lab(monkeypatch, *services)
     moment = a_moment().now

@@ -18,7 +18,7 @@ from swarmd.base.aio import Tasks
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.worker.agent import worker as worker_module
-from swarmd.worker.agent.tasks import TaskBook
+from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
 from swarmd.worker.executor import EngineExecutor, MemoryFiles, memory
 from tests.harness.taskengine import TaskEngine
@@ -37,7 +37,7 @@ class Place:
         self.engine.images.append({"RepoTags": ["box:latest"]})
         self.memory = Path(tempfile.mkdtemp(dir="/dev/shm"))
         self.found: str | None = self.engine.socket
-        self.book = TaskBook()
+        self.book = AssignedTasks()
         self.states: list[int] = []
         files = MemoryFiles([self.memory])
         self.executor = EngineExecutor(
@@ -223,7 +223,7 @@ async def test_tasks_of_an_engine_that_stays_away_fail(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Managers then start others elsewhere, so the old ones must not go on with the engine."""
-    monkeypatch.setattr(worker_module, "engine_seconds_max", 0.3)
+    monkeypatch.setattr(worker_module, "ENGINE_SECONDS_MAX", 0.3)
     async with a_place(tmp_path) as place:
         place.assign(a_task())
         await place.reaches(S.RUNNING)
@@ -363,7 +363,7 @@ async def test_logs_are_read_as_the_client_asks(tmp_path: Path) -> None:
 async def test_a_container_that_does_not_stop_is_asked_again_with_pauses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(worker_module, "repeat_seconds", 0.05)
+    monkeypatch.setattr(worker_module, "REPEAT_SECONDS", 0.05)
     async with a_place(tmp_path) as place:
         place.engine.stubborn = True
         place.assign(a_task())

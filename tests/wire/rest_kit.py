@@ -33,11 +33,11 @@ from swarmd.engineapi.backend import (
     Changes,
     Explained,
     GossipNode,
+    HTTPError,
     NetworkFinding,
-    Refusal,
     TaskChange,
 )
-from swarmd.engineapi.engine import EngineLink, Head
+from swarmd.engineapi.engine import EngineClient, Head
 from swarmd.engineapi.interfaces import Interface
 
 T = TypeVar("T")
@@ -283,7 +283,7 @@ class Rest:
             data = body if isinstance(body, bytes) else json.dumps(body).encode()
         kind = content_type if body is not None else ""
         async with asyncio.timeout(20):
-            head, reply = await EngineLink(self.path).call(
+            head, reply = await EngineClient(self.path).call(
                 method, target, data, kind, headers=headers
             )
         return Reply(head.status, head, reply)
@@ -298,7 +298,7 @@ class Rest:
 async def describe_local(image: ImageReference, auth: Mapping[str, str]) -> Any:
     """Ask a registry on loopback. Others would need a network."""
     if not image.domain.startswith("127."):
-        raise Refusal(503, "no network in tests")
+        raise HTTPError(503, "no network in tests")
     return await registry.describe(image, auth)
 
 

@@ -21,7 +21,7 @@ from swarmd import api
 from swarmd.rpc import methods
 from swarmd.rpc.client import dial
 from swarmd.rpc.limits import Limits
-from swarmd.rpc.peer import Caller, Leadership, Peer
+from swarmd.rpc.peer import Leadership, Peer, RpcClient
 from swarmd.rpc.server import Server
 from swarmd.rpc.streams import as_generator
 from swarmd.rpc.tls import Credentials, client_context
@@ -214,7 +214,7 @@ def _handler(method: methods.Method, seen: list[Seen]) -> Callable[..., Any]:
     return stream if method.server_streaming else unary
 
 
-async def call(caller: Caller, short: str, request: Any = None, **options: Any) -> Any:
+async def call(caller: RpcClient, short: str, request: Any = None, **options: Any) -> Any:
     """Call a method with `request` or an empty one. Returns the first answer of a stream."""
     method = methods.find(short)
     request = method.request() if request is None else request

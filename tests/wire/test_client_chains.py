@@ -16,9 +16,9 @@ import pytest
 
 from swarmd.http.tls import secured
 from swarmd.net import clientchain, throttle
-from swarmd.net.clientchain import ChainCheck, certificates_max, parts_max
+from swarmd.net.clientchain import CERTIFICATES_MAX, PARTS_MAX, ChainCheck
 from swarmd.net.tls import new_context
-from swarmd.net.tlsconnection import TlsLink
+from swarmd.net.tlsconnection import TlsConnection
 from swarmd.rpc.tls import load_pair
 from tests.wire.rpc_kit import Root, serving
 
@@ -34,7 +34,7 @@ WAYS = pytest.mark.parametrize(
 )
 
 
-class Door(TlsLink):
+class Door(TlsConnection):
     """A server that reports how its handshake ends: "open", or the error."""
 
     def __init__(self, context: ssl.SSLContext, outcomes: asyncio.Queue[str]) -> None:
@@ -96,7 +96,7 @@ async def test_only_short_chains_with_named_curves_reach_openssl(tmp_path: Path,
     root = Root()
     one = root.issue("other").cert_pem
     large = root.issue("other", names=tuple(f"n{n}.{'x' * 50}" for n in range(200))).cert_pem
-    longest, curve = (certificates_max - 1) * one, with_own_curve(tmp_path)
+    longest, curve = (CERTIFICATES_MAX - 1) * one, with_own_curve(tmp_path)
     assert await knock(tmp_path, root, way, longest + one, large, curve, longest) == [
         "more than 5 certificates",
         "certificates of more than 10240 bytes",
@@ -127,15 +127,15 @@ async def test_handshakes_take_turns_with_other_work(
 ) -> None:
     """With the smallest bucket, each iteration of the loop has one step of a handshake."""
     loop, root, in_a_row = asyncio.get_running_loop(), Root(), [0]
-    step = TlsLink._step
+    step = TlsConnection._step
 
-    def counted(link: TlsLink, received: bytes) -> None:
+    def counted(link: TlsConnection, received: bytes) -> None:
         if not in_a_row[-1]:
             loop.call_soon(in_a_row.append, 0)
         in_a_row[-1] += 1
         step(link, received)
 
-    monkeypatch.setattr(TlsLink, "_step", counted)
+    monkeypatch.setattr(TlsConnection, "_step", counted)
     monkeypatch.setattr(throttle, "BURST_MILLISECONDS", 1)
     client, own = ssl.create_default_context(cadata=root.pem.decode()), root.issue("w1")
     load_pair(client, own.cert_pem, own.key_pem)
@@ -183,8 +183,8 @@ def record(kind: int, body: bytes) -> bytes:
         (record(23, bytes(40)), "data before the end"),
         (record(22, b"\1\0\x20\0" + bytes(0x2000)), "first message"),
         (record(22, b"\x19\0\0\0"), "compressed"),
-        (record(22, bytes(4 * parts_max)), "records and messages"),
-        (record(20, b"\1") * (parts_max + 1), "records and messages"),
+        (record(22, bytes(4 * PARTS_MAX)), "records and messages"),
+        (record(20, b"\1") * (PARTS_MAX + 1), "records and messages"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

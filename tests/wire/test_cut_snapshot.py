@@ -12,7 +12,7 @@ from swarmd.api import raftpb
 from swarmd.base.errors import InvalidArgument
 from tests.harness import h2peer
 from tests.harness.waiting import eventually
-from tests.unit.test_raftservice import Desk, message
+from tests.unit.test_raftservice import Reservations, message
 from tests.wire.rpc_kit import Root, calls_in_progress, dialled, raw_connection, serving
 
 METHOD = "Raft/StreamRaftMessage"
@@ -43,12 +43,12 @@ async def test_only_a_stream_that_its_sender_has_ended_is_applied(how: str) -> N
 
     gRPC cannot tell if the sender itself ends its stream inside a message. Then the data does.
     """
-    root, desk = Root(), Desk()
+    root, reservations = Root(), Reservations()
     data = STATE[:100] if how.startswith("ended inside") else STATE
     first = h2peer.frame("DATA", 1, h2peer.message(piece(data).SerializeToString()))
     deadline = [("grpc-timeout", "1S")] if how == "deadline" else []
     attempts = 1 if deadline else 10  # gRPC's end and its cancellation race with each other
-    async with serving([desk.service], root.issue("node1", "swarm-manager")) as server:
+    async with serving([reservations.service], root.issue("node1", "swarm-manager")) as server:
         for _ in range(attempts):
             _, writer = await raw_connection(server.port, root.issue("node2", "swarm-manager"))
             writer.write(h2peer.HELLO + h2peer.headers(1, METHOD, *deadline) + first)
@@ -59,7 +59,7 @@ async def test_only_a_stream_that_its_sender_has_ended_is_applied(how: str) -> N
                 writer.close()
             await eventually(lambda client=client: not client.calls)
             writer.close()
-    assert len(desk.node.stepped) == (attempts if how == "whole" else 0)
+    assert len(reservations.node.stepped) == (attempts if how == "whole" else 0)
 
 
 async def test_a_sender_that_ends_its_stream_too_early_is_refused() -> None:
@@ -67,14 +67,14 @@ async def test_a_sender_that_ends_its_stream_too_early_is_refused() -> None:
         for part in parts:
             yield piece(part)
 
-    root, desk = Root(), Desk()
+    root, reservations = Root(), Reservations()
     async with (
-        serving([desk.service], root.issue("node1", "swarm-manager")) as server,
+        serving([reservations.service], root.issue("node1", "swarm-manager")) as server,
         dialled(server, root.issue("node2", "swarm-manager")) as caller,
     ):
         for cut in range(1, len(STATE), 7):
             with pytest.raises(InvalidArgument, match="incomplete"):
                 await caller.client_stream(METHOD, pieces(STATE[:cut]), timeout=10)
-        assert not desk.node.stepped
+        assert not reservations.node.stepped
         await caller.client_stream(METHOD, pieces(STATE[:50], STATE[50:]), timeout=10)
-    assert [one.snapshot.data for one in desk.node.stepped] == [STATE]
+    assert [one.snapshot.data for one in reservations.node.stepped] == [STATE]

@@ -27,14 +27,14 @@ async def test_answers_nobody_reads_are_not_kept_without_end(
     caplog.set_level(logging.INFO)
     monkeypatch.setattr(link, "UNREAD_BYTES_MAX", 20_000)
     monkeypatch.setattr(link, "LINGER_SECONDS", 0.1)
-    made = link.TlsLink.connection_made
+    made = link.TlsConnection.connection_made
 
-    def with_a_small_buffer(self: link.TlsLink, transport: asyncio.BaseTransport) -> None:
+    def with_a_small_buffer(self: link.TlsConnection, transport: asyncio.BaseTransport) -> None:
         sock = transport.get_extra_info("socket")
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
         made(self, transport)
 
-    monkeypatch.setattr(link.TlsLink, "connection_made", with_a_small_buffer)
+    monkeypatch.setattr(link.TlsConnection, "connection_made", with_a_small_buffer)
     stop = threading.Event()
     root = Root()
     other = root.issue("m2", role="swarm-manager")

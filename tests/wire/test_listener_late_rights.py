@@ -7,7 +7,7 @@ import pytest
 from swarmd.base.errors import PermissionDenied, Unavailable
 from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.rpc import leaderproxy
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 from tests.harness import h2peer
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (
@@ -56,7 +56,7 @@ class Successor(Follower):
         super().__init__()
         self._cluster = cluster
 
-    async def leader_caller(self) -> Caller:
+    async def leader_caller(self) -> RpcClient:
         self.leads = True
         self._cluster.stored["m3"] = WORKER_ROLE
         raise Unavailable

@@ -25,7 +25,7 @@ from swarmd.base.errors import (
 from swarmd.rpc import leaderproxy, methods
 from swarmd.rpc.client import GrpcClient, dial
 from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import Caller, ClosedHere, Disconnected, Peer
+from swarmd.rpc.peer import ClosedHere, Disconnected, Peer, RpcClient
 from swarmd.rpc.server import Server
 from swarmd.rpc.tls import Credentials
 from tests.harness.waiting import eventually
@@ -46,12 +46,12 @@ from tests.wire.test_listener_streams import SESSION, Endless
 class Follower:
     """The leadership of a manager that follows the one `caller` is connected to."""
 
-    def __init__(self, caller: Caller | None = None) -> None:
+    def __init__(self, caller: RpcClient | None = None) -> None:
         self.caller = caller
-        self.through: Caller | None = None
+        self.through: RpcClient | None = None
         self.leads = False
         self.asked = 0
-        self.trouble: list[SwarmError] = []
+        self.error: list[SwarmError] = []
         self.doubted = 0
         self.alone = False
         self.doubts: list[SwarmError] = []
@@ -74,13 +74,13 @@ class Follower:
         self.waited.append(seconds)
         await asyncio.sleep(0.001)
 
-    def relay(self) -> Caller | None:
+    def relay(self) -> RpcClient | None:
         return self.through
 
-    async def leader_caller(self) -> Caller:
+    async def leader_caller(self) -> RpcClient:
         self.asked += 1
-        if self.trouble:
-            raise self.trouble.pop(0)
+        if self.error:
+            raise self.error.pop(0)
         if self.caller is None:
             raise SwarmError(NO_LEADER)
         return self.caller
@@ -153,7 +153,7 @@ async def test_metadata_of_a_forwarded_call() -> None:
     """With the metadata that stock followers send, as recorded at a leader."""
     got: list[list[tuple[str, str]]] = []
 
-    class Spy(Caller):
+    class Spy(RpcClient):
         async def unary(self, method: str, request: Any, **options: Any) -> Any:
             got.append(list(options["metadata"]))
             assert 0 < options["timeout"] <= 5.1, "gRPC rounds deadlines up"
@@ -306,14 +306,14 @@ async def test_a_follower_that_became_leader_answers_itself() -> None:
 async def test_connection_coming_up_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leaderproxy, "CONNECTION_POLL_SECONDS", 0.01)
     async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as caller:
-        at.leadership.trouble = [Unavailable("inactive"), Unavailable("inactive")]
+        at.leadership.error = [Unavailable("inactive"), Unavailable("inactive")]
         await call(caller, "Dispatcher/Heartbeat", timeout=5)
         assert at.leadership.asked == 3 and len(at.at_leader) == 1
 
 
 async def test_waiting_for_a_connection_ends_with_the_callers_deadline() -> None:
     async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as caller:
-        at.leadership.trouble = [Unavailable("inactive")] * 9
+        at.leadership.error = [Unavailable("inactive")] * 9
         with pytest.raises(DeadlineExceeded):
             await call(caller, "Dispatcher/Heartbeat", timeout=0.2)
 
@@ -324,12 +324,12 @@ async def test_unary_calls_are_repeated_once_on_the_next_leader(
 ) -> None:
     serving_now = api.HealthCheckResponse.ServingStatus.SERVING
 
-    class Dead(Caller):
+    class Dead(RpcClient):
         async def unary(self, method: str, request: Any, **options: Any) -> Any:
             raise lost('connection error: desc = "transport is closing"')
 
     class Electing:
-        def __init__(self, real: Caller) -> None:
+        def __init__(self, real: RpcClient) -> None:
             self.real = real
             self.health = 0
 
@@ -540,7 +540,7 @@ async def test_a_repeated_change_that_is_refused_may_have_been_made(
 ) -> None:
     """The connection broke after the change was made, so the second refusal proves nothing."""
 
-    class Once(Caller):
+    class Once(RpcClient):
         def __init__(self) -> None:
             self.answers: list[SwarmError] = [Disconnected("connection error"), second]
 

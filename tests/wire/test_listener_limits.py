@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from swarmd import api
 from swarmd.base.errors import ResourceExhausted, SwarmError, Unavailable, Unimplemented
 from swarmd.net import tls
-from swarmd.net.tlsconnection import TlsLink
+from swarmd.net.tlsconnection import TlsConnection
 from swarmd.rpc.client import dial
 from swarmd.rpc.limits import FILES_PER_CONNECTION, Limits, within_open_files
 from swarmd.rpc.server import Server
@@ -359,7 +359,9 @@ async def test_one_node_does_not_take_all_connections() -> None:
 def _connections_in_memory() -> list[object]:
     """Return the server's ends of connections."""
     return [
-        item for item in gc.get_objects() if isinstance(item, TlsLink) and hasattr(item, "group")
+        item
+        for item in gc.get_objects()
+        if isinstance(item, TlsConnection) and hasattr(item, "group")
     ]
 
 

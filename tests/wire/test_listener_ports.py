@@ -16,7 +16,7 @@ import uvloop
 from swarmd.base.errors import Unavailable
 from swarmd.net import sockets
 from swarmd.rpc.client import dial
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 from swarmd.rpc.server import Server
 from swarmd.rpc.tls import Credentials
 from tests.wire.rpc_kit import HEARTBEAT, Root, dialled, dummy_services, serving
@@ -47,7 +47,7 @@ async def manager(host: str) -> AsyncIterator[tuple[Server, Credentials]]:
         yield server, root.issue("w1")
 
 
-async def answers(caller: Caller) -> None:
+async def answers(caller: RpcClient) -> None:
     await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
 
 

@@ -26,11 +26,11 @@ from swarmd.manager.raft.node import MemberFiles
 from swarmd.manager.removals import Removals
 from swarmd.node.bootstrap import found
 from swarmd.node.keystore import KeyStore
-from swarmd.node.options import Wishes
+from swarmd.node.options import NodeOptions
 from swarmd.node.statedir import StateDir
 from swarmd.rpc import identity
 from swarmd.rpc.client import dial
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 from swarmd.rpc.tls import Credentials
 from tests.wire.rpc_kit import ORGANIZATION, Root, dialled, dummy_services, serving
 
@@ -76,7 +76,7 @@ async def watch(request: Any, peer: Any) -> AsyncIterator[api.WatchMessage]:
     await asyncio.Event().wait()
 
 
-async def begun(caller: Caller) -> AsyncIterator[Any]:
+async def begun(caller: RpcClient) -> AsyncIterator[Any]:
     stream = caller.server_stream("Watch/Watch", api.WatchRequest())
     await asyncio.wait_for(anext(stream), 5)
     return stream
@@ -161,12 +161,12 @@ async def test_a_former_manager_keeps_no_stream_in_the_name_of_another_node(
 
 
 @asynccontextmanager
-async def as_m2(directory: Path) -> AsyncIterator[tuple[Manager, Caller]]:
+async def as_m2(directory: Path) -> AsyncIterator[tuple[Manager, RpcClient]]:
     """Run a single manager. Yields it, and a caller with the certificate of a manager "m2"."""
     clock, entropy = SystemClock(), SystemEntropy()
     state = StateDir(directory / "swarm")
     keys = KeyStore(state, entropy)
-    start = found(state, keys, Wishes(), clock, entropy)
+    start = found(state, keys, NodeOptions(), clock, entropy)
     dek = keys.file().dek
     sealer, opener = envelope.secretbox(dek, entropy), envelope.decryptor(dek)
     member_files = MemberFiles(state.raft, start.node_id, "127.0.0.1:0", sealer, opener)

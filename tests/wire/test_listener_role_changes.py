@@ -13,7 +13,7 @@ from swarmd.cluster.store import Transaction, edit
 from swarmd.manager.manager import Manager
 from swarmd.rpc import listener
 from swarmd.rpc.limits import Limits
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 from tests.harness.waiting import eventually
 from tests.wire.test_listener_removals import as_m2
 
@@ -23,7 +23,7 @@ def no_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener, "REGROUP_SECONDS", 0.0)
 
 
-async def send(caller: Caller, size: int) -> None:
+async def send(caller: RpcClient, size: int) -> None:
     """Make a call that is open to everybody, with a request of more than `size` bytes."""
     request = api.HealthCheckRequest(service="x" * size)  # an unknown field for the method
     await caller.unary("CA/GetRootCACertificate", request, timeout=10)

@@ -11,7 +11,7 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Unimplemented
 from swarmd.manager.raft.node.members import Members, raft_member
 from swarmd.manager.raft.transport import RaftService
-from swarmd.manager.raft.transport.peer import PeerLink, Reports
+from swarmd.manager.raft.transport.peer import PeerConnection, Reports
 from swarmd.rpc.client import dial
 from tests.unit.test_raftservice import state
 from tests.wire.rpc_kit import Root, dummy_services, serving
@@ -86,7 +86,9 @@ async def with_line(receiver: Receiver, work: Any, **overrides: Any) -> Ends:
     manager = root.issue("m1", "swarm-manager")
     async with serving(services(receiver, **overrides), manager) as server:
         addr = f"127.0.0.1:{server.port}"
-        link = PeerLink(2, addr, lambda to: dial(to, manager), ends.reports(), SeededEntropy(1))
+        link = PeerConnection(
+            2, addr, lambda to: dial(to, manager), ends.reports(), SeededEntropy(1)
+        )
         async with asyncio.TaskGroup() as group, asyncio.timeout(30):
             running = group.create_task(link.run())
             await work(link, ends)
@@ -98,7 +100,7 @@ async def test_a_snapshot_of_many_megabytes_arrives_whole() -> None:
     receiver = Receiver()
     sent = message(raftpb.MsgSnap, state(11 << 20))
 
-    async def work(link: PeerLink, ends: Ends) -> None:
+    async def work(link: PeerConnection, ends: Ends) -> None:
         link.put(message(raftpb.MsgHeartbeat))
         link.put(sent)
         link.put(message(raftpb.MsgHeartbeat))
@@ -116,7 +118,7 @@ async def test_a_manager_without_streams_gets_single_calls() -> None:
     async def unknown(requests: Any, peer: Any) -> None:
         raise Unimplemented("unknown method StreamRaftMessage")
 
-    async def work(link: PeerLink, ends: Ends) -> None:
+    async def work(link: PeerConnection, ends: Ends) -> None:
         for _ in range(3):
             link.put(message(raftpb.MsgSnap, state(5)))
         for _ in range(3):
@@ -131,7 +133,7 @@ async def test_a_removed_sender_hears_of_it_over_the_wire() -> None:
     receiver = Receiver()
     receiver.membership.remove(1)
 
-    async def work(link: PeerLink, ends: Ends) -> None:
+    async def work(link: PeerConnection, ends: Ends) -> None:
         link.put(message(raftpb.MsgHeartbeat))
         await ends.removed.wait()
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarmd.base.errors import InvalidArgument, Unavailable
-from swarmd.cluster.model.recovery import KnownManager, Outlook
+from swarmd.cluster.model.recovery import KnownManager, RecoveryPreview
 from swarmd.engineapi import texts
 from swarmd.engineapi.backend import LocalState, RestoreRequest
 from swarmd.engineapi.routes import backup
@@ -23,7 +23,7 @@ from tests.wire.rest_kit import (
 )
 
 DATA = bytes(range(256)) * 20_000  # larger than any stock endpoint's body, and several pieces
-OUTLOOK = Outlook(
+OUTLOOK = RecoveryPreview(
     cluster_id="c1",
     node_id=NODE_ID,
     managers=(KnownManager(NODE_ID, "se1", "10.77.30.2:2377", True, False, True),),
@@ -48,7 +48,7 @@ class Keeper(FakeBackend):
         self._do("restore", request)
         return NODE_ID
 
-    async def outlook(self) -> Outlook:
+    async def outlook(self) -> RecoveryPreview:
         """Return a fixed outlook."""
         self._do("outlook", None)
         return OUTLOOK
@@ -134,7 +134,7 @@ async def test_what_the_node_refuses_is_told(tmp_path: Path) -> None:
 async def test_a_body_without_end_is_cut_short(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(backup, "backup_bytes_max", 1000)
+    monkeypatch.setattr(backup, "BACKUP_BYTES_MAX", 1000)
     node = Keeper(INACTIVE)
     async with serving(tmp_path, node) as rest:
         reply = await rest.call("POST", "/swarmd/backup/restore", b"x" * 1001, "application/x-tar")

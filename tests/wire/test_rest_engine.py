@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmd.base.aio import Lane
+from swarmd.base.aio import SerialExecutor
 from tests.harness.engines import Engine, require_engine
 from tests.wire.rest_kit import FakeBackend, Rest, serving
 
@@ -46,18 +46,18 @@ def engine() -> Iterator[Engine]:
 @pytest.fixture
 async def docker(engine: Engine, tmp_path: Path) -> AsyncIterator[Docker]:
     """Return the stock client, connected to our socket."""
-    lane = Lane("docker")
+    executor = SerialExecutor("docker")
     async with serving(tmp_path, FakeBackend(), engine=str(engine.socket)) as rest:
-        yield Docker(rest, lane)
-    lane.close()
+        yield Docker(rest, executor)
+    executor.close()
 
 
 class Docker:
     """Runs the stock client in a thread, because our server runs in this process."""
 
-    def __init__(self, rest: Rest, lane: Lane) -> None:
+    def __init__(self, rest: Rest, executor: SerialExecutor) -> None:
         self.base = ["docker", "-H", f"unix://{rest.path}"]
-        self.lane = lane
+        self.executor = executor
 
     async def __call__(self, *args: str, data: bytes = b"") -> str:
         """Run a command to its end. Returns its standard output."""
@@ -69,7 +69,7 @@ class Docker:
             assert done.returncode == 0, done.stderr
             return done.stdout
 
-        return (await self.lane.run(run)).decode()
+        return (await self.executor.run(run)).decode()
 
     async def on_a_terminal(self, *args: str, say: bytes, until: bytes) -> bytes:
         """Run a command on a pseudo terminal, type `say`, and read until `until` was printed."""
@@ -86,7 +86,7 @@ class Docker:
                     process.kill()
                     os.close(main)
 
-        return await self.lane.run(run)
+        return await self.executor.run(run)
 
 
 def _talk(terminal: int, say: bytes, until: bytes) -> bytes:

@@ -21,7 +21,7 @@ from swarmd.base.errors import (
     Unauthenticated,
     Unavailable,
 )
-from swarmd.engineapi import LocalState, Refusal, texts
+from swarmd.engineapi import HTTPError, LocalState, texts
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
 from tests.harness.controlapi import FakeMember, Room, a_cluster, a_node, a_service_spec
@@ -175,7 +175,7 @@ CASES: dict[str, tuple[Any, ...]] = {
     "init-port-in-use": (
         lambda: refusing(
             "init",
-            Refusal(
+            HTTPError(
                 500,
                 "manager stopped: failed to listen on remote API address: "
                 "listen tcp 0.0.0.0:2377: bind: address already in use",
@@ -184,14 +184,14 @@ CASES: dict[str, tuple[Any, ...]] = {
         INIT,
     ),
     "join-again": (lambda: FakeBackend(WORKER), JOIN),
-    "join-badtoken": (lambda: refusing("join", Refusal(500, "invalid join token")), JOIN),
+    "join-badtoken": (lambda: refusing("join", HTTPError(500, "invalid join token")), JOIN),
     "join-badtoken2": (lambda: refusing("join", Unavailable(DIAL)), JOIN),
     "join-notoken": (lambda: refusing("join", Unavailable(DIAL)), JOIN),
-    "join-blackhole": (lambda: refusing("join", Refusal(503, texts.JOIN_TIMEOUT)), JOIN),
+    "join-blackhole": (lambda: refusing("join", HTTPError(503, texts.JOIN_TIMEOUT)), JOIN),
     "join-wrongca": (
         lambda: refusing(
             "join",
-            Refusal(500, f"remote CA does not match fingerprint. Expected: {FINGERPRINT}"),
+            HTTPError(500, f"remote CA does not match fingerprint. Expected: {FINGERPRINT}"),
         ),
         JOIN,
     ),

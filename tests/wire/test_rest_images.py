@@ -15,7 +15,7 @@ from swarmd import api
 from swarmd.base import images
 from swarmd.base.aio import Tasks
 from swarmd.engineapi import registry as registry_client
-from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.errors import HTTPError
 from swarmd.engineapi.routes import distribution
 from tests.harness.fakeregistry import INDEX, MANIFEST, serving_registry
 from tests.harness.tlsfiles import Authority
@@ -80,7 +80,7 @@ async def test_another_process_asks_and_trusts_the_systems_certificates(
         assert image is not None
         found = await registry_client.describe_apart(image, PASSWORD)
         assert found["Descriptor"]["digest"] == digest
-        with pytest.raises(Refusal, match="manifest unknown"):
+        with pytest.raises(HTTPError, match="manifest unknown"):
             await registry_client.describe_apart(image._replace(tag="2"), PASSWORD)
 
 
@@ -121,7 +121,7 @@ async def test_a_registry_cannot_answer_with_another_manifest(tmp_path: Path) ->
 async def test_a_slow_registry_does_not_delay_a_service(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(distribution, "lookup_seconds_max", 0.05)
+    monkeypatch.setattr(distribution, "LOOKUP_SECONDS_MAX", 0.05)
     listener = await asyncio.start_server(lambda _reader, _writer: asyncio.sleep(60), "127.0.0.1")
     host, port = listener.sockets[0].getsockname()
     async with serving(tmp_path) as rest:

@@ -16,7 +16,7 @@ from aiohttp import web
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition
 from swarmd.engineapi import texts
-from swarmd.engineapi.engine import Connection, EngineLink, Head
+from swarmd.engineapi.engine import Connection, EngineClient, Head
 from tests.wire.rest_kit import (
     INACTIVE,
     NODE_ID,
@@ -353,7 +353,7 @@ class Stream:
 @asynccontextmanager
 async def listening(rest: Rest, query: str = "") -> AsyncIterator[Stream]:
     """Read GET /events while the block runs."""
-    connection = await EngineLink(rest.path).open()
+    connection = await EngineClient(rest.path).open()
     connection.send_head("GET", f"/v1.41/events{query}", [("Host", "docker")])
     try:
         yield Stream(connection, await connection.head())

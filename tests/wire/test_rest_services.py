@@ -15,7 +15,7 @@ from swarmd.base.errors import FailedPrecondition, NotFound
 from swarmd.cluster.scheduler.why import Verdict
 from swarmd.engineapi import loglines
 from swarmd.engineapi.backend import Explained
-from swarmd.engineapi.engine import EngineLink
+from swarmd.engineapi.engine import EngineClient
 from swarmd.engineapi.routes import logs
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
@@ -521,7 +521,7 @@ async def test_logs_of_one_task(tmp_path: Path) -> None:
         "Logs/SubscribeLogs": [a_line("one\n")],
     }
     async with serving(tmp_path, FakeBackend(MANAGER, control)) as rest:
-        head, data = await EngineLink(rest.path).call("GET", "/tasks/t1/logs?stdout=1&tail=all")
+        head, data = await EngineClient(rest.path).call("GET", "/tasks/t1/logs?stdout=1&tail=all")
         assert (head.status, data) == (200, b"\1\0\0\0\0\0\0\4one\n")
     assert list(control.sent("Logs/SubscribeLogs").selector.task_ids) == ["t1"]
     assert control.sent("Logs/SubscribeLogs").options.tail == 0

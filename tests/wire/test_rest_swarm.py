@@ -24,7 +24,7 @@ from swarmd.base.errors import (
     Unavailable,
 )
 from swarmd.cluster.ca.unlock import parse_unlock_key
-from swarmd.engineapi import InitRequest, JoinRequest, LocalState, Refusal, texts
+from swarmd.engineapi import HTTPError, InitRequest, JoinRequest, LocalState, texts
 from tests.wire.rest_kit import (
     INACTIVE,
     LOCKED,
@@ -592,7 +592,7 @@ async def test_daemon_errors_are_plain_and_bugs_end_the_server(tmp_path: Path) -
     backend = FakeBackend(INACTIVE)
     with pytest.raises(ExceptionGroup) as caught:
         async with serving(tmp_path, backend) as rest:
-            backend.fails["init"] = Refusal(500, "manager stopped: failed to listen")
+            backend.fails["init"] = HTTPError(500, "manager stopped: failed to listen")
             reply = await rest.call("POST", "/swarm/init", INIT)
             assert (reply.status, reply.message) == (500, "manager stopped: failed to listen")
             backend.fails["init"] = RuntimeError("secret detail")

@@ -13,7 +13,7 @@ from swarmd.base.aio import ChannelClosed
 from swarmd.engineapi.backend import TaskChange
 from swarmd.engineapi.convert.task import task_row
 from swarmd.engineapi.routes import taskchanges
-from swarmd.http.client import Link
+from swarmd.http.client import UnixClient
 from tests.wire.rest_kit import WORKER, FakeBackend, serving
 from tests.wire.test_rest_networks import created, listening
 
@@ -31,7 +31,7 @@ async def test_changes_arrive_line_by_line_until_the_watch_ends(tmp_path: Path) 
         listed = api.ListTasksResponse(tasks=[a_task("t1")])
         backend.caller.answers["Control/ListTasks"] = listed
         [same] = await rest.get("/v1.41/tasks")
-        connection = await Link(rest.path, "api").open()
+        connection = await UnixClient(rest.path, "api").open()
         connection.send_head("GET", PATH, [("Host", "x")])
         head = await connection.head()
         assert (head.status, head.header("Content-Type")) == (200, "application/x-ndjson")
@@ -68,7 +68,7 @@ async def test_the_list_of_tasks_comes_before_their_changes(
 async def test_a_watch_ends_with_its_reader(tmp_path: Path) -> None:
     backend = FakeBackend()
     async with asyncio.timeout(20), serving(tmp_path, backend) as rest:
-        connection = await Link(rest.path, "api").open()
+        connection = await UnixClient(rest.path, "api").open()
         connection.send_head("GET", PATH, [("Host", "x")])
         await connection.head()
         await connection.close()
@@ -83,7 +83,7 @@ async def test_a_reader_that_is_too_slow_is_cut_off(
     backend, large = FakeBackend(), a_task("t1")
     large.status.err = "x" * (1 << 22)  # more than all buffers on the way
     async with asyncio.timeout(20), serving(tmp_path, backend) as rest:
-        connection = await Link(rest.path, "api").open()
+        connection = await UnixClient(rest.path, "api").open()
         connection.send_head("GET", PATH, [("Host", "x")])
         head = await connection.head()
         backend.tasks.put_nowait([TaskChange("update", large)])
@@ -106,7 +106,7 @@ async def test_a_page_gets_events_in_the_same_answer(tmp_path: Path) -> None:
         async with listening(rest) as stream:
             backend.messages.put_nowait(created("network", "past", at))
             await stream.next()
-        connection = await Link(rest.path, "api").open()
+        connection = await UnixClient(rest.path, "api").open()
         connection.send_head("GET", f"{PATH}?events={at - 1}", [("Host", "x")])
         pieces = connection.body(await connection.head())
         assert json.loads(await anext(pieces))["Actor"]["ID"] == "id-past"

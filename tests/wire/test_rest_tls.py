@@ -19,12 +19,12 @@ from cryptography.x509.oid import NameOID
 
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
-from swarmd.daemon.ui import OwnLink
+from swarmd.daemon.ui import InProcessDialer
 from swarmd.engineapi import APIServer, EngineAPI, TcpListen
 from swarmd.engineapi import server as engineapi_server
 from swarmd.http import tls
-from swarmd.ui.app import PageFacts
-from swarmd.ui.server import PagePlace, serving
+from swarmd.ui.app import UIInfo
+from swarmd.ui.server import UIAddress, serving
 from tests.harness.tlsfiles import trusting
 from tests.wire.rest_kit import HOST, FakeBackend
 
@@ -131,9 +131,9 @@ async def page(folder: Path) -> AsyncIterator[tuple[int, Callable[..., ssl.SSLCo
     """Do the same as `listening` for the page."""
     async with listening(folder) as (_, client):
         files = (str(folder / name) for name in ("client.pem", "server.pem", "server.key"))
-        place = PagePlace("127.0.0.1", 0, engineapi_server.tls_context(TcpListen("", 0, *files)))
-        link = OwnLink(EngineAPI(FakeBackend(), HOST, ManualClock()))
-        async with serving(link, PageFacts("d", "1"), place) as shown:
+        place = UIAddress("127.0.0.1", 0, engineapi_server.tls_context(TcpListen("", 0, *files)))
+        link = InProcessDialer(EngineAPI(FakeBackend(), HOST, ManualClock()))
+        async with serving(link, UIInfo("d", "1"), place) as shown:
             yield shown.port, client
 
 

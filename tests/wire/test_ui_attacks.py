@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from swarmd.ui.calls import READS
-from swarmd.ui.server import browsers_max
+from swarmd.ui.server import BROWSERS_MAX
 from tests.wire.ui_kit import Browser, browsing
 
 READ = "/api/v1.41/nodes"
@@ -204,7 +204,7 @@ async def test_strangers_cannot_take_the_places_of_the_user(browser: Browser) ->
     )
     async with asyncio.timeout(30), contextlib.AsyncExitStack() as stack:
         lines = await stack.enter_async_context(browser.events())
-        for number in range(browsers_max + 20):
+        for number in range(BROWSERS_MAX + 20):
             _, writer = await asyncio.open_connection("127.0.0.1", browser.page.port)
             stack.callback(writer.close)
             writer.write(starts[number % len(starts)].encode())

@@ -17,10 +17,10 @@ import pytest
 from swarmd.base.aio import cancel_and_wait
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import SwarmError
-from swarmd.daemon.config import PageWish, TLSFiles
+from swarmd.daemon.config import TLSFiles, UIOptions
 from swarmd.daemon.ui import serve_page
-from swarmd.http.errors import Refusal
-from swarmd.ui.access import KEY_SECONDS, Sessions, sessions_max
+from swarmd.http.errors import HTTPError
+from swarmd.ui.access import KEY_SECONDS, SESSIONS_MAX, Sessions
 from swarmd.ui.app import SECURITY
 from swarmd.ui.files import FOLDER, find_file
 from tests.harness.tlsfiles import Authority
@@ -155,17 +155,17 @@ async def test_the_page_goes_on_when_the_daemon_has_restarted(tmp_path: Path) ->
 def test_a_key_is_of_no_use_later() -> None:
     sessions = Sessions(SeededEntropy(1))
     key = sessions.new_key(0)
-    with pytest.raises(Refusal):
+    with pytest.raises(HTTPError):
         sessions.use(key, KEY_SECONDS + 1)
 
 
 def test_the_oldest_session_makes_room() -> None:
     sessions = Sessions(SeededEntropy(1))
     first, second = sessions.open(), sessions.open()
-    for _ in range(sessions_max - 1):
+    for _ in range(SESSIONS_MAX - 1):
         sessions.open()
     sessions.check(second)
-    with pytest.raises(Refusal):
+    with pytest.raises(HTTPError):
         sessions.check(first)
 
 
@@ -178,7 +178,7 @@ async def test_a_daemon_logs_where_its_page_is_or_names_the_option(
     files = TLSFiles(authority.ca, own.cert, own.key)
 
     async def serve(port: int) -> None:
-        await serve_page(PageWish(f"127.0.0.1:{port}", changes=False), files, api, ready)
+        await serve_page(UIOptions(f"127.0.0.1:{port}", changes=False), files, api, ready)
 
     with caplog.at_level(logging.INFO):
         served = asyncio.ensure_future(serve(0))

@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from swarmd.base.clock import ManualClock
-from swarmd.daemon.ui import OwnLink
+from swarmd.daemon.ui import InProcessDialer
 from swarmd.engineapi import EngineAPI, TcpListen
 from swarmd.engineapi.server import tls_context
-from swarmd.http.client import TcpLink
-from swarmd.http.errors import Refusal
+from swarmd.http.client import TcpClient
+from swarmd.http.errors import HTTPError
 from swarmd.ui import access
-from swarmd.ui.app import PageFacts
-from swarmd.ui.server import PagePlace, serving
+from swarmd.ui.app import UIInfo
+from swarmd.ui.server import UIAddress, serving
 from tests.harness.tlsfiles import Authority
 from tests.wire.rest_kit import HOST, FakeBackend
 
@@ -24,15 +24,15 @@ from tests.wire.rest_kit import HOST, FakeBackend
 async def test_a_certificate_opens_a_session_and_nothing_else_does(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(access, "sessions_max", 2)
+    monkeypatch.setattr(access, "SESSIONS_MAX", 2)
     authority = Authority(tmp_path / "ca")
     server, client = authority.issue("server"), authority.issue("client")
     files = TcpListen("127.0.0.1", 0, *map(str, (authority.ca, server.cert, server.key)))
-    link = OwnLink(EngineAPI(FakeBackend(), HOST, ManualClock()))
-    place = PagePlace(files.host, files.port, tls_context(files))
-    async with asyncio.timeout(20), serving(link, PageFacts("d", "1"), place) as shown:
+    link = InProcessDialer(EngineAPI(FakeBackend(), HOST, ManualClock()))
+    place = UIAddress(files.host, files.port, tls_context(files))
+    async with asyncio.timeout(20), serving(link, UIInfo("d", "1"), place) as shown:
         address = f"127.0.0.1:{shown.port}"
-        page = TcpLink(address, "page", authority.client_context(client), host=address)
+        page = TcpClient(address, "page", authority.client_context(client), host=address)
         other = {"Origin": "https://evil.example.com"}
         head, _ = await page.call("POST", "/session", headers=other)
         assert head.status == 403  # browsers show their certificate for requests of any page
@@ -45,6 +45,6 @@ async def test_a_certificate_opens_a_session_and_nothing_else_does(
         for _ in range(3):  # another reader cannot end the session
             await page.call("POST", "/session")
         assert (await page.call("GET", "/session", headers=token))[0].status == 200
-        stranger = TcpLink(address, "page", authority.client_context(None))
-        with pytest.raises(Refusal):
+        stranger = TcpClient(address, "page", authority.client_context(None))
+        with pytest.raises(HTTPError):
             await stranger.call("GET", "/")

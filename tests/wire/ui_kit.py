@@ -12,11 +12,11 @@ from typing import Any
 
 from aiohttp import web
 
-from swarmd.http.client import Link, TcpLink
+from swarmd.http.client import TcpClient, UnixClient
 from swarmd.http.server import RawServer
 from swarmd.http.unixsocket import listen_unix
-from swarmd.ui.app import PageFacts
-from swarmd.ui.server import OpenPage, PagePlace, serving
+from swarmd.ui.app import UIInfo
+from swarmd.ui.server import RunningUI, UIAddress, serving
 
 SWARM = {"ID": "c1", "JoinTokens": {"Worker": "SWMTKN-1-w", "Manager": "SWMTKN-1-m"}}
 
@@ -70,7 +70,7 @@ class PageReply:
 class Browser:
     """Makes a browser's requests to the page."""
 
-    page: OpenPage
+    page: RunningUI
     daemon: RecordingDaemon
     token: str = ""
 
@@ -91,7 +91,7 @@ class Browser:
             fields.setdefault("Content-Type", "application/json")
         fields |= {"Host": host, "Content-Length": str(len(body))}
         # Not through an HTTP library, which would tidy up odd targets.
-        connection = await TcpLink(self.host, "page", None).open()
+        connection = await TcpClient(self.host, "page", None).open()
         try:
             connection.send_head(method, target, list(fields.items()))
             connection.writer.write(body)
@@ -108,7 +108,7 @@ class Browser:
     @asynccontextmanager
     async def events(self) -> AsyncIterator[AsyncIterator[bytes]]:
         """Follow the daemon's events. Yields their lines."""
-        connection = await TcpLink(self.host, "page", None).open()
+        connection = await TcpClient(self.host, "page", None).open()
         try:
             fields = [("Host", self.host), ("Authorization", f"Bearer {self.token}")]
             connection.send_head("GET", "/api/v1.41/events", fields)
@@ -151,8 +151,8 @@ async def showing(
     path: str, daemon: RecordingDaemon, *, changes: bool = False
 ) -> AsyncIterator[Browser]:
     """Serve the page for a daemon that may not listen yet. The browser has a session."""
-    facts, place = PageFacts(f"unix://{path}", "1", changes), PagePlace("127.0.0.1", 0)
-    async with serving(Link(path, "the daemon"), facts, place) as page:
+    facts, place = UIInfo(f"unix://{path}", "1", changes), UIAddress("127.0.0.1", 0)
+    async with serving(UnixClient(path, "the daemon"), facts, place) as page:
         browser = Browser(page, daemon)
         browser.token = (await browser.open(page.new_key())).json["token"]
         yield browser

@@ -2,13 +2,13 @@
 
 from swarmd.base.aio.changes import changes, subscribed, until_true
 from swarmd.base.aio.channel import Channel, ChannelClosed
-from swarmd.base.aio.serial import Lane
+from swarmd.base.aio.serial import SerialExecutor
 from swarmd.base.aio.tasks import Tasks, cancel_and_wait, first_of, race, uninterrupted, until
 
 __all__ = [
     "Channel",
     "ChannelClosed",
-    "Lane",
+    "SerialExecutor",
     "Tasks",
     "cancel_and_wait",
     "changes",

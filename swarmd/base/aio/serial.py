@@ -10,7 +10,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-class Lane:
+class SerialExecutor:
     """The standard executor with one thread. Calls run in the order in which they were made."""
 
     def __init__(self, name: str) -> None:

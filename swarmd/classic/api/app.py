@@ -19,15 +19,15 @@ from swarmd.base.errors import (
     NotFound,
     SwarmError,
 )
-from swarmd.classic.api.call import Answer, ClassicCall, Route, as_error, body_bytes_max, empty
+from swarmd.classic.api.call import BODY_BYTES_MAX, Answer, ClassicCall, Route, as_error, empty
 from swarmd.classic.api.containers import Containers
 from swarmd.classic.api.images import Images
 from swarmd.classic.api.networks import Networks, Volumes
 from swarmd.classic.api.system import System
 from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.creation import ContainerCreator
-from swarmd.http.errors import Refusal
-from swarmd.http.origin import PageGuard
+from swarmd.http.errors import HTTPError
+from swarmd.http.origin import OriginCheck
 from swarmd.http.server import add_versioned_route
 
 log = logging.getLogger("classic")
@@ -46,7 +46,7 @@ class ClassicAPI:
     def __init__(self, cluster: Cluster, creator: ContainerCreator, *, cors: bool = False) -> None:
         self._cluster = cluster
         self.cors = cors
-        self.guard: PageGuard | None = None  # set by the server when it asks for no certificates
+        self.guard: OriginCheck | None = None  # set by the server when it asks for no certificates
         # Set when a request met a bug. The server raises it, which ends the process.
         self.broken: asyncio.Future[None] | None = None
         self._routes: list[Route] = [
@@ -59,7 +59,7 @@ class ClassicAPI:
 
     def application(self) -> web.Application:
         """Return a new aiohttp application with the routes of Swarm v1."""
-        application = web.Application(middlewares=[self._with_cors], client_max_size=body_bytes_max)
+        application = web.Application(middlewares=[self._with_cors], client_max_size=BODY_BYTES_MAX)
         for method, path, handler in self._routes:
             pattern = path.replace("{name}", "{name:.+}")
             add_versioned_route(application, method, pattern, partial(self._handle, handler))
@@ -80,7 +80,7 @@ class ClassicAPI:
             if self.guard is not None:
                 self.guard.check(request)
             return await handler(ClassicCall(request, self._cluster, self.guard))
-        except Refusal as error:
+        except HTTPError as error:
             return as_error(error.status, error.message)
         except SwarmError as error:
             return as_error(_STATUS.get(type(error), 500), error.message)
@@ -97,4 +97,4 @@ class ClassicAPI:
     async def _unrouted(self, call: ClassicCall) -> web.StreamResponse:
         if call.request.method == "OPTIONS" and self.cors:
             return empty(200)
-        raise Refusal(404, "404 page not found")
+        raise HTTPError(404, "404 page not found")

@@ -17,14 +17,14 @@ from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.node import EngineContainer
 from swarmd.http.client import Head
-from swarmd.http.errors import Refusal, bad_request, not_found
+from swarmd.http.errors import HTTPError, bad_request, not_found
 from swarmd.http.filters import Filters
-from swarmd.http.origin import PageGuard
+from swarmd.http.origin import OriginCheck
 from swarmd.http.relay import relay
 
 log = logging.getLogger("classic")
 
-body_bytes_max = 4 << 20
+BODY_BYTES_MAX = 4 << 20
 _FALSE = ("", "0", "no", "false", "none")
 _VERSION = re.compile(r"([0-9]+)\.([0-9]+)")
 Refresh = Callable[[Engine], Awaitable[None]]
@@ -34,7 +34,7 @@ class ClassicCall:
     """A request to the cluster. `names` are the variable parts of its path."""
 
     def __init__(
-        self, request: web.Request, cluster: Cluster, guard: PageGuard | None = None
+        self, request: web.Request, cluster: Cluster, guard: OriginCheck | None = None
     ) -> None:
         self.request = request
         self._guard = guard
@@ -55,14 +55,14 @@ class ClassicCall:
         return int(text) if re.fullmatch(r"[+-]?[0-9]{1,18}", text) else 0
 
     def filters(self) -> Filters:
-        """Return the conditions in the `filters` query value. Raises a 400 `Refusal`."""
+        """Return the conditions in the `filters` query value. Raises a 400 `HTTPError`."""
         try:
             return Filters.parse(self.query.get("filters", ""))
         except ValueError as error:
             raise bad_request(f"invalid filters: {error}") from error
 
     async def body(self) -> dict[str, Any]:
-        """Return the request's JSON object; empty without a body. Raises a 400 `Refusal`."""
+        """Return the request's JSON object; empty without a body. Raises a 400 `HTTPError`."""
         try:
             data = await self.request.read()
             if data and self._guard is not None:
@@ -79,7 +79,7 @@ class ClassicCall:
     def container(self, wanted: str | None = None) -> tuple[Engine, EngineContainer]:
         """Return the container that the path (or `wanted`) names, on a healthy engine.
 
-        Raises a 404 `Refusal`, or a 500 one when the container's node does not answer.
+        Raises a 404 `HTTPError`, or a 500 one when the container's node does not answer.
         """
         name = self.names["name"] if wanted is None else wanted
         found = self.cluster.container(name)
@@ -87,7 +87,7 @@ class ClassicCall:
             raise not_found(f"No such container: {name}")
         engine, _ = found
         if not engine.healthy:
-            raise Refusal(500, f"Container {name} running on unhealthy node {engine.name}")
+            raise HTTPError(500, f"Container {name} running on unhealthy node {engine.name}")
         return found
 
     def target(self, engine: Engine, path: str, pairs: list[tuple[str, str]] | None = None) -> str:
@@ -147,7 +147,7 @@ async def quietly(refresh: Refresh, engine: Engine) -> None:
     """
     try:
         await refresh(engine)
-    except (Refusal, SwarmError) as error:
+    except (HTTPError, SwarmError) as error:
         log.debug("refresh of %s: %s", engine.name, error.message)
 
 

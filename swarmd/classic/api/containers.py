@@ -15,7 +15,7 @@ from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.containerconfig import ContainerConfig
 from swarmd.http.errors import bad_request, not_found
 
-execs_max = 10_000
+EXECS_MAX = 10_000
 
 
 class Containers:
@@ -125,7 +125,7 @@ class Containers:
             head, answer = await calls.link.call("POST", target, data, "application/json")
             made = calls.link.decode(head, answer)
         self._execs[str(made["Id"])] = engine.address
-        if len(self._execs) > execs_max:
+        if len(self._execs) > EXECS_MAX:
             self._execs.popitem(last=False)
         return as_json(made, 201)
 

@@ -17,11 +17,11 @@ from swarmd.base.aio import Channel, Tasks
 from swarmd.classic.api.call import ClassicCall, quietly, streaming
 from swarmd.classic.engines.engine import Engine
 from swarmd.http.client import Connection
-from swarmd.http.errors import Refusal
+from swarmd.http.errors import HTTPError
 
 Line = dict[str, Any]
 Lines = Callable[[Engine], AsyncGenerator[Line, None]]
-_lines_max = 10_000
+_LINES_MAX = 10_000
 _OTHER_SYSTEM = re.compile(r"image operating system|cannot load (.+) image on (.+)")
 
 
@@ -71,7 +71,7 @@ async def everywhere(call: ClassicCall, doing: str, lines: Lines) -> web.StreamR
     response = await streaming(call.request)
     progress = ProgressStream(response, doing)
     engines = [engine for engine in call.cluster.members() if engine.healthy]
-    news: Channel[tuple[Engine, Line | None, str]] = Channel(_lines_max)
+    news: Channel[tuple[Engine, Line | None, str]] = Channel(_LINES_MAX)
     async with Tasks() as tasks:
         for engine in engines:
             tasks.spawn(_follow(engine, lines, news), f"everywhere-{engine.address}")
@@ -103,7 +103,7 @@ async def _follow(
                     error = str(line["error"])
                 else:
                     news.put_nowait((engine, line, ""))
-    except Refusal as refusal:
+    except HTTPError as refusal:
         error = refusal.message
     await quietly(Engine.refresh_images, engine)
     news.put_nowait((engine, None, error))
@@ -122,13 +122,13 @@ async def feed_everywhere(call: ClassicCall, doing: str, path: str) -> web.Strea
         for engine in engines:
             try:
                 feeds[engine.address] = await _begin(call, engine, path)
-            except Refusal as error:
+            except HTTPError as error:
                 refused[engine.address] = error.message
         await _pour(call, feeds, refused)
 
         async def answer(engine: Engine) -> AsyncGenerator[Line, None]:
             if engine.address in refused:
-                raise Refusal(502, refused[engine.address])
+                raise HTTPError(502, refused[engine.address])
             async for line in engine.calls.answer_lines(feeds[engine.address]):
                 yield line
 

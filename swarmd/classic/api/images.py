@@ -16,7 +16,7 @@ from swarmd.classic.engines.creation import pull_lines
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.containerconfig import ContainerConfig
 from swarmd.classic.scheduler.names import image_matches
-from swarmd.http.errors import Refusal, not_found
+from swarmd.http.errors import HTTPError, not_found
 from swarmd.http.filters import Filters
 
 
@@ -77,7 +77,7 @@ class Images:
     async def build(self, call: ClassicCall) -> web.StreamResponse:
         """Build an image on a node that fits the constraints and reservations in the request."""
         if call.query.get("version") == "2":
-            raise Refusal(501, "BuildKit is not supported in clustering mode: DOCKER_BUILDKIT=0")
+            raise HTTPError(501, "BuildKit is not supported in clustering mode: DOCKER_BUILDKIT=0")
         arguments = _arguments(call.query.get("buildargs", ""))
         host = {"Memory": call.number("memory"), "CpuShares": call.number("cpushares")}
         env = [f"{key}={'' if value is None else value}" for key, value in arguments.items()]
@@ -139,7 +139,9 @@ class Images:
 
 def _has(engine: Engine, name: str) -> bool:
     with_tag = ":" in name
-    return any(image_matches(image, name, with_tag=with_tag) for image in engine.picture.images)
+    return any(
+        image_matches(image, name, with_tag=with_tag) for image in engine.engine_state.images
+    )
 
 
 def _engine_with(call: ClassicCall, name: str) -> Engine:
@@ -155,25 +157,25 @@ async def _wherever(
     """Send the same request to every engine that has the image and return the answers.
 
     Raises `NotFound` with the text `nowhere` when no engine has the image. If engines refuse,
-    raises one `Refusal` with all their texts, and with the status of the first one.
+    raises one `HTTPError` with all their texts, and with the status of the first one.
     """
     name = call.names["name"]
     engines = [e for e in call.cluster.members() if e.healthy and _has(e, name)]
     if not engines:
         raise NotFound(nowhere)
     answers: list[Any] = []
-    refusals: list[tuple[Engine, Refusal]] = []
+    refusals: list[tuple[Engine, HTTPError]] = []
     for engine in engines:
         try:
             async with engine.checked() as calls:
                 target = call.target(engine, path, []) + (f"?{query}" if query else "")
                 answers.append(calls.link.decode(*await calls.link.call(method, target)))
             await engine.refresh_images()
-        except Refusal as error:
+        except HTTPError as error:
             refusals.append((engine, error))
     if refusals:
         text = "\n".join(f"{engine.name}: {error.message}" for engine, error in refusals)
-        raise Refusal(refusals[0][1].status, text)
+        raise HTTPError(refusals[0][1].status, text)
     return answers
 
 

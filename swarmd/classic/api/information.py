@@ -45,8 +45,8 @@ def info(cluster: Cluster, now: float) -> dict[str, Any]:
         "OSType": "linux",
         "Architecture": _architecture(),
         "KernelVersion": platform.release(),
-        "NCPU": sum(engine.picture.total_cpus for engine in members),
-        "MemTotal": sum(engine.picture.total_memory for engine in members),
+        "NCPU": sum(engine.engine_state.total_cpus for engine in members),
+        "MemTotal": sum(engine.engine_state.total_memory for engine in members),
         "SystemTime": datetime.fromtimestamp(now, UTC).isoformat(),
         "HttpProxy": os.environ.get("http_proxy", ""),
         "HttpsProxy": os.environ.get("https_proxy", ""),
@@ -79,26 +79,26 @@ def system_status(cluster: Cluster) -> Pairs:
 
 
 def _engine_lines(engine: Engine) -> Pairs:
-    picture = engine.picture
-    used, total = size_text(picture.used_memory), size_text(picture.total_memory)
-    labels = ", ".join(sorted(f"{key}={value}" for key, value in picture.labels.items()))
+    engine_state = engine.engine_state
+    used, total = size_text(engine_state.used_memory), size_text(engine_state.total_memory)
+    labels = ", ".join(sorted(f"{key}={value}" for key, value in engine_state.labels.items()))
     updated = show_time(int(engine.updated_at))
     lines = [
         (f" {engine.name or '(unknown)'}", engine.address),
         ("  └ ID", engine.id),
         ("  └ Status", engine.status.value),
         ("  └ Containers", _container_counts(engine)),
-        ("  └ Reserved CPUs", f"{picture.used_cpus} / {picture.total_cpus}"),
+        ("  └ Reserved CPUs", f"{engine_state.used_cpus} / {engine_state.total_cpus}"),
         ("  └ Reserved Memory", f"{used} / {total}"),
         ("  └ Labels", labels),
     ]
     if engine.error:
         lines.append(("  └ Error", engine.error))
-    return [*lines, ("  └ UpdatedAt", updated), ("  └ ServerVersion", picture.version)]
+    return [*lines, ("  └ UpdatedAt", updated), ("  └ ServerVersion", engine_state.version)]
 
 
 def _container_counts(engine: Engine) -> str:
-    states = [container.state for container in engine.picture.containers.values()]
+    states = [container.state for container in engine.engine_state.containers.values()]
     if not engine.healthy:
         return str(len(states))
     paused = sum(bool(state.get("Paused")) for state in states)

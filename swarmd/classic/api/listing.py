@@ -91,13 +91,13 @@ def container_line(pair: Pair, now: float) -> dict[str, Any]:
     Its names include the name of its node, and its ports the node's address.
     """
     engine, container = pair
-    skewed = now - engine.picture.skew_seconds
+    skewed = now - engine.engine_state.skew_seconds
     status = state_text(container.state, skewed) if engine.healthy else "Host Down"
     ports = [
         {**port, "IP": engine.ip} if _is_any(port.get("IP")) else port
         for port in container.summary.get("Ports") or ()
     ]
-    created = int(container.summary.get("Created") or 0) + int(engine.picture.skew_seconds)
+    created = int(container.summary.get("Created") or 0) + int(engine.engine_state.skew_seconds)
     return {
         **container.summary,
         "Created": created,
@@ -133,7 +133,7 @@ def image_lines(
 
     An image on several engines has one entry with all its names.
     """
-    found = [(engine, image) for engine in engines for image in engine.picture.images]
+    found = [(engine, image) for engine in engines for image in engine.engine_state.images]
     before, since = (
         _boundary(filters, name, [i for _, i in found]) for name in ("before", "since")
     )

@@ -18,7 +18,7 @@ from swarmd.classic.engines.lookups import (
     volumes,
 )
 from swarmd.classic.scheduler.containerconfig import ContainerConfig
-from swarmd.http.errors import Refusal, not_found
+from swarmd.http.errors import HTTPError, not_found
 from swarmd.http.jsonclient import segment
 
 
@@ -64,7 +64,7 @@ class Networks:
         async with found.engine.checked() as calls:
             await calls.delete(f"/networks/{segment(found.network['Id'])}")
         for engine in call.cluster.members():
-            engine.picture.networks.pop(str(found.network["Id"]), None)
+            engine.engine_state.networks.pop(str(found.network["Id"]), None)
         return empty()
 
     def _membership(self, verb: str) -> Answer:
@@ -129,7 +129,7 @@ class Volumes:
                 made = await calls.post("/volumes/create", {**body, "Name": name})
             await quietly(Engine.refresh_volumes, engine)
         if made is None:
-            raise Refusal(500, "No healthy node available in the cluster")
+            raise HTTPError(500, "No healthy node available in the cluster")
         return as_json(made, 201)
 
     async def remove(self, call: ClassicCall) -> web.StreamResponse:
@@ -150,12 +150,12 @@ class Volumes:
                 async with found.engine.checked() as calls:
                     path = f"/volumes/{segment(found.volume['Name'])}"
                     await calls.delete(path, force=call.flag("force") or None)
-                found.engine.picture.volumes.pop(found.volume["Name"], None)
-            except Refusal as error:
+                found.engine.engine_state.volumes.pop(found.volume["Name"], None)
+            except HTTPError as error:
                 status = error.status
                 refusals.append(f"{found.engine.name}: {error.message}")
         if refusals:
-            raise Refusal(status, "\n".join(refusals))
+            raise HTTPError(status, "\n".join(refusals))
         return empty()
 
 

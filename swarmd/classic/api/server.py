@@ -12,7 +12,7 @@ from swarmd.base.errors import InvalidArgument
 from swarmd.classic.api.app import ClassicAPI
 from swarmd.gocompat.hostport import split_address
 from swarmd.http.connlimit import limited
-from swarmd.http.origin import PageGuard, is_loopback
+from swarmd.http.origin import OriginCheck, is_loopback
 from swarmd.http.server import RawServer
 from swarmd.http.tls import secured
 from swarmd.http.unixsocket import listen_unix
@@ -24,7 +24,7 @@ log = logging.getLogger("classic")
 Factory = Callable[[], asyncio.Protocol]
 
 # How many connections may wait to be accepted.
-backlog_max = 512
+BACKLOG_MAX = 512
 # Maximum connections to the unix sockets, and as many again to the TCP addresses; fewer where the
 # system grants few open files. When full, the oldest one without a request is closed.
 clients_max = 1024
@@ -45,11 +45,11 @@ class ClassicServer:
         self._context = context
         if context is None:
             names = {host.lower() for kind, host, _ in self._listens if kind == "tcp"}
-            api.guard = PageGuard(frozenset(names))
+            api.guard = OriginCheck(frozenset(names))
             if api.cors and names:
                 log.warning("--api-enable-cors has no effect without TLS: web pages are refused")
         elif context.verify_mode is not ssl.CERT_REQUIRED and not api.cors:
-            api.guard = PageGuard(None)
+            api.guard = OriginCheck(None)
         self.ports: list[int] = []  # of the TCP listeners, once serving
 
     async def run(self, ready: asyncio.Event) -> None:
@@ -66,7 +66,7 @@ class ClassicServer:
             stack.push_async_callback(web_server.shut_down)
             for kind, host, port in self._listens:
                 if kind == "unix":
-                    await listen_unix(stack, unix, host, backlog_max)
+                    await listen_unix(stack, unix, host, BACKLOG_MAX)
                     log.info("Listening for HTTP: proto=unix addr=%s", host)
                 else:
                     await self._listen_tcp(stack, tcp, host, port)
@@ -86,7 +86,7 @@ class ClassicServer:
             factory,
             host or None,
             port,
-            backlog=share(descriptors.MANAGE / 4, backlog_max),
+            backlog=share(descriptors.MANAGE / 4, BACKLOG_MAX),
         )
         stack.callback(server.close)
         self.ports.append(server.sockets[0].getsockname()[1])

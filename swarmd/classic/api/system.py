@@ -12,7 +12,7 @@ from swarmd.base.aio import ChannelClosed
 from swarmd.classic.api import information
 from swarmd.classic.api.call import ClassicCall, Route, as_json, streaming
 from swarmd.classic.engines.cluster import ClusterEvent
-from swarmd.http.errors import Refusal, bad_request
+from swarmd.http.errors import HTTPError, bad_request
 from swarmd.http.hijack import when_lost
 
 
@@ -46,7 +46,7 @@ class System:
 
     async def not_offered(self, call: ClassicCall) -> web.StreamResponse:
         """Refuse a request that Swarm v1 does not support, with status 501."""
-        raise Refusal(501, "Not supported in clustering mode.")
+        raise HTTPError(501, "Not supported in clustering mode.")
 
     async def events(self, call: ClassicCall) -> web.StreamResponse:
         """Send events of all engines until the time `until`, or until the client leaves."""

@@ -27,8 +27,8 @@ from swarmd.classic.discovery.entries import (
     parse_nodes,
     split_url,
 )
-from swarmd.http.client import Head, TcpLink
-from swarmd.http.errors import Refusal
+from swarmd.http.client import Head, TcpClient
+from swarmd.http.errors import HTTPError
 
 log = logging.getLogger("classic")
 
@@ -44,7 +44,7 @@ FETCH_TIMEOUT_SECONDS = 10.0
 _FILE_BYTES_MAX = 1 << 20
 # Maximum members taken from one answer; further ones are ignored. Our own service allows 1,000 in a
 # cluster.
-entries_max = 10_000
+ENTRIES_MAX = 10_000
 
 
 class DiscoveryBackend(Protocol):
@@ -107,7 +107,7 @@ class HubClient:
         host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
         secure = context if parts.scheme == "https" else None
         self._path = parts.path.rstrip("/")
-        self._link = TcpLink(
+        self._link = TcpClient(
             f"{host}:{port}", "the discovery service", secure, host=f"{host}:{port}"
         )
 
@@ -133,7 +133,7 @@ class HubClient:
         if not isinstance(found, list) or not all(isinstance(item, str) for item in found):
             raise SwarmError("Failed to decode response: not a list of addresses")
         # Skip registered texts that are no address, so that they do not hide the other members.
-        usable = [address for address in found[:entries_max] if is_address(address)]
+        usable = [address for address in found[:ENTRIES_MAX] if is_address(address)]
         if len(usable) < len(found):
             log.warning("left out %d entries of the discovery service", len(found) - len(usable))
         return create_entries(usable)
@@ -153,7 +153,7 @@ class HubClient:
     ) -> tuple[Head, bytes]:
         try:
             return await self._link.call(method, self._path + target, body, content_type)
-        except Refusal as error:
+        except HTTPError as error:
             raise Unavailable(error.message) from error
 
 

@@ -12,12 +12,12 @@ from collections.abc import Callable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from swarmd.http.connlimit import Guest
+from swarmd.http.connlimit import LimitedConnection
 from swarmd.net.descriptors import DISCOVERY, share
 from swarmd.net.limits import ConnectionLimiter
 
 
-class DoorLimits(Struct, frozen=True):
+class ConnectionLimits(Struct, frozen=True):
     """Limits on the connections of one listener: in total, and from one network.
 
     Each node holds one connection, and one address may stand for many nodes.
@@ -30,7 +30,7 @@ class DoorLimits(Struct, frozen=True):
     stalled_seconds_max: float = 15.0  # while the client does not read its answer
 
 
-def granted(limits: DoorLimits) -> DoorLimits:
+def granted(limits: ConnectionLimits) -> ConnectionLimits:
     """Return `limits`, lowered to what this process's limit on open files allows."""
     return replace(
         limits,
@@ -39,11 +39,14 @@ def granted(limits: DoorLimits) -> DoorLimits:
     )
 
 
-class Visit(Guest):
+class DiscoveryConnection(LimitedConnection):
     """A client connection, which is closed if the client is too slow."""
 
     def __init__(
-        self, places: ConnectionLimiter[Guest], inner: asyncio.Protocol, limits: DoorLimits
+        self,
+        places: ConnectionLimiter[LimitedConnection],
+        inner: asyncio.Protocol,
+        limits: ConnectionLimits,
     ) -> None:
         super().__init__(places, inner)
         self._limits = limits

@@ -8,7 +8,7 @@ from swarmd.base.errors import InvalidArgument
 from swarmd.gocompat.hostport import join_host_port, split_address
 
 # Maximum addresses that one range in a pattern may stand for. Above it the pattern is refused.
-range_entries_max = 65_536
+RANGE_ENTRIES_MAX = 65_536
 _RANGE = re.compile(r"\[(.+):(.+)\]")
 _NUMBER = re.compile(r"[+-]?[0-9]{1,18}\Z")
 
@@ -32,14 +32,14 @@ def _entry(address: str) -> str:
 def generate(pattern: str) -> list[str]:
     """Expand a range: "10.0.0.[1:3]:2375" gives three addresses. Other text is returned as it is.
 
-    Raises `InvalidArgument` above `range_entries_max`.
+    Raises `InvalidArgument` above `RANGE_ENTRIES_MAX`.
     """
     found = _RANGE.search(pattern)
     if found is None or not (_NUMBER.match(found[1]) and _NUMBER.match(found[2])):
         return [pattern]
     low, high = int(found[1]), int(found[2])
-    if high - low >= range_entries_max:
-        raise InvalidArgument(f"{pattern}: more than {range_entries_max} addresses")
+    if high - low >= RANGE_ENTRIES_MAX:
+        raise InvalidArgument(f"{pattern}: more than {RANGE_ENTRIES_MAX} addresses")
     head, tail = pattern[: found.start()], pattern[found.end() :]
     return [f"{head}{number}{tail}" for number in range(low, high + 1)]
 

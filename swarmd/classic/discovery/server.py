@@ -11,15 +11,15 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from swarmd.base.aio import Lane, Tasks
+from swarmd.base.aio import SerialExecutor, Tasks
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import InvalidArgument, SwarmError
-from swarmd.classic.discovery.connections import DoorLimits, Visit, granted
+from swarmd.classic.discovery.connections import ConnectionLimits, DiscoveryConnection, granted
 from swarmd.classic.discovery.registry import TokenRegistry
 from swarmd.classic.discovery.service import DiscoveryService
 from swarmd.gocompat.hostport import split_address
-from swarmd.http.connlimit import Guest
+from swarmd.http.connlimit import LimitedConnection
 from swarmd.http.origin import is_loopback
 from swarmd.http.server import RawServer
 from swarmd.http.tls import secured
@@ -34,9 +34,9 @@ SWEEP_SECONDS = 600.0
 KEEPALIVE_SECONDS = 75.0
 # How long the rest of an unwanted request body is still accepted.
 LINGER_SECONDS = 1.0
-backlog_max = 512
-line_bytes_max = 2048
-field_bytes_max = 4096
+BACKLOG_MAX = 512
+LINE_BYTES_MAX = 2048
+FIELD_BYTES_MAX = 4096
 
 
 class DiscoveryListen(Struct, frozen=True):
@@ -82,11 +82,11 @@ class DiscoveryServer:
         path: Path,
         clock: Clock,
         entropy: Entropy,
-        door: DoorLimits | None = None,
+        door: ConnectionLimits | None = None,
     ) -> None:
         self._listen = listen
-        self._door = granted(door or DoorLimits())
-        self.places = ConnectionLimiter[Guest](
+        self._door = granted(door or ConnectionLimits())
+        self.places = ConnectionLimiter[LimitedConnection](
             self._door.connections_max, self._door.per_address_max, lambda guest: guest.is_idle
         )
         self._registry = TokenRegistry(path, entropy)
@@ -98,27 +98,27 @@ class DiscoveryServer:
 
         If the file with the clusters fails, requests are refused until it works again.
         """
-        async with self._opened() as lane, Tasks() as tasks:
+        async with self._opened() as executor, Tasks() as tasks:
             body_seconds = self._door.body_seconds_max
-            service = DiscoveryService(self._registry, lane, self._clock, body_seconds)
+            service = DiscoveryService(self._registry, executor, self._clock, body_seconds)
             server = RawServer(
                 service.handle,
                 keepalive_timeout=KEEPALIVE_SECONDS,
                 lingering_time=LINGER_SECONDS,
-                max_line_size=line_bytes_max,
-                max_field_size=field_bytes_max,
+                max_line_size=LINE_BYTES_MAX,
+                max_field_size=FIELD_BYTES_MAX,
             )
             factory = secured(server, _context(self._listen))
             listener = await asyncio.get_running_loop().create_server(
-                lambda: Visit(self.places, factory(), self._door),
+                lambda: DiscoveryConnection(self.places, factory(), self._door),
                 self._listen.host or None,
                 self._listen.port,
                 # The event loop accepts up to this many at once, before any is counted.
-                backlog=share(DISCOVERY, backlog_max),
+                backlog=share(DISCOVERY, BACKLOG_MAX),
             )
             try:
                 self.port = listener.sockets[0].getsockname()[1]
-                tasks.spawn(self._sweep_often(lane), "discovery-sweep")
+                tasks.spawn(self._sweep_often(executor), "discovery-sweep")
                 ready.set()
                 await asyncio.Event().wait()
             finally:
@@ -126,24 +126,24 @@ class DiscoveryServer:
                 await server.shut_down()
 
     @asynccontextmanager
-    async def _opened(self) -> AsyncIterator[Lane]:
-        lane = Lane("discovery")
+    async def _opened(self) -> AsyncIterator[SerialExecutor]:
+        executor = SerialExecutor("discovery")
         try:
-            await self._sweep(lane)
-            yield lane
+            await self._sweep(executor)
+            yield executor
         finally:
             # Closed in the lane's own thread, after the calls that are still queued.
-            await lane.run(self._registry.close)
-            lane.close()
+            await executor.run(self._registry.close)
+            executor.close()
 
-    async def _sweep_often(self, lane: Lane) -> None:
+    async def _sweep_often(self, executor: SerialExecutor) -> None:
         while True:
             await asyncio.sleep(SWEEP_SECONDS)
-            await self._sweep(lane)
+            await self._sweep(executor)
 
-    async def _sweep(self, lane: Lane) -> None:
+    async def _sweep(self, executor: SerialExecutor) -> None:
         try:
-            await lane.run(lambda: self._registry.sweep(self._clock.now()))
+            await executor.run(lambda: self._registry.sweep(self._clock.now()))
         except SwarmError as error:
             log.error("%s; the service refuses requests until the file can be used", error)
 

@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl
 
 from aiohttp import web
 
-from swarmd.base.aio import Lane
+from swarmd.base.aio import SerialExecutor
 from swarmd.base.clock import Clock
 from swarmd.base.errors import InvalidArgument, NotFound, ResourceExhausted, SwarmError
 from swarmd.base.ratelimit import LogThrottle, TokenBucket
@@ -24,10 +24,10 @@ from swarmd.net.limits import network_of
 log = logging.getLogger("discovery.requests")
 log.addFilter(LogThrottle())
 
-body_bytes_max = 1024
-prefix_bytes_max = 128
+BODY_BYTES_MAX = 1024
+PREFIX_BYTES_MAX = 128
 # How many clusters one address may create at once, and the seconds until it may create another one.
-creations_burst = 20
+CREATIONS_BURST = 20
 CREATION_SECONDS = 30.0
 _STATUS = {InvalidArgument: 400, NotFound: 404, ResourceExhausted: 507}
 
@@ -36,16 +36,20 @@ class DiscoveryService:
     """Answers discovery requests from one `TokenRegistry`."""
 
     def __init__(
-        self, registry: TokenRegistry, lane: Lane, clock: Clock, body_seconds_max: float
+        self,
+        registry: TokenRegistry,
+        executor: SerialExecutor,
+        clock: Clock,
+        body_seconds_max: float,
     ) -> None:
         self._registry = registry
-        self._lane = lane
+        self._executor = executor
         self._clock = clock
         self._body_seconds_max = body_seconds_max
         # Tokens of 128 bits cannot be guessed at any rate; this makes clients with a wrong token
         # wait.
         self.guesses = TokenBucket(burst=20, per_second=0.1)
-        self.creations = TokenBucket(creations_burst, 1 / CREATION_SECONDS)
+        self.creations = TokenBucket(CREATIONS_BURST, 1 / CREATION_SECONDS)
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer one request; errors become a status and a line of text."""
@@ -62,7 +66,7 @@ class DiscoveryService:
             return _text(403, "requests of web pages are refused")
         prefix, found, rest = request.path.rstrip("/").rpartition("/clusters")
         token = rest[1:]
-        if not found or len(prefix) > prefix_bytes_max or (rest and not rest.startswith("/")):
+        if not found or len(prefix) > PREFIX_BYTES_MAX or (rest and not rest.startswith("/")):
             return _text(404, "not found")
         address = request.remote or ""
         if not rest:
@@ -86,7 +90,7 @@ class DiscoveryService:
         if wait:
             return _too_many(wait)
         self.creations.take(self._clock.monotonic(), network_of(address))
-        token = await self._lane.run(
+        token = await self._executor.run(
             lambda: self._registry.create(self._clock.now(), network_of(address))
         )
         return web.Response(text=token, content_type="text/plain")
@@ -95,7 +99,7 @@ class DiscoveryService:
         registry, now = self._registry, self._clock.now
         match request.method:
             case "GET" | "HEAD":
-                found = await self._lane.run(lambda: registry.entries(token, now()))
+                found = await self._executor.run(lambda: registry.entries(token, now()))
                 return web.Response(text=json.dumps(found), content_type="application/json")
             case "POST":
                 try:
@@ -104,17 +108,17 @@ class DiscoveryService:
                 except TimeoutError:
                     return _too_slow()
                 ttl = _ttl(request)
-                await self._lane.run(lambda: registry.register(token, entry, ttl, now()))
+                await self._executor.run(lambda: registry.register(token, entry, ttl, now()))
                 return _text(200, "OK")
             case "DELETE":
-                await self._lane.run(lambda: registry.delete(token))
+                await self._executor.run(lambda: registry.delete(token))
                 return web.Response(status=204)
         return _not_allowed("GET, HEAD, POST, DELETE")
 
 
 async def _entry(request: web.BaseRequest) -> str:
     try:
-        body = await request.clone(client_max_size=body_bytes_max).read()
+        body = await request.clone(client_max_size=BODY_BYTES_MAX).read()
     except web.HTTPRequestEntityTooLarge:
         raise InvalidArgument("the body must be ip:port") from None
     try:

@@ -5,18 +5,18 @@ from __future__ import annotations
 import ssl
 from typing import Any
 
-from swarmd.http.client import TcpLink
-from swarmd.http.jsonclient import Calls
+from swarmd.http.client import TcpClient
+from swarmd.http.jsonclient import JsonClient
 
 # The newest version we use, as Swarm v1 does. Older engines get a lower one.
 API_VERSION = (1, 40)
 
 
-class EngineCalls(Calls):
+class EngineCalls(JsonClient):
     """Calls to an engine over TCP, with the API version in front of every path."""
 
     def __init__(self, address: str, context: ssl.SSLContext | None) -> None:
-        super().__init__(TcpLink(address, "the engine", context))
+        super().__init__(TcpClient(address, "the engine", context))
         self.version = API_VERSION
 
     def negotiate(self, newest: str, oldest: str) -> None:

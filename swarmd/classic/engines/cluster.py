@@ -17,7 +17,7 @@ from swarmd.base.aio import Channel, Tasks, cancel_and_wait, first_of
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError
-from swarmd.base.limits import watch_events_max
+from swarmd.base.limits import WATCH_EVENTS_MAX
 from swarmd.classic.discovery.backends import DiscoveryBackend, watch
 from swarmd.classic.engines.engine import Engine, EngineSettings, EngineStatus
 from swarmd.classic.scheduler.containerconfig import ContainerConfig
@@ -132,9 +132,9 @@ class Cluster:
     def containers(self) -> list[tuple[Engine, EngineContainer]]:
         """Return all containers with their engines."""
         return [
-            (engine, engine.picture.containers[id])
+            (engine, engine.engine_state.containers[id])
             for engine in self.members()
-            for id in sorted(engine.picture.containers)
+            for id in sorted(engine.engine_state.containers)
         ]
 
     def container(self, wanted: str) -> tuple[Engine, EngineContainer] | None:
@@ -168,7 +168,7 @@ class Cluster:
 
         A listener that does not keep up is disconnected.
         """
-        channel: Channel[ClusterEvent] = Channel(watch_events_max)
+        channel: Channel[ClusterEvent] = Channel(WATCH_EVENTS_MAX)
         self._listeners.append(channel)
 
         def leave() -> None:

@@ -17,7 +17,7 @@ from swarmd.classic.engines.lookups import find_network
 from swarmd.classic.scheduler.containerconfig import ContainerConfig
 from swarmd.classic.scheduler.names import image_matches, split_reference
 from swarmd.classic.scheduler.node import EngineContainer
-from swarmd.http.errors import Refusal
+from swarmd.http.errors import HTTPError
 
 log = logging.getLogger("classic")
 
@@ -27,7 +27,7 @@ _CONFLICT = (
 )
 
 
-class ImageMissing(Refusal):
+class ImageMissing(HTTPError):
     """The engine has no such image and could not pull it."""
 
 
@@ -43,7 +43,7 @@ class ContainerCreator:
         """Create the container and return its engine and id.
 
         `auth` is the client's X-Registry-Auth. Raises `NoNode`, `AlreadyExists` or the engine's own
-        error (`Refusal`).
+        error (`HTTPError`).
         """
         retries = self._retries
         while True:
@@ -54,7 +54,7 @@ class ContainerCreator:
                 if wish.has_node_constraint() or not self._somebody_has(wish.image):
                     raise
                 return await self._once(wish, name, auth, near_image=True)
-            except Refusal as error:
+            except HTTPError as error:
                 if retries <= 0:
                     raise
                 retries -= 1
@@ -64,7 +64,7 @@ class ContainerCreator:
         return any(
             image_matches(known, image)
             for engine in self._cluster.members()
-            for known in engine.picture.images
+            for known in engine.engine_state.images
         )
 
     async def _once(
@@ -102,10 +102,10 @@ class ContainerCreator:
         wish.host["NetworkMode"] = found.network["Name"]
 
     async def _on(self, engine: Engine, wish: ContainerConfig, name: str, auth: str) -> str:
-        body = self._bare_names(wish).for_engine(engine.picture.cpus)
+        body = self._bare_names(wish).for_engine(engine.engine_state.cpus)
         try:
             return await self._post(engine, body, name)
-        except Refusal as error:
+        except HTTPError as error:
             if error.status != 404 or "image" not in error.message.lower():
                 raise
         await self._pull(engine, wish.image, auth)
@@ -124,7 +124,7 @@ class ContainerCreator:
                         raise ImageMissing(404, str(line["error"]))
         except ImageMissing:
             raise
-        except Refusal as error:
+        except HTTPError as error:
             raise ImageMissing(error.status, error.message) from error
         await engine.refresh_images()
 
@@ -153,7 +153,7 @@ def name_conflict(name: str) -> str:
 
 
 def pull_lines(engine: Engine, image: str, auth: str) -> AsyncGenerator[dict[str, Any], None]:
-    """Let `engine` pull `image`, and yield the progress that it reports. Raises `Refusal`."""
+    """Let `engine` pull `image`, and yield the progress that it reports. Raises `HTTPError`."""
     name, tag = split_reference(image)
     target = engine.calls.target("/images/create", fromImage=name, tag=tag or "latest")
     return engine.calls.lines("POST", target, {"X-Registry-Auth": auth} if auth else None)

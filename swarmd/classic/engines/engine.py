@@ -20,7 +20,7 @@ from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError
 from swarmd.classic.engines.calls import EngineCalls
-from swarmd.classic.engines.enginestate import DEFAULT_OVERCOMMIT, Picture
+from swarmd.classic.engines.enginestate import DEFAULT_OVERCOMMIT, EngineState
 from swarmd.classic.engines.schemas import (
     CONTAINER,
     EVENT,
@@ -34,7 +34,7 @@ from swarmd.classic.engines.schemas import (
 )
 from swarmd.classic.scheduler.node import Node
 from swarmd.gocompat.hostport import split_address
-from swarmd.http.errors import Refusal, Unreachable
+from swarmd.http.errors import HTTPError, Unreachable
 from swarmd.http.jsonclient import segment
 
 log = logging.getLogger("classic")
@@ -42,7 +42,7 @@ log = logging.getLogger("classic")
 P = ParamSpec("P")
 
 SPECS_SECONDS = 300.0
-inspections_at_once_max = 8
+INSPECTIONS_AT_ONCE_MAX = 8
 _VALIDATION = Backoff(base_seconds=1.0, cap_seconds=30.0)
 # Container events that change nothing we keep.
 _HARMLESS = frozenset(
@@ -54,7 +54,7 @@ _HARMLESS = frozenset(
 def reads_answers(
     refresh: Callable[Concatenate[Engine, P], Awaitable[None]],
 ) -> Callable[Concatenate[Engine, P], Awaitable[None]]:
-    """Decorate a method so that a malformed answer of the engine raises a `Refusal`.
+    """Decorate a method so that a malformed answer of the engine raises a `HTTPError`.
 
     A broken or hostile engine is then shown with an error, and the others are served as before.
     """
@@ -65,7 +65,7 @@ def reads_answers(
             await refresh(engine, *args, **kwargs)
         except (LookupError, TypeError, AttributeError, ValueError, RecursionError) as error:
             text = f"{engine.address} sent what is no answer of an engine: {error!r:.200}"
-            raise Refusal(502, text) from error
+            raise HTTPError(502, text) from error
 
     return reading
 
@@ -106,7 +106,7 @@ class Engine:
         self.address = address
         self.ip = ""
         self.calls = EngineCalls(address, context)
-        self.picture = Picture(address, settings.overcommit)
+        self.engine_state = EngineState(address, settings.overcommit)
         self.status = EngineStatus.PENDING
         self.error = ""
         self.failures = 0
@@ -121,12 +121,12 @@ class Engine:
     @property
     def id(self) -> str:
         """The id that the engine reports, with its address; "" before the first contact."""
-        return self.picture.id
+        return self.engine_state.id
 
     @property
     def name(self) -> str:
         """The engine's host name; "" before the first contact."""
-        return self.picture.name
+        return self.engine_state.name
 
     @property
     def healthy(self) -> bool:
@@ -142,19 +142,19 @@ class Engine:
 
     def node(self) -> Node:
         """Return the engine's data in the form that the scheduler needs."""
-        return self.picture.node(self.health)
+        return self.engine_state.node(self.health)
 
     def describe(self) -> dict[str, Any]:
         """Return this engine's facts, which inspections of its containers show as `Node`."""
-        picture = self.picture
+        engine_state = self.engine_state
         return {
-            "ID": picture.id,
+            "ID": engine_state.id,
             "IP": self.ip,
             "Addr": self.address,
-            "Name": picture.name,
-            "Cpus": picture.cpus,
-            "Memory": picture.memory,
-            "Labels": picture.labels,
+            "Name": engine_state.name,
+            "Cpus": engine_state.cpus,
+            "Memory": engine_state.memory,
+            "Labels": engine_state.labels,
         }
 
     # Main loop
@@ -181,7 +181,7 @@ class Engine:
         try:
             await self.refresh_specs()
             await self.refresh_all(full=True)
-        except (Refusal, SwarmError) as error:
+        except (HTTPError, SwarmError) as error:
             self._note(error.message)
             log.debug("Failed to validate pending node %s: %s", self.address, self.error)
             return False
@@ -199,7 +199,7 @@ class Engine:
                     specs_at = self._clock.monotonic()
                 full, self._full = self._full, False
                 await self.refresh_all(full=full)
-            except (Refusal, SwarmError) as error:
+            except (HTTPError, SwarmError) as error:
                 self._note(error.message)
                 log.debug("Engine refresh failed: %s: %s", self.name, self.error)
 
@@ -221,7 +221,7 @@ class Engine:
                     async with aclosing(stream):
                         async for event in stream:
                             await self._handle(event)
-            except Refusal as error:
+            except HTTPError as error:
                 log.debug("events of %s: %s", self.name, error.message)
             self._stale.set()
             await asyncio.sleep(min(self.failures + 1, 10))
@@ -234,7 +234,7 @@ class Engine:
             return
         try:
             await self._refresh_after(event)
-        except (Refusal, SwarmError) as error:
+        except (HTTPError, SwarmError) as error:
             log.debug("after an event of %s: %s", self.name, error.message)
         self._on_event(self, event)
 
@@ -283,7 +283,7 @@ class Engine:
         except Unreachable as error:
             self._failed(error.message)
             raise
-        except Refusal:
+        except HTTPError:
             self._answered()
             raise
         self._answered()
@@ -312,7 +312,7 @@ class Engine:
         self.error = message.strip()
         self.updated_at = self._clock.now()
 
-    # Refreshing; all raise `Refusal`
+    # Refreshing; all raise `HTTPError`
 
     @reads_answers
     async def refresh_specs(self) -> None:
@@ -327,7 +327,7 @@ class Engine:
                 str(version.get("ApiVersion") or ""), str(version.get("MinAPIVersion") or "")
             )
             info = fitted(await calls.get("/info"), INFO)
-        self.picture.take_specs(info, version, self._clock.now())
+        self.engine_state.take_specs(info, version, self._clock.now())
 
     async def _resolve(self) -> str:
         loop = asyncio.get_running_loop()
@@ -357,15 +357,15 @@ class Engine:
         async with self.checked() as calls:
             summaries = objects(await calls.get("/containers/json", all=True), CONTAINER, "Id")
         present = {str(summary.get("Id")) for summary in summaries}
-        picture = self.picture
-        wanted = [s for s in summaries if full or picture.wants_inspection(s)]
-        for start in range(0, len(wanted), inspections_at_once_max):
-            await self._inspect(wanted[start : start + inspections_at_once_max])
+        engine_state = self.engine_state
+        wanted = [s for s in summaries if full or engine_state.wants_inspection(s)]
+        for start in range(0, len(wanted), INSPECTIONS_AT_ONCE_MAX):
+            await self._inspect(wanted[start : start + INSPECTIONS_AT_ONCE_MAX])
         for summary in summaries:
-            if str(summary.get("Id")) in picture.containers:
-                picture.take_container(summary, None)
-        for id in sorted(set(picture.containers) - present):
-            del picture.containers[id]
+            if str(summary.get("Id")) in engine_state.containers:
+                engine_state.take_container(summary, None)
+        for id in sorted(set(engine_state.containers) - present):
+            del engine_state.containers[id]
 
     async def _inspect(self, summaries: Sequence[dict[str, Any]]) -> None:
         ids = [str(summary["Id"]) for summary in summaries]
@@ -374,13 +374,13 @@ class Engine:
             await asyncio.wait(jobs)
         for summary, job in zip(summaries, jobs, strict=True):
             outcome = job.result()
-            if isinstance(outcome, Refusal):
+            if isinstance(outcome, HTTPError):
                 raise outcome
             if outcome is not None:
                 fitted(outcome, INSPECTION)
-                self.picture.take_container(summary, outcome)
+                self.engine_state.take_container(summary, outcome)
 
-    async def _inspection(self, id: str) -> dict[str, Any] | Refusal | None:
+    async def _inspection(self, id: str) -> dict[str, Any] | HTTPError | None:
         """Return the engine's inspection of one container.
 
         None when the container has vanished; other errors are returned, because a task group would
@@ -390,7 +390,7 @@ class Engine:
             async with self.checked() as calls:
                 found: dict[str, Any] = await calls.get(f"/containers/{segment(id)}/json")
                 return found
-        except Refusal as error:
+        except HTTPError as error:
             return None if error.status == 404 else error
 
     @reads_answers
@@ -403,21 +403,21 @@ class Engine:
         if lines:
             await self._inspect(lines)
         else:
-            self.picture.containers.pop(id, None)
+            self.engine_state.containers.pop(id, None)
 
     @reads_answers
     async def refresh_images(self) -> None:
         """Read the engine's images again."""
         async with self.checked() as calls:
             answer = await calls.get("/images/json", all=True)
-        self.picture.images = objects(answer, IMAGE, "Id")
+        self.engine_state.images = objects(answer, IMAGE, "Id")
 
     @reads_answers
     async def refresh_networks(self) -> None:
         """Read the engine's networks again."""
         async with self.checked() as calls:
             found = objects(await calls.get("/networks"), NETWORK, "Id", "Name")
-        self.picture.networks = {str(network["Id"]): network for network in found}
+        self.engine_state.networks = {str(network["Id"]): network for network in found}
 
     @reads_answers
     async def refresh_volumes(self) -> None:
@@ -425,4 +425,4 @@ class Engine:
         async with self.checked() as calls:
             answer = await calls.get("/volumes") or {}
         found = objects(answer.get("Volumes"), VOLUME, "Name")
-        self.picture.volumes = {str(volume["Name"]): volume for volume in found}
+        self.engine_state.volumes = {str(volume["Name"]): volume for volume in found}

@@ -23,7 +23,7 @@ _FACTS = {
 }
 
 
-class Picture(Struct):
+class EngineState(Struct):
     """An engine's properties and objects, as of its last answers."""
 
     address: str

@@ -30,9 +30,9 @@ def networks(cluster: Cluster) -> list[FoundNetwork]:
     A network that several engines have is listed for each of them.
     """
     return [
-        FoundNetwork(engine, engine.picture.networks[id])
+        FoundNetwork(engine, engine.engine_state.networks[id])
         for engine in cluster.members()
-        for id in sorted(engine.picture.networks)
+        for id in sorted(engine.engine_state.networks)
     ]
 
 
@@ -75,9 +75,9 @@ def pick_network(found: list[FoundNetwork], wanted: str) -> FoundNetwork | None:
 def volumes(cluster: Cluster) -> list[FoundVolume]:
     """Return all volumes of all engines."""
     return [
-        FoundVolume(engine, engine.picture.volumes[name])
+        FoundVolume(engine, engine.engine_state.volumes[name])
         for engine in cluster.members()
-        for name in sorted(engine.picture.volumes)
+        for name in sorted(engine.engine_state.volumes)
     ]
 
 

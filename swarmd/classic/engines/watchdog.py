@@ -11,7 +11,7 @@ from swarmd.classic.engines.cluster import Cluster
 from swarmd.classic.engines.creation import ContainerCreator
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.scheduler.node import EngineContainer
-from swarmd.http.errors import Refusal
+from swarmd.http.errors import HTTPError
 from swarmd.http.jsonclient import segment
 
 log = logging.getLogger("classic")
@@ -46,16 +46,16 @@ class Watchdog:
                 leave()
 
     async def _reschedule(self, engine: Engine) -> None:
-        for id in sorted(engine.picture.containers):
-            container = engine.picture.containers[id]
+        for id in sorted(engine.engine_state.containers):
+            container = engine.engine_state.containers[id]
             if not container.wish.reschedules() or engine.healthy:
                 continue
             # Remove it first: it holds the name that the new container needs.
-            del engine.picture.containers[id]
+            del engine.engine_state.containers[id]
             try:
                 await self._move(engine, container)
-            except (Refusal, SwarmError) as error:
-                engine.picture.containers[id] = container
+            except (HTTPError, SwarmError) as error:
+                engine.engine_state.containers[id] = container
                 log.error("Failed to reschedule container %s: %s", id, error.message)
 
     async def _move(self, engine: Engine, container: EngineContainer) -> None:
@@ -81,8 +81,8 @@ class Watchdog:
             await where.refresh_container(id)
 
     async def _remove_duplicates(self, engine: Engine) -> None:
-        for id in sorted(engine.picture.containers):
-            container = engine.picture.containers[id]
+        for id in sorted(engine.engine_state.containers):
+            container = engine.engine_state.containers[id]
             swarm_id = container.wish.swarm_id
             if not swarm_id or not container.wish.reschedules():
                 continue
@@ -96,5 +96,5 @@ class Watchdog:
                 async with engine.checked() as calls:
                     await calls.delete(f"/containers/{segment(id)}", force=True, v=True)
                 await engine.refresh_container(id)
-            except (Refusal, SwarmError) as error:
+            except (HTTPError, SwarmError) as error:
                 log.error("Failed to remove duplicate container %s: %s", id, error.message)

@@ -19,7 +19,7 @@ _KEY = re.compile(r"[a-z_][a-z0-9\-_.]+", re.I | re.A)
 _VALUE = re.compile(r"[=!/]?(~)?[a-z0-9:\-_\s.*/()?+\[\]\\^$|]+", re.I | re.A)
 # Longest value of an expression. It is matched only against labels and names; a longer pattern
 # could take very long to match.
-value_characters_max = 1024
+VALUE_CHARACTERS_MAX = 1024
 
 
 class Expression(Struct, frozen=True):
@@ -54,7 +54,7 @@ def _parse_one(text: str) -> Expression:
             continue
         if not _KEY.fullmatch(key):
             raise BadExpression(f"Key '{key}' is invalid")
-        if len(value) > value_characters_max or not _VALUE.fullmatch(value):
+        if len(value) > VALUE_CHARACTERS_MAX or not _VALUE.fullmatch(value):
             raise BadExpression(f"Value '{value}' is invalid")
         bare = value.lstrip("~")
         return Expression(key, operator, bare, value.startswith("~"))

@@ -18,7 +18,7 @@ EPHEMERAL_LABEL = "swarmd.ephemeral"  # how long the node may be away: 600s, 10m
 # The reason why a host name was refused is shown for as long.
 REGISTRATION_SECONDS = 300
 # Maximum characters of a refused host name that are shown. Longer names are no host names.
-hostname_max = 253
+HOSTNAME_MAX = 253
 
 _SECONDS = {"s": 1, "m": 60, "h": 3600}
 _DURATION = re.compile(r"(\d{1,9})([smh])", re.ASCII)
@@ -47,7 +47,7 @@ def name_refusal(node: api.Node, description: api.NodeDescription | None) -> str
     hostname = description.hostname if description is not None else ""
     if fnmatchcase(hostname.lower(), pattern.lower()):
         return ""
-    shown = hostname[:hostname_max]
+    shown = hostname[:HOSTNAME_MAX]
     return f'join token is not valid for the host name "{shown}", only for {pattern}'
 
 

@@ -16,7 +16,7 @@ from swarmd.cluster.allocator.ipam import (
     parse_subnet,
 )
 from swarmd.cluster.allocator.ledger import OVERLAY, VXLAN_OPTION, is_allocated, vxlan_ids
-from swarmd.cluster.allocator.reservations import Desk
+from swarmd.cluster.allocator.reservations import Reservations
 from swarmd.cluster.allocator.subnets import Block
 from swarmd.cluster.model.defaults import DEFAULT_POOL, SUBNET_BITS
 from swarmd.cluster.model.networks import is_ingress
@@ -53,11 +53,11 @@ def pools_of(cluster: api.Cluster | None) -> tuple[Sequence[IPv4Network], int]:
 
 
 def allocate(
-    network: api.Network, desk: Desk, pools: Sequence[IPv4Network], bits: int
+    network: api.Network, reservations: Reservations, pools: Sequence[IPv4Network], bits: int
 ) -> api.Network:
     """Return a copy of the network with subnets, gateways and driver state.
 
-    `desk` records what is taken. `bits` is the prefix length of subnets cut from `pools`. Raises
+    `reservations` records what is taken. `bits` is the prefix length of subnets cut from `pools`. Raises
     CannotAllocate; then nothing has been taken.
     """
     draft = edit(network)
@@ -70,17 +70,19 @@ def allocate(
         return draft
     if driver != OVERLAY:
         raise CannotAllocate(f"network driver {driver} not found")
-    mark = desk.mark()
+    mark = reservations.mark()
     try:
-        _fill_ipam(draft, desk, pools, bits)
-        _fill_driver(draft, desk)
+        _fill_ipam(draft, reservations, pools, bits)
+        _fill_driver(draft, reservations)
     except CannotAllocate:
-        desk.undo_to(mark)
+        reservations.undo_to(mark)
         raise
     return draft
 
 
-def _fill_ipam(draft: api.Network, desk: Desk, pools: Sequence[IPv4Network], bits: int) -> None:
+def _fill_ipam(
+    draft: api.Network, reservations: Reservations, pools: Sequence[IPv4Network], bits: int
+) -> None:
     name = draft.spec.ipam.driver.name or DEFAULT_IPAM
     if name != DEFAULT_IPAM:
         raise CannotAllocate(f"could not resolve IPAM driver {name}")
@@ -95,7 +97,7 @@ def _fill_ipam(draft: api.Network, desk: Desk, pools: Sequence[IPv4Network], bit
         # A stock leader's default shows among the options, but only if there are any.
         draft.ipam.driver.options.update({"com.docker.network.ipam.serial": "true", **options})
     for config in configs:
-        _fill_config(draft.id, config, desk, pools, bits)
+        _fill_config(draft.id, config, reservations, pools, bits)
     draft.ipam.configs.extend(configs)
 
 
@@ -107,7 +109,11 @@ def edit_config(config: api.IPAMConfig) -> api.IPAMConfig:
 
 
 def _fill_config(
-    network_id: str, config: api.IPAMConfig, desk: Desk, pools: Sequence[IPv4Network], bits: int
+    network_id: str,
+    config: api.IPAMConfig,
+    reservations: Reservations,
+    pools: Sequence[IPv4Network],
+    bits: int,
 ) -> None:
     asked = parse_subnet(config.subnet) if config.subnet else None
     if asked is None or int(asked.network_address) == 0:
@@ -116,7 +122,7 @@ def _fill_config(
         # Without a subnet, or with one like 0.0.0.0/26, a subnet of that size is taken from the
         # pools.
         length = asked.prefixlen if asked is not None and asked.prefixlen else bits
-        subnet = desk.pool_subnet(pools, length)
+        subnet = reservations.pool_subnet(pools, length)
         block = Block(subnet, None)
         config.subnet = str(subnet)
     else:
@@ -124,18 +130,18 @@ def _fill_config(
         # Keep the subnet as the operator wrote it, host bits included: tools compare it with their
         # configuration and would create the network again.
         config.subnet = str(ip_interface(config.subnet))
-    desk.take_block(network_id, block)
+    reservations.take_block(network_id, block)
     if config.gateway:
         gateway = parse_address(config.gateway)
         if gateway is None:
             raise CannotAllocate(f"invalid gateway {config.gateway}")
         # A gateway given by the operator may lie outside the range, not outside the subnet.
-        desk.take_address(network_id, Block(block.subnet, None), gateway)
+        reservations.take_address(network_id, Block(block.subnet, None), gateway)
     else:
-        config.gateway = str(desk.take_address(network_id, block))
+        config.gateway = str(reservations.take_address(network_id, block))
 
 
-def _fill_driver(draft: api.Network, desk: Desk) -> None:
+def _fill_driver(draft: api.Network, reservations: Reservations) -> None:
     options = dict(draft.spec.driver_config.options)
     options.update(draft.driver_state.options)
     wanted = vxlan_ids(options)
@@ -145,7 +151,8 @@ def _fill_driver(draft: api.Network, desk: Desk) -> None:
     if count == 0:
         raise CannotAllocate("an overlay network needs an IPv4 subnet")
     ids = [
-        desk.take_vxlan(wanted[index] if index < len(wanted) else None) for index in range(count)
+        reservations.take_vxlan(wanted[index] if index < len(wanted) else None)
+        for index in range(count)
     ]
     options[VXLAN_OPTION] = ",".join(map(str, ids))
     draft.driver_state.Clear()

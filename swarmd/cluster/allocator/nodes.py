@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from swarmd import api
 from swarmd.cluster.allocator.ipam import CannotAllocate
 from swarmd.cluster.allocator.ledger import is_allocated, is_overlay
-from swarmd.cluster.allocator.reservations import Desk
+from swarmd.cluster.allocator.reservations import Reservations
 from swarmd.cluster.allocator.tasks import refuse
 from swarmd.cluster.store import View, edit
 
@@ -34,7 +34,7 @@ def wanted_networks(
 
 
 def attach(
-    node: api.Node, wanted: list[api.Network], desk: Desk
+    node: api.Node, wanted: list[api.Network], reservations: Reservations
 ) -> tuple[api.Node | None, dict[str, str]]:
     """Give a node an address in each of the `wanted` networks.
 
@@ -51,7 +51,7 @@ def attach(
         if id in have:
             continue
         try:
-            address = desk.any_address(network)
+            address = reservations.any_address(network)
         except CannotAllocate as error:
             errors[id] = str(error)
             continue

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import islice
 
 from swarmd import api
-from swarmd.base.limits import entry_bytes_max
+from swarmd.base.limits import ENTRY_BYTES_MAX
 from swarmd.cluster.allocator.ipam import CannotAllocate
 from swarmd.cluster.allocator.ledger import Cursors, Ledger, is_allocated
 from swarmd.cluster.allocator.networks import allocate, first_ingress, in_turn, pools_of
@@ -21,19 +21,19 @@ from swarmd.cluster.allocator.nodes import (
     may_wait_for_node,
     wanted_networks,
 )
-from swarmd.cluster.allocator.reservations import Desk
+from swarmd.cluster.allocator.reservations import Reservations
 from swarmd.cluster.allocator.services import is_settled, networks_of, settle
 from swarmd.cluster.allocator.tasks import admit, after_newest_tasks, refuse
 from swarmd.cluster.model.networks import is_ingress
 from swarmd.cluster.model.states import has_ended, is_wanted
 from swarmd.cluster.planning import (
+    CHANGES_PER_PLAN_MAX,
     Change,
     Key,
-    Moment,
     Plan,
+    PlanContext,
     Planner,
     Update,
-    changes_per_plan_max,
 )
 from swarmd.cluster.store import Action, Event, View
 from swarmd.cluster.store.kinds import number
@@ -44,7 +44,7 @@ KEY = "cluster"
 RETRY_SECONDS = 300.0
 # Maximum bytes of an object, so that it fits into an entry of the log. A larger one gets no
 # addresses.
-object_bytes_max = entry_bytes_max - 512
+OBJECT_BYTES_MAX = ENTRY_BYTES_MAX - 512
 
 
 class Allocator(Planner):
@@ -114,7 +114,7 @@ class Allocator(Planner):
         self._suspect(event, view)
         return [KEY]
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Allocate networks, then services, then attach nodes, then allocate tasks.
 
         Each step waits until the step before is stored, because objects contain copies of others:
@@ -123,15 +123,15 @@ class Allocator(Planner):
         """
         if self._stamp is not view.stamp:
             self._rebuild(view)
-        cursors = moment.memo
+        cursors = context.memo
         if not isinstance(cursors, Cursors):
             cursors = Cursors(addresses=after_newest_tasks(view))
-        desk = Desk(self._ledger, cursors)
+        reservations = Reservations(self._ledger, cursors)
         failures: dict[str, str] = {}
-        changes: list[Change] = self._networks(view, desk, failures)
-        for step in (self._endpoints, self._nodes, partial(self._tasks, now=moment.now)):
+        changes: list[Change] = self._networks(view, reservations, failures)
+        for step in (self._endpoints, self._nodes, partial(self._tasks, now=context.now)):
             if not changes:
-                changes = step(view, desk, failures)
+                changes = step(view, reservations, failures)
         if changes:  # do not log the other failures again when their step is next reached
             failures = {**cursors.failures, **failures}
         for id, text in failures.items():
@@ -139,35 +139,39 @@ class Allocator(Planner):
                 log.warning("cannot allocate for %s: %s", id, text)
         return Plan(
             changes=tuple(changes),
-            wake_at=moment.now + RETRY_SECONDS if failures else None,
-            memo=desk.cursors(failures),
+            wake_at=context.now + RETRY_SECONDS if failures else None,
+            memo=reservations.cursors(failures),
             reason="networks or nodes wait for addresses",
         )
 
-    def _networks(self, view: View, desk: Desk, failures: dict[str, str]) -> list[Change]:
+    def _networks(
+        self, view: View, reservations: Reservations, failures: dict[str, str]
+    ) -> list[Change]:
         pools, bits = pools_of(view.cluster())
         changes: list[Change] = []
         for network in in_turn(_found(view, self._waiting), self._ingress_of(view)):
-            if len(changes) == changes_per_plan_max:
+            if len(changes) == CHANGES_PER_PLAN_MAX:
                 break
             try:
-                changes.append(_checked(allocate(network, desk, pools, bits)))
+                changes.append(_checked(allocate(network, reservations, pools, bits)))
             except CannotAllocate as error:
                 failures[network.id] = str(error)
         return changes
 
-    def _endpoints(self, view: View, desk: Desk, failures: dict[str, str]) -> list[Change]:
+    def _endpoints(
+        self, view: View, reservations: Reservations, failures: dict[str, str]
+    ) -> list[Change]:
         changes: list[Change] = []
         ingress = self._ingress_of(view)
         for id in sorted(self._services):
-            if len(changes) == changes_per_plan_max:
+            if len(changes) == CHANGES_PER_PLAN_MAX:
                 break
             service = view.get(api.Service, id)
             try:
                 if service is not None:
                     networks = networks_of(service, view, ingress)
                     if not is_settled(service, networks):
-                        changes.append(_checked(settle(service, networks, desk)))
+                        changes.append(_checked(settle(service, networks, reservations)))
                         continue
             except CannotAllocate as error:
                 failures[id] = _reason(error, failures)
@@ -176,31 +180,33 @@ class Allocator(Planner):
         return changes
 
     def _tasks(
-        self, view: View, desk: Desk, failures: dict[str, str], *, now: float
+        self, view: View, reservations: Reservations, failures: dict[str, str], *, now: float
     ) -> list[Change]:
         """Give new tasks their addresses, or write the reason why they wait."""
         changes: list[Change] = []
         ingress = self._ingress_of(view)
         for task in view.by(api.Task, "waiting", number(api.TaskState.NEW)):
-            if len(changes) == changes_per_plan_max:
+            if len(changes) == CHANGES_PER_PLAN_MAX:
                 break
             gone = task.service_id and view.get(api.Service, task.service_id) is None
             gone = gone or (task.node_id and view.get(api.Node, task.node_id) is None)
             if gone or not is_wanted(task):
                 continue
             try:
-                changes.append(_checked(admit(task, view, ingress, desk, now)))
+                changes.append(_checked(admit(task, view, ingress, reservations, now)))
             except CannotAllocate as error:
                 reason = failures.setdefault(task.service_id or task.id, _reason(error, failures))
                 if task.status.err != reason:
                     changes.append(Update(refuse(task, reason)))
         return changes
 
-    def _nodes(self, view: View, desk: Desk, failures: dict[str, str]) -> list[Change]:
+    def _nodes(
+        self, view: View, reservations: Reservations, failures: dict[str, str]
+    ) -> list[Change]:
         changes: list[Change] = []
         ingress = self._ingress_of(view)
         for id in sorted(self._suspects):
-            if len(changes) == changes_per_plan_max:
+            if len(changes) == CHANGES_PER_PLAN_MAX:
                 break
             node = view.get(api.Node, id)
             self._starved.pop(id, None)
@@ -208,7 +214,7 @@ class Allocator(Planner):
                 del self._suspects[id]
                 continue
             used = self._ledger.networks_used_on(id)
-            draft, errors = attach(node, wanted_networks(view, used, ingress), desk)
+            draft, errors = attach(node, wanted_networks(view, used, ingress), reservations)
             if errors:
                 self._starved[id] = "; ".join(errors.values())
             if draft is not None:
@@ -218,10 +224,10 @@ class Allocator(Planner):
                     failures[id] = str(error)
                 continue
             if not errors.keys().isdisjoint(used):
-                room = changes_per_plan_max - len(changes)
+                room = CHANGES_PER_PLAN_MAX - len(changes)
                 changes += map(Update, islice(explain_waiting(view, id, errors), room))
             # What this plan takes or writes may never be stored. Then the node is looked at again.
-            provisional = bool(changes) or desk.mark() > 0
+            provisional = bool(changes) or reservations.mark() > 0
             if not (errors and provisional):
                 del self._suspects[id]
         failures.update(self._starved)
@@ -300,7 +306,7 @@ def _checked(draft: api.Network | api.Service | api.Task | api.Node) -> Update:
     Raises CannotAllocate if the object is too large for a log entry.
     """
     size = draft.ByteSize()
-    if size > object_bytes_max:
+    if size > OBJECT_BYTES_MAX:
         raise CannotAllocate(f"the object, of {size} bytes, is too large to be written")
     return Update(draft)
 

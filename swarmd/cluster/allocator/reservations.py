@@ -1,4 +1,4 @@
-"""`Desk`: the subnets, addresses, VXLAN ids and ports that one plan of the allocator takes."""
+"""`Reservations`: the subnets, addresses, VXLAN ids and ports that one plan of the allocator takes."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from swarmd.cluster.model.resources import Port
 # Range of the published ports that are chosen for services that name none.
 PORTS = Span(30_000, 32_767)
 # Highest port number. A service that asks for a higher published port gets no endpoint.
-port_max = 65_535
+PORT_MAX = 65_535
 # Maximum entries in `Cursors.recent`. At the limit they are moved to `Cursors.addresses`, and the
 # entries of deleted networks are dropped.
-recent_max = 256
+RECENT_MAX = 256
 
 
-class Desk:
+class Reservations:
     """What is in use while the allocator makes a plan, so that nothing is given twice.
 
     This is what stored objects use (the `Ledger`) and what the plan has taken so far.
@@ -56,7 +56,7 @@ class Desk:
         `failures`: the reason for each object without an address, so that it is logged only once.
         """
         places, recent = self._places, self._recent
-        if len(recent) > recent_max:
+        if len(recent) > RECENT_MAX:
             places = {
                 key: number
                 for key, number in {**places, **recent}.items()
@@ -160,8 +160,8 @@ class Desk:
 
         Raises CannotAllocate if `wanted`, or every port, is in use, or if `wanted` is too high.
         """
-        if wanted > port_max:
-            raise CannotAllocate(f"published port {wanted} is not in the range 1 to {port_max}")
+        if wanted > PORT_MAX:
+            raise CannotAllocate(f"published port {wanted} is not in the range 1 to {PORT_MAX}")
         number: int | None = wanted
         if not wanted:
             number = next_number(

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from swarmd import api
 from swarmd.cluster.allocator.ipam import CannotAllocate
 from swarmd.cluster.allocator.ledger import is_allocated, is_overlay
-from swarmd.cluster.allocator.reservations import Desk
+from swarmd.cluster.allocator.reservations import Reservations
 from swarmd.cluster.store import View, edit
 
 _INGRESS = api.PortConfig.PublishMode.INGRESS
@@ -57,10 +57,12 @@ def is_settled(service: api.Service, networks: Sequence[api.Network]) -> bool:
     return spec.endpoint == endpoint.spec and wanted == have
 
 
-def settle(service: api.Service, networks: Sequence[api.Network], desk: Desk) -> api.Service:
+def settle(
+    service: api.Service, networks: Sequence[api.Network], reservations: Reservations
+) -> api.Service:
     """Return a copy of the service with published ports and virtual addresses.
 
-    They are taken from `desk`, which knows what is free. Raises CannotAllocate; then nothing has
+    They are taken from `reservations`, which knows what is free. Raises CannotAllocate; then nothing has
     been taken.
     """
     draft = edit(service)
@@ -68,20 +70,20 @@ def settle(service: api.Service, networks: Sequence[api.Network], desk: Desk) ->
     endpoint = api.Endpoint()
     if service.spec.HasField("endpoint"):
         endpoint.spec.CopyFrom(service.spec.endpoint)
-    mark = desk.mark()
+    mark = reservations.mark()
     try:
-        endpoint.ports.extend(_ports(service.spec.endpoint, before, desk))
+        endpoint.ports.extend(_ports(service.spec.endpoint, before, reservations))
         if service.spec.endpoint.mode != _DNSRR:
-            endpoint.virtual_ips.extend(_virtual_ips(networks, before, desk))
+            endpoint.virtual_ips.extend(_virtual_ips(networks, before, reservations))
     except CannotAllocate:
-        desk.undo_to(mark)
+        reservations.undo_to(mark)
         raise
     draft.endpoint.CopyFrom(endpoint)
     return draft
 
 
 def _virtual_ips(
-    networks: Sequence[api.Network], before: api.Endpoint, desk: Desk
+    networks: Sequence[api.Network], before: api.Endpoint, reservations: Reservations
 ) -> list[api.Endpoint.VirtualIP]:
     """Return a virtual address for each network: first those that the service has already."""
     wanted = {network.id: network for network in networks}
@@ -90,12 +92,14 @@ def _virtual_ips(
     for id, network in wanted.items():
         if id not in have:
             # Networks that exist on every node (`bridge`, `host`) are listed without an address.
-            addr = desk.any_address(network) if is_overlay(network) else ""
+            addr = reservations.any_address(network) if is_overlay(network) else ""
             found.append(api.Endpoint.VirtualIP(network_id=id, addr=addr))
     return found
 
 
-def _ports(spec: api.EndpointSpec, before: api.Endpoint, desk: Desk) -> list[api.PortConfig]:
+def _ports(
+    spec: api.EndpointSpec, before: api.Endpoint, reservations: Reservations
+) -> list[api.PortConfig]:
     """Return the service's ports with their published numbers, in the order of the spec.
 
     A port without a number in the spec keeps the one it was given before. Numbers that the service
@@ -116,13 +120,13 @@ def _ports(spec: api.EndpointSpec, before: api.Endpoint, desk: Desk) -> list[api
         elif number in own:
             own.remove(number)
         else:
-            desk.take_port(*number)
+            reservations.take_port(*number)
     for port in unnumbered:
         kept = (old for old in former if _identity(old) == _identity(port))
         numbers = ((old.protocol, old.published_port) for old in kept)
         chosen = next(filter(own.__contains__, numbers), None)
         if chosen is None:
-            port.published_port = desk.take_port(port.protocol)
+            port.published_port = reservations.take_port(port.protocol)
         else:
             own.remove(chosen)
             port.published_port = chosen[1]

@@ -9,7 +9,7 @@ from swarmd import api
 from swarmd.base.timestamps import seconds, timestamp
 from swarmd.cluster.allocator.ipam import CannotAllocate, parse_address
 from swarmd.cluster.allocator.ledger import NextAddresses, is_allocated, is_overlay
-from swarmd.cluster.allocator.reservations import Desk
+from swarmd.cluster.allocator.reservations import Reservations
 from swarmd.cluster.allocator.services import needs_endpoint, uses_ingress
 from swarmd.cluster.allocator.subnets import Block
 from swarmd.cluster.store import View, edit
@@ -18,11 +18,11 @@ PENDING = "pending task scheduling"
 
 
 def admit(
-    task: api.Task, view: View, ingress: api.Network | None, desk: Desk, now: float
+    task: api.Task, view: View, ingress: api.Network | None, reservations: Reservations, now: float
 ) -> api.Task:
     """Return a copy of the task with its networks, its service's endpoint, and state PENDING.
 
-    `ingress` is the network of the routing mesh, if there is one. `desk` knows which addresses are
+    `ingress` is the network of the routing mesh, if there is one. `reservations` knows which addresses are
     free. Raises CannotAllocate; then nothing stays taken there.
     """
     service = view.get(api.Service, task.service_id) if task.service_id else None
@@ -36,11 +36,11 @@ def admit(
             draft.endpoint.SetInParent()  # an update that adds ports replaces tasks that have one
             if service.spec.HasField("endpoint"):
                 draft.endpoint.spec.CopyFrom(service.spec.endpoint)
-    mark = desk.mark()
+    mark = reservations.mark()
     try:
-        attachments = _attachments(task, service, view, ingress, desk)
+        attachments = _attachments(task, service, view, ingress, reservations)
     except CannotAllocate:
-        desk.undo_to(mark)
+        reservations.undo_to(mark)
         raise
     draft.ClearField("networks")
     if attachments:
@@ -86,7 +86,7 @@ def _attachments(
     service: api.Service | None,
     view: View,
     ingress: api.Network | None,
-    desk: Desk,
+    reservations: Reservations,
 ) -> list[api.NetworkAttachment]:
     """The networks of a task, each with an address.
 
@@ -96,7 +96,7 @@ def _attachments(
     if service is not None and uses_ingress(service.spec.endpoint):
         if ingress is None:
             raise CannotAllocate("there is no ingress network")
-        found.append(_attach(ingress, api.NetworkAttachmentConfig(), desk))
+        found.append(_attach(ingress, api.NetworkAttachmentConfig(), reservations))
     targets = task.spec.networks or (service.spec.networks if service is not None else ())
     for target in targets or ():
         network = view.get(api.Network, target.target)
@@ -105,12 +105,12 @@ def _attachments(
         if not is_allocated(network):
             name = network.spec.annotations.name
             raise CannotAllocate(f"network {name} has no addresses yet", network.id)
-        found.append(_attach(network, target, desk))
+        found.append(_attach(network, target, reservations))
     return found
 
 
 def _attach(
-    network: api.Network, config: api.NetworkAttachmentConfig, desk: Desk
+    network: api.Network, config: api.NetworkAttachmentConfig, reservations: Reservations
 ) -> api.NetworkAttachment:
     attachment = api.NetworkAttachment(
         network=network,
@@ -118,19 +118,19 @@ def _attach(
         driver_attachment_opts=config.driver_attachment_opts,
     )
     if is_overlay(network):
-        attachment.addresses.append(_address(network, config.addresses, desk))
+        attachment.addresses.append(_address(network, config.addresses, reservations))
     return attachment
 
 
-def _address(network: api.Network, wanted: Sequence[str], desk: Desk) -> str:
+def _address(network: api.Network, wanted: Sequence[str], reservations: Reservations) -> str:
     """Take the first of the `wanted` addresses that lies in the network; without one, any address.
 
     Raises `CannotAllocate` if the address is in use.
     """
     for text in wanted:
         address = parse_address(text)
-        block = desk.block_of(network.id, address) if address is not None else None
+        block = reservations.block_of(network.id, address) if address is not None else None
         if address is not None and block is not None:
-            desk.take_address(network.id, Block(block.subnet, None), address)
+            reservations.take_address(network.id, Block(block.subnet, None), address)
             return f"{address}/{block.subnet.prefixlen}"
-    return desk.any_address(network)
+    return reservations.any_address(network)

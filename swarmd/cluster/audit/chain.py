@@ -18,10 +18,10 @@ from swarmd.cluster.audit.entry import LOG_BEGIN, TOKEN_ROTATION, Entry
 from swarmd.gocompat.times import show_time
 
 # Maximum problems reported for one log. Further ones are left out.
-problems_max = 20
+PROBLEMS_MAX = 20
 # Maximum bytes that an entry's detail takes in the log; it may contain texts chosen by a node. The
 # rest is cut off.
-detail_max = 500
+DETAIL_MAX = 500
 
 
 class Tail(Struct, frozen=True):
@@ -62,10 +62,10 @@ def encode(before: Tail, entry: Entry) -> tuple[bytes, Tail]:
 
 
 def _shortened(detail: str) -> str:
-    """Cut a text to `detail_max` bytes of JSON, where one character may take twelve."""
-    detail = detail[:detail_max]
+    """Cut a text to `DETAIL_MAX` bytes of JSON, where one character may take twelve."""
+    detail = detail[:DETAIL_MAX]
     sizes = accumulate(len(json.dumps(character)) - 2 for character in detail)
-    return detail[: sum(size <= detail_max for size in sizes)]
+    return detail[: sum(size <= DETAIL_MAX for size in sizes)]
 
 
 def decode(line: bytes) -> dict[str, Any] | None:
@@ -119,7 +119,7 @@ def problems(kept: Kept) -> list[str]:
         found.append(f"entries after {kept.last.number} were added")
     elif before not in (None, kept.last.hash):
         found.append(f"entry {kept.last.number} was replaced")
-    return found[:problems_max]
+    return found[:PROBLEMS_MAX]
 
 
 def _missing(first: int, last: int) -> str:

@@ -12,7 +12,7 @@ from google.protobuf.duration_pb2 import Duration
 from swarmd import api
 from swarmd.base.timestamps import seconds
 from swarmd.cluster import admission
-from swarmd.cluster.admission.nodes import TOKEN_LABEL, hostname_max
+from swarmd.cluster.admission.nodes import HOSTNAME_MAX, TOKEN_LABEL
 from swarmd.cluster.audit.entry import TOKEN_ROTATION, Entry
 from swarmd.cluster.model.names import MANAGER_KEYS
 from swarmd.cluster.store import Action, Event
@@ -58,7 +58,7 @@ def _node(new: api.Node, old: api.Node | None, action: Action) -> Iterator[Entry
         time, detail = seconds(new.meta.updated_at), f"host {new.description.hostname}"
         yield Entry(time, "node-register", new.id, detail, address=new.status.addr)
     elif new.description.hostname != old.description.hostname:
-        detail = f"host {new.description.hostname[:hostname_max]}, was {old.description.hostname}"
+        detail = f"host {new.description.hostname[:HOSTNAME_MAX]}, was {old.description.hostname}"
         yield Entry(
             seconds(new.meta.updated_at), "node-rename", new.id, detail, address=new.status.addr
         )

@@ -24,15 +24,15 @@ from swarmd.base.confidential import Confidential
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.ca import chains, keys, pem
 from swarmd.cluster.ca.errors import CAError, InvalidCSR, NoSigner
-from swarmd.cluster.ca.randomness import Chance
+from swarmd.cluster.ca.randomness import RandomSource
 from swarmd.cluster.model.names import CA_ROLE, MANAGER_ROLE, WORKER_ROLE
 
 DEFAULT_EXPIRY = 2160 * 3600.0
 EXPIRY_MIN = 3600.0
 BACKDATE = 3600.0
-csr_bytes_max = 64 * 1024
+CSR_BYTES_MAX = 64 * 1024
 # Maximum line ends in a request. One of that size in the usual form has about 1,000.
-csr_line_ends_max = 4096
+CSR_LINE_ENDS_MAX = 4096
 _SERIAL_BYTES = 20
 _STRING_TYPES: Any = getattr(x509.name, "_ASN1Type", None)
 _PRINTABLE = re.compile(r"[A-Za-z0-9 '()+,./:=?-]*\Z")
@@ -166,7 +166,7 @@ def sign(
     subject: chains.Subject,
     *,
     now: float,
-    entropy: Chance,
+    entropy: RandomSource,
     expiry: float = DEFAULT_EXPIRY,
 ) -> bytes:
     """Sign a node certificate. Returns it followed by the root's intermediate certificates.
@@ -215,9 +215,9 @@ def csr_public_key(csr_pem: bytes) -> keys.PublicKey:
 
     Raises `InvalidCSR` if the request's own signature is wrong.
     """
-    if len(csr_pem) > csr_bytes_max:
-        raise InvalidCSR(_csr_error(9300, f"request is larger than {csr_bytes_max} bytes"))
-    if csr_pem.count(b"\n") + csr_pem.count(b"\r") > csr_line_ends_max:
+    if len(csr_pem) > CSR_BYTES_MAX:
+        raise InvalidCSR(_csr_error(9300, f"request is larger than {CSR_BYTES_MAX} bytes"))
+    if csr_pem.count(b"\n") + csr_pem.count(b"\r") > CSR_LINE_ENDS_MAX:
         raise InvalidCSR(_csr_error(9300, "request has too many lines"))
     blocks, _ = pem.decode(csr_pem)
     if not blocks:
@@ -235,7 +235,7 @@ def csr_public_key(csr_pem: bytes) -> keys.PublicKey:
         raise InvalidCSR(_csr_error(9003, "CSR Parsing failed")) from None
     if not valid:
         raise InvalidCSR(_csr_error(9300, "signature does not match"))
-    if isinstance(key, rsa.RSAPublicKey) and key.key_size >= keys.rsa_bits_min:
+    if isinstance(key, rsa.RSAPublicKey) and key.key_size >= keys.RSA_BITS_MIN:
         return key
     if isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, keys.CURVES):
         return key
@@ -281,7 +281,7 @@ def authority_key(issuer: x509.Certificate) -> x509.AuthorityKeyIdentifier:
     return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own)
 
 
-def new_serial(entropy: Chance) -> int:
+def new_serial(entropy: RandomSource) -> int:
     """A positive random serial number of at most 159 bits (20 bytes in DER)."""
     raw = bytearray(entropy.token(_SERIAL_BYTES))
     raw[0] &= 0x7F

@@ -27,7 +27,7 @@ from swarmd.cluster.ca.errors import CertificateExpired, ChainError, InvalidPEM,
 
 E = TypeVar("E", bound=x509.ExtensionType)
 
-certificates_per_chain_max = 16
+CERTIFICATES_PER_CHAIN_MAX = 16
 _KNOWN_CRITICAL = (
     x509.BasicConstraints,
     x509.KeyUsage,
@@ -97,8 +97,8 @@ def parse(text: bytes) -> list[x509.Certificate]:
     blocks, rest = pem.decode(text)
     if rest:
         raise InvalidPEM('{"code":1002,"message":"Failed to decode certificate"}')
-    if len(blocks) > certificates_per_chain_max:
-        raise InvalidPEM(f"more than {certificates_per_chain_max} certificates")
+    if len(blocks) > CERTIFICATES_PER_CHAIN_MAX:
+        raise InvalidPEM(f"more than {CERTIFICATES_PER_CHAIN_MAX} certificates")
     return [_load(block) for block in blocks]
 
 
@@ -187,22 +187,22 @@ def verify(
 def _path_at_some_time(
     chain: Sequence[x509.Certificate], roots: Sequence[x509.Certificate]
 ) -> list[x509.Certificate]:
-    moment = validity(chain[0])[1] + _HOUR
-    trouble: ChainError | None = None
+    context = validity(chain[0])[1] + _HOUR
+    failure: ChainError | None = None
     for certificate in chain:
         until = validity(certificate)[1]
-        if until >= moment:
+        if until >= context:
             continue
-        moment = until
+        context = until
         try:
-            return find_path(chain, roots, moment)
+            return find_path(chain, roots, context)
         except ChainError as error:
-            trouble = error
-    if isinstance(trouble, CertificateExpired) or trouble is None:
+            failure = error
+    if isinstance(failure, CertificateExpired) or failure is None:
         raise CertificateExpired(
             "there is no time span for which all of the certificates, including a root, are valid"
         )
-    raise trouble
+    raise failure
 
 
 def find_path(
@@ -224,7 +224,7 @@ def find_path(
         for parent in _parents(path, roots, now, late):
             return [*path, parent]
         for parent in _parents(path, chain[1:], now, late):
-            if parent not in path and len(path) < certificates_per_chain_max:
+            if parent not in path and len(path) < CERTIFICATES_PER_CHAIN_MAX:
                 queue.append([*path, parent])
     if late:
         _raise_expired(late[0], now)
@@ -353,9 +353,9 @@ def _raise_expired(certificate: x509.Certificate, now: float) -> NoReturn:
     )
 
 
-def _date(moment: float) -> str:
-    return datetime.fromtimestamp(moment, UTC).strftime("%a, %d %b %Y %H:%M:%S UTC")
+def _date(context: float) -> str:
+    return datetime.fromtimestamp(context, UTC).strftime("%a, %d %b %Y %H:%M:%S UTC")
 
 
-def _stamp(moment: float) -> str:
-    return datetime.fromtimestamp(int(moment), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+def _stamp(context: float) -> str:
+    return datetime.fromtimestamp(int(context), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

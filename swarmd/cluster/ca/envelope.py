@@ -19,7 +19,7 @@ from nacl.exceptions import CryptoError
 
 from swarmd import api
 from swarmd.cluster.ca.errors import CannotDecrypt
-from swarmd.cluster.ca.randomness import Chance
+from swarmd.cluster.ca.randomness import RandomSource
 
 KEY_BYTES = 32
 _NONCE_BYTES = 24
@@ -50,7 +50,7 @@ class Decryptor(Protocol):
 class _Secretbox:
     __slots__ = ("_entropy", "_key")
 
-    def __init__(self, key: bytes, entropy: Chance) -> None:
+    def __init__(self, key: bytes, entropy: RandomSource) -> None:
         self._key = _sized(key)
         self._entropy = entropy
 
@@ -117,7 +117,7 @@ class _AnyKey:
 _PLAIN = _Plain()
 
 
-def secretbox(key: bytes, entropy: Chance) -> Encryptor:
+def secretbox(key: bytes, entropy: RandomSource) -> Encryptor:
     """Return an encryptor that uses NaCl secretbox (XSalsa20-Poly1305).
 
     Each record gets a new nonce from `entropy`.
@@ -139,7 +139,7 @@ def decryptor(*keys: bytes) -> Decryptor:
     return _AnyKey(keys) if keys else _PLAIN
 
 
-def new_key(entropy: Chance) -> bytes:
+def new_key(entropy: RandomSource) -> bytes:
     """Return a new random key, which can be used with NaCl secretbox and with Fernet."""
     return entropy.token(KEY_BYTES)
 

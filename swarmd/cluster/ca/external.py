@@ -21,8 +21,8 @@ from swarmd.cluster.ca.certificates import RootCA
 from swarmd.cluster.ca.errors import ExternalCAError, ExternalCAUnavailable, NoSigner
 
 PROFILE_CROSS_SIGN = "CA"
-answer_bytes_max = 256 * 1024
-timeout_seconds = 5.0
+ANSWER_BYTES_MAX = 256 * 1024
+TIMEOUT_SECONDS = 5.0
 _NAMES = (
     ("C", NameOID.COUNTRY_NAME),
     ("ST", NameOID.STATE_OR_PROVINCE_NAME),

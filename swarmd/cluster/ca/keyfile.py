@@ -26,7 +26,7 @@ from msgspec.structs import replace
 from swarmd.base.confidential import Confidential
 from swarmd.cluster.ca import envelope, keys, pem
 from swarmd.cluster.ca.errors import CAError, CannotDecrypt, InvalidKEK, InvalidPEM
-from swarmd.cluster.ca.randomness import Chance
+from swarmd.cluster.ca.randomness import RandomSource
 
 VERSION = "kek-version"
 DEK = "raft-dek"
@@ -87,7 +87,7 @@ class KeyFile(Confidential, frozen=True):
         """True when there is a key for the Raft log."""
         return bool(self.dek)
 
-    def begin_rotation(self, entropy: Chance) -> KeyFile:
+    def begin_rotation(self, entropy: RandomSource) -> KeyFile:
         """Return the key file with a new pending raft key, if one is needed and none is pending."""
         if not self.needs_rotation or self.pending_dek:
             return self
@@ -157,7 +157,7 @@ def read(text: bytes, kek: bytes = b"") -> KeyFile:
     )
 
 
-def write(file: KeyFile, entropy: Chance) -> bytes:
+def write(file: KeyFile, entropy: RandomSource) -> bytes:
     """The text of a key file, encrypted if there is an unlock key (`kek`)."""
     der = pem.first(file.key_pem).der
     names = {VERSION: str(file.kek.version)}
@@ -214,13 +214,13 @@ def _open_header(found: Mapping[str, str], name: str, kek: bytes) -> bytes:
         raise InvalidKEK(f"unable to read TLS key headers: {error}") from error
 
 
-def _seal_header(value: bytes, file: KeyFile, entropy: Chance) -> str:
+def _seal_header(value: bytes, file: KeyFile, entropy: RandomSource) -> str:
     key = file.kek.key
     sealer = envelope.secretbox(key, entropy) if key else envelope.plain()
     return base64.b64encode(sealer.encrypt(value)).decode()
 
 
-def _seal(der: bytes, kek: bytes, entropy: Chance) -> bytes:
+def _seal(der: bytes, kek: bytes, entropy: RandomSource) -> bytes:
     salt, iv = entropy.token(_SALT_BYTES), entropy.token(_IV_BYTES)
     key = hashlib.pbkdf2_hmac("sha1", kek, salt, _ITERATIONS, 32)
     padder = padding.PKCS7(128).padder()

@@ -20,7 +20,7 @@ from swarmd.cluster.ca.errors import InvalidPEM, InvalidRoot
 PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 PublicKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey | ed25519.Ed25519PublicKey
 CURVES = (ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
-rsa_bits_min = 2048
+RSA_BITS_MIN = 2048
 
 
 def new_key() -> ec.EllipticCurvePrivateKey:
@@ -65,7 +65,7 @@ def check_match(certificate: x509.Certificate, key: PrivateKey) -> None:
     """Raise `InvalidRoot` unless `key` belongs to `certificate` and is strong enough."""
     public = certificate.public_key()
     if isinstance(public, rsa.RSAPublicKey):
-        if public.key_size < rsa_bits_min or public.public_numbers().e == 1:
+        if public.key_size < RSA_BITS_MIN or public.public_numbers().e == 1:
             raise InvalidRoot("unsupported RSA key parameters")
     elif isinstance(public, ec.EllipticCurvePublicKey):
         if not isinstance(public.curve, CURVES):

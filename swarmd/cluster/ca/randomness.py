@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Protocol
 
 
-class Chance(Protocol):
-    """A source of random bytes, such as `Entropy` or a planner's `Moment`."""
+class RandomSource(Protocol):
+    """A source of random bytes, such as `Entropy` or a planner's `PlanContext`."""
 
     def token(self, size: int, /) -> bytes:
         """`size` unpredictable bytes."""

@@ -19,7 +19,7 @@ from swarmd import api
 from swarmd.cluster.ca import certificates, chains, keys, pem, tokens
 from swarmd.cluster.ca.certificates import RootCA, SigningCA
 from swarmd.cluster.ca.errors import ChainError, InvalidPEM, InvalidRoot, NoSigner
-from swarmd.cluster.ca.randomness import Chance
+from swarmd.cluster.ca.randomness import RandomSource
 
 ROOT_CN = "swarm-ca"
 ROOT_LIFETIME = 630_720_000.0
@@ -42,7 +42,7 @@ def digest(root_pem: bytes) -> str:
     return "sha256:" + tokens.root_hash(root_pem)
 
 
-def new_root(now: float, entropy: Chance, cn: str = ROOT_CN) -> RootCA:
+def new_root(now: float, entropy: RandomSource, cn: str = ROOT_CN) -> RootCA:
     """Make a self-signed root with a fresh P-256 key, valid for 20 years."""
     key = keys.new_key()
     name = x509.Name([certificates.attribute(NameOID.COMMON_NAME, cn)])
@@ -288,7 +288,7 @@ def manager_roots(stored: api.RootCA, node_roots_pem: bytes, cert_pem: bytes) ->
     return trust_bundle(stored)
 
 
-def new_root_object(root: RootCA, entropy: Chance, fips: bool = False) -> api.RootCA:
+def new_root_object(root: RootCA, entropy: RandomSource, fips: bool = False) -> api.RootCA:
     """The `RootCA` message of a new cluster, with two new join tokens.
 
     `fips`: whether the cluster requires FIPS, which is part of its join tokens.

@@ -17,7 +17,7 @@ from swarmd.base.errors import Internal, InvalidArgument
 from swarmd.cluster.ca import chains, external, pem, root
 from swarmd.cluster.ca.certificates import RootCA
 from swarmd.cluster.ca.errors import CAError
-from swarmd.cluster.ca.randomness import Chance
+from swarmd.cluster.ca.randomness import RandomSource
 
 NEW_ROOT_LIFE_MIN = 365 * 24 * 3600.0
 
@@ -66,7 +66,7 @@ async def start_root_rotation(
     cluster: api.Cluster,
     spec: api.ClusterSpec,
     now: float,
-    entropy: Chance,
+    entropy: RandomSource,
     externals: ExternalCAs | None = None,
 ) -> api.RootCA:
     """Return the root CA object that `cluster` should get together with the new `spec`.
@@ -120,7 +120,7 @@ def _nothing_wished(current: api.RootCA, config: api.CAConfig) -> bool:
 
 
 async def _without_cert(
-    wish: _Wish, asker: _Asker, old_urls: list[str], entropy: Chance
+    wish: _Wish, asker: _Asker, old_urls: list[str], entropy: RandomSource
 ) -> api.RootCA:
     if wish.current.last_forced_rotation != wish.force_rotate:
         return await _rotate(wish, asker, root.new_root(wish.now, entropy), old_urls)

@@ -16,7 +16,7 @@ from functools import lru_cache
 from swarmd.base.confidential import Confidential
 from swarmd.base.entropy import base36
 from swarmd.cluster.ca.errors import InvalidJoinToken
-from swarmd.cluster.ca.randomness import Chance
+from swarmd.cluster.ca.randomness import RandomSource
 
 PREFIX = "SWMTKN"
 DIGEST_LENGTH = 50
@@ -35,7 +35,7 @@ class JoinToken(Confidential, frozen=True):
     fips: bool = False
 
 
-def join_token(root_pem: bytes, entropy: Chance, fips: bool = False) -> str:
+def join_token(root_pem: bytes, entropy: RandomSource, fips: bool = False) -> str:
     """Return a new join token for the root `root_pem`, with a random secret.
 
     `root_pem` must be the exact bytes that are served to nodes. `fips`: whether the cluster

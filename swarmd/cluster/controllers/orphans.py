@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from swarmd import api
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model.states import has_ended
-from swarmd.cluster.planning import Key, Moment, Plan, Planner, Update, changes_per_plan_max
+from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Key, Plan, PlanContext, Planner, Update
 from swarmd.cluster.store import Action, Event, View, edit
 
 # The text that users see in `docker inspect` of such a task.
@@ -46,7 +46,7 @@ class Orphans(Planner):
             return [node_id] if node_id and view.get(api.Node, node_id) is None else []
         return []
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Set unfinished tasks of the deleted node `key` to ORPHANED.
 
         One plan changes only a limited number of tasks.
@@ -56,7 +56,7 @@ class Orphans(Planner):
         tasks = view.by(api.Task, "node", key)
         left = [task for task in tasks if not has_ended(task) and not _is_new_replacement(task)]
         return Plan(
-            changes=tuple(Update(_orphaned(task, moment)) for task in left[:changes_per_plan_max]),
+            changes=tuple(Update(_orphaned(task, context)) for task in left[:CHANGES_PER_PLAN_MAX]),
             reason=f"{len(left)} tasks belonged to a node that was removed",
         )
 
@@ -66,11 +66,11 @@ def _is_new_replacement(task: api.Task) -> bool:
     return task.status.state == api.TaskState.NEW and task.desired_state == api.TaskState.READY
 
 
-def _orphaned(task: api.Task, moment: Moment) -> api.Task:
+def _orphaned(task: api.Task, context: PlanContext) -> api.Task:
     draft = edit(task)
     draft.status.CopyFrom(
         api.TaskStatus(
-            timestamp=timestamp(moment.now),
+            timestamp=timestamp(context.now),
             state=api.TaskState.ORPHANED,
             message=ORPHANED_MESSAGE,
         )

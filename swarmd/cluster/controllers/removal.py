@@ -14,14 +14,14 @@ from swarmd.base.timestamps import timestamp
 from swarmd.cluster.admission import absence_allowed
 from swarmd.cluster.ca import certificates
 from swarmd.cluster.planning import (
+    CHANGES_PER_PLAN_MAX,
     Change,
     Delete,
     Key,
-    Moment,
     Plan,
+    PlanContext,
     Planner,
     Update,
-    changes_per_plan_max,
 )
 from swarmd.cluster.store import Action, Event, View, edit
 
@@ -92,12 +92,12 @@ class AbsentNodes(Planner):
                 return [_KEY]
         return []
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Remove the nodes that were away for longer than their join tokens allow."""
         cluster = view.cluster()
         if cluster is None:
             return Plan()
-        before = moment.memo if isinstance(moment.memo, Mapping) else {}
+        before = context.memo if isinstance(context.memo, Mapping) else {}
         away: dict[str, float] = {}
         ends: list[float] = []
         due: list[api.Node] = []
@@ -109,15 +109,15 @@ class AbsentNodes(Planner):
             if node.id in cluster.blacklisted_certificates:
                 deletions.append(Delete(api.Node, node.id, node.meta.version.index))
                 continue
-            away[node.id] = since = before.get(node.id, moment.uptime)
-            left = since + seconds - moment.uptime
+            away[node.id] = since = before.get(node.id, context.uptime)
+            left = since + seconds - context.uptime
             if left <= 0:
                 due.append(node)
             else:
-                ends.append(moment.now + left)
-        changes = deletions[:changes_per_plan_max]
+                ends.append(context.now + left)
+        changes = deletions[:CHANGES_PER_PLAN_MAX]
         if due and not changes:
-            changes = [Update(with_removed(cluster, due[:changes_per_plan_max], moment.now))]
+            changes = [Update(with_removed(cluster, due[:CHANGES_PER_PLAN_MAX], context.now))]
         return Plan(
             changes=tuple(changes),
             wake_at=min(ends, default=None),

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from swarmd import api
 from swarmd.cluster.model.quorum import Member, can_remove
-from swarmd.cluster.planning import Effect, Key, Moment, Plan, Planner, Update
+from swarmd.cluster.planning import Effect, Key, Plan, PlanContext, Planner, Update
 from swarmd.cluster.store import Action, Event, View, edit
 
 RETRY_SECONDS = 5.0
@@ -69,26 +69,26 @@ class RoleManager(Planner):
         settled = node.role == node.spec.desired_role
         return [] if settled and event.action is not Action.DELETE else [node.id]
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Take the next step to give the node `key` its desired role."""
         node = view.get(api.Node, key)
         if node is None:
-            return self._evict(key, moment)
+            return self._evict(key, context)
         if node.role == node.spec.desired_role:
             # A demoted node can be a member again if it joined before it had its new certificate.
-            return Plan() if node.role == api.NodeRole.MANAGER else self._evict(key, moment)
+            return Plan() if node.role == api.NodeRole.MANAGER else self._evict(key, context)
         if node.spec.desired_role == api.NodeRole.MANAGER:
             return _set_role(node, api.NodeRole.MANAGER)
         if self._member(key) is None:
             return _set_role(node, api.NodeRole.WORKER)
-        return self._evict(key, moment)
+        return self._evict(key, context)
 
-    def _evict(self, node_id: str, moment: Moment) -> Plan:
+    def _evict(self, node_id: str, context: PlanContext) -> Plan:
         """Remove a node from the Raft group, or plan again later if the quorum would be lost."""
         member = self._member(node_id)
         if member is None:
             return Plan()
-        again = moment.now + RETRY_SECONDS
+        again = context.now + RETRY_SECONDS
         if not can_remove(self._members(), node_id):
             return Plan(wake_at=again)
         if member.leader:

@@ -21,10 +21,10 @@ from swarmd.base.timestamps import seconds
 from swarmd.cluster.ca import chains, root
 from swarmd.cluster.ca.errors import CAError
 from swarmd.cluster.controllers.removal import affects_removed_nodes
-from swarmd.cluster.planning import Key, Moment, Plan, Planner, Update
+from swarmd.cluster.planning import Key, Plan, PlanContext, Planner, Update
 from swarmd.cluster.store import Event, View, edit
 
-nodes_per_round_max = 30
+NODES_PER_ROUND_MAX = 30
 ROUND_SECONDS = 3.0
 BLACKLIST_GRACE_SECONDS = 7 * 24 * 3600.0
 _KEY = "root"
@@ -68,7 +68,7 @@ class RootRotation(Planner):
             return []
         return [_KEY]
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Tell the next nodes to renew their certificates, or finish the rotation."""
         cluster = view.cluster()
         if cluster is None or not cluster.root_ca.HasField("root_rotation"):
@@ -78,25 +78,25 @@ class RootRotation(Planner):
             outside = [node for node in view.all(api.Node) if not has_issuer(node, wanted)]
             if not outside:
                 return Plan(
-                    changes=(Update(finished(cluster, moment)),), reason="completed root rotation"
+                    changes=(Update(finished(cluster, context)),), reason="completed root rotation"
                 )
         except CAError as error:
             return Plan(reason=f"invalid cluster root rotation object: {error}")
-        return _next_round(outside, moment)
+        return _next_round(outside, context)
 
 
-def _next_round(outside: list[api.Node], moment: Moment) -> Plan:
+def _next_round(outside: list[api.Node], context: PlanContext) -> Plan:
     waiting = [node for node in outside if node.certificate.status.state not in _ON_THEIR_WAY]
-    last = moment.memo
+    last = context.memo
     if not waiting:
         return Plan(memo=last)
-    if isinstance(last, Round) and last.at <= moment.now < last.at + ROUND_SECONDS:
+    if isinstance(last, Round) and last.at <= context.now < last.at + ROUND_SECONDS:
         return Plan(wake_at=last.at + ROUND_SECONDS, memo=last)
-    chosen = waiting[:nodes_per_round_max]
+    chosen = waiting[:NODES_PER_ROUND_MAX]
     return Plan(
         changes=tuple(Update(_told(node)) for node in chosen),
-        wake_at=moment.now + ROUND_SECONDS if len(waiting) > len(chosen) else None,
-        memo=Round(moment.now),
+        wake_at=context.now + ROUND_SECONDS if len(waiting) > len(chosen) else None,
+        memo=Round(context.now),
         reason=f"{len(chosen)} of {len(outside)} nodes told to renew",
     )
 
@@ -107,7 +107,7 @@ def _told(node: api.Node) -> api.Node:
     return draft
 
 
-def finished(cluster: api.Cluster, moment: Moment) -> api.Cluster:
+def finished(cluster: api.Cluster, context: PlanContext) -> api.Cluster:
     """Return a copy of the cluster after the rotation: the new root, its digest, new join tokens.
 
     Raises `CAError` when the new root cannot be used.
@@ -115,12 +115,12 @@ def finished(cluster: api.Cluster, moment: Moment) -> api.Cluster:
     rotation = cluster.root_ca.root_rotation
     new = root.load_root(
         rotation.ca_cert,
-        moment.now,
+        context.now,
         signing_cert=rotation.ca_cert if rotation.ca_key else b"",
         signing_key=rotation.ca_key,
     )
     draft = edit(cluster)
-    draft.root_ca.CopyFrom(root.new_root_object(new, moment, cluster.fips))
+    draft.root_ca.CopyFrom(root.new_root_object(new, context, cluster.fips))
     draft.root_ca.last_forced_rotation = cluster.root_ca.last_forced_rotation
     return draft
 
@@ -163,13 +163,13 @@ class Blacklist(Planner):
         """Return the planner's only key if the list of removed nodes changed."""
         return [_BLACKLIST_KEY] if affects_removed_nodes(event) else []
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Remove expired entries, and plan again when the next one expires."""
         cluster = view.cluster()
         if cluster is None:
             return Plan()
         draft = edit(cluster)
-        changed = prune_blacklist(draft, moment.now)
+        changed = prune_blacklist(draft, context.now)
         ends = [
             seconds(entry.expiry)
             for entry in draft.blacklisted_certificates.values()

@@ -17,9 +17,9 @@ from swarmd.base.confidential import Confidential
 from swarmd.cluster.ca import certificates, chains, external, keys, pem, root
 from swarmd.cluster.ca.certificates import RootCA
 from swarmd.cluster.ca.errors import CAError, ExternalCAError, NoSigner
-from swarmd.cluster.ca.randomness import Chance
+from swarmd.cluster.ca.randomness import RandomSource
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
-from swarmd.cluster.planning import Effect, Key, Moment, Plan, Planner, Update
+from swarmd.cluster.planning import Effect, Key, Plan, PlanContext, Planner, Update
 from swarmd.cluster.store import Event, View, edit
 
 RETRY_SECONDS = 10.0
@@ -154,7 +154,7 @@ class Signer(Planner):
             return self.all_keys(view)
         return []
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Sign the certificate of the node `key`, or have an external CA sign it."""
         node = view.get(api.Node, key)
         cluster = view.cluster()
@@ -166,11 +166,11 @@ class Signer(Planner):
         except CAError as error:
             return Plan(changes=(Update(failed(node, error.message)),), reason=error.message)
         if urls:
-            return _ask_outside(node, cluster, subject, urls, moment)
-        return self._sign_here(node, cluster, moment)
+            return _ask_outside(node, cluster, subject, urls, context)
+        return self._sign_here(node, cluster, context)
 
     def sign_new(
-        self, node: api.Node, cluster: api.Cluster, now: float, entropy: Chance
+        self, node: api.Node, cluster: api.Cluster, now: float, entropy: RandomSource
     ) -> api.Node:
         """Return a node that is about to be stored with its certificate, which saves a write.
 
@@ -184,15 +184,15 @@ class Signer(Planner):
         except CAError:
             return node
 
-    def _sign_here(self, node: api.Node, cluster: api.Cluster, moment: Moment) -> Plan:
+    def _sign_here(self, node: api.Node, cluster: api.Cluster, context: PlanContext) -> Plan:
         try:
-            signing = self._signing_root(cluster.root_ca, moment.now)
+            signing = self._signing_root(cluster.root_ca, context.now)
         except CAError as error:
-            return _later(moment, f"invalid Root CA object in cluster: {error}")
+            return _later(context, f"invalid Root CA object in cluster: {error}")
         try:
-            signed = _signed(node, cluster, signing, moment.now, moment)
+            signed = _signed(node, cluster, signing, context.now, context)
         except NoSigner as error:
-            return _later(moment, error.message)
+            return _later(context, error.message)
         except CAError as error:
             return Plan(changes=(Update(failed(node, error.message)),), reason=error.message)
         return Plan(changes=(Update(signed),), reason="certificate issued")
@@ -208,7 +208,7 @@ class Signer(Planner):
 
 
 def _signed(
-    node: api.Node, cluster: api.Cluster, signing: RootCA, now: float, entropy: Chance
+    node: api.Node, cluster: api.Cluster, signing: RootCA, now: float, entropy: RandomSource
 ) -> api.Node:
     """Return a copy of the node with a certificate from the local key. Raises `CAError`."""
     chain = certificates.sign(
@@ -227,10 +227,10 @@ def _ask_outside(
     cluster: api.Cluster,
     subject: chains.Subject,
     urls: tuple[str, ...],
-    moment: Moment,
+    context: PlanContext,
 ) -> Plan:
     trust = root.trust_bundle(cluster.root_ca)
-    tried = moment.memo
+    tried = context.memo
     if isinstance(tried, Tried) and (tried.csr, tried.subject, tried.root, tried.urls) == (
         node.certificate.csr,
         subject,
@@ -239,7 +239,7 @@ def _ask_outside(
     ):
         due = tried.at + RETRY_SECONDS
         # If the clock was set back, a node must not wait longer than one period.
-        if tried.at <= moment.now < due:
+        if tried.at <= context.now < due:
             return Plan(wake_at=due, memo=tried)
     effect = SignExternally(
         node_id=node.id,
@@ -251,14 +251,14 @@ def _ask_outside(
     )
     return Plan(
         effects=(effect,),
-        wake_at=moment.now + RETRY_SECONDS,
-        memo=Tried(node.certificate.csr, subject, trust, urls, moment.now),
+        wake_at=context.now + RETRY_SECONDS,
+        memo=Tried(node.certificate.csr, subject, trust, urls, context.now),
         reason="asking the external CA",
     )
 
 
-def _later(moment: Moment, reason: str) -> Plan:
-    return Plan(wake_at=moment.now + RETRY_SECONDS, reason=reason)
+def _later(context: PlanContext, reason: str) -> Plan:
+    return Plan(wake_at=context.now + RETRY_SECONDS, reason=reason)
 
 
 def _signs_otherwise(event: Event) -> bool:

@@ -18,7 +18,7 @@ class KnownManager(Struct, frozen=True):
     own: bool
 
 
-class Outlook(Struct, frozen=True):
+class RecoveryPreview(Struct, frozen=True):
     """The quorum and log of a swarm as one manager sees them; indexes are those of the Raft log."""
 
     cluster_id: str

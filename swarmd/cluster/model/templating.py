@@ -15,7 +15,7 @@ from swarmd.cluster.model.names import task_name
 from swarmd.gocompat.strconv import quote
 from swarmd.gocompat.template import Struct, Template, TemplateError
 from swarmd.gocompat.template.budget import StepBudget
-from swarmd.gocompat.template.errors import CallTrouble
+from swarmd.gocompat.template.errors import FunctionError
 from swarmd.gocompat.template.functions import TemplateFunction
 from swarmd.gocompat.template.values import type_name
 
@@ -65,10 +65,10 @@ def _join(*words: object) -> str:
     """
     for word in words:
         if not isinstance(word, str):
-            raise CallTrouble(f"wrong type for value; expected string; got {type_name(word)}")
+            raise FunctionError(f"wrong type for value; expected string; got {type_name(word)}")
     separator, *rest = (str(word) for word in words)
     if len(separator) * len(rest) > JOINED_MAX_CHARACTERS:
-        raise CallTrouble("the result is too large")
+        raise FunctionError("the result is too large")
     return separator.join(rest)
 
 

@@ -12,13 +12,13 @@ from functools import cached_property
 from swarmd import api
 from swarmd.cluster.orchestrator.tasks import is_global, is_lost, task_template
 from swarmd.cluster.planning import (
+    CHANGES_PER_PLAN_MAX,
     Change,
     Create,
     Delete,
-    Moment,
+    PlanContext,
     Together,
     Update,
-    changes_per_plan_max,
 )
 from swarmd.cluster.store import View, edit, slot_key
 
@@ -46,11 +46,11 @@ class ServiceChanges:
     A plan has a maximum of changes. If more are needed, the service is planned again immediately.
     """
 
-    def __init__(self, service: api.Service, view: View, moment: Moment) -> None:
+    def __init__(self, service: api.Service, view: View, context: PlanContext) -> None:
         self.service = service
         self.view = view
-        self.moment = moment
-        self.now = moment.now
+        self.context = context
+        self.now = context.now
         self.wake_at: float | None = None
         self._changes: list[Change] = []
         self._service: api.Service | None = None
@@ -66,7 +66,7 @@ class ServiceChanges:
     @property
     def room(self) -> int:
         """How many more changes can be added now: one plan has a maximum."""
-        return changes_per_plan_max - 1 - len(self._changes)
+        return CHANGES_PER_PLAN_MAX - 1 - len(self._changes)
 
     def has_room(self) -> bool:
         """True if this plan can have one more change.
@@ -119,7 +119,7 @@ class ServiceChanges:
         state; without it, the task is to run (a job's task: to complete).
         """
         task = edit(self._template)
-        task.id, task.slot, task.node_id = self.moment.new_id(), slot, node_id
+        task.id, task.slot, task.node_id = self.context.new_id(), slot, node_id
         if desired is not None:
             task.desired_state = desired
         stops = [_desired(old, SHUTDOWN) for old in instead_of if old.desired_state < SHUTDOWN]

@@ -9,7 +9,7 @@ from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model import constraints
 from swarmd.cluster.model.resources import Free
 from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted
-from swarmd.cluster.planning import Key, Moment, Plan, Planner, Update, changes_per_plan_max
+from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Key, Plan, PlanContext, Planner, Update
 from swarmd.cluster.store import Action, Event, View, edit
 
 MESSAGE = "task rejected by constraint enforcer"
@@ -43,7 +43,7 @@ class ConstraintEnforcer(Planner):
             return []
         return [] if isinstance(old, api.Node) and fits_same_tasks(old, node) else [node.id]
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Set tasks that no longer fit the node `key` to REJECTED.
 
         The orchestrator replaces them.
@@ -60,8 +60,8 @@ class ConstraintEnforcer(Planner):
                 free.take(task)
             else:
                 rejected.append(task)
-        portion = rejected[:changes_per_plan_max]
-        return Plan(tuple(Update(_rejected(task, moment.now)) for task in portion), reason=REASON)
+        portion = rejected[:CHANGES_PER_PLAN_MAX]
+        return Plan(tuple(Update(_rejected(task, context.now)) for task in portion), reason=REASON)
 
 
 def _is_checked(task: api.Task) -> bool:

@@ -27,7 +27,7 @@ def reconcile_replicated(changes: ServiceChanges, tasks: Sequence[api.Task]) -> 
     """
     job = changes.service.spec.replicated_job
     # A stock manager may have stored any number.
-    total = min(job.total_completions, limits.tasks_per_service_max)
+    total = min(job.total_completions, limits.TASKS_PER_SERVICE_MAX)
     present, former = _iterations(changes.service, tasks)
     needless = (task for task in former if not has_ended(task) or task.slot >= total)
     changes.desire(needless, _State.REMOVE)

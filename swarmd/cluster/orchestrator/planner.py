@@ -14,7 +14,7 @@ from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import release_at, should_restart
 from swarmd.cluster.orchestrator.rollout import Run
 from swarmd.cluster.orchestrator.tasks import created_at, is_global, is_job, is_lost, running_state
-from swarmd.cluster.planning import Key, Moment, Plan, Planner
+from swarmd.cluster.planning import Key, Plan, PlanContext, Planner
 from swarmd.cluster.store import Action, Event, View
 
 _State = api.TaskState
@@ -65,7 +65,7 @@ class Orchestrator(Planner):
             return _concerned_by_node(event, obj, view)
         return []
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Return the next changes that bring the tasks of the service `key` closer to its spec.
 
         Waiting replacements are released and ended tasks replaced first. The rest is planned after
@@ -76,11 +76,11 @@ class Orchestrator(Planner):
         tasks = view.by(api.Task, "service", key)
         service = view.get(api.Service, key)
         if service is None:
-            return _remove_all(key, tasks, view, moment)
-        memo = moment.memo if isinstance(moment.memo, Memo) else Memo()
+            return _remove_all(key, tasks, view, context)
+        memo = context.memo if isinstance(context.memo, Memo) else Memo()
         version = service.meta.version.index
         run = memo.run
-        changes = ServiceChanges(service, view, moment)
+        changes = ServiceChanges(service, view, context)
         last = _State.COMPLETE
         wanted = [task for task in tasks if task.desired_state <= last]
         _release_waiting(changes, wanted)
@@ -114,9 +114,9 @@ def _reconcile(
     return None
 
 
-def _remove_all(key: Key, tasks: Iterable[api.Task], view: View, moment: Moment) -> Plan:
+def _remove_all(key: Key, tasks: Iterable[api.Task], view: View, context: PlanContext) -> Plan:
     """Stop and remove all tasks of a deleted service."""
-    changes = ServiceChanges(api.Service(id=key), view, moment)
+    changes = ServiceChanges(api.Service(id=key), view, context)
     changes.desire(tasks, _State.REMOVE)
     return Plan(changes=changes.all, wake_at=changes.wake_at, reason="the service was removed")
 

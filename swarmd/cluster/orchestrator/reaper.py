@@ -10,7 +10,7 @@ from swarmd import api
 from swarmd.cluster.model.states import has_ended, is_wanted
 from swarmd.cluster.orchestrator import attempts
 from swarmd.cluster.orchestrator.tasks import created_at, is_global, is_job
-from swarmd.cluster.planning import Delete, Key, Moment, Plan, Planner, changes_per_plan_max
+from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Delete, Key, Plan, PlanContext, Planner
 from swarmd.cluster.store import Action, Event, View
 
 NO_SERVICE: Key = ""
@@ -52,7 +52,7 @@ class TaskReaper(Planner):
         matters = event.action is Action.CREATE or stopped or _may_go(task)
         return [task.service_id if matters else NO_SERVICE]
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Delete old tasks of the service `key`.
 
         These are tasks marked for removal, and the oldest ended ones above the limit.
@@ -65,7 +65,7 @@ class TaskReaper(Planner):
         if service is not None and is_job(service) and is_global(service):
             found += (t for t in tasks if has_ended(t) and view.get(api.Node, t.node_id) is None)
         gone = {task.id: task for task in found}
-        portion = list(gone.values())[:changes_per_plan_max]
+        portion = list(gone.values())[:CHANGES_PER_PLAN_MAX]
         return Plan(
             changes=tuple(Delete(api.Task, task.id, task.meta.version.index) for task in portion),
             reason="old tasks",

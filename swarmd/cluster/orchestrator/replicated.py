@@ -17,7 +17,7 @@ from swarmd.cluster.orchestrator.tasks import created_at
 
 # While so many tasks of a service have no node, no more are created: if there is no room for these,
 # there is none for others, and each costs memory on every manager.
-homeless_max = 10_000
+HOMELESS_MAX = 10_000
 # Seconds until a service with so many is looked at again.
 LOOK_SECONDS = 5.0
 
@@ -36,7 +36,7 @@ def reconcile(
     """
     live, dead = _slots(changes.service, tasks)
     # A stock manager may have stored any number.
-    wanted = min(changes.service.spec.replicated.replicas, limits.tasks_per_service_max)
+    wanted = min(changes.service.spec.replicated.replicas, limits.TASKS_PER_SERVICE_MAX)
     if wanted >= len(live):
         for slot in _free_numbers(live, _due(changes, live, wanted - len(live))):
             if not changes.has_room():
@@ -88,13 +88,13 @@ def _slots(service: api.Service, tasks: Iterable[api.Task]) -> tuple[Slots, Slot
 
 def _due(changes: ServiceChanges, live: Slots, missing: int) -> int:
     """Return how many of the missing tasks may be created now."""
-    if len(live) + missing <= homeless_max:
+    if len(live) + missing <= HOMELESS_MAX:
         return missing
     assigned = _State.ASSIGNED
     homeless = sum(task.status.state < assigned for held in live.values() for task in held)
-    if homeless + missing > homeless_max:
+    if homeless + missing > HOMELESS_MAX:
         changes.wake(changes.now + LOOK_SECONDS)
-    return min(missing, homeless_max - homeless)
+    return min(missing, HOMELESS_MAX - homeless)
 
 
 def _free_numbers(live: Mapping[int, object], count: int) -> Iterable[int]:

@@ -283,7 +283,7 @@ def _count_running(places: TasksByPlace) -> int:
 
 def is_taken_over(changes: ServiceChanges) -> bool:
     """True in the first plan for a service whose update was started by a former leader."""
-    return changes.moment.memo is None and changes.service.update_status.state in UNDER_WAY
+    return changes.context.memo is None and changes.service.update_status.state in UNDER_WAY
 
 
 def _replaced(changes: ServiceChanges) -> dict[SlotOrNode, tuple[str, float | None]]:

@@ -11,7 +11,15 @@ from typing import TypeAlias
 from swarmd import api
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, fits_same_tasks, has_ended, is_wanted
-from swarmd.cluster.planning import Change, Key, Moment, Plan, Planner, Update, changes_per_plan_max
+from swarmd.cluster.planning import (
+    CHANGES_PER_PLAN_MAX,
+    Change,
+    Key,
+    Plan,
+    PlanContext,
+    Planner,
+    Update,
+)
 from swarmd.cluster.scheduler.filters import (
     Demands,
     Filter,
@@ -34,9 +42,9 @@ NO_NODE = "no suitable node"
 PENDING = "pending task scheduling"
 # Maximum checks of a node for a group of tasks in one plan; the other groups are left for the next
 # plan, so that the manager can do other work meanwhile. Each check takes about 10 microseconds.
-checks_per_plan_max = 20_000
+CHECKS_PER_PLAN_MAX = 20_000
 # Maximum entries in `Scheduler._reasons`. At the limit all are dropped.
-reasons_max = 20_000
+REASONS_MAX = 20_000
 
 _State = api.TaskState
 Reasons: TypeAlias = dict[Demands, tuple[object, str]]
@@ -95,28 +103,28 @@ class Scheduler(Planner):
         before = old if isinstance(old, api.Task) else None
         return [KEY] if _asks_for_a_look(event, obj, before) else []
 
-    def plan(self, view: View, key: Key, moment: Moment) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Assign waiting tasks: first those that already have a node, then the others in groups.
 
         A group is all waiting tasks of one service and spec. If the plan ends before the last
         group, its memo says where the next plan begins.
         """
         occupancy = self._follow(view)
-        if len(self._reasons) > reasons_max:
+        if len(self._reasons) > REASONS_MAX:
             self._reasons.clear()
-        work = _Work(view, moment, occupancy, self._reasons)
+        work = _Work(view, context, occupancy, self._reasons)
         preassigned, groups = _waiting(view)
         for task in preassigned:
             work.confirm(task)
-        begin = moment.memo if isinstance(moment.memo, int) else 0
+        begin = context.memo if isinstance(context.memo, int) else 0
         stopped_at = None
         for at in range(begin, begin + len(groups)):
-            if work.checks >= checks_per_plan_max:
+            if work.checks >= CHECKS_PER_PLAN_MAX:
                 stopped_at = at % len(groups)
                 break
             work.assign(groups[at % len(groups)])
         work.undo()
-        soon = moment.now if stopped_at is not None else moment.now + 0.05
+        soon = context.now if stopped_at is not None else context.now + 0.05
         return Plan(
             changes=tuple(work.changes),
             wake_at=soon if work.again or stopped_at is not None else None,
@@ -167,7 +175,9 @@ class _Work:
     free. `undo` stops that.
     """
 
-    def __init__(self, view: View, moment: Moment, occupancy: Occupancy, reasons: Reasons) -> None:
+    def __init__(
+        self, view: View, context: PlanContext, occupancy: Occupancy, reasons: Reasons
+    ) -> None:
         """`reasons`: why tasks with certain demands fit no node, with the state that it is true in.
 
         That state is `Occupancy.nodes_state`, `Occupancy.state` or, after the first assignment of
@@ -181,8 +191,8 @@ class _Work:
         self._filled: Counter[Filter] = Counter()
         self._view = view
         self._volumes = Volumes(view)
-        self._now = moment.now
-        self._timestamp = timestamp(moment.now)
+        self._now = context.now
+        self._timestamp = timestamp(context.now)
         self._occupancy = occupancy
         self._assigned: list[tuple[NodeInfo, api.Task]] = []
         self._order: Order | None = None
@@ -450,7 +460,7 @@ class _Work:
         self.changes.append(Update(draft, provided))
 
     def _has_room(self) -> bool:
-        return len(self.changes) < changes_per_plan_max
+        return len(self.changes) < CHANGES_PER_PLAN_MAX
 
 
 def _no_node(filters: Sequence[Filter], refusals: Counter[Filter]) -> str:

@@ -13,13 +13,13 @@ from swarmd.cluster.store.kinds import Indexer, Keys, Kind
 
 # Maximum objects that wait to be indexed; further ones are indexed when they are written. Catching
 # up on 100,000 tasks at once takes more than a second, and a leader with such a pause is replaced.
-behind_max = 4096
+BEHIND_MAX = 4096
 
 
 class _Index:
     """The ids of a table's objects by key.
 
-    Up to `behind_max` changes wait until it is read. A task changes several times before it runs,
+    Up to `BEHIND_MAX` changes wait until it is read. A task changes several times before it runs,
     and most indexes are not read meanwhile.
     """
 
@@ -80,7 +80,7 @@ class Table:
         self._rename(id, old, obj)
         for index in self.indexes.values():
             index.changed[id] = obj
-            if len(index.changed) > behind_max:
+            if len(index.changed) > BEHIND_MAX:
                 index.enter(*index.changed.popitem())
 
     def remove(self, id: str) -> None:

@@ -6,11 +6,11 @@ and null means absent. A field of the wrong type is refused with Go's error text
 
 from __future__ import annotations
 
-from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.errors import HTTPError
 from swarmd.gocompat.jsontext import kind_of
 
 
-class WrongType(Refusal):
+class WrongType(HTTPError):
     """A JSON value of the wrong type: 400."""
 
     def __init__(self, message: str) -> None:

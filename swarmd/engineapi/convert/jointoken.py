@@ -24,7 +24,7 @@ AVAILABILITIES = ("", "active", "pause", "drain")
 def grant_of(fields: Fields, token: JoinToken, now: float) -> Grant:
     """Read a request for a join token: its limits, and the settings for nodes that join with it.
 
-    Raises a 400 `Refusal`.
+    Raises a 400 `HTTPError`.
     """
     role = fields.text("Role") or admission.WORKER
     ttl, uses = fields.maybe_number("TTL"), fields.maybe_number("Uses", "uint32")

@@ -18,7 +18,7 @@ from swarmd.engineapi.convert.common import (
     time_text,
 )
 from swarmd.engineapi.convert.fields import Fields
-from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.errors import HTTPError
 
 # First API versions that have a network's field, as (major, minor).
 _ENABLE_IPV4 = (1, 48)
@@ -91,16 +91,16 @@ def check_subnets(fields: Fields) -> None:
     for item in fields.child("IPAM").children("Config"):
         subnet = item.text("Subnet")
         if parse_cidr(subnet) is None:
-            raise Refusal(500, f"Invalid subnet {subnet} : invalid CIDR address: {subnet}")
+            raise HTTPError(500, f"Invalid subnet {subnet} : invalid CIDR address: {subnet}")
 
 
 def check_place(fields: Fields) -> None:
     """Refuse a cluster network without a name (status 500) or with the scope `local` (403)."""
     name, driver = fields.text("Name"), fields.text("Driver")
     if not name.strip():
-        raise Refusal(500, f"invalid name: {name}")
+        raise HTTPError(500, f"invalid name: {name}")
     if fields.text("Scope") == "local":
-        raise Refusal(403, f"cannot downgrade network scope for {driver} networks")
+        raise HTTPError(403, f"cannot downgrade network scope for {driver} networks")
 
 
 def network_spec(fields: Fields) -> api.NetworkSpec:

@@ -21,7 +21,7 @@ from swarmd.engineapi.convert.fields import Fields
 from swarmd.engineapi.convert.network import attached_json
 from swarmd.engineapi.convert.node import generic_json, resources_json
 from swarmd.engineapi.convert.secret import fill_driver
-from swarmd.engineapi.errors import Refusal, bad_request
+from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.gocompat.strconv import quote
 
 _state_word = words(api.TaskState)
@@ -196,7 +196,7 @@ def _placement_json(placement: api.Placement) -> Json:
 def task_spec(fields: Fields) -> api.TaskSpec:
     """Return the task template of a request.
 
-    Raises `Refusal` if it is invalid, or not for a container.
+    Raises `HTTPError` if it is invalid, or not for a container.
     """
     spec = api.TaskSpec(force_update=fields.number("ForceUpdate", "uint64"))
     for item in fields.children("Networks"):
@@ -223,7 +223,7 @@ def _fill_runtime(fields: Fields, spec: api.TaskSpec) -> None:
     runtime = fields.text("Runtime")
     container = fields.maybe_child("ContainerSpec")
     if runtime == "plugin" and fields.maybe_child("PluginSpec") is not None:
-        raise Refusal(500, 'runtime type "plugin" only supported in experimental')
+        raise HTTPError(500, 'runtime type "plugin" only supported in experimental')
     if runtime not in ("", "container", "plugin"):
         raise bad_request("unsupported runtime")
     if container is None or runtime == "plugin":

@@ -6,11 +6,11 @@ from aiohttp import web
 
 from swarmd.base.errors import SwarmError
 from swarmd.engineapi import addresses
-from swarmd.engineapi.addresses import Resolved, Surroundings
+from swarmd.engineapi.addresses import HostNetwork, Resolved
 from swarmd.engineapi.backend import MoveRequest
 from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context, why_no_manager
-from swarmd.engineapi.errors import Refusal, plain
+from swarmd.engineapi.errors import HTTPError, plain
 from swarmd.engineapi.routes import Table
 from swarmd.engineapi.routes.swarm import engine_subnets
 
@@ -27,7 +27,7 @@ async def update(context: Context, call: RestCall) -> web.StreamResponse:
     """
     fields = await call.fields("AddressUpdate")
     known = _known(context)
-    around = Surroundings(context.interfaces(), await engine_subnets(context))
+    around = HostNetwork(context.interfaces(), await engine_subnets(context))
     wanted = addresses.resolve_update(
         fields.text("AdvertiseAddr"), fields.text("ListenAddr"), known, around
     )
@@ -56,12 +56,12 @@ def _json(now: Resolved) -> dict[str, object]:
     return {"AdvertiseAddr": now.advertise, "ListenAddr": now.listen}
 
 
-def _warnings(option: str, now: Resolved, around: Surroundings) -> list[str]:
+def _warnings(option: str, now: Resolved, around: HostNetwork) -> list[str]:
     if not option:
         return []
     try:
         at_start = addresses.resolve_update(option, "", now, around).advertise
-    except Refusal:
+    except HTTPError:
         at_start = ""
     if at_start == now.advertise:
         return []

@@ -15,13 +15,13 @@ from swarmd.engineapi import addresses, texts
 from swarmd.engineapi.backend import RestoreRequest
 from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context, why_no_manager
-from swarmd.engineapi.errors import Refusal, plain, unavailable
+from swarmd.engineapi.errors import HTTPError, plain, unavailable
 from swarmd.engineapi.routes import Table
 from swarmd.engineapi.routes.swarm import engine_subnets, refuse_second_node
 from swarmd.engineapi.routes.tokens import revoke_all
 
 MEDIA_TYPE = "application/x-tar"
-backup_bytes_max = 4 << 30
+BACKUP_BYTES_MAX = 4 << 30
 _PIECE_BYTES = 1 << 20
 
 
@@ -66,7 +66,7 @@ async def restore(context: Context, call: RestCall) -> web.StreamResponse:
     if context.backend.local().state != "inactive":
         raise unavailable(texts.ALREADY_IN_SWARM)
     await refuse_second_node(context)
-    around = addresses.Surroundings(
+    around = addresses.HostNetwork(
         interfaces=context.interfaces(),
         engine_subnets=await engine_subnets(context),
         default_advertise=context.default_advertise,
@@ -76,7 +76,7 @@ async def restore(context: Context, call: RestCall) -> web.StreamResponse:
     resolved = addresses.resolve_init(listen, call.query.get("advertiseAddr", ""), around)
     data_path = addresses.resolve_data_path(call.query.get("dataPathAddr", ""), around.interfaces)
     request = RestoreRequest(
-        data=await call.large_body(backup_bytes_max),
+        data=await call.large_body(BACKUP_BYTES_MAX),
         listen_addr=resolved.listen,
         advertise_addr=resolved.advertise,
         local_addr=resolved.local,
@@ -91,7 +91,7 @@ async def restore(context: Context, call: RestCall) -> web.StreamResponse:
         if not call.flag("keepTokens"):
             await revoke_all(context)
     except SwarmError as error:
-        raise Refusal(500, texts.RESTORED_WITH_TOKENS.format(error.message)) from error
+        raise HTTPError(500, texts.RESTORED_WITH_TOKENS.format(error.message)) from error
     return call.replies.json(node_id)
 
 

@@ -16,8 +16,8 @@ from swarmd.cluster.model.networks import original_of, without_copy_names
 from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import Json
-from swarmd.engineapi.engine import EngineLink
-from swarmd.engineapi.errors import Refusal, bad_request
+from swarmd.engineapi.engine import EngineClient
+from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.engineapi.localnetworks import LocalNetworks, show_container
 from swarmd.engineapi.routes import Route, Table
 from swarmd.engineapi.routes.engine import pass_on
@@ -28,7 +28,7 @@ from swarmd.http.relay import relay
 ENGINE_TIMEOUT_SECONDS = 3600.0
 _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 
-_Handler = Callable[[RestCall, EngineLink, LocalNetworks], Awaitable[web.StreamResponse]]
+_Handler = Callable[[RestCall, EngineClient, LocalNetworks], Awaitable[web.StreamResponse]]
 
 
 def _in_swarm(handler: _Handler) -> Route:
@@ -40,16 +40,16 @@ def _in_swarm(handler: _Handler) -> Route:
             return await pass_on(context, call)
         try:
             return await handler(call, context.engine, networks)
-        except Refusal as error:
-            raise Refusal(error.status, without_copy_names(error.message)) from error
+        except HTTPError as error:
+            raise HTTPError(error.status, without_copy_names(error.message)) from error
 
     return route
 
 
 async def _forward(
-    call: RestCall, engine: EngineLink, target: str = "", body: Json | None = None
+    call: RestCall, engine: EngineClient, target: str = "", body: Json | None = None
 ) -> Any:
-    """Send the request to the engine, and return the decoded response. Raises `Refusal`."""
+    """Send the request to the engine, and return the decoded response. Raises `HTTPError`."""
     data, kind = (b"", "") if body is None else (json.dumps(body).encode(), "application/json")
     method, target = call.request.method, target or call.request.raw_path
     response = await engine.call(method, target, data, kind, reply_seconds=ENGINE_TIMEOUT_SECONDS)
@@ -101,7 +101,7 @@ def _wanted_kinds(filters: Filters) -> set[bool | None]:
     return wanted
 
 
-async def _with_copies(engine: EngineLink, terms: list[str]) -> list[str]:
+async def _with_copies(engine: EngineClient, terms: list[str]) -> list[str]:
     """Return the names or ids `terms`, and the engine's names of the swarm networks among them."""
     found = list(terms)
     for network in await engine.get_json("/networks") or []:
@@ -112,7 +112,7 @@ async def _with_copies(engine: EngineLink, terms: list[str]) -> list[str]:
 
 
 async def inspect(
-    call: RestCall, engine: EngineLink, networks: LocalNetworks
+    call: RestCall, engine: EngineClient, networks: LocalNetworks
 ) -> web.StreamResponse:
     """Return a container with the names and ids of the swarm's networks."""
     found = await _forward(call, engine)
@@ -121,7 +121,9 @@ async def inspect(
     return call.replies.json(found)
 
 
-async def create(call: RestCall, engine: EngineLink, networks: LocalNetworks) -> web.StreamResponse:
+async def create(
+    call: RestCall, engine: EngineClient, networks: LocalNetworks
+) -> web.StreamResponse:
     """Create a container, which gets its addresses in the swarm's networks first."""
     async with networks.attacher.creating(await _object(call)) as body:
         if body is not None:
@@ -131,7 +133,9 @@ async def create(call: RestCall, engine: EngineLink, networks: LocalNetworks) ->
     return call.replies.json(created, 201)
 
 
-async def start(call: RestCall, engine: EngineLink, networks: LocalNetworks) -> web.StreamResponse:
+async def start(
+    call: RestCall, engine: EngineClient, networks: LocalNetworks
+) -> web.StreamResponse:
     """Start or restart a container, which gets new addresses if it has given its own back."""
     status = 204
 
@@ -148,7 +152,7 @@ async def start(call: RestCall, engine: EngineLink, networks: LocalNetworks) -> 
 
 
 async def connect(
-    call: RestCall, engine: EngineLink, networks: LocalNetworks
+    call: RestCall, engine: EngineClient, networks: LocalNetworks
 ) -> web.StreamResponse:
     """Connect a container to a network, or disconnect it."""
     body, attacher = await _object(call), networks.attacher

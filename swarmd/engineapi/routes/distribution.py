@@ -21,7 +21,7 @@ from swarmd.http.errors import Unreachable
 
 AUTH_HEADER = "X-Registry-Auth"
 # Maximum seconds that a look-up takes. After them a service is created without a digest.
-lookup_seconds_max = 3.0
+LOOKUP_SECONDS_MAX = 3.0
 
 
 async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
@@ -35,13 +35,13 @@ async def look_up(context: Context, image: str, auth: str) -> Any:
     """Return the digest and the platforms of an image.
 
     The engine of this node is asked first, because it knows its mirrors and private registries.
-    Without an engine this program asks the registry itself. Raises a `Refusal`.
+    Without an engine this program asks the registry itself. Raises a `HTTPError`.
     """
     reference = images.parse(image)
     if reference is None:
         raise bad_request("invalid reference format")
     try:
-        async with asyncio.timeout(lookup_seconds_max):
+        async with asyncio.timeout(LOOKUP_SECONDS_MAX):
             if context.engine is not None:
                 target = f"/distribution/{quote(image, safe='/:@')}/json"
                 headers = {AUTH_HEADER: auth} if auth else {}
@@ -53,7 +53,7 @@ async def look_up(context: Context, image: str, auth: str) -> Any:
                     pass
             return await context.describe_image(reference, registry.credentials(auth))
     except TimeoutError:
-        text = f"no registry has answered for {image} within {lookup_seconds_max:g} seconds"
+        text = f"no registry has answered for {image} within {LOOKUP_SECONDS_MAX:g} seconds"
         raise unavailable(text) from None
 
 

@@ -12,7 +12,7 @@ from aiohttp import web
 from swarmd.engineapi import texts
 from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context
-from swarmd.engineapi.errors import Refusal, unavailable
+from swarmd.engineapi.errors import HTTPError, unavailable
 from swarmd.http.relay import relay
 
 _GET = """
@@ -99,7 +99,7 @@ async def pass_on(context: Context, call: RestCall) -> web.StreamResponse:
     if context.engine is not None:
         return await relay(call.request, context.engine)
     if missing := missing_text(call.request.method, call.path):
-        raise Refusal(404, missing)
+        raise HTTPError(404, missing)
     if is_engine_path(call.request.method, call.path):
         raise unavailable(texts.NO_ENGINE)
-    raise Refusal(404, texts.PAGE_NOT_FOUND)
+    raise HTTPError(404, texts.PAGE_NOT_FOUND)

@@ -17,8 +17,8 @@ from swarmd.base.aio import Channel, ChannelClosed, Tasks
 from swarmd.engineapi.call import STRICT_SINCE, RestCall, encode_json
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import Json
-from swarmd.engineapi.engine import Connection, EngineLink
-from swarmd.engineapi.errors import Refusal, bad_request
+from swarmd.engineapi.engine import Connection, EngineClient
+from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.engineapi.routes import Table
 from swarmd.engineapi.timestamps import unix_nanos
 from swarmd.gocompat.strconv import quote
@@ -99,7 +99,7 @@ def _time(call: RestCall, name: str) -> int | None:
     except ValueError as error:
         if call.version < STRICT_SINCE:
             quoted = quote(text.partition(".")[0])
-            raise Refusal(500, f"strconv.ParseInt: parsing {quoted}: invalid syntax") from None
+            raise HTTPError(500, f"strconv.ParseInt: parsing {quoted}: invalid syntax") from None
         raise bad_request(f"invalid value for '{name}': {error}") from None
 
 
@@ -137,7 +137,7 @@ def _past(line: bytes) -> _Past:
 
 
 async def _engine_side(
-    link: EngineLink | None, call: RestCall, since: int | None, end: int | None, now: int
+    link: EngineClient | None, call: RestCall, since: int | None, end: int | None, now: int
 ) -> tuple[list[_Past], _Stream | None]:
     """Return the engine's past events in the requested period, and a stream of its new ones.
 
@@ -156,7 +156,7 @@ async def _engine_side(
     return past, await _engine_events(link, target)
 
 
-async def _engine_past(link: EngineLink, call: RestCall, since: int, end: int) -> list[_Past]:
+async def _engine_past(link: EngineClient, call: RestCall, since: int, end: int) -> list[_Past]:
     head, data = await link.call("GET", _target(call, since=since, until=end))
     if head.status >= 400:
         link.decode(head, data)
@@ -182,7 +182,7 @@ def _seconds(nanos: int) -> str:
     return f"{nanos // 1_000_000_000}.{nanos % 1_000_000_000:09d}"
 
 
-async def _engine_events(link: EngineLink, target: str) -> _Stream:
+async def _engine_events(link: EngineClient, target: str) -> _Stream:
     """Open the engine's event stream. Returns after the engine has accepted the request."""
     connection = await link.open()
     try:
@@ -192,7 +192,7 @@ async def _engine_events(link: EngineLink, target: str) -> _Stream:
         if head.status >= 400:
             data = await connection.whole(head)
             link.decode(head, data)
-    except (OSError, Refusal):
+    except (OSError, HTTPError):
         await connection.close()
         raise
     return connection, head

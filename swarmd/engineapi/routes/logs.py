@@ -23,7 +23,7 @@ from swarmd.base.timestamps import SECONDS_MAX, SECONDS_MIN
 from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import time_text
-from swarmd.engineapi.errors import Refusal
+from swarmd.engineapi.errors import HTTPError
 from swarmd.engineapi.loglines import LineJoiner, LineSorter
 from swarmd.engineapi.lookups import SERVICE, TASK, find
 from swarmd.engineapi.routes import Table
@@ -35,7 +35,7 @@ _CONTENT_TYPE_SINCE = (1, 42)
 _PREFIX = "com.docker.swarm"
 _SYSTEM_ERROR = 3
 # Maximum bytes of a line's details. A node sends the labels that `--log-opt` names: a few.
-details_bytes_max = 16 * 1024
+DETAILS_BYTES_MAX = 16 * 1024
 # After lines of this many bytes other tasks have a turn. Each line, and each of its details,
 # counts `_LINE_WORK` more.
 _TURN_WORK, _LINE_WORK = 32 * 1024, 128
@@ -70,7 +70,7 @@ def _streams(call: RestCall) -> list[api.LogStream]:
     }
     streams = [stream for stream, wanted in asked.items() if wanted]
     if not streams:
-        raise Refusal(500, "Bad parameters: you must choose at least one stream")
+        raise HTTPError(500, "Bad parameters: you must choose at least one stream")
     return streams
 
 
@@ -82,10 +82,10 @@ def _options(call: RestCall, streams: Sequence[api.LogStream]) -> api.LogSubscri
         try:
             nanos = go_unix_nanos(since)
         except ValueError as error:
-            raise Refusal(500, f"could not parse since timestamp: {error}") from None
+            raise HTTPError(500, f"could not parse since timestamp: {error}") from None
         seconds, rest = divmod(nanos, 1_000_000_000)
         if not SECONDS_MIN <= seconds <= SECONDS_MAX:
-            raise Refusal(500, _out_of_range(seconds, rest))
+            raise HTTPError(500, _out_of_range(seconds, rest))
         if nanos:
             options.since.seconds, options.since.nanos = seconds, rest
     return options
@@ -105,9 +105,9 @@ def _tail(text: str) -> int:
     try:
         lines = parse_int(text)
     except ValueError:
-        raise Refusal(500, 'tail value must be a positive integer or "all"') from None
+        raise HTTPError(500, 'tail value must be a positive integer or "all"') from None
     if lines < 0:
-        raise Refusal(500, "negative tail values not supported")
+        raise HTTPError(500, "negative tail values not supported")
     return -(lines + 1)
 
 
@@ -119,7 +119,7 @@ async def _stream(
     spec: api.TaskSpec,
 ) -> web.StreamResponse:
     if not spec.HasField("container"):
-        raise Refusal(500, "error making log selector: logs only supported on container tasks")
+        raise HTTPError(500, "error making log selector: logs only supported on container tasks")
     tty = spec.container.tty
     options = _options(call, streams)
     request = api.SubscribeLogsRequest(selector=selector, options=options)
@@ -251,7 +251,7 @@ def log_line(message: api.LogMessage, *, details: bool, timestamps: bool) -> byt
         out = f"{stamp[:19]}.{message.timestamp.nanos:09d}Z ".encode()
     if details:
         where = message.context
-        fits = message.ByteSize() - len(message.data) <= details_bytes_max
+        fits = message.ByteSize() - len(message.data) <= DETAILS_BYTES_MAX
         pairs = {attr.key: attr.value for attr in message.attrs} if fits else {}
         pairs |= {
             f"{_PREFIX}.node.id": where.node_id,

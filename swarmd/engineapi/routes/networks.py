@@ -30,9 +30,9 @@ from swarmd.engineapi.convert.network import (
     network_spec,
     status_json,
 )
-from swarmd.engineapi.engine import EngineLink
+from swarmd.engineapi.engine import EngineClient
 from swarmd.engineapi.errors import (
-    Refusal,
+    HTTPError,
     bad_request,
     not_found,
     unavailable,
@@ -89,17 +89,17 @@ async def _cluster_networks(context: Context) -> list[api.Network]:
     # A node that cannot reach a manager still lists its own networks.
     try:
         reply = await context.ask("Control/ListNetworks", api.ListNetworksRequest())
-    except (SwarmError, Refusal):
+    except (SwarmError, HTTPError):
         return []
     return [network for network in reply.networks if not is_predefined(network)]
 
 
-async def _local_networks(engine: EngineLink | None) -> list[Json]:
+async def _local_networks(engine: EngineClient | None) -> list[Json]:
     if engine is None:
         return []
     try:
         found: list[Json] = await engine.get_json("/networks") or []
-    except Refusal:
+    except HTTPError:
         return []
     return found
 
@@ -141,7 +141,7 @@ async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
 async def _cluster_match(context: Context, term: str) -> api.Network | None:
     try:
         return await find(context.control(), NETWORK, term)
-    except (SwarmError, Refusal):
+    except (SwarmError, HTTPError):
         return None
 
 
@@ -190,7 +190,7 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
     fields = await call.fields("types.NetworkCreateRequest")
     name = fields.text("Name")
     if await _name_taken(context, name):
-        raise Refusal(409, f"network with name {name} already exists")
+        raise HTTPError(409, f"network with name {name} already exists")
     if not _is_swarm_scoped(fields):
         if context.engine is None:
             raise unavailable(texts.NO_ENGINE)
@@ -203,7 +203,7 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
     return call.replies.json({"Id": reply.network.id, "Warning": ""}, 201)
 
 
-async def _create_local(engine: EngineLink, call: RestCall, driver: str) -> Any:
+async def _create_local(engine: EngineClient, call: RestCall, driver: str) -> Any:
     """Let the engine create the network, and return its response.
 
     If `driver` is a plugin for swarms, the engine says that it is no manager (with status 500 or
@@ -218,20 +218,20 @@ async def _create_local(engine: EngineLink, call: RestCall, driver: str) -> Any:
     )
     try:
         return engine.decode(head, data)
-    except Refusal as error:
+    except HTTPError as error:
         if "not a swarm manager" not in error.message:
             raise
     managed = [plugin["Name"] for plugin in await engine.get_json("/plugins") or []]
     kind = "managed" if {driver, f"{driver}:latest"} & set(managed) else "legacy"
     text = f"{kind} plugin {driver} of type NetworkDriver is not supported in swarm mode"
-    raise Refusal(400, InvalidArgument(text).status_text)
+    raise HTTPError(400, InvalidArgument(text).status_text)
 
 
 async def _name_taken(context: Context, name: str) -> bool:
     request = api.ListNetworksRequest(filters=api.ListNetworksRequest.Filters(names=[name]))
     try:
         reply = await context.ask("Control/ListNetworks", request)
-    except (SwarmError, Refusal):
+    except (SwarmError, HTTPError):
         return False
     return bool(reply.networks)
 
@@ -257,19 +257,19 @@ async def _check_create(context: Context, fields: Fields, name: str, *, unique: 
     `unique`: also refuse a name that another network on this node has.
     """
     if name in _PREDEFINED_NAMES:
-        raise Refusal(403, f"operation is not permitted on predefined {name} network ")
+        raise HTTPError(403, f"operation is not permitted on predefined {name} network ")
     if unique and any(item["Name"] == name for item in await _local_networks(context.engine)):
-        raise Refusal(409, f"network with name {name} already exists")
+        raise HTTPError(409, f"network with name {name} already exists")
     check_subnets(fields)
     check_place(fields)
     local = context.backend.local()
     if local.control_available:
         return
     if local.state == "active" and not local.is_manager:
-        raise Refusal(403, texts.WORKER_NETWORK_CREATE)
+        raise HTTPError(403, texts.WORKER_NETWORK_CREATE)
     # Outside of a swarm, stock engines answer 500 here, unlike everywhere else.
-    refusal = why_no_manager(local)
-    raise Refusal(500, refusal.message)
+    error = why_no_manager(local)
+    raise HTTPError(500, error.message)
 
 
 async def remove(context: Context, call: RestCall) -> web.StreamResponse:

@@ -12,7 +12,7 @@ from swarmd.engineapi.convert.node import node_json, node_spec
 from swarmd.engineapi.filters import node_filters
 from swarmd.engineapi.lookups import CALL_SECONDS, NODE, find
 from swarmd.engineapi.routes import Table
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 
 _ID_LENGTH = 25
 
@@ -68,7 +68,7 @@ async def update_node(context: Context, call: RestCall) -> web.StreamResponse:
     return call.replies.empty()
 
 
-async def _update(control: Caller, id: str, version: int, spec: api.NodeSpec) -> None:
+async def _update(control: RpcClient, id: str, version: int, spec: api.NodeSpec) -> None:
     # A new request each time, because a manager in the same process keeps the message.
     request = api.UpdateNodeRequest()  # filled field by field, which takes half the time
     request.node_id = id

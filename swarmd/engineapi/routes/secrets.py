@@ -19,7 +19,7 @@ from swarmd.engineapi.convert.secret import (
     secret_json,
     secret_spec,
 )
-from swarmd.engineapi.errors import Refusal, bad_request
+from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.engineapi.filters import CONFIG_KEYS, SECRET_KEYS, stored_filters
 from swarmd.engineapi.lookups import CONFIG, SECRET, ObjectKind, find
 from swarmd.engineapi.routes import Route, Table
@@ -88,7 +88,7 @@ class _StoredRoutes(Struct, frozen=True):
         spec, noun = await self._spec(call), self.kind.noun
         try:
             version = api.Version(index=call.object_version(noun))
-        except Refusal:
+        except HTTPError:
             raise bad_request(f"invalid {noun} version") from None
         await self._change(context, call, "Update", spec=spec, **{f"{noun}_version": version})
         return call.replies.empty()

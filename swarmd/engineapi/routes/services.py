@@ -17,12 +17,12 @@ from swarmd.engineapi.convert.service import (
     status_json,
 )
 from swarmd.engineapi.convert.task import task_json
-from swarmd.engineapi.errors import Refusal, plain
+from swarmd.engineapi.errors import HTTPError, plain
 from swarmd.engineapi.filters import SERVICE_KEYS, TASK_KEYS, task_filters
 from swarmd.engineapi.lookups import CALL_SECONDS, NETWORK, NODE, SERVICE, TASK, find
 from swarmd.engineapi.routes import Table
 from swarmd.engineapi.routes.distribution import AUTH_HEADER, pinned
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 
 _STATUS_SINCE = (1, 41)
 _TEMPLATE_NETWORKS_SINCE = (1, 25)
@@ -131,26 +131,26 @@ async def _pin(context: Context, call: RestCall, spec: api.ServiceSpec) -> list[
         container.image = await pinned(
             context, container.image, container.pull_options.registry_auth
         )
-    except Refusal:
+    except HTTPError:
         return [_UNPINNED.format(image=container.image)]
     return None
 
 
-async def _resolve_networks(context: Context, control: Caller, spec: api.ServiceSpec) -> None:
+async def _resolve_networks(context: Context, control: RpcClient, spec: api.ServiceSpec) -> None:
     """Replace names of networks by ids. Networks that only the local engine has are refused."""
     for item in spec.task.networks:
         try:
             item.target = (await find(control, NETWORK, item.target)).id
-        except (Refusal, NotFound) as error:
+        except (HTTPError, NotFound) as error:
             name = await _local_network(context, item.target)
             if "none" in (name, item.target):  # every engine has it, but no swarm does
-                raise Refusal(404, _NO_NONE) from error
+                raise HTTPError(404, _NO_NONE) from error
             if name is None:
-                if isinstance(error, Refusal) and error.status == 404:
+                if isinstance(error, HTTPError) and error.status == 404:
                     error.status = 500  # stock engines answer 500 instead of 404 here
                 raise
             if name not in ("bridge", "host"):
-                raise Refusal(403, _LOCAL_NETWORK.format(name=name)) from error
+                raise HTTPError(403, _LOCAL_NETWORK.format(name=name)) from error
             # The cluster has an object that represents this network on every engine.
             item.target = (await find(control, NETWORK, name)).id
 
@@ -164,7 +164,7 @@ async def _local_network(context: Context, term: str) -> str | None:
         return None
     try:
         networks = await context.engine.get_json("/networks") or []
-    except Refusal:
+    except HTTPError:
         return None
     for network in networks:
         scoped = network.get("Scope") == "swarm"
@@ -204,14 +204,14 @@ def _carry_auth(call: RestCall, spec: api.ServiceSpec, service: api.Service) -> 
         return
     source = call.query.get("registryAuthFrom", "")
     if source not in ("", "spec", "previous-spec"):
-        raise Refusal(500, "unsupported registryAuthFrom value")
+        raise HTTPError(500, "unsupported registryAuthFrom value")
     before = service.spec
     if source == "previous-spec":
         if not service.HasField("previous_spec"):
-            raise Refusal(500, "service does not have a previous spec")
+            raise HTTPError(500, "service does not have a previous spec")
         before = service.previous_spec
     if not before.task.HasField("container"):
-        raise Refusal(500, "service does not use container tasks")
+        raise HTTPError(500, "service does not use container tasks")
     if before.task.container.HasField("pull_options"):
         options.CopyFrom(before.task.container.pull_options)
 
@@ -221,7 +221,7 @@ def _rollback(text: str) -> api.UpdateServiceRequest.Rollback:
         return api.UpdateServiceRequest.Rollback.NONE
     if text == "previous":
         return api.UpdateServiceRequest.Rollback.PREVIOUS
-    raise Refusal(500, f"unrecognized rollback option {text}")
+    raise HTTPError(500, f"unrecognized rollback option {text}")
 
 
 async def remove_service(context: Context, call: RestCall) -> web.StreamResponse:

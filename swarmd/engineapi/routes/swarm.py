@@ -22,7 +22,7 @@ from swarmd.engineapi.convert.cluster import (
 )
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.convert.fields import Fields, WrongType
-from swarmd.engineapi.errors import Refusal, bad_request, plain, unavailable
+from swarmd.engineapi.errors import HTTPError, bad_request, plain, unavailable
 from swarmd.engineapi.routes import Table
 from swarmd.gocompat.hostport import join_host_port
 from swarmd.gocompat.strconv import parse_bool
@@ -48,7 +48,7 @@ async def init(context: Context, call: RestCall) -> web.StreamResponse:
     if spec.text("Name") not in ("", "default"):
         raise bad_request(texts.SPEC_NAME)
     _check_types(spec)
-    around = addresses.Surroundings(
+    around = addresses.HostNetwork(
         interfaces=context.interfaces(),
         engine_subnets=await engine_subnets(context),
         default_advertise=context.default_advertise,
@@ -87,10 +87,10 @@ async def init(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def refuse_second_node(context: Context) -> None:
-    """Raise a `Refusal` if the local engine is in a swarm itself: this host would be two nodes."""
+    """Raise a `HTTPError` if the local engine is in a swarm itself: this host would be two nodes."""
     try:
         info = await context.engine.get_object("/info") if context.engine is not None else {}
-    except Refusal:
+    except HTTPError:
         return
     if engine_in_swarm(info):
         raise unavailable(texts.ENGINE_IN_SWARM)
@@ -112,7 +112,7 @@ def _check_types(spec: Fields) -> None:
         merge_spec(spec, api.ClusterSpec())
     except WrongType:
         raise
-    except Refusal:
+    except HTTPError:
         pass
 
 
@@ -129,7 +129,7 @@ async def _merge(context: Context, fields: Fields, forced: bool) -> None:
     try:
         cluster = await context.cluster()
     except SwarmError as error:
-        raise Refusal(500, f"error on listing clusters: {error.status_text}") from error
+        raise HTTPError(500, f"error on listing clusters: {error.status_text}") from error
     try:
         spec = (merge_forced if forced else merge_spec)(fields, cluster.spec)
         if not spec.annotations.name:
@@ -141,9 +141,9 @@ async def _merge(context: Context, fields: Fields, forced: bool) -> None:
         )
         await context.ask("Control/UpdateCluster", request)
     except SwarmError as error:
-        raise Refusal(500, f"error updating cluster settings: {error.status_text}") from error
-    except Refusal as error:
-        raise Refusal(500, f"error updating cluster settings: {error.message}") from error
+        raise HTTPError(500, f"error updating cluster settings: {error.status_text}") from error
+    except HTTPError as error:
+        raise HTTPError(500, f"error updating cluster settings: {error.message}") from error
 
 
 async def engine_subnets(context: Context) -> list[str]:
@@ -155,7 +155,7 @@ async def engine_subnets(context: Context) -> list[str]:
         return []
     try:
         networks = await context.engine.get_json("/networks")
-    except Refusal:
+    except HTTPError:
         return []
     return [
         config["Subnet"]
@@ -178,7 +178,7 @@ async def join(context: Context, call: RestCall) -> web.StreamResponse:
     remotes = [addresses.with_defaults(remote, "remoteAddr") for remote in remotes]
     interfaces = context.interfaces()
     host, port = addresses.resolve_listen(listen, interfaces)
-    around = addresses.Surroundings(interfaces=interfaces)
+    around = addresses.HostNetwork(interfaces=interfaces)
     request = JoinRequest(
         listen_addr=join_host_port(host, port),
         advertise_addr=_join_advertise(fields.text("AdvertiseAddr"), port, around),
@@ -192,13 +192,13 @@ async def join(context: Context, call: RestCall) -> web.StreamResponse:
     return call.replies.json({"Warnings": warnings}) if warnings else call.replies.empty()
 
 
-def _join_advertise(text: str, port: str, around: addresses.Surroundings) -> str:
+def _join_advertise(text: str, port: str, around: addresses.HostNetwork) -> str:
     # Errors do not matter here, because the remote manager can detect the address.
     if not text:
         return ""
     try:
         return join_host_port(*addresses.resolve_advertise(text, port, around))
-    except Refusal:
+    except HTTPError:
         return ""
 
 
@@ -294,7 +294,7 @@ async def unlock(context: Context, call: RestCall) -> web.StreamResponse:
     text = (await call.fields("swarm.UnlockRequest")).text("UnlockKey")
     local = context.backend.local()
     if local.control_available:
-        raise Refusal(409, texts.NOT_LOCKED)
+        raise HTTPError(409, texts.NOT_LOCKED)
     if local.state != "locked":
         raise why_no_manager(local)
     try:
@@ -303,11 +303,11 @@ async def unlock(context: Context, call: RestCall) -> web.StreamResponse:
         raise bad_request(texts.MALFORMED_UNLOCK_KEY) from error
     except SwarmError as error:
         if error.code is Code.UNAUTHENTICATED:
-            raise Refusal(401, texts.WRONG_UNLOCK_KEY) from error
+            raise HTTPError(401, texts.WRONG_UNLOCK_KEY) from error
         if context.backend.local().control_available:  # another request has unlocked it already
-            raise Refusal(409, texts.NOT_LOCKED) from error
+            raise HTTPError(409, texts.NOT_LOCKED) from error
         text = f"swarm component could not be started: {error.message}"
-        raise Refusal(500, text) from error
+        raise HTTPError(500, text) from error
     context.events.poke()
     return call.replies.empty()
 

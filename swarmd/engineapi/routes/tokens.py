@@ -16,7 +16,7 @@ from swarmd.engineapi import texts
 from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.jointoken import grant_of, token_json
-from swarmd.engineapi.errors import Refusal, not_found
+from swarmd.engineapi.errors import HTTPError, not_found
 from swarmd.engineapi.lookups import RESOURCE, find
 from swarmd.engineapi.routes import Table
 
@@ -120,7 +120,7 @@ async def _find(context: Context, text: str) -> api.Resource:
     resource = None
     try:
         resource = await find(context.control(), RESOURCE, text)
-    except Refusal as error:
+    except HTTPError as error:
         if error.status != 404:
             raise
     if resource is None or resource.kind != admission.EXTENSION:

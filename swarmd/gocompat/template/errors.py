@@ -14,7 +14,7 @@ class ValueTrouble(Exception):
     """
 
 
-class CallTrouble(ValueTrouble):
+class FunctionError(ValueTrouble):
     """A function called in a template refused its arguments.
 
     Shown as `error calling <name>: ...`.

@@ -10,11 +10,11 @@ from urllib.parse import quote_plus
 
 from swarmd.gocompat.strconv import quote
 
-from .errors import CallTrouble
+from .errors import FunctionError
 from .values import NilPointer, Value, is_sequence, number_text, show, truth, type_name
 
 TemplateFunction: TypeAlias = Callable[..., Value]
-width_max = 10_000  # maximum width in a printf format: a larger one only uses up memory
+WIDTH_MAX = 10_000  # maximum width in a printf format: a larger one only uses up memory
 
 
 def _basic(value: Value) -> str:
@@ -26,12 +26,12 @@ def _basic(value: Value) -> str:
         return "float"
     if isinstance(value, str):
         return "string"
-    raise CallTrouble("incompatible types for comparison")
+    raise FunctionError("incompatible types for comparison")
 
 
 def _equal(left: Value, *others: Value) -> bool:
     if not others:
-        raise CallTrouble("missing argument for comparison")
+        raise FunctionError("missing argument for comparison")
     for other in others:
         nothing = [item is None or isinstance(item, NilPointer) for item in (left, other)]
         if any(nothing):
@@ -39,7 +39,7 @@ def _equal(left: Value, *others: Value) -> bool:
                 return True
             continue
         if _basic(left) != _basic(other):
-            raise CallTrouble("incompatible types for comparison")
+            raise FunctionError("incompatible types for comparison")
         if left == other:
             return True
     return False
@@ -48,9 +48,9 @@ def _equal(left: Value, *others: Value) -> bool:
 def _less(left: Value, right: Value) -> bool:
     kind = _basic(left)
     if kind != _basic(right):
-        raise CallTrouble("incompatible types for comparison")
+        raise FunctionError("incompatible types for comparison")
     if kind == "bool":
-        raise CallTrouble("invalid type for comparison")
+        raise FunctionError("invalid type for comparison")
     if isinstance(left, str) and isinstance(right, str):
         return left.encode() < right.encode()
     return isinstance(left, int | float) and isinstance(right, int | float) and left < right
@@ -62,44 +62,44 @@ def _length(value: Value) -> int:
     if isinstance(value, Mapping) or is_sequence(value):
         return len(value)
     if value is None or isinstance(value, NilPointer):
-        raise CallTrouble("len of nil pointer")
-    raise CallTrouble(f"len of type {type_name(value)}")
+        raise FunctionError("len of nil pointer")
+    raise FunctionError(f"len of type {type_name(value)}")
 
 
 def _index(value: Value, *keys: Value) -> Value:
     for key in keys:
         if isinstance(value, Mapping):
             if not isinstance(key, str):
-                raise CallTrouble(f"value has type {type_name(key)}; should be string")
+                raise FunctionError(f"value has type {type_name(key)}; should be string")
             default = "" if type_name(value) == "map[string]string" else None
             value = value.get(key, default)
         elif isinstance(value, Sequence):
             if isinstance(key, bool) or not isinstance(key, int):
-                raise CallTrouble(f"cannot index slice/array with type {type_name(key)}")
+                raise FunctionError(f"cannot index slice/array with type {type_name(key)}")
             if not 0 <= key < len(value):
-                raise CallTrouble(f"index out of range: {key}")
+                raise FunctionError(f"index out of range: {key}")
             value = value.encode()[key] if isinstance(value, str) else value[key]
         elif value is None:
-            raise CallTrouble("index of untyped nil")
+            raise FunctionError("index of untyped nil")
         else:
-            raise CallTrouble(f"can't index item of type {type_name(value)}")
+            raise FunctionError(f"can't index item of type {type_name(value)}")
     return value
 
 
 def _slice(value: Value, *places: Value) -> Value:
     if len(places) > 3:
-        raise CallTrouble(f"too many slice indexes: {len(places)}")
+        raise FunctionError(f"too many slice indexes: {len(places)}")
     if not isinstance(value, Sequence):
-        raise CallTrouble(f"can't slice item of type {type_name(value)}")
+        raise FunctionError(f"can't slice item of type {type_name(value)}")
     numbers = [0, len(value)]
     for number, place in enumerate(places[:2]):
         if isinstance(place, bool) or not isinstance(place, int):
-            raise CallTrouble(f"cannot index slice/array with type {type_name(place)}")
+            raise FunctionError(f"cannot index slice/array with type {type_name(place)}")
         if not 0 <= place <= len(value):
-            raise CallTrouble(f"index out of range: {place}")
+            raise FunctionError(f"index out of range: {place}")
         numbers[number] = place
     if numbers[0] > numbers[1]:
-        raise CallTrouble(f"invalid slice index: {numbers[0]} > {numbers[1]}")
+        raise FunctionError(f"invalid slice index: {numbers[0]} > {numbers[1]}")
     return value[numbers[0] : numbers[1]]
 
 
@@ -122,7 +122,7 @@ _VERB = r"(?s)%(?P<flags>[-+# 0]*)(?P<width>\d*)(?:\.(?P<precision>\d*))?(?P<ver
 
 def _printf(form: Value, *values: Value) -> str:
     if not isinstance(form, str):
-        raise CallTrouble(f"wrong type for value; expected string; got {type_name(form)}")
+        raise FunctionError(f"wrong type for value; expected string; got {type_name(form)}")
     left = list(values)
 
     def one(found: re.Match[str]) -> str:
@@ -147,8 +147,8 @@ def _verb(found: re.Match[str], verb: str, value: Value) -> str:
     if text is None:
         return f"%!{verb}({type_name(value)}={show(value)})"
     width = int(found["width"] or 0)
-    if width > width_max:
-        raise CallTrouble(f"width {width} is too large")
+    if width > WIDTH_MAX:
+        raise FunctionError(f"width {width} is too large")
     if "-" in found["flags"]:
         return text.ljust(width)
     if "0" in found["flags"] and isinstance(value, int | float):
@@ -175,7 +175,7 @@ def _formatted(found: re.Match[str], verb: str, value: Value) -> str | None:
     if isinstance(value, float) and verb in "feEgG":
         if verb in "gG" and precision is None:
             return number_text(value)
-        return format(value, f".{min(int(precision or 6), width_max)}{verb}")
+        return format(value, f".{min(int(precision or 6), WIDTH_MAX)}{verb}")
     if isinstance(value, str) and verb in "xX":
         return value.encode().hex() if verb == "x" else value.encode().hex().upper()
     return None
@@ -199,7 +199,7 @@ def _urlquery(*values: Value) -> str:
 
 def _call(*values: Value) -> Value:
     first = values[0] if values else None
-    raise CallTrouble(f"non-function {show(first)} of type {type_name(first)}")
+    raise FunctionError(f"non-function {show(first)} of type {type_name(first)}")
 
 
 def _and(*values: Value) -> Value:

@@ -30,7 +30,7 @@ from .nodes import (
     VariableNode,
 )
 
-depth_max = 64  # maximum depth of nested constructs; protects the Python stack from hostile input
+DEPTH_MAX = 64  # maximum depth of nested constructs; protects the Python stack from hostile input
 
 _OPERANDS = frozenset(
     (
@@ -98,7 +98,7 @@ class Parser:
     def _list(self, stops: tuple[str, ...]) -> tuple[tuple[Node, ...], str | None]:
         """Return the nodes up to a keyword of `stops`, and that keyword (None at the end)."""
         self._depth += 1
-        if self._depth > depth_max:
+        if self._depth > DEPTH_MAX:
             self._fail("template is nested too deeply")
         nodes: list[Node] = []
         while True:
@@ -337,7 +337,7 @@ class Parser:
 
     def _group(self, token: Token) -> Operand:
         self._depth += 1
-        if self._depth > depth_max:
+        if self._depth > DEPTH_MAX:
             self._fail("template is nested too deeply")
         pipe = self._pipe("parenthesized pipeline", TokenKind.CLOSE)
         self._depth -= 1

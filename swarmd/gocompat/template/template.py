@@ -9,7 +9,7 @@ from typing import NoReturn
 from swarmd.gocompat.strconv import quote
 
 from .budget import StepBudget
-from .errors import CallTrouble, TemplateError, ValueTrouble
+from .errors import FunctionError, TemplateError, ValueTrouble
 from .functions import BUILTINS, TemplateFunction
 from .nodes import (
     ActionNode,
@@ -32,8 +32,8 @@ from .nodes import (
 from .parser import Parser
 from .values import NilPointer, Struct, TemplateMethod, Value, is_sequence, show, truth, type_name
 
-output_max = 4 << 20  # maximum characters of one run's output: a loop cannot fill the memory
-include_depth_max = 100
+OUTPUT_MAX = 4 << 20  # maximum characters of one run's output: a loop cannot fill the memory
+INCLUDE_DEPTH_MAX = 100
 # Calls are slow, and `printf` can make much text of each argument.
 ARGUMENT_STEPS = 10
 
@@ -109,7 +109,7 @@ class _Execution:
     def _write(self, text: str, node: Node) -> None:
         self._spend(0, len(text))
         self._size += len(text)
-        if self._size > output_max:
+        if self._size > OUTPUT_MAX:
             raise TemplateError(f"template: {self._tree.name}: output is too large")
         self.out.append(text)
 
@@ -159,7 +159,7 @@ class _Execution:
             return list(enumerate(value))
         if isinstance(value, int) and not isinstance(value, bool):
             self._spend(max(value, 0))
-            return [(number, number) for number in range(min(value, output_max))]
+            return [(number, number) for number in range(min(value, OUTPUT_MAX))]
         if value is not None:
             self._fail(node.pipe, f"range can't iterate over {show(value)}")
         return []
@@ -181,8 +181,8 @@ class _Execution:
         body = self._tree.defined.get(node.name)
         if body is None:
             self._fail(node, f"template {quote(node.name)} not defined")
-        if self._includes >= include_depth_max:
-            self._fail(node, f"exceeded maximum template depth ({include_depth_max})")
+        if self._includes >= INCLUDE_DEPTH_MAX:
+            self._fail(node, f"exceeded maximum template depth ({INCLUDE_DEPTH_MAX})")
         value = self._pipe(node.pipe, dot) if node.pipe else None
         outer, name = self._variables, self._name
         self._variables, self._name = [("$", value)], node.name
@@ -239,8 +239,8 @@ class _Execution:
         self._count(node, name, method.function, len(values))
         try:
             return method.function(*values)
-        except CallTrouble as trouble:
-            self._fail(command, f"error calling {name}: {trouble}")
+        except FunctionError as error:
+            self._fail(command, f"error calling {name}: {error}")
 
     def _call(
         self, node: FunctionNode, command: CommandNode, dot: Value, final: tuple[Value, ...]
@@ -255,8 +255,8 @@ class _Execution:
             self._spend(ARGUMENT_STEPS, len(show(value)))
         try:
             result = function(*values)
-        except CallTrouble as trouble:
-            self._fail(command, f"error calling {node.name}: {trouble}")
+        except FunctionError as error:
+            self._fail(command, f"error calling {node.name}: {error}")
         self._spend(1, len(result) if isinstance(result, str) else 0)
         return result
 
@@ -314,8 +314,8 @@ class _Execution:
         for name in names:
             try:
                 value = self._field(value, name)
-            except ValueTrouble as trouble:
-                self._fail(node, str(trouble))
+            except ValueTrouble as error:
+                self._fail(node, str(error))
         return value
 
     def _field(self, value: Value, name: str) -> Value:

@@ -16,7 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.base.aio import Lane, until
+from swarmd.base.aio import SerialExecutor, until
 from swarmd.base.clock import Clock, SystemClock
 from swarmd.base.errors import Unavailable
 from swarmd.cluster.audit import LOG_BEGIN, LOG_GAP, OK, Entry, Kept
@@ -43,7 +43,7 @@ RETRY_SECONDS = 10.0
 # Nodes joined with one token that get an entry at once; after these, one per `JOIN_SECONDS`. The
 # same for the registrations, and for the renames, of all nodes. Above the limit they are counted in
 # the next entry, so that the holder of a token cannot displace other entries.
-joins_burst = 1000
+JOINS_BURST = 1000
 JOIN_SECONDS = 60.0
 
 
@@ -99,7 +99,7 @@ class AuditLog:
         self._applied = applied
         self._started = started
         self._clock = clock or SystemClock()
-        self._lane: Lane | None = None  # while the log is open
+        self._executor: SerialExecutor | None = None  # while the log is open
         self._followed = 0  # index of the last Raft entry that caused entries here
         self._heard: list[_Heard] = []  # changes whose entries are not made yet
         self._pending: list[Entry] = []
@@ -107,7 +107,7 @@ class AuditLog:
         self._more = asyncio.Event()
         self._urgent = asyncio.Event()
         self._asking: _Callers = {}
-        self._joins = EntryRate(joins_burst, JOIN_SECONDS)
+        self._joins = EntryRate(JOINS_BURST, JOIN_SECONDS)
 
     def note(
         self, action: str, detail: str, *, node: str = "", address: str = "", result: str = OK
@@ -118,7 +118,7 @@ class AuditLog:
         self._add(Entry(now, action, node, detail, address=address, result=result))
 
     def _add(self, entry: Entry) -> None:
-        if self._lane is not None:
+        if self._executor is not None:
             self._pending.append(entry)
             self._more.set()
             if entry.action not in _OF_JOINS:
@@ -141,17 +141,17 @@ class AuditLog:
         if files is None:
             ready.set()
             return
-        lane = Lane("audit-log")
+        executor = SerialExecutor("audit-log")
         try:
-            trouble = await lane.run(files.open)
+            failure = await executor.run(files.open)
         except OSError as error:
             log.error("no audit log is kept: %s", error)
-            lane.close()
+            executor.close()
             ready.set()
             return
-        self._lane, self._followed, self._written = lane, files.applied, files.last.number
-        if trouble:
-            self.note("log-repair", trouble)
+        self._executor, self._followed, self._written = executor, files.applied, files.last.number
+        if failure:
+            self.note("log-repair", failure)
         unsubscribe = self._store.subscribe(self._hear)
         ready.set()
         try:
@@ -159,7 +159,7 @@ class AuditLog:
                 await self._more.wait()
                 self._more.clear()
                 self._urgent.clear()
-                if await self._write(lane, files):
+                if await self._write(executor, files):
                     await asyncio.sleep(GAP_SECONDS)
                     await until(self._urgent, PAUSE_SECONDS - GAP_SECONDS)
                 else:
@@ -168,20 +168,20 @@ class AuditLog:
         finally:
             unsubscribe()
             self._make_entries()
-            self._lane = None
-            lane.close()  # a write that has begun is finished, another one is dropped
+            self._executor = None
+            executor.close()  # a write that has begun is finished, another one is dropped
             self._forget_written(files)
             _write_now(files, self._pending, self._followed)
 
-    async def _write(self, lane: Lane, files: AuditFiles) -> bool:
-        """Write pending entries in the thread `lane`. Returns False if the disk refuses them."""
+    async def _write(self, executor: SerialExecutor, files: AuditFiles) -> bool:
+        """Write pending entries in the thread `executor`. Returns False if the disk refuses them."""
         entries, before, followed = tuple(self._pending), self._written, self._followed
 
         def write() -> bool:
             # An earlier call that was still in the lane may have written the first of them.
             return _write_now(files, entries[files.last.number - before :], followed)
 
-        done = await lane.run(write)
+        done = await executor.run(write)
         self._forget_written(files)
         return done
 
@@ -228,7 +228,7 @@ class AuditLog:
     def _limited(self, entry: Entry) -> str | None:
         """Return the text to log for the entry, or None to leave it out.
 
-        Only joins, registrations and renames of nodes are left out: those above `joins_burst`.
+        Only joins, registrations and renames of nodes are left out: those above `JOINS_BURST`.
         """
         if entry.action not in _OF_JOINS:
             return entry.detail
@@ -244,16 +244,16 @@ class AuditLog:
 
         Returns None if the log has no entry after number `after`. Raises `Unavailable`.
         """
-        lane, files = self._lane, self._files
-        if lane is None or files is None:
+        executor, files = self._executor, self._files
+        if executor is None or files is None:
             raise Unavailable("this manager keeps no audit log")
         self._make_entries()
         if self._pending:
-            await self._write(lane, files)
+            await self._write(executor, files)
         if after >= files.last.number > 0:
             return None
         try:
-            return await lane.run(lambda: look(files.read()))
+            return await executor.run(lambda: look(files.read()))
         except OSError as error:
             raise Unavailable(f"the audit log cannot be read: {error}") from error
 

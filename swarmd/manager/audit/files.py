@@ -18,8 +18,8 @@ from pathlib import Path
 from swarmd.cluster.audit import START, Entry, Kept, Tail, decode, encode
 
 # Maximum size of a file and maximum number of files. When all are full, the oldest is deleted.
-segment_bytes_max = 1 << 20
-segments_max = 8
+SEGMENT_BYTES_MAX = 1 << 20
+SEGMENTS_MAX = 8
 _SEGMENT = re.compile(r"\d+\.log")
 _HEAD_BYTES = 256  # written in place, so its length never changes
 
@@ -90,10 +90,10 @@ class AuditFiles:
             line, last = encode(last, entry)
             lines.append(line)
         segments = self._segments()
-        if not segments or segments[-1].stat().st_size >= segment_bytes_max:
+        if not segments or segments[-1].stat().st_size >= SEGMENT_BYTES_MAX:
             segments.append(self._directory / f"{self.last.number + 1:012}.log")
-        if len(segments) > segments_max:
-            first = _first_line(segments[-segments_max])
+        if len(segments) > SEGMENTS_MAX:
+            first = _first_line(segments[-SEGMENTS_MAX])
         size = segments[-1].stat().st_size if segments[-1].exists() else 0
         try:
             _write_end(segments[-1], b"".join(lines))
@@ -102,7 +102,7 @@ class AuditFiles:
             os.truncate(segments[-1], size)
             raise
         self.first, self.last, self.applied = first, last, applied
-        for old in segments[:-segments_max]:
+        for old in segments[:-SEGMENTS_MAX]:
             old.unlink(missing_ok=True)
 
     def _write_head(self, first: int, last: Tail, applied: int) -> None:

@@ -8,7 +8,7 @@ from swarmd.base.ratelimit import TokenBucket
 
 # Maximum addresses that are counted one by one for the entries of a kind that were left out.
 # Further ones are counted together.
-addresses_max = 6
+ADDRESSES_MAX = 6
 _OTHERS = "other addresses"
 
 
@@ -28,7 +28,7 @@ class EntryRate:
         """
         if not self._bucket.take(now, kind):
             counts = self._left_out.setdefault(kind, Counter())
-            known = address in counts or len(counts) < addresses_max
+            known = address in counts or len(counts) < ADDRESSES_MAX
             counts[address if known else _OTHERS] += 1
             return None
         left_out = self._left_out.pop(kind, None)

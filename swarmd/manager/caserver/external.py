@@ -36,7 +36,7 @@ from swarmd.rpc.tls import load_pair
 
 log = logging.getLogger(__name__)
 
-requests_at_once_max = 8
+REQUESTS_AT_ONCE_MAX = 8
 HTTPS_PORT = 443
 
 
@@ -48,7 +48,7 @@ class CfsslClient:
 
     def __init__(self, pair: Callable[[], KeyPair]) -> None:
         self._pair = pair
-        self._slots = asyncio.Semaphore(requests_at_once_max)
+        self._slots = asyncio.Semaphore(REQUESTS_AT_ONCE_MAX)
 
     async def is_reachable(self, url: str, roots_pem: bytes) -> bool:
         """True if a TLS connection to `url` succeeds. Sends no request to the CA.
@@ -58,7 +58,7 @@ class CfsslClient:
         try:
             host, port = _address(url)
             context = self._context(roots_pem)
-            async with asyncio.timeout(external.timeout_seconds):
+            async with asyncio.timeout(external.TIMEOUT_SECONDS):
                 _, writer = await asyncio.open_connection(
                     host, port, ssl=context, server_hostname=host
                 )
@@ -75,20 +75,20 @@ class CfsslClient:
 
         Raises the last URL's `ExternalCAError` or `ExternalCAUnavailable`.
         """
-        trouble: CAError = ExternalCAUnavailable("no external CA URLs")
+        failure: CAError = ExternalCAUnavailable("no external CA URLs")
         async with self._slots:
             for url in urls:
                 try:
                     return await self._post(url, request, roots_pem)
                 except CAError as error:
                     log.warning("external CA %s did not sign: %s", _shown(url), error)
-                    trouble = error
-        raise trouble
+                    failure = error
+        raise failure
 
     async def _post(self, url: str, request: bytes, roots_pem: bytes) -> bytes:
         try:
             _address(url)
-            limit = aiohttp.ClientTimeout(total=external.timeout_seconds)
+            limit = aiohttp.ClientTimeout(total=external.TIMEOUT_SECONDS)
             connector = aiohttp.TCPConnector(ssl=self._context(roots_pem), force_close=True)
             async with (
                 aiohttp.ClientSession(connector=connector, timeout=limit) as session,
@@ -122,9 +122,9 @@ async def _body(response: aiohttp.ClientResponse) -> bytes:
     body = b""
     async for chunk in response.content.iter_any():
         body += chunk
-        if len(body) > external.answer_bytes_max:
+        if len(body) > external.ANSWER_BYTES_MAX:
             raise ExternalCAUnavailable(
-                f"unable to read CSR response body: more than {external.answer_bytes_max} bytes"
+                f"unable to read CSR response body: more than {external.ANSWER_BYTES_MAX} bytes"
             )
     return body
 

@@ -18,14 +18,14 @@ _joins = metrics.counter("joins", "Nodes that asked to join the swarm", "result"
 
 # Wrong join tokens from one address that are answered at once; then one per `GUESS_SECONDS`.
 # Above the limit the answer is delayed by `GUESS_WAIT_SECONDS`. Right tokens are never delayed.
-guesses_burst = 20
+GUESSES_BURST = 20
 GUESS_SECONDS = 10.0
 GUESS_WAIT_SECONDS = 3.0
 # Maximum delayed answers at the same time. Above the limit, answers are not delayed.
-waiting_max = 1000
+WAITING_MAX = 1000
 # Refused joins that get an entry in the audit log at once; after these, one per `ENTRY_SECONDS`.
 # Above the limit they are counted in the next entry, so that they do not displace other entries.
-entries_burst = 100
+ENTRIES_BURST = 100
 ENTRY_SECONDS = 3600.0
 
 
@@ -39,8 +39,8 @@ class RefusedJoins:
 
     def __init__(self, audit: AuditLog) -> None:
         self._audit = audit
-        self._guesses = TokenBucket(guesses_burst, 1 / GUESS_SECONDS)
-        self._entries = EntryRate(entries_burst, ENTRY_SECONDS)
+        self._guesses = TokenBucket(GUESSES_BURST, 1 / GUESS_SECONDS)
+        self._entries = EntryRate(ENTRIES_BURST, ENTRY_SECONDS)
         self._waiting = 0
 
     async def take(self, error: JoinRefused, address: str) -> None:
@@ -50,7 +50,7 @@ class RefusedJoins:
         if error.reason != WRONG:
             return
         too_many = not self._guesses.take(now, network_of(address))
-        if too_many and self._waiting < waiting_max:
+        if too_many and self._waiting < WAITING_MAX:
             self._waiting += 1
             try:
                 await asyncio.sleep(GUESS_WAIT_SECONDS)

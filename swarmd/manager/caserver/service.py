@@ -26,7 +26,7 @@ from swarmd.base.errors import (
     ResourceExhausted,
 )
 from swarmd.base.ratelimit import TokenBucket
-from swarmd.cluster.ca.certificates import csr_bytes_max
+from swarmd.cluster.ca.certificates import CSR_BYTES_MAX
 from swarmd.cluster.controllers.signer import is_final
 from swarmd.cluster.model.names import MANAGER_KEYS, MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.model.nodes import PROBE_NODE_ID
@@ -41,11 +41,11 @@ from swarmd.rpc.peer import Peer
 log = logging.getLogger(__name__)
 
 # Maximum ids derived from one request to join. If all are used up, the request is refused.
-ids_tried_max = 5
+IDS_TRIED_MAX = 5
 # Renewals that one node may ask for, at once and per second. Each is written to the log and signed.
 # At the limit the request is refused; a stock node then asks again with growing pauses.
-renewals_burst = 20
-renewals_per_second = 0.1
+RENEWALS_BURST = 20
+RENEWALS_PER_SECOND = 0.1
 _State = api.IssuanceStatus.State
 _TOKEN_CHARACTERS_MAX = 256  # a right one has fewer than 100
 
@@ -74,7 +74,7 @@ class CAServer:
         self._running = False
         self._waiting: dict[str, dict[int, asyncio.Event]] = {}
         self._waiters = 0
-        self.renewals = TokenBucket(renewals_burst, renewals_per_second)
+        self.renewals = TokenBucket(RENEWALS_BURST, RENEWALS_PER_SECOND)
         self.audit = audit
         self.refusals = RefusedJoins(self.audit)
 
@@ -189,7 +189,7 @@ class NodeCA:
 
         The requested role is ignored: a renewal gets the node's role, a new node that of its token.
         """
-        if not request.csr or len(request.csr) > csr_bytes_max:
+        if not request.csr or len(request.csr) > CSR_BYTES_MAX:
             raise InvalidArgument("InvalidArgument")
         cluster = self._server.cluster()
         if peer.local and peer.node_id:
@@ -277,7 +277,7 @@ class NodeCA:
         self, request: api.IssueNodeCertificateRequest, tx: Transaction, cluster: api.Cluster
     ) -> str:
         """Return the first id derived from `request` whose node has not renewed or been removed."""
-        for attempt in range(ids_tried_max):
+        for attempt in range(IDS_TRIED_MAX):
             node_id = self._joining_id(request.csr + request.token.encode() + bytes(attempt))
             known = tx.get(api.Node, node_id)
             fits = known is None or known.certificate.csr == request.csr

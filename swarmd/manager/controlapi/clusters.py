@@ -18,7 +18,7 @@ from swarmd.manager.controlapi.validate_cluster import check_cluster_spec
 UNLOCK_KEY_BYTES = 32
 # Maximum attempts of an update that has to ask an external CA first, if the cluster changes
 # meanwhile. After the last one the update fails.
-attempts_max = 5
+ATTEMPTS_MAX = 5
 
 
 class _Moved(Exception):
@@ -60,7 +60,7 @@ class ClusterCalls(ObjectCalls):
         """
         demand(request, "cluster_id", "cluster_version", "spec")
         check_cluster_spec(request.spec)
-        for _ in range(attempts_max):
+        for _ in range(ATTEMPTS_MAX):
             cluster = self.find(api.Cluster, request.cluster_id)
             seen = cluster.meta.version.index
             root_ca = await self._root_ca(cluster, request.spec)

@@ -9,7 +9,7 @@ from swarmd.manager.controlapi.interfaces import listed
 from swarmd.manager.controlapi.objects import COULD_NOT_FIND, ObjectCalls, demand
 
 NO_ID = "extension ID must be provided"
-resources_named_max = 10
+RESOURCES_NAMED_MAX = 10
 
 
 class ExtensionCalls(ObjectCalls):
@@ -50,7 +50,7 @@ def _check_unused(tx: Transaction, extension: api.Extension) -> None:
     Stock managers do the same. Resources that name it by its name are found by the store, which
     refuses with another text.
     """
-    users = tx.by(api.Resource, "kind", extension.id)[:resources_named_max]
+    users = tx.by(api.Resource, "kind", extension.id)[:RESOURCES_NAMED_MAX]
     if users:
         word, joined = listed([user.annotations.name for user in users], "resource")
         raise InvalidArgument(

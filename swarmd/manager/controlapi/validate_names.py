@@ -8,8 +8,8 @@ from swarmd import api
 from swarmd.base.errors import InvalidArgument
 
 _PAYLOAD_NAME = re.compile(r"[a-zA-Z0-9]+(?:[a-zA-Z0-9\-_.]*[a-zA-Z0-9])?")
-dns_name_length_max = 63
-payload_name_length_max = 64
+DNS_NAME_LENGTH_MAX = 63
+PAYLOAD_NAME_LENGTH_MAX = 64
 
 
 def check_dns_name(annotations: api.Annotations) -> None:
@@ -19,7 +19,7 @@ def check_dns_name(annotations: api.Annotations) -> None:
         raise InvalidArgument("meta: name must be provided")
     if not _looks_like_dns(name):
         raise InvalidArgument("name must be valid as a DNS name component")
-    if len(name) > dns_name_length_max:
+    if len(name) > DNS_NAME_LENGTH_MAX:
         raise InvalidArgument("name must be 63 characters or fewer")
 
 
@@ -35,7 +35,7 @@ def check_payload_name(annotations: api.Annotations) -> None:
     name = annotations.name
     if not name:
         raise InvalidArgument("name must be provided")
-    if len(name.encode()) > payload_name_length_max or not _PAYLOAD_NAME.fullmatch(name):
+    if len(name.encode()) > PAYLOAD_NAME_LENGTH_MAX or not _PAYLOAD_NAME.fullmatch(name):
         raise InvalidArgument(
             "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, "
             "and the start and end character must be [a-zA-Z0-9]"

@@ -11,8 +11,8 @@ from swarmd import api
 from swarmd.base.errors import InvalidArgument
 from swarmd.manager.controlapi.validate_names import check_payload_name
 
-secret_bytes_limit = 500 * 1024
-config_bytes_limit = 1000 * 1024
+SECRET_BYTES_LIMIT = 500 * 1024
+CONFIG_BYTES_LIMIT = 1000 * 1024
 
 
 def check_secret_spec(spec: api.SecretSpec) -> None:
@@ -22,18 +22,18 @@ def check_secret_spec(spec: api.SecretSpec) -> None:
         if not spec.driver.name:
             raise InvalidArgument("secret driver must have a name")
         return
-    if not 1 <= len(spec.data) < secret_bytes_limit:
+    if not 1 <= len(spec.data) < SECRET_BYTES_LIMIT:
         raise InvalidArgument(
-            f"secret data must be larger than 0 and less than {secret_bytes_limit} bytes"
+            f"secret data must be larger than 0 and less than {SECRET_BYTES_LIMIT} bytes"
         )
 
 
 def check_config_spec(spec: api.ConfigSpec) -> None:
     """Check a config: it must have data."""
     check_payload_name(spec.annotations)
-    if not 1 <= len(spec.data) < config_bytes_limit:
+    if not 1 <= len(spec.data) < CONFIG_BYTES_LIMIT:
         raise InvalidArgument(
-            f"config data must be larger than 0 and less than {config_bytes_limit} bytes"
+            f"config data must be larger than 0 and less than {CONFIG_BYTES_LIMIT} bytes"
         )
 
 

@@ -60,9 +60,9 @@ def _check_mode(spec: api.ServiceSpec) -> None:
     if spec.replicated_job.total_completions > _INT64_MAX:
         raise InvalidArgument("Total completed jobs must not be negative")
     wanted = max(spec.replicated.replicas, spec.replicated_job.total_completions)
-    if wanted > limits.tasks_per_service_max:
+    if wanted > limits.TASKS_PER_SERVICE_MAX:
         raise InvalidArgument(
-            f"a service may have at most {limits.tasks_per_service_max:,} tasks, not {wanted:,}"
+            f"a service may have at most {limits.TASKS_PER_SERVICE_MAX:,} tasks, not {wanted:,}"
         )
 
 

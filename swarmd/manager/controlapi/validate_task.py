@@ -19,9 +19,9 @@ from swarmd.gocompat.template.values import number_text
 from swarmd.manager.controlapi.durations import MILLISECOND, nanoseconds
 from swarmd.manager.controlapi.templating import expand_for_validation
 
-nano_cpus_min = 1_000_000
-memory_bytes_min = 4 << 20
-runtime_name_length_min = 3
+NANO_CPUS_MIN = 1_000_000
+MEMORY_BYTES_MIN = 4 << 20
+RUNTIME_NAME_LENGTH_MIN = 3
 _RESERVED_RUNTIMES = ("container", "attachment")
 
 
@@ -47,10 +47,10 @@ def check_task_spec(spec: api.TaskSpec) -> None:
 
 def _check_resources(resources: api.Resources) -> None:
     cpus, memory = resources.nano_cpus, resources.memory_bytes
-    if cpus != 0 and cpus < nano_cpus_min:
+    if cpus != 0 and cpus < NANO_CPUS_MIN:
         shown = number_text(cpus / 1e9)
         raise InvalidArgument(f"invalid cpu value {shown}: Must be at least 0.001")
-    if memory != 0 and memory < memory_bytes_min:
+    if memory != 0 and memory < MEMORY_BYTES_MIN:
         raise InvalidArgument(f"invalid memory value {memory}: Must be at least 4MiB")
     # Malformed generic resources are accepted, because stock managers ignore their own check.
 
@@ -169,7 +169,7 @@ def _check_health(health: api.HealthConfig) -> None:
 
 
 def _check_generic(generic: api.GenericRuntimeSpec) -> None:
-    if len(generic.kind.encode()) < runtime_name_length_min:
+    if len(generic.kind.encode()) < RUNTIME_NAME_LENGTH_MIN:
         raise InvalidArgument(f"Generic runtime: Invalid name {quote(generic.kind)}")
     if generic.kind.lower() in _RESERVED_RUNTIMES:
         raise InvalidArgument(f"Generic runtime: {quote(generic.kind)} is a reserved name")

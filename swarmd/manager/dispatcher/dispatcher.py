@@ -1,7 +1,7 @@
 """The service Dispatcher: sessions, heartbeats, assignments and reports of the nodes.
 
 Only the leader answers. On other managers, and while a leadership begins, every call fails with
-Aborted, `dispatcher is stopped`. One `Tenure` object holds the state of one leadership.
+Aborted, `dispatcher is stopped`. One `LeaderState` object holds the state of one leadership.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from swarmd.cluster.model.nodes import swarmd_version
 from swarmd.cluster.store import Store
 from swarmd.manager.dispatcher.assignments import AssignmentSet
 from swarmd.manager.dispatcher.hub import Listener
-from swarmd.manager.dispatcher.leaderstate import STOPPED, OnRefused, Tenure
+from swarmd.manager.dispatcher.leaderstate import STOPPED, LeaderState, OnRefused
 from swarmd.manager.dispatcher.writes import check_description, is_published, shortened
 from swarmd.manager.interfaces import StoreWriter
 from swarmd.manager.raft.node import RaftNode
@@ -29,11 +29,11 @@ from swarmd.rpc.peer import Peer
 MUST_DISCONNECT = "node must disconnect"
 FOREIGN_TASK = "cannot update a task not assigned this node"
 
-manager_weight = 10
+MANAGER_WEIGHT = 10
 # Changes are sent after this many seconds without a further change, or when this many changes have
 # been collected. Both are as in stock managers.
 quiet_seconds = 0.1
-modifications_max = 100
+MODIFICATIONS_MAX = 100
 
 
 def ip_of(remote_addr: str) -> str:
@@ -80,20 +80,20 @@ class Dispatcher:
         self._clock = clock
         self._entropy = entropy
         self._node_id = node_id
-        self._tenure: Tenure | None = None
+        self._leader_state: LeaderState | None = None
         self._managers: list[tuple[str, str]] = []
 
     @property
-    def tenure(self) -> Tenure | None:
+    def leader_state(self) -> LeaderState | None:
         """The state of the current leadership; None if this manager does not lead."""
-        return self._tenure
+        return self._leader_state
 
     async def run(self, ready: asyncio.Event) -> None:
         """Serve the nodes while this manager leads; cancel this when it loses leadership.
 
         Sets `ready` once nodes can register.
         """
-        tenure = Tenure(
+        leader_state = LeaderState(
             self._store,
             self._committer,
             self._clock,
@@ -101,22 +101,22 @@ class Dispatcher:
             self._node_id,
             self._on_refused,
         )
-        unsubscribe = [self._store.subscribe(tenure.on_batch)]
+        unsubscribe = [self._store.subscribe(leader_state.on_batch)]
         try:
-            await tenure.take_over()
+            await leader_state.take_over()
             self._managers = self._list_managers()
             unsubscribe.append(self._members.subscribe(self._on_members))
-            self._tenure = tenure
+            self._leader_state = leader_state
             async with Tasks() as tasks:
-                tasks.spawn(tenure.watch_timers(), "dispatcher-timers")
-                tasks.spawn(tenure.watch_queues(), "dispatcher-queues")
+                tasks.spawn(leader_state.watch_timers(), "dispatcher-timers")
+                tasks.spawn(leader_state.watch_queues(), "dispatcher-queues")
                 ready.set()
                 await asyncio.Event().wait()
         finally:
             for stop in unsubscribe:
                 stop()
-            self._tenure = None
-            tenure.close()
+            self._leader_state = None
+            leader_state.close()
 
     def disconnect(self, node_id: str) -> bool:
         """Make a node connect to another manager; False when it has no session here.
@@ -124,9 +124,9 @@ class Dispatcher:
         The node gets one last message, then the error `node must disconnect`. It is DISCONNECTED
         until it has found another manager.
         """
-        tenure = self._require()
-        found = tenure.table.disconnect(node_id)
-        tenure.hub.wake_node(node_id)
+        leader_state = self._require()
+        found = leader_state.table.disconnect(node_id)
+        leader_state.hub.wake_node(node_id)
         return found
 
     # The service ------------------------------------------------------------------
@@ -135,27 +135,31 @@ class Dispatcher:
         self, request: api.SessionRequest, peer: Peer
     ) -> AsyncIterator[api.SessionMessage]:
         """Register the node, then send it changes of its node object and the list of managers."""
-        tenure = self._require()
+        leader_state = self._require()
         node_id = peer.node_id
-        session_id = await self._enter(tenure, request, peer)
+        session_id = await self._enter(leader_state, request, peer)
         with (
-            tenure.hub.sessions.listen(node_id) as listener,
-            self._noting_the_end(tenure, session_id, peer),
+            leader_state.hub.sessions.listen(node_id) as listener,
+            self._noting_the_end(leader_state, session_id, peer),
         ):
             yield self._message(node_id, session_id)
             while True:
                 await listener.wait()
-                leaving = tenure.closed
+                leaving = leader_state.closed
                 if not leaving:
-                    leaving = tenure.table.check(node_id, session_id).disconnect
+                    leaving = leader_state.table.check(node_id, session_id).disconnect
                 yield self._message(node_id, session_id)
                 if leaving:
-                    if not tenure.closed and tenure.table.is_current(node_id, session_id):
-                        tenure.send_away(node_id)
+                    if not leader_state.closed and leader_state.table.is_current(
+                        node_id, session_id
+                    ):
+                        leader_state.send_away(node_id)
                     raise Aborted(MUST_DISCONNECT)
 
     @contextmanager
-    def _noting_the_end(self, tenure: Tenure, session_id: str, peer: Peer) -> Iterator[None]:
+    def _noting_the_end(
+        self, leader_state: LeaderState, session_id: str, peer: Peer
+    ) -> Iterator[None]:
         """If the node's connection ends within the `with` block, let the node expire sooner.
 
         This is only done for nodes whose tasks end with their daemon, and not for forwarded calls.
@@ -166,7 +170,7 @@ class Dispatcher:
             # Where a manager forwarded the call, that manager may have ended instead of the node.
             node = self._store.view().get(api.Node, peer.node_id)
             if not peer.forwarded_by and node is not None and ends_with_its_daemon(node):
-                tenure.table.hung_up(peer.node_id, session_id, self._clock.monotonic())
+                leader_state.table.hung_up(peer.node_id, session_id, self._clock.monotonic())
             raise
 
     async def heartbeat(self, request: api.HeartbeatRequest, peer: Peer) -> api.HeartbeatResponse:
@@ -179,9 +183,9 @@ class Dispatcher:
         self, request: api.UpdateTaskStatusRequest, peer: Peer
     ) -> api.UpdateTaskStatusResponse:
         """Receive a node's reports on its tasks. The answer is sent before they are written."""
-        tenure = self._require()
-        tenure.table.check(peer.node_id, request.session_id)
-        tenure.admit_updates(peer.node_id, len(request.updates))
+        leader_state = self._require()
+        leader_state.table.check(peer.node_id, request.session_id)
+        leader_state.admit_updates(peer.node_id, len(request.updates))
         view = self._store.view()
         reports: list[tuple[str, api.TaskStatus]] = []
         for update in request.updates:
@@ -193,16 +197,16 @@ class Dispatcher:
             if task.node_id != peer.node_id:
                 raise PermissionDenied(FOREIGN_TASK)
             reports.append((update.task_id, shortened(update.status)))
-        tenure.queue_statuses(reports)
+        leader_state.queue_statuses(reports)
         return api.UpdateTaskStatusResponse()
 
     async def update_volume_status(
         self, request: api.UpdateVolumeStatusRequest, peer: Peer
     ) -> api.UpdateVolumeStatusResponse:
         """Receive the names of CSI volumes that the node has released."""
-        tenure = self._require()
-        tenure.table.check(peer.node_id, request.session_id)
-        tenure.admit_updates(peer.node_id, len(request.updates))
+        leader_state = self._require()
+        leader_state.table.check(peer.node_id, request.session_id)
+        leader_state.admit_updates(peer.node_id, len(request.updates))
         view = self._store.view()
         gone = [
             update.id
@@ -211,28 +215,28 @@ class Dispatcher:
             # names.
             if update.unpublished and is_published(view, update.id, peer.node_id)
         ]
-        tenure.queue_unpublished(peer.node_id, gone)
+        leader_state.queue_unpublished(peer.node_id, gone)
         return api.UpdateVolumeStatusResponse()
 
     async def assignments(
         self, request: api.AssignmentsRequest, peer: Peer
     ) -> AsyncIterator[api.AssignmentsMessage]:
         """Stream the node's assignments: first all of them, then the changes."""
-        tenure = self._require()
+        leader_state = self._require()
         node_id, session_id = peer.node_id, request.session_id
-        tenure.table.check(node_id, session_id)
+        leader_state.table.check(node_id, session_id)
         told = AssignmentSet(node_id)
-        with tenure.hub.assignments.listen(node_id) as listener:
+        with leader_state.hub.assignments.listen(node_id) as listener:
             told.load(self._store.view())
             yield api.AssignmentsMessage(
                 type=api.AssignmentsMessage.COMPLETE, results_in="1", changes=told.take()
             )
             sequence = 1
             while True:
-                await self._gather(tenure, told, listener, session_id)
-                if tenure.table.is_crowded and (count := told.task_updates):
-                    await tenure.wait_to_send(count)
-                    self._look(tenure, told, listener, session_id)
+                await self._gather(leader_state, told, listener, session_id)
+                if leader_state.table.is_crowded and (count := told.task_updates):
+                    await leader_state.wait_to_send(count)
+                    self._look(leader_state, told, listener, session_id)
                 yield api.AssignmentsMessage(
                     type=api.AssignmentsMessage.INCREMENTAL,
                     applies_to=str(sequence),
@@ -243,34 +247,36 @@ class Dispatcher:
 
     async def tasks(self, request: api.TasksRequest, peer: Peer) -> AsyncIterator[api.TasksMessage]:
         """Send all tasks of a node after each change. Newer nodes call `assignments` instead."""
-        tenure = self._require()
+        leader_state = self._require()
         node_id, session_id = peer.node_id, request.session_id
-        tenure.table.check(node_id, session_id)
+        leader_state.table.check(node_id, session_id)
         told = AssignmentSet(node_id)
-        with tenure.hub.assignments.listen(node_id) as listener:
+        with leader_state.hub.assignments.listen(node_id) as listener:
             told.load(self._store.view())
             while True:
                 told.take()
                 yield api.TasksMessage(tasks=told.tasks(self._store.view()))
-                await self._gather(tenure, told, listener, session_id)
+                await self._gather(leader_state, told, listener, session_id)
 
     # Internal ---------------------------------------------------------------------
 
-    def _require(self) -> Tenure:
-        if self._tenure is None:
+    def _require(self) -> LeaderState:
+        if self._leader_state is None:
             raise Aborted(STOPPED)
-        return self._tenure
+        return self._leader_state
 
-    async def _enter(self, tenure: Tenure, request: api.SessionRequest, peer: Peer) -> str:
+    async def _enter(
+        self, leader_state: LeaderState, request: api.SessionRequest, peer: Peer
+    ) -> str:
         description = request.description if request.HasField("description") else None
         if description is not None:
             check_description(description)
         addr = ip_of(peer.remote_addr)
-        if tenure.table.is_current(peer.node_id, request.session_id):
-            await tenure.resume(peer.node_id, description, addr)
-            tenure.table.check(peer.node_id, request.session_id)
+        if leader_state.table.is_current(peer.node_id, request.session_id):
+            await leader_state.resume(peer.node_id, description, addr)
+            leader_state.table.check(peer.node_id, request.session_id)
             return str(request.session_id)
-        return await tenure.register(peer.node_id, description, addr)
+        return await leader_state.register(peer.node_id, description, addr)
 
     def _message(self, node_id: str, session_id: str) -> api.SessionMessage:
         view = self._store.view()
@@ -279,7 +285,7 @@ class Dispatcher:
         if (node := view.get(api.Node, node_id)) is not None:
             message.node.CopyFrom(node)  # takes half the time of the constructor
         for manager_id, addr in self._managers:
-            peer = message.managers.add(weight=manager_weight).peer
+            peer = message.managers.add(weight=MANAGER_WEIGHT).peer
             peer.node_id, peer.addr = manager_id, addr
         if cluster is not None:
             message.network_bootstrap_keys.extend(cluster.network_bootstrap_keys)
@@ -293,12 +299,12 @@ class Dispatcher:
 
     def _on_members(self) -> None:
         managers = self._list_managers()
-        if managers != self._managers and self._tenure is not None:
+        if managers != self._managers and self._leader_state is not None:
             self._managers = managers
-            self._tenure.hub.sessions.wake_all()
+            self._leader_state.hub.sessions.wake_all()
 
     async def _gather(
-        self, tenure: Tenure, told: AssignmentSet, listener: Listener, session_id: str
+        self, leader_state: LeaderState, told: AssignmentSet, listener: Listener, session_id: str
     ) -> None:
         """Wait until the node's assignments have changed, and no more changes come for a moment.
 
@@ -307,22 +313,22 @@ class Dispatcher:
         loop = asyncio.get_running_loop()
         modified = 0
         quiet_at: float | None = None  # only real changes extend the wait
-        while modified < modifications_max:
+        while modified < MODIFICATIONS_MAX:
             if not await listener.wait(None if quiet_at is None else quiet_at - loop.time()):
                 break
-            if fresh := self._look(tenure, told, listener, session_id):
+            if fresh := self._look(leader_state, told, listener, session_id):
                 modified += fresh
                 quiet_at = loop.time() + quiet_seconds
 
     def _look(
-        self, tenure: Tenure, told: AssignmentSet, listener: Listener, session_id: str
+        self, leader_state: LeaderState, told: AssignmentSet, listener: Listener, session_id: str
     ) -> int:
         """Compare what has changed with what the node was told; return the number of changes.
 
         Raises Aborted, NotFound or InvalidArgument when the session has ended.
         """
-        tenure.require_open()
-        tenure.table.check(told.node_id, session_id)
+        leader_state.require_open()
+        leader_state.table.check(told.node_id, session_id)
         view = self._store.view()
         tasks, listener.tasks = listener.tasks, {}
         volumes, listener.volumes = listener.volumes, {}

@@ -21,11 +21,11 @@ from swarmd.manager.dispatcher.sessions import SESSION_INVALID
 
 # Minimum seconds between messages that only carry changed labels or names. Scripts may change the
 # labels of a node again and again, and to tell the node costs as much as the change itself.
-idle_news_seconds = 10.0
+IDLE_NEWS_SECONDS = 10.0
 # Maximum number of streams of one kind per node. A further one is refused. A new stream ends the
 # older ones, but one that its node does not read stays, with a whole message of assignments in
 # memory, until its connection ends.
-streams_per_node_max = 4
+STREAMS_PER_NODE_MAX = 4
 TOO_MANY_STREAMS = "too many streams of this node"
 
 
@@ -55,11 +55,11 @@ class Listener:
         self._wake.set()
 
     def wake_in_time(self) -> None:
-        """Let `wait` return, but not sooner than `idle_news_seconds` after its last return."""
+        """Let `wait` return, but not sooner than `IDLE_NEWS_SECONDS` after its last return."""
         if self._later is not None or self._wake.is_set():
             return
         loop = asyncio.get_running_loop()
-        left = self._told_at + idle_news_seconds - loop.time()
+        left = self._told_at + IDLE_NEWS_SECONDS - loop.time()
         if left > 0:
             self._later = loop.call_later(left, self._wake.set)
         else:
@@ -88,7 +88,7 @@ class Listener:
             self._later = None
 
 
-class Ears:
+class StreamListeners:
     """The listeners of one kind of stream (session or assignments), by node id.
 
     When a node opens a new stream, its older ones end.
@@ -104,7 +104,7 @@ class Ears:
         The node's older streams end. Raises ResourceExhausted if it has too many.
         """
         older = self._by_node.setdefault(node_id, {})
-        if len(older) >= streams_per_node_max:
+        if len(older) >= STREAMS_PER_NODE_MAX:
             raise ResourceExhausted(TOO_MANY_STREAMS)
         for replaced in older.values():
             replaced.replace()
@@ -145,8 +145,8 @@ class Hub:
         on_node_created: Callable[[str], None],
         on_node_deleted: Callable[[str], None],
     ) -> None:
-        self.sessions = Ears()
-        self.assignments = Ears()
+        self.sessions = StreamListeners()
+        self.assignments = StreamListeners()
         self._on_cluster = on_cluster
         self._on_node_created = on_node_created
         self._on_node_deleted = on_node_deleted

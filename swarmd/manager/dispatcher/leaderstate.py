@@ -28,10 +28,10 @@ from swarmd.manager.batches import portions
 from swarmd.manager.dispatcher import budgets, writes
 from swarmd.manager.dispatcher.hub import Hub
 from swarmd.manager.dispatcher.sessions import (
+    GRACE_PERIODS,
+    GRACE_PERIODS_UNKNOWN,
+    HEARTBEAT_SECONDS_DEFAULT,
     NodeTable,
-    grace_periods,
-    grace_periods_unknown,
-    heartbeat_seconds_default,
 )
 from swarmd.manager.interfaces import StoreWriter
 
@@ -45,17 +45,17 @@ GIVE_UP = (
     "so that the node stops trying)"
 )
 
-# Reports are written every `flush_seconds`, counted from the last write, as in stock managers. When
-# `reports_max` are queued, they are written immediately.
-reports_max = 10_000
-flush_seconds = 0.1
+# Reports are written every `FLUSH_SECONDS`, counted from the last write, as in stock managers. When
+# `REPORTS_MAX` are queued, they are written immediately.
+REPORTS_MAX = 10_000
+FLUSH_SECONDS = 0.1
 IDLE_SECONDS = 1.0
-retry_seconds = 1.0
+RETRY_SECONDS = 1.0
 # How long other nodes wait in a crowded swarm for each new or changed task that one is sent. Its
 # reports take some 3 ms, and heartbeats need time, too.
-task_seconds = 0.004
-tick_seconds_max = 1.0
-tick_seconds_min = 0.02
+TASK_SECONDS = 0.004
+TICK_SECONDS_MAX = 1.0
+TICK_SECONDS_MIN = 0.02
 
 # Called with a node that may not register, the host name that is the reason, and its IP address.
 OnRefused = Callable[[api.Node, str, str], None]
@@ -73,7 +73,7 @@ def until_next_write(written_at: float, changed_at: float, now: float) -> float:
     """
     if now - changed_at > IDLE_SECONDS:
         return 0.0
-    return flush_seconds - (now - written_at) % flush_seconds
+    return FLUSH_SECONDS - (now - written_at) % FLUSH_SECONDS
 
 
 def until_first_registration(view: View) -> float:
@@ -84,10 +84,10 @@ def until_first_registration(view: View) -> float:
     """
     states = (api.TaskState.NEW, api.TaskState.PENDING)
     waiting = any(view.has(api.Task, "waiting", number(state)) for state in states)
-    return flush_seconds if waiting else 0.0
+    return FLUSH_SECONDS if waiting else 0.0
 
 
-class Tenure:
+class LeaderState:
     """The dispatcher's sessions, queues and timers during one leadership."""
 
     def __init__(
@@ -113,8 +113,8 @@ class Tenure:
         self._statuses: dict[str, api.TaskStatus] = {}
         self._task_changed_at = float("-inf")
         self._held = 0  # how many of them wait because their nodes have used up their limit
-        self._updates = TokenBucket(budgets.updates_burst, budgets.updates_per_second)
-        self._bytes = TokenBucket(budgets.report_bytes_burst, budgets.report_bytes_per_second)
+        self._updates = TokenBucket(budgets.UPDATES_BURST, budgets.UPDATES_PER_SECOND)
+        self._bytes = TokenBucket(budgets.REPORT_BYTES_BURST, budgets.REPORT_BYTES_PER_SECOND)
         self._descriptions = TokenBucket(
             budgets.DESCRIPTIONS_BURST, budgets.DESCRIPTIONS_PER_SECOND
         )
@@ -163,7 +163,7 @@ class Tenure:
             await self._committer.update(self._unknown(portion))
         now = self._clock.monotonic()
         for node_id in others:
-            self.table.expect(node_id, now, grace_periods_unknown)
+            self.table.expect(node_id, now, GRACE_PERIODS_UNKNOWN)
             self._note_stop(node_id)
 
     def _unknown(self, node_ids: list[str]) -> Callable[[Transaction], None]:
@@ -177,7 +177,7 @@ class Tenure:
         period = 0.0
         if cluster is not None:
             period = seconds(cluster.spec.dispatcher.heartbeat_period)
-        self.table.period = period if period > 0 else heartbeat_seconds_default
+        self.table.period = period if period > 0 else HEARTBEAT_SECONDS_DEFAULT
 
     def _expect(self, node_id: str) -> None:
         """Give a new node time to register; if it does not, `tick` marks it as down."""
@@ -206,7 +206,7 @@ class Tenure:
         self.table.admit(node_id, now)
         if node_id not in self.table:
             # If the registration fails, READY may be committed all the same. Then the node expires.
-            self.table.expect(node_id, now, grace_periods)
+            self.table.expect(node_id, now, GRACE_PERIODS)
         self._registering[node_id] = self._registering.get(node_id, 0) + 1
         try:
             node = self._store.view().get(api.Node, node_id)
@@ -309,8 +309,8 @@ class Tenure:
             now = self._clock.monotonic()
             self.tick(now)
             deadline = self.table.next_deadline()
-            wait = tick_seconds_max if deadline is None else deadline - now
-            await asyncio.sleep(min(tick_seconds_max, max(tick_seconds_min, wait)))
+            wait = TICK_SECONDS_MAX if deadline is None else deadline - now
+            await asyncio.sleep(min(TICK_SECONDS_MAX, max(TICK_SECONDS_MIN, wait)))
 
     async def wait_to_send(self, tasks: int) -> None:
         """Return when a node of a crowded swarm may be sent that many new or changed tasks.
@@ -319,14 +319,14 @@ class Tenure:
         much that all sessions end.
         """
         async with self._sending:
-            await asyncio.sleep(0 if self.closed else tasks * task_seconds)
+            await asyncio.sleep(0 if self.closed else tasks * TASK_SECONDS)
 
     # Queues ------------------------------------------------------------------------
 
     def admit_updates(self, node_id: str, count: int) -> None:
         """Count status updates that a node sends. Raises ResourceExhausted if they are too many."""
-        if count > budgets.updates_per_call_max:
-            raise ResourceExhausted(f"more than {budgets.updates_per_call_max} updates in one call")
+        if count > budgets.UPDATES_PER_CALL_MAX:
+            raise ResourceExhausted(f"more than {budgets.UPDATES_PER_CALL_MAX} updates in one call")
         if not self._updates.take(self._clock.monotonic(), node_id, max(count, 1)):
             raise ResourceExhausted("too many updates of this node")
 
@@ -342,7 +342,7 @@ class Tenure:
                 self._statuses[task_id] = status
         if self._statuses:
             self._pending.set()
-        if len(self._statuses) >= self._held + reports_max:
+        if len(self._statuses) >= self._held + REPORTS_MAX:
             self._full.set()
 
     def queue_unpublished(self, node_id: str, volume_ids: Iterable[str]) -> None:
@@ -360,14 +360,14 @@ class Tenure:
             await self._pending.wait()
             pause = until_next_write(written_at, self._task_changed_at, loop.time())
             # The limit of a node is meant for writes at the usual intervals.
-            await until(self._full, flush_seconds if self._held else pause)
+            await until(self._full, FLUSH_SECONDS if self._held else pause)
             try:
                 await self.flush()
             except SwarmError as error:
                 # What was not written is queued again. After a loss of leadership, this loop is
                 # cancelled before it tries again.
                 log.warning("could not write node and task reports: %s", error)
-                await asyncio.sleep(retry_seconds)
+                await asyncio.sleep(RETRY_SECONDS)
 
     async def flush(self) -> None:
         """Write queued reports to the store, and mark nodes that fell silent as down.
@@ -446,9 +446,9 @@ class Tenure:
                 if self._bytes.take(now, task.node_id, task.ByteSize() + status.ByteSize()):
                     fresh.append(task_id)
                     weights[task.node_id] += (
-                        1 + len(status.port_status.ports) // budgets.ports_per_report
+                        1 + len(status.port_status.ports) // budgets.PORTS_PER_REPORT
                     )
-                    if weights[task.node_id] >= budgets.reports_per_write_max:
+                    if weights[task.node_id] >= budgets.REPORTS_PER_WRITE_MAX:
                         spent.add(task.node_id)
                 else:
                     spent.add(task.node_id)

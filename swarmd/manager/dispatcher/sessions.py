@@ -18,22 +18,22 @@ from swarmd.manager.dispatcher.timers import Timers
 NODE_NOT_REGISTERED = "node not registered"
 SESSION_INVALID = "session invalid"
 
-heartbeat_seconds_default = 5.0
-heartbeat_jitter_seconds = 0.5
+HEARTBEAT_SECONDS_DEFAULT = 5.0
+HEARTBEAT_JITTER_SECONDS = 0.5
 # Of all nodes together, since each costs up to 2 ms. The period of very many nodes is longer.
-heartbeats_per_second_max = 200
-grace_periods = 3
-grace_periods_unknown = 6
+HEARTBEATS_PER_SECOND_MAX = 200
+GRACE_PERIODS = 3
+GRACE_PERIODS_UNKNOWN = 6
 # Minimum seconds that a new node has for its first session; then it is down. The time that a join
 # takes does not depend on the heartbeat period, which the node does not know yet.
-join_seconds_min = 30.0
+JOIN_SECONDS_MIN = 30.0
 # A node whose connection was closed has so long to come back. Stock nodes try five times by then.
-return_seconds = 4.0
+RETURN_SECONDS = 4.0
 # After an announced stop of swarmd, its node has so long to come back: a minute, and time to start.
 RESTART_SECONDS = 90.0
-rate_limit_seconds = 8.0
-registrations_max = 3
-orphan_seconds = 24 * 3600.0
+RATE_LIMIT_SECONDS = 8.0
+REGISTRATIONS_MAX = 3
+ORPHAN_SECONDS = 24 * 3600.0
 
 
 class Record(Struct):
@@ -55,7 +55,7 @@ class NodeTable:
         self._expiry = Timers()
         self._closed: dict[str, float] = {}  # nodes that hung up, and their expiry before that
         self._down = Timers()
-        self.period = heartbeat_seconds_default
+        self.period = HEARTBEAT_SECONDS_DEFAULT
 
     def __len__(self) -> int:
         return len(self._records)
@@ -66,15 +66,15 @@ class NodeTable:
     @property
     def is_crowded(self) -> bool:
         """Whether there are so many nodes that their heartbeat period must be longer than usual."""
-        return len(self) > self.period * heartbeats_per_second_max
+        return len(self) > self.period * HEARTBEATS_PER_SECOND_MAX
 
     def choose_period(self) -> float:
         """Return the next heartbeat period in seconds, with jitter. It is always above zero.
 
         It is `period`, or longer if there are very many nodes.
         """
-        period = max(self.period, len(self) / heartbeats_per_second_max)
-        jitter = min(heartbeat_jitter_seconds, period / 2)
+        period = max(self.period, len(self) / HEARTBEATS_PER_SECOND_MAX)
+        jitter = min(HEARTBEAT_JITTER_SECONDS, period / 2)
         return period + self._entropy.uniform(-jitter, jitter)
 
     def expect(self, node_id: str, now: float, periods: int) -> None:
@@ -85,8 +85,8 @@ class NodeTable:
     def expect_new(self, node_id: str, now: float) -> None:
         """Give a node that is joining time to open its first session. After that, it expires."""
         self._records[node_id] = Record(session_id="", registered=float("-inf"))
-        usual = self.choose_period() * grace_periods_unknown
-        self._expect_by(node_id, now + max(join_seconds_min, usual))
+        usual = self.choose_period() * GRACE_PERIODS_UNKNOWN
+        self._expect_by(node_id, now + max(JOIN_SECONDS_MIN, usual))
 
     def _expect_by(self, node_id: str, at: float) -> None:
         self._closed.pop(node_id, None)
@@ -109,10 +109,10 @@ class NodeTable:
         if not record.session_id and record.registered == float("-inf"):
             record.registered = now
             return
-        if now - record.registered > rate_limit_seconds:
+        if now - record.registered > RATE_LIMIT_SECONDS:
             record.attempts = 0
         record.attempts += 1
-        if record.attempts > registrations_max:
+        if record.attempts > REGISTRATIONS_MAX:
             raise Unavailable(f"node {node_id} exceeded rate limit count of registrations")
         record.registered = now
 
@@ -126,7 +126,7 @@ class NodeTable:
         )
         self._records[node_id] = record
         self._down.disarm(node_id)
-        self._expect_by(node_id, now + self.choose_period() * grace_periods)
+        self._expect_by(node_id, now + self.choose_period() * GRACE_PERIODS)
         return record.session_id
 
     def check(self, node_id: str, session_id: str) -> Record:
@@ -156,20 +156,20 @@ class NodeTable:
         if record is None or not session_id or record.session_id != session_id:
             self.check(node_id, session_id)
         period = self.choose_period()
-        self._expect_by(node_id, now + period * grace_periods)
+        self._expect_by(node_id, now + period * GRACE_PERIODS)
         return period
 
     def extend(self, node_id: str, now: float) -> None:
         """Give a node the full time for its next heartbeat, because it is registering now."""
         if node_id in self._records:
-            self._expect_by(node_id, now + self.choose_period() * grace_periods)
+            self._expect_by(node_id, now + self.choose_period() * GRACE_PERIODS)
 
     def hung_up(self, node_id: str, session_id: str, now: float) -> None:
         """Let a node whose connection was closed expire sooner: its process may have ended."""
         before = self._expiry.at(node_id)
         if self.is_current(node_id, session_id) and before is not None:
             self._closed[node_id] = before
-            self._expiry.arm(node_id, min(before, now + return_seconds))
+            self._expiry.arm(node_id, min(before, now + RETURN_SECONDS))
 
     def disconnect(self, node_id: str) -> bool:
         """Note that a node must connect to another manager; False when it is not registered."""
@@ -202,7 +202,7 @@ class NodeTable:
 
     def add_down(self, node_id: str, now: float) -> None:
         """Start the 24 hours after which the tasks of a node that is down are given up."""
-        self._down.arm(node_id, now + orphan_seconds)
+        self._down.arm(node_id, now + ORPHAN_SECONDS)
 
     def forget(self, node_id: str) -> Record | None:
         """Remove a deleted node, with its session and timers; return its record, or None."""

@@ -33,23 +33,23 @@ FINDING_MANAGER = "node is currently trying to find new manager"
 STOPPING = "swarmd was stopped; its tasks stay for a while, in case it is restarted"
 NODE_NOT_FOUND = "node not found"
 
-stamp_bytes = 128  # meta, applied_by and applied_at
+STAMP_BYTES = 128  # meta, applied_by and applied_at
 # Maximum bytes and published ports of one task's status. A larger one keeps its state and the start
 # of its texts. A port of 2 bytes takes some 60 in memory, so the size alone is not enough.
-status_bytes_max = 16 << 10
-status_ports_max = 1024
-status_text_max = 1024  # characters
+STATUS_BYTES_MAX = 16 << 10
+STATUS_PORTS_MAX = 1024
+STATUS_TEXT_MAX = 1024  # characters
 # Maximum size of a node's description in bytes. A larger one is refused. Stock managers have no
 # limit, and stock engines need a few thousand bytes. A node object that fills a whole entry of the
 # log could not be set to DOWN any more, nor to UNKNOWN by the next leader.
-description_bytes_max = 256 << 10
+DESCRIPTION_BYTES_MAX = 256 << 10
 # Maximum number of generic resources, plugins, labels and CSI drivers in a node's description
 # together. A description with more is refused. Managers look at them for each task, and each may
 # take only 2 bytes of the description.
-description_items_max = 4096
+DESCRIPTION_ITEMS_MAX = 4096
 # Maximum size of a node object that can still be written: an entry without the space for state and
 # message. Larger ones come from stock leaders.
-node_bytes_max = limits.entry_bytes_max - 512
+NODE_BYTES_MAX = limits.ENTRY_BYTES_MAX - 512
 
 
 def node_portions(view: View, node_ids: Iterable[str]) -> Iterator[list[str]]:
@@ -64,7 +64,7 @@ def node_portions(view: View, node_ids: Iterable[str]) -> Iterator[list[str]]:
         if node is None:
             continue
         size = node.ByteSize()
-        if size > node_bytes_max:
+        if size > NODE_BYTES_MAX:
             log.warning("node %s is too large to be written, its state stays", node_id)
         else:
             sized.append((node_id, size))
@@ -74,19 +74,19 @@ def node_portions(view: View, node_ids: Iterable[str]) -> Iterator[list[str]]:
 def check_description(description: api.NodeDescription) -> None:
     """Raise InvalidArgument if a description is too large, or has too many items."""
     size = description.ByteSize()
-    if size > description_bytes_max:
+    if size > DESCRIPTION_BYTES_MAX:
         raise InvalidArgument(
-            f"node description of {size} bytes is larger than {description_bytes_max}"
+            f"node description of {size} bytes is larger than {DESCRIPTION_BYTES_MAX}"
         )
     engine = description.engine
     count = len(description.resources.generic) + len(description.csi_info)
     count += len(engine.plugins) + len(engine.labels)
-    plugins = description.csi_info[:description_items_max]
+    plugins = description.csi_info[:DESCRIPTION_ITEMS_MAX]
     count += sum(len(plugin.accessible_topology.segments) for plugin in plugins)
-    if count > description_items_max:
+    if count > DESCRIPTION_ITEMS_MAX:
         raise InvalidArgument(
             f"node description has {count} resources, plugins and labels, "
-            f"more than {description_items_max}"
+            f"more than {DESCRIPTION_ITEMS_MAX}"
         )
 
 
@@ -103,8 +103,8 @@ def task_portions(
         task = view.get(api.Task, task_id)
         if task is None:
             continue
-        size = task.ByteSize() + added_bytes(task_id) + stamp_bytes
-        if size > limits.batch_bytes_max:
+        size = task.ByteSize() + added_bytes(task_id) + STAMP_BYTES
+        if size > limits.BATCH_BYTES_MAX:
             log.warning("report of task %s is too large to be written, left out", task_id)
         else:
             sized.append((task_id, size))
@@ -200,15 +200,15 @@ def shortened(status: api.TaskStatus) -> api.TaskStatus:
 
     The status itself would keep its whole request in memory while it waits to be written.
     """
-    if status.ByteSize() <= status_bytes_max and len(status.port_status.ports) <= status_ports_max:
+    if status.ByteSize() <= STATUS_BYTES_MAX and len(status.port_status.ports) <= STATUS_PORTS_MAX:
         copy = api.TaskStatus()
         copy.CopyFrom(status)
         return copy
     short = api.TaskStatus(
         timestamp=status.timestamp,
         state=status.state,
-        message=status.message[:status_text_max],
-        err=status.err[:status_text_max],
+        message=status.message[:STATUS_TEXT_MAX],
+        err=status.err[:STATUS_TEXT_MAX],
     )
     short.DiscardUnknownFields()  # the timestamp can have any number of them
     return short

@@ -41,15 +41,15 @@ from swarmd.base.errors import (
     SwarmError,
     invariant,
 )
-from swarmd.base.limits import watch_events_max
+from swarmd.base.limits import WATCH_EVENTS_MAX
 from swarmd.cluster.planning import (
+    CHANGES_PER_PLAN_MAX,
     Change,
     Effect,
     Key,
-    Moment,
     Plan,
+    PlanContext,
     Planner,
-    changes_per_plan_max,
     demand_ownership,
     make_possible,
     size_of,
@@ -63,18 +63,18 @@ log = logging.getLogger(__name__)
 Doer: TypeAlias = Callable[[Any], Awaitable[None]]
 
 # Maximum plans of one planner that are being carried out. At the limit its other keys wait.
-plans_in_flight_max = 256
+PLANS_IN_FLIGHT_MAX = 256
 # Maximum keys that one planner plans before the other planners and tasks of the loop have a turn.
-keys_per_turn_max = 16
+KEYS_PER_TURN_MAX = 16
 # If the wall clock has moved this many seconds more or less than the monotonic clock, it was set.
 # Then every key that waits for a time is planned again. The clocks are compared at least every
-# `clock_check_seconds`.
-clock_step_seconds = 1.0
-clock_check_seconds = 60.0
+# `CLOCK_CHECK_SECONDS`.
+CLOCK_STEP_SECONDS = 1.0
+CLOCK_CHECK_SECONDS = 60.0
 # Minimum seconds until a planner is woken, so that a time in the past does not cause a busy loop.
-wake_seconds_min = 0.01
+WAKE_SECONDS_MIN = 0.01
 # Seconds added to each requested time, so that rounding does not wake a planner too early.
-wake_seconds_late = 0.001
+WAKE_SECONDS_LATE = 0.001
 
 RETRY = Backoff(base_seconds=0.1, cap_seconds=30.0)
 # After a conflict the other writer has already finished, so the pauses are short.
@@ -249,7 +249,7 @@ class Reconciler:
     def _hear(self, batch: Batch) -> None:
         """Queue a batch of store events. Called by the store."""
         self._queued += len(batch.events)
-        if batch.restored or self._queued > watch_events_max:
+        if batch.restored or self._queued > WATCH_EVENTS_MAX:
             self._lost = True
             self._batches.clear()
             self._queued = 0
@@ -294,7 +294,7 @@ class Reconciler:
     def _take_timers(self) -> None:
         now = self._now()
         ahead = self._clock.now() - now
-        if abs(ahead - self._ahead) > clock_step_seconds:
+        if abs(ahead - self._ahead) > CLOCK_STEP_SECONDS:
             self._ahead = ahead
             for queue in self._queues:
                 for key, entry in queue.entries.items():
@@ -320,11 +320,11 @@ class Reconciler:
 
     def _pause(self) -> float:
         now = self._now()
-        pauses = [clock_check_seconds]
+        pauses = [CLOCK_CHECK_SECONDS]
         pauses += [
             queue.due - now
             for queue in self._queues
-            if queue.dirty and queue.flying < plans_in_flight_max
+            if queue.dirty and queue.flying < PLANS_IN_FLIGHT_MAX
         ]
         if self._timers:
             pauses.append(self._timers[0][0] - now)
@@ -335,8 +335,8 @@ class Reconciler:
         now = self._now()
         if queue.due > now:
             return
-        for _ in range(min(len(queue.dirty), keys_per_turn_max)):
-            if queue.flying >= plans_in_flight_max:
+        for _ in range(min(len(queue.dirty), KEYS_PER_TURN_MAX)):
+            if queue.flying >= PLANS_IN_FLIGHT_MAX:
                 return  # the end of a plan wakes us
             key, _ = queue.dirty.popitem(last=False)
             entry = queue.entry(key)
@@ -346,7 +346,7 @@ class Reconciler:
                 self._plan(queue, key, entry, tasks)
 
     def _plan(self, queue: _PlannerQueue, key: Key, entry: _Entry, tasks: Tasks) -> None:
-        moment = Moment(
+        context = PlanContext(
             now=self._clock.now(),
             new_id=partial(new_id, self._entropy),
             memo=entry.memo,
@@ -355,7 +355,7 @@ class Reconciler:
         )
         try:
             view = self._store.view()
-            plan = queue.planner.plan(view, key, moment)
+            plan = queue.planner.plan(view, key, context)
             if view.strict:
                 demand_ownership(queue.planner, plan, view)
         except InvariantViolation:
@@ -371,7 +371,7 @@ class Reconciler:
         if plan.reason:
             log.debug("%s %s: %s", queue.planner.name, key, plan.reason)
         entry.flying = True
-        entry.again = len(plan.changes) == changes_per_plan_max  # there may be more to do
+        entry.again = len(plan.changes) == CHANGES_PER_PLAN_MAX  # there may be more to do
         queue.flying += 1
         tasks.spawn(self._carry_out(queue, key, entry, plan), f"{queue.planner.name}-{key}")
 
@@ -447,8 +447,8 @@ class Reconciler:
         if plan.wake_at is None:
             entry.wake_at, entry.timer = None, 0
         elif plan.wake_at != entry.wake_at:  # otherwise its timer is already running
-            delay = plan.wake_at - self._clock.now() + wake_seconds_late
-            self._arm(queue, key, entry, max(delay, wake_seconds_min))
+            delay = plan.wake_at - self._clock.now() + WAKE_SECONDS_LATE
+            self._arm(queue, key, entry, max(delay, WAKE_SECONDS_MIN))
             entry.wake_at = plan.wake_at
         queue.tidy(key)
 

@@ -12,7 +12,7 @@ from swarmd.cluster.controllers.rolemanager import RemoveRaftMember, TransferLea
 from swarmd.manager.raft.node import MemberChanges, RaftNode
 
 # Maximum seconds for a removal, as in stock managers. The planner tries again every 5 s.
-removal_seconds_max = 5.0
+REMOVAL_SECONDS_MAX = 5.0
 
 
 class RoleEffects:
@@ -27,7 +27,7 @@ class RoleEffects:
         for member in self._raft.members():
             if member.node_id == effect.node_id:
                 try:
-                    async with asyncio.timeout(removal_seconds_max):
+                    async with asyncio.timeout(REMOVAL_SECONDS_MAX):
                         await self._membership.remove(member.raft_id)
                 except TimeoutError:
                     raise DeadlineExceeded("removing a raft member took too long") from None

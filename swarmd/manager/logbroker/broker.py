@@ -33,15 +33,15 @@ UNKNOWN_ID = "unknown subscription ID"
 DIFFERENT_IDS = "different subscription IDs in the same session"
 TOO_SLOW = "too many log subscriptions wait to be read"
 
-outbox_messages_max = 64
-outbox_bytes_max = 1 << 20
-subscriptions_waiting_max = 1000
+OUTBOX_MESSAGES_MAX = 64
+OUTBOX_BYTES_MAX = 1 << 20
+SUBSCRIPTIONS_WAITING_MAX = 1000
 # Maximum details (attributes) in all lines of one message. The lines after that lose theirs.
-details_per_message_max = 20_000
+DETAILS_PER_MESSAGE_MAX = 20_000
 # Maximum lines in one message, and bytes of the three ids that say where a line comes from. More is
 # refused. Nodes send few lines together, each with some 80 bytes of ids.
-lines_per_message_max = 4096
-context_bytes_max = 512
+LINES_PER_MESSAGE_MAX = 4096
+CONTEXT_BYTES_MAX = 512
 
 
 class LogOutbox:
@@ -61,7 +61,7 @@ class LogOutbox:
 
     @property
     def _full(self) -> bool:
-        return len(self._items) >= outbox_messages_max or self._bytes >= outbox_bytes_max
+        return len(self._items) >= OUTBOX_MESSAGES_MAX or self._bytes >= OUTBOX_BYTES_MAX
 
     async def put(self, item: api.SubscribeLogsMessage) -> None:
         """Add a message when there is room; drop it if the reader has gone."""
@@ -101,7 +101,7 @@ class Feed:
     """The log subscriptions to send to one node: each when it begins, and again when it ends."""
 
     def __init__(self) -> None:
-        self.channel: Channel[api.SubscriptionMessage] = Channel(subscriptions_waiting_max)
+        self.channel: Channel[api.SubscriptionMessage] = Channel(SUBSCRIPTIONS_WAITING_MAX)
         self._active: set[str] = set()
 
     def offer(self, subscription: Subscription) -> None:
@@ -288,10 +288,10 @@ class LogBroker:
                 if outbox is not None:
                     await outbox.put(api.SubscribeLogsMessage(messages=request.messages))
                 del request  # the next one may take hours
-        except BaseException as trouble:
-            if not isinstance(trouble, SwarmError):
-                trouble = error_for(Code.CANCELLED, STOPPED)
-            error = trouble.status_text
+        except BaseException as failure:
+            if not isinstance(failure, SwarmError):
+                failure = error_for(Code.CANCELLED, STOPPED)
+            error = failure.status_text
             raise
         finally:
             if subscription is not None:
@@ -320,12 +320,12 @@ def _current(term: _Term, current: Subscription | None, id: str) -> Subscription
 
 
 def _check_lines(request: api.PublishLogsMessage, node_id: str) -> None:
-    if len(request.messages) > lines_per_message_max:
-        raise InvalidArgument(f"more than {lines_per_message_max} log lines in one message")
+    if len(request.messages) > LINES_PER_MESSAGE_MAX:
+        raise InvalidArgument(f"more than {LINES_PER_MESSAGE_MAX} log lines in one message")
     for message in request.messages:
         context = message.context
-        if context.ByteSize() > context_bytes_max:
-            raise InvalidArgument(f"the context of a log line is over {context_bytes_max} bytes")
+        if context.ByteSize() > CONTEXT_BYTES_MAX:
+            raise InvalidArgument(f"the context of a log line is over {CONTEXT_BYTES_MAX} bytes")
         received = context.node_id
         if received != node_id:
             raise PermissionDenied(f"invalid NodeID: expected={node_id};received={received}")
@@ -336,5 +336,5 @@ def _drop_countless_details(request: api.PublishLogsMessage) -> None:
     count = 0
     for message in request.messages:
         count += len(message.attrs)
-        if count > details_per_message_max:
+        if count > DETAILS_PER_MESSAGE_MAX:
             message.ClearField("attrs")

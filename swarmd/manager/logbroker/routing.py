@@ -24,7 +24,7 @@ INCOMPLETE = (
 RUNNING = api.TaskState.RUNNING
 # Maximum number of errors kept per subscription. A node may fail again and again while a client
 # follows; further errors are dropped.
-errors_max = 1000
+ERRORS_MAX = 1000
 
 
 def check_selector(request: api.SubscribeLogsRequest) -> None:
@@ -75,7 +75,7 @@ class Subscription(Struct, eq=False):
 
     def done(self, node_id: str, error: str = "") -> None:
         """Note that a node has sent all its logs, or has failed with `error`."""
-        if error and len(self.errors) < errors_max:
+        if error and len(self.errors) < ERRORS_MAX:
             self.errors.append(error)
         if not self.follow:
             self.nodes.pop(node_id, None)

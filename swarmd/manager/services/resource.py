@@ -22,10 +22,10 @@ INVALID_ARGUMENT = "invalid argument"
 
 # Maximum bytes of one request to attach: a container id, a network's name and some addresses,
 # all of which are stored. A larger one is refused.
-attach_bytes_max = 4096
+ATTACH_BYTES_MAX = 4096
 # Maximum attachments of one node that are stored. At the limit a new one replaces one whose
 # container has ended; if there is none, it is refused.
-attachments_per_node_max = 1000
+ATTACHMENTS_PER_NODE_MAX = 1000
 
 
 def find_network(view: View, target: str) -> api.Network:
@@ -60,7 +60,7 @@ def make_room(tx: Transaction, node_id: str) -> None:
     Raises ResourceExhausted if none has.
     """
     held = [t for t in tx.by(api.Task, "node", node_id) if t.spec.HasField("attachment")]
-    if len(held) < attachments_per_node_max:
+    if len(held) < ATTACHMENTS_PER_NODE_MAX:
         return
     ended = next((task for task in held if has_ended(task)), None)
     if ended is None:
@@ -85,8 +85,8 @@ class ResourceAllocator:
         if not request.HasField("config"):
             raise InvalidArgument(INVALID_ARGUMENT)  # a stock manager would crash here
         size = request.ByteSize()
-        if size > attach_bytes_max:
-            raise InvalidArgument(f"request of {size} bytes is larger than {attach_bytes_max}")
+        if size > ATTACH_BYTES_MAX:
+            raise InvalidArgument(f"request of {size} bytes is larger than {ATTACH_BYTES_MAX}")
         task_id = new_id(self._entropy)
 
         def change(tx: Transaction) -> None:

@@ -20,21 +20,21 @@ from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.model.nodes import STOPPING_LABEL, is_stopping
 from swarmd.cluster.model.states import has_ended
-from swarmd.rpc.peer import Caller
-from swarmd.worker.agent.logs import Outlet, collect
-from swarmd.worker.agent.session import Session, call_seconds
-from swarmd.worker.agent.tasks import TaskBook
+from swarmd.rpc.peer import RpcClient
+from swarmd.worker.agent.logs import LogBatcher, collect
+from swarmd.worker.agent.session import CALL_SECONDS, Session
+from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
 from swarmd.worker.executor.base import Executor, NoExecutor
 
 log = logging.getLogger(__name__)
 
-backoff_seconds_first = 0.1
-backoff_seconds_max = 8.0
-describe_seconds = 20.0
+BACKOFF_SECONDS_FIRST = 0.1
+BACKOFF_SECONDS_MAX = 8.0
+DESCRIBE_SECONDS = 20.0
 ANNOUNCE_SECONDS = 3.0
 
-Connect = Callable[[], Awaitable[Caller]]
+Connect = Callable[[], Awaitable[RpcClient]]
 Describe = Callable[[], Awaitable[api.NodeDescription]]
 
 
@@ -70,7 +70,7 @@ def next_backoff(seconds: float) -> float:
 
     It is twice as long plus 0.1 s, but at most 8 s.
     """
-    return min(backoff_seconds_first + 2 * seconds, backoff_seconds_max)
+    return min(BACKOFF_SECONDS_FIRST + 2 * seconds, BACKOFF_SECONDS_MAX)
 
 
 class Agent:
@@ -102,7 +102,7 @@ class Agent:
         self._root = trusted_root
         self._node: api.Node | None = None
         self._keys: list[api.EncryptionKey] = []
-        self._book = TaskBook()
+        self._book = AssignedTasks()
         self._swept = False
         self._reported: dict[str, api.TaskStatus] = {}  # sent in this session
         self._report_due = asyncio.Event()
@@ -115,16 +115,16 @@ class Agent:
             self._report_due.set,
             self._recheck.set,  # managers give a node no tasks until they know of its engine
         )
-        self._caller: Caller | None = None
+        self._caller: RpcClient | None = None
         self._reopen = False
         self._stopping = False
         self._announced = asyncio.Event()
         self._session_id = ""
         self._backoff = 0.0
-        self._trouble = ""  # error text of the last session; empty after a session was opened
+        self._error = ""  # error text of the last session; empty after a session was opened
 
     @property
-    def book(self) -> TaskBook:
+    def book(self) -> AssignedTasks:
         """The tasks, secrets and configs assigned to this node."""
         return self._book
 
@@ -144,7 +144,7 @@ class Agent:
         """Call the manager of the current session. Raises `SwarmError`, also if there is none."""
         if self._caller is None:
             raise Unavailable("this node is not connected to a manager")
-        return await self._caller.unary(method, request, timeout=call_seconds)
+        return await self._caller.unary(method, request, timeout=CALL_SECONDS)
 
     def remove_tasks(self, node_id: str) -> None:
         """Remove all tasks, because this node, `node_id`, was removed from the swarm."""
@@ -193,13 +193,13 @@ class Agent:
             try:
                 await self._one_session(ready)
             except (SwarmError, OSError) as error:
-                trouble = error if isinstance(error, SwarmError) else SwarmError(str(error))
+                failure = error if isinstance(error, SwarmError) else SwarmError(str(error))
                 self._backoff = next_backoff(self._backoff)
                 # Warn only when the reason changes or a session was opened before.
-                level = logging.DEBUG if trouble.message == self._trouble else logging.WARNING
-                log.log(level, "agent: session failed: %s", trouble)
-                self._trouble = trouble.message
-                self._host.on_session(trouble)
+                level = logging.DEBUG if failure.message == self._error else logging.WARNING
+                log.log(level, "agent: session failed: %s", failure)
+                self._error = failure.message
+                self._host.on_session(failure)
                 await asyncio.sleep(self._entropy.uniform(0, self._backoff))
 
     async def _one_session(self, ready: asyncio.Event) -> None:
@@ -214,7 +214,7 @@ class Agent:
         finally:
             self._caller = None
             try:
-                async with asyncio.timeout(call_seconds):
+                async with asyncio.timeout(CALL_SECONDS):
                     await caller.close()
             except (SwarmError, OSError, TimeoutError) as error:
                 log.debug("closing the connection: %s", error)
@@ -226,7 +226,7 @@ class Agent:
 
         def registered() -> None:
             self._session_id = session.id
-            self._backoff, self._trouble = 0.0, ""
+            self._backoff, self._error = 0.0, ""
             self._report_due.set()  # a new leader may not have our former reports
             self._host.on_session(None)
             ready.set()
@@ -250,7 +250,7 @@ class Agent:
     async def _until_described_anew(self, description: api.NodeDescription) -> None:
         while True:
             try:
-                async with asyncio.timeout(describe_seconds):
+                async with asyncio.timeout(DESCRIBE_SECONDS):
                     await self._recheck.wait()
             except TimeoutError:
                 pass
@@ -319,6 +319,6 @@ class Agent:
             self._swept = True
             self._worker.sweep(node_id)
 
-    async def collect_logs(self, wish: api.SubscriptionMessage, outlet: Outlet) -> None:
+    async def collect_logs(self, wish: api.SubscriptionMessage, outlet: LogBatcher) -> None:
         """Read the logs that a client asked for, and put their lines into `outlet`."""
         await collect(self._worker, wish, outlet)

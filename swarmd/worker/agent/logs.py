@@ -15,19 +15,19 @@ from swarmd.worker.executor.base import Phase
 log = logging.getLogger(__name__)
 
 # Maximum lines read from containers and not sent yet, per client. When full, reading waits.
-lines_waiting_max = 256
+LINES_WAITING_MAX = 256
 # With so many lines or bytes a message to the broker is full. A line has about 256 KiB at most.
-lines_gathered_max = 64
-bytes_gathered_max = 64 << 10
-look_seconds = 1.0
+LINES_GATHERED_MAX = 64
+BYTES_GATHERED_MAX = 64 << 10
+LOOK_SECONDS = 1.0
 
 
-class Outlet:
+class LogBatcher:
     """A queue of log lines that wait to be sent to the manager. Each log request has its own."""
 
     def __init__(self, subscription_id: str) -> None:
         self._id = subscription_id
-        self._lines: asyncio.Queue[api.LogMessage | None] = asyncio.Queue(lines_waiting_max)
+        self._lines: asyncio.Queue[api.LogMessage | None] = asyncio.Queue(LINES_WAITING_MAX)
 
     async def put(self, line: api.LogMessage | None) -> None:
         """Add a line, after waiting for room. None marks the end."""
@@ -42,7 +42,7 @@ class Outlet:
         while (line := await self._lines.get()) is not None:
             message = api.PublishLogsMessage(subscription_id=self._id, messages=[line])
             size = line.ByteSize()
-            while len(message.messages) < lines_gathered_max and size < bytes_gathered_max:
+            while len(message.messages) < LINES_GATHERED_MAX and size < BYTES_GATHERED_MAX:
                 if self._lines.empty():
                     break
                 line = self._lines.get_nowait()
@@ -65,7 +65,7 @@ def chosen(task: api.Task, selector: api.LogSelector) -> bool:
     )
 
 
-async def collect(worker: Worker, wish: api.SubscriptionMessage, outlet: Outlet) -> None:
+async def collect(worker: Worker, wish: api.SubscriptionMessage, outlet: LogBatcher) -> None:
     """Read the logs of all chosen tasks into `outlet`.
 
     With `follow`, later tasks are included and the call never returns.
@@ -88,7 +88,7 @@ async def collect(worker: Worker, wish: api.SubscriptionMessage, outlet: Outlet)
 
 
 async def _copy(
-    worker: Worker, task: api.Task, options: api.LogSubscriptionOptions, outlet: Outlet
+    worker: Worker, task: api.Task, options: api.LogSubscriptionOptions, outlet: LogBatcher
 ) -> None:
     try:
         if options.follow:
@@ -108,4 +108,4 @@ async def _until_started(worker: Worker, task: api.Task) -> None:
             seen = await worker.executor.look(task)
             if seen is not None and seen.phase is not Phase.CREATED:
                 return
-            await until(changed, look_seconds)
+            await until(changed, LOOK_SECONDS)

@@ -17,15 +17,15 @@ from swarmd import api
 from swarmd.base.aio import Tasks, first_of
 from swarmd.base.errors import DeadlineExceeded, SwarmError, Unavailable, Unimplemented
 from swarmd.base.timestamps import seconds
-from swarmd.rpc.peer import Caller
-from swarmd.worker.agent.logs import Outlet
+from swarmd.rpc.peer import RpcClient
+from swarmd.worker.agent.logs import LogBatcher
 
 log = logging.getLogger(__name__)
 
-call_seconds = 5.0
+CALL_SECONDS = 5.0
 # Heartbeat interval in seconds if the manager sends none. With 0, we would send without a pause.
-heartbeat_seconds_default = 5.0
-reports_per_call_max = 1024
+HEARTBEAT_SECONDS_DEFAULT = 5.0
+REPORTS_PER_CALL_MAX = 1024
 # Maximum log subscriptions remembered, including finished ones. When full, the oldest is cancelled.
 subscriptions_max = 1000
 
@@ -53,14 +53,16 @@ class SessionHandler(Protocol):
     async def on_assignments(self, message: api.AssignmentsMessage) -> None:
         """Handle the complete assignments of this node, or their changes."""
 
-    async def collect_logs(self, subscription: api.SubscriptionMessage, outlet: Outlet, /) -> None:
+    async def collect_logs(
+        self, subscription: api.SubscriptionMessage, outlet: LogBatcher, /
+    ) -> None:
         """Put the log lines that `subscription` asks for into `outlet`."""
 
 
 class Session:
     """One registration with a manager. Pass the `id` of an older session to continue it."""
 
-    def __init__(self, caller: Caller, owner: SessionHandler, id: str) -> None:
+    def __init__(self, caller: RpcClient, owner: SessionHandler, id: str) -> None:
         self.id = id
         self._caller = caller
         self._owner = owner
@@ -92,22 +94,22 @@ class Session:
 
     async def report(self, statuses: Sequence[tuple[str, api.TaskStatus]]) -> None:
         """Send task statuses, in several calls if there are many."""
-        for start in range(0, len(statuses), reports_per_call_max):
+        for start in range(0, len(statuses), REPORTS_PER_CALL_MAX):
             request = api.UpdateTaskStatusRequest(session_id=self.id)
-            for task_id, status in statuses[start : start + reports_per_call_max]:
+            for task_id, status in statuses[start : start + REPORTS_PER_CALL_MAX]:
                 request.updates.add(task_id=task_id, status=status)
-            await self._caller.unary("Dispatcher/UpdateTaskStatus", request, timeout=call_seconds)
+            await self._caller.unary("Dispatcher/UpdateTaskStatus", request, timeout=CALL_SECONDS)
 
     async def report_unpublished(self, volume_ids: Sequence[str]) -> None:
         """Report that these CSI volumes are not mounted on this node."""
         request = api.UpdateVolumeStatusRequest(session_id=self.id)
         for volume_id in volume_ids:
             request.updates.add(id=volume_id, unpublished=True)
-        await self._caller.unary("Dispatcher/UpdateVolumeStatus", request, timeout=call_seconds)
+        await self._caller.unary("Dispatcher/UpdateVolumeStatus", request, timeout=CALL_SECONDS)
 
     async def _first(self, stream: AsyncIterator[Any]) -> api.SessionMessage:
         try:
-            async with asyncio.timeout(call_seconds):
+            async with asyncio.timeout(CALL_SECONDS):
                 message: api.SessionMessage = await anext(stream)
         except TimeoutError:
             raise DeadlineExceeded(INITIATION_TIMED_OUT) from None
@@ -124,10 +126,10 @@ class Session:
         request = api.HeartbeatRequest(session_id=self.id)
         while True:
             answer: api.HeartbeatResponse = await self._caller.unary(
-                "Dispatcher/Heartbeat", request, timeout=call_seconds
+                "Dispatcher/Heartbeat", request, timeout=CALL_SECONDS
             )
             period = seconds(answer.period)
-            await asyncio.sleep(period if period > 0 else heartbeat_seconds_default)
+            await asyncio.sleep(period if period > 0 else HEARTBEAT_SECONDS_DEFAULT)
 
     async def _assignments(self) -> None:
         """Receive assignments. After a gap, request the complete set again."""
@@ -179,7 +181,7 @@ class Session:
         self._sending[message.id] = tasks.spawn(work, f"agent-logs-{message.id}")
 
     async def _publish(self, message: api.SubscriptionMessage) -> None:
-        outlet = Outlet(message.id)
+        outlet = LogBatcher(message.id)
         try:
             async with Tasks() as tasks:
                 tasks.spawn(self._owner.collect_logs(message, outlet), "agent-collect")

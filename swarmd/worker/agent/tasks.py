@@ -12,7 +12,7 @@ T = TypeVar("T")
 REMOVE = api.AssignmentChange.REMOVE
 
 
-class TaskBook:
+class AssignedTasks:
     """The tasks assigned to this node with their newest statuses, and their secrets and configs."""
 
     def __init__(self) -> None:

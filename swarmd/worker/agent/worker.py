@@ -21,19 +21,19 @@ from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.worker.agent.lifecycle import Act, Step, decide, failed, status_after
-from swarmd.worker.agent.tasks import TaskBook
+from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.executor.base import Container, Executor, Health, Phase, TaskFailed
 
 log = logging.getLogger(__name__)
 
 RETRY = Backoff(base_seconds=0.5, cap_seconds=10.0)
 # Seconds after which a container is inspected again without an event.
-look_seconds = 30.0
+LOOK_SECONDS = 30.0
 # Seconds to wait before the executor is asked to repeat the same step.
-repeat_seconds = 1.0
+REPEAT_SECONDS = 1.0
 # Seconds without an answer of the container engine, after which a task has failed. Managers then
 # replace it on another node, as they do when a stock engine is away.
-engine_seconds_max = 30.0
+ENGINE_SECONDS_MAX = 30.0
 ENGINE_AWAY = "the container engine of this node does not answer"
 # A sweep also finds what an engine has created after its client had given up.
 SWEEP_INTERVAL_SECONDS = 60.0
@@ -45,7 +45,7 @@ class Worker:
 
     def __init__(
         self,
-        book: TaskBook,
+        book: AssignedTasks,
         executor: Executor,
         clock: Clock,
         entropy: Entropy,
@@ -210,22 +210,22 @@ class Runner:
                 attempt, away_since = 0, None
                 continue
             except SwarmError as error:
-                trouble = error
+                failure = error
             except Exception as error:  # a bug in this program fails one task; the others continue
                 log.exception("task %s", self.id)
-                trouble = TaskFailed(f"{type(error).__name__}: {error}")
-            if isinstance(trouble, Unavailable):
+                failure = TaskFailed(f"{type(error).__name__}: {error}")
+            if isinstance(failure, Unavailable):
                 now = self._worker.clock.monotonic()
                 away_since = now if away_since is None else away_since
-                if now - away_since >= engine_seconds_max:
-                    trouble = TaskFailed(ENGINE_AWAY)
+                if now - away_since >= ENGINE_SECONDS_MAX:
+                    failure = TaskFailed(ENGINE_AWAY)
             ended = task is None or task.status.state > api.TaskState.RUNNING
-            if task is not None and not ended and isinstance(trouble, TaskFailed):
-                await self._fail(task, trouble)
+            if task is not None and not ended and isinstance(failure, TaskFailed):
+                await self._fail(task, failure)
                 continue
             if task is not None and ended:  # secrets do not wait for an engine
                 self._executor.erase_secrets(self.id)
-            log.log(logging.DEBUG if attempt else logging.WARNING, "task %s: %s", self.id, trouble)
+            log.log(logging.DEBUG if attempt else logging.WARNING, "task %s: %s", self.id, failure)
             await until(self._ended, RETRY.delay(attempt, self._worker.entropy))
             attempt += 1
 
@@ -244,7 +244,7 @@ class Runner:
         seen = await self._look(task)
         step = decide(task, seen)
         if step.act is self._last and step.act in WORK:
-            await until(self.changed, repeat_seconds)  # done, but not visible yet
+            await until(self.changed, REPEAT_SECONDS)  # done, but not visible yet
         self._last = step.act
         match step.act:
             case Act.REPORT:
@@ -256,7 +256,7 @@ class Runner:
             case Act.STOP:
                 await self._executor.stop(task)
             case Act.WATCH:
-                await until(self.changed, look_seconds)
+                await until(self.changed, LOOK_SECONDS)
             case Act.REST:
                 if task.status.state > api.TaskState.RUNNING:
                     self._executor.erase_secrets(self.id)

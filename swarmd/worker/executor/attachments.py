@@ -2,7 +2,7 @@
 
 An attachment is a task without a service, which a manager creates on request and assigns here with
 an address. `_settle` is level-triggered: from the container as the engine has it, it decides which
-attachments stay, and what the network service holds. Calls raise `Refusal` for the REST client.
+attachments stay, and what the network service holds. Calls raise `HTTPError` for the REST client.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from swarmd.base.aio import until
 from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.errors import NotFound, SwarmError
 from swarmd.cluster.model.networks import ATTACHMENT_LABEL, original_of
-from swarmd.http.errors import Refusal, not_found
-from swarmd.http.jsonclient import Calls, segment
+from swarmd.http.errors import HTTPError, not_found
+from swarmd.http.jsonclient import JsonClient, segment
 from swarmd.worker.executor import standalone
 from swarmd.worker.executor.base import Container, Phase, TaskFailed
 from swarmd.worker.executor.container import task_of
@@ -55,7 +55,7 @@ class ContainerAttacher:
     """The attachments of this node. Implements `engineapi.Attacher`."""
 
     def __init__(
-        self, calls: Callable[[], Calls], endpoints: Endpoints, copies: NetworkCopies
+        self, calls: Callable[[], JsonClient], endpoints: Endpoints, copies: NetworkCopies
     ) -> None:
         self._calls = calls
         self._endpoints = endpoints
@@ -184,7 +184,7 @@ class ContainerAttacher:
             if network_id in standalone.copies_of(info):
                 await self._detach(task)
                 text = f"endpoint with name {info['Name'][1:]} already exists in network {name}"
-                raise Refusal(HTTPStatus.FORBIDDEN, text)
+                raise HTTPError(HTTPStatus.FORBIDDEN, text)
             macs = {network_id: standalone.own_mac(settings)}
             found = await self._require(key, [*others, task], info, macs)
             endpoint = standalone.with_user_settings(found[network_id], settings)
@@ -235,11 +235,11 @@ class ContainerAttacher:
             try:
                 yield
             except (TaskFailed, ValueError) as error:
-                raise Refusal(HTTPStatus.INTERNAL_SERVER_ERROR, str(error)) from error
+                raise HTTPError(HTTPStatus.INTERNAL_SERVER_ERROR, str(error)) from error
             finally:
                 if self._of(key) or key in self._endpoints.wanted:
                     self._mark(key)  # in case the client goes away now
-                    with suppress(SwarmError, Refusal):
+                    with suppress(SwarmError, HTTPError):
                         await self._settle(key)
 
     async def _attach(self, key: str, target: str, settings: Json) -> api.Task:
@@ -253,7 +253,7 @@ class ContainerAttacher:
             raise
         except SwarmError as error:
             text = f"Could not attach to network {target}: {error.status_text}"
-            raise Refusal(HTTPStatus.INTERNAL_SERVER_ERROR, text) from error
+            raise HTTPError(HTTPStatus.INTERNAL_SERVER_ERROR, text) from error
         task_id = response.attachment_id
         try:
             async with asyncio.timeout(ASSIGNMENT_TIMEOUT_SECONDS):
@@ -263,7 +263,7 @@ class ContainerAttacher:
             with suppress(SwarmError):
                 await self._detach(api.Task(id=task_id))
             if isinstance(error, TimeoutError):
-                raise Refusal(HTTPStatus.INTERNAL_SERVER_ERROR, NO_ADDRESS) from None
+                raise HTTPError(HTTPStatus.INTERNAL_SERVER_ERROR, NO_ADDRESS) from None
             raise
         task = self._tasks[task_id]
         if not is_supported(task.networks[0].network):
@@ -327,7 +327,7 @@ class ContainerAttacher:
             async with self._locks.setdefault(key, asyncio.Lock()):
                 if info := await self._settle(key):
                     await self._restart(key, info)
-        except (SwarmError, Refusal) as error:  # the next round tries again
+        except (SwarmError, HTTPError) as error:  # the next round tries again
             log.info("the attachments of container %s are left as they are: %s", key, error)
         except Exception:  # no container may end the daemon
             log.exception("settling the attachments of container %s", key)
@@ -366,7 +366,7 @@ class ContainerAttacher:
     async def _inspect(self, container: str) -> Json | None:
         try:
             return dict(await self._calls().get(f"/containers/{segment(container)}/json"))
-        except Refusal as error:
+        except HTTPError as error:
             if error.status == HTTPStatus.NOT_FOUND:
                 return None
             raise

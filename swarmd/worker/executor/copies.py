@@ -1,6 +1,6 @@
 """Creates and removes the engine's copies of swarm networks, and connects containers to them.
 
-All calls may be repeated, and raise the engine's errors as `Refusal`.
+All calls may be repeated, and raise the engine's errors as `HTTPError`.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from http import HTTPStatus
 
 from swarmd.cluster.model.networks import original_of
-from swarmd.http.errors import Refusal, Unreachable
-from swarmd.http.jsonclient import Calls, segment
+from swarmd.http.errors import HTTPError, Unreachable
+from swarmd.http.jsonclient import JsonClient, segment
 from swarmd.worker.executor.container import task_of
 from swarmd.worker.executor.endpoints import Endpoints
 from swarmd.worker.executor.networks import Json, LocalEndpoint
@@ -32,7 +32,7 @@ _SUBNET_TAKEN = ("overlaps", "failed to allocate gateway", "already used")
 class NetworkCopies:
     """The networks that swarmd has made on this node's engine."""
 
-    def __init__(self, calls: Callable[[], Calls], endpoints: Endpoints) -> None:
+    def __init__(self, calls: Callable[[], JsonClient], endpoints: Endpoints) -> None:
         self._calls = calls
         self._endpoints = endpoints
         self._lock = asyncio.Lock()  # held while a network is created or removed
@@ -103,7 +103,7 @@ class NetworkCopies:
                 await self.connect(info, endpoints)
                 try:
                     await start()
-                except Refusal as error:
+                except HTTPError as error:
                     late = asyncio.get_running_loop().time() > deadline
                     if overlays and not renewed and _is_stale(error):
                         renewed = await self._remove_stale(overlays, error)
@@ -153,11 +153,11 @@ class NetworkCopies:
             await self._calls().delete(f"/networks/{segment(name)}")
         except Unreachable:
             raise
-        except Refusal as error:
+        except HTTPError as error:
             if error.status != HTTPStatus.NOT_FOUND:
                 log.warning("the unused network %s cannot be removed: %s", name, error.message)
 
-    async def _remove_stale(self, overlays: Sequence[LocalEndpoint], error: Refusal) -> bool:
+    async def _remove_stale(self, overlays: Sequence[LocalEndpoint], error: HTTPError) -> bool:
         """Remove copies that the engine lists but cannot use: it started before their devices."""
         log.info("creating the engine's networks anew: %s", error.message)
         async with self._lock:
@@ -166,7 +166,7 @@ class NetworkCopies:
                 try:
                     if not (await self._calls().get(path)).get("Containers"):
                         await self._calls().delete(path)
-                except Refusal as failure:  # another task was quicker
+                except HTTPError as failure:  # another task was quicker
                     log.debug("%s: %s", one.name, failure.message)
         return True
 
@@ -187,14 +187,14 @@ class NetworkCopies:
             return str((await self._calls().post("/networks/create", request))["Id"])
         except Unreachable:
             raise
-        except Refusal as error:
+        except HTTPError as error:
             name, _ = original_of(request["Name"]) or (request["Name"], "")
             text = f"creating network {name} failed: {error.message}"
             if request["Driver"] == "macvlan" and any(words in text for words in _SUBNET_TAKEN):
                 subnet = request["IPAM"]["Config"][0]["Subnet"]
                 text += f": another network of this node's engine uses {subnet}; remove one of them"
             status = HTTPStatus.BAD_REQUEST if error.status < 500 else error.status
-            raise Refusal(status, text) from error
+            raise HTTPError(status, text) from error
 
 
 def _is_current(found: Json, wanted: LocalEndpoint, network_id: str) -> bool:
@@ -206,5 +206,5 @@ def _is_current(found: Json, wanted: LocalEndpoint, network_id: str) -> bool:
     return same_network and (not address or address == str(wanted.interface.address))
 
 
-def _is_stale(error: Refusal) -> bool:
+def _is_stale(error: HTTPError) -> bool:
     return "network" in error.message and "not found" in error.message

@@ -22,9 +22,9 @@ from swarmd.base.clock import Clock
 from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.model.names import task_name
 from swarmd.cluster.model.templating import ExpandError, expand_container
-from swarmd.http.client import Link
-from swarmd.http.errors import Refusal, Unreachable
-from swarmd.http.jsonclient import Calls, segment
+from swarmd.http.client import UnixClient
+from swarmd.http.errors import HTTPError, Unreachable
+from swarmd.http.jsonclient import JsonClient, segment
 from swarmd.worker.executor.base import (
     NO_EXECUTOR,
     ApiSocket,
@@ -59,7 +59,7 @@ NOUN = "the container engine of this node"
 SOCKET_LOST = "the Docker socket of this task was lost while swarmd was away"
 # Maximum seconds to wait for an engine's answer that a container has stopped. Then it is asked
 # again.
-stop_seconds_max = 3600.0
+STOP_SECONDS_MAX = 3600.0
 # An engine finishes a container even if its client has gone. So a cancelled preparation waits
 # this long for it; one that appears later is found by the next sweep.
 CREATE_GRACE_SECONDS = 10.0
@@ -165,7 +165,7 @@ class EngineExecutor:
             )
             with translated():
                 files = with_host_owners(files, await self._calls().get("/info"))
-        trouble = await self._pull(spec)
+        failure = await self._pull(spec)
         self._records.put(task.id, ContainerRecord(task_name(task)))
         try:
             pairs = self._files.write(task.id, files)
@@ -188,8 +188,8 @@ class EngineExecutor:
             if await self._inspect(task) is None:
                 raise  # the name belongs to another container
         except Gone as error:
-            if trouble and "no such image" in error.message.lower():
-                raise TaskFailed(f"{error.message}: {trouble}") from None
+            if failure and "no such image" in error.message.lower():
+                raise TaskFailed(f"{error.message}: {failure}") from None
             raise
 
     async def start(self, task: api.Task) -> None:
@@ -342,10 +342,10 @@ class EngineExecutor:
     async def _stop(self, container: Json) -> None:
         with translated(gone_is_fine=True):
             link, path = self._calls().link, _path(container)
-            head, data = await link.call("POST", f"{path}/stop", reply_seconds=stop_seconds_max)
+            head, data = await link.call("POST", f"{path}/stop", reply_seconds=STOP_SECONDS_MAX)
             link.decode(head, data)
 
-    def _calls(self) -> Calls:
+    def _calls(self) -> JsonClient:
         return engine_calls(self._find)
 
     async def _spec(self, task: api.Task) -> api.ContainerSpec:
@@ -394,15 +394,15 @@ class EngineExecutor:
         A failure matters only if the image is missing here: then the engine refuses to create the
         container.
         """
-        trouble = ""
+        failure = ""
         image = images.pullable(spec.image)
         if image is None:
-            return trouble
+            return failure
         try:
             with translated():
                 calls = self._calls()
                 if image.digest and await self._has(calls, image):
-                    return trouble
+                    return failure
                 auth = spec.pull_options.registry_auth
                 headers = {"X-Registry-Auth": auth} if auth else {}
                 target = calls.target(
@@ -411,29 +411,29 @@ class EngineExecutor:
                 async with aclosing(calls.lines("POST", target, headers)) as lines:
                     async for line in lines:
                         if "error" in line:
-                            trouble = str(line["error"])
+                            failure = str(line["error"])
         except TaskFailed as error:
-            trouble = str(error)
-        if trouble:
-            log.info("pulling %s failed: %s", image, trouble)
-        return trouble
+            failure = str(error)
+        if failure:
+            log.info("pulling %s failed: %s", image, failure)
+        return failure
 
-    async def _has(self, calls: Calls, image: images.ImageReference) -> bool:
+    async def _has(self, calls: JsonClient, image: images.ImageReference) -> bool:
         try:
             await calls.get(f"/images/{segment(str(image))}/json")
-        except Refusal as error:
+        except HTTPError as error:
             if error.status == 404:
                 return False
             raise
         return True
 
 
-def engine_calls(find: Callable[[], str | None]) -> Calls:
+def engine_calls(find: Callable[[], str | None]) -> JsonClient:
     """Return a client of the engine whose socket `find` finds. Raises `NoEngine`."""
     path = find()
     if path is None:
         raise NoEngine(NO_EXECUTOR)
-    return Calls(Link(path, NOUN))
+    return JsonClient(UnixClient(path, NOUN))
 
 
 class Gone(TaskFailed):
@@ -460,7 +460,7 @@ def translated(prefix: str = "", *, gone_is_fine: bool = False) -> Iterator[None
     """
     try:
         yield
-    except Refusal as error:
+    except HTTPError as error:
         if gone_is_fine and error.status in _KINDS:
             return
         if isinstance(error, Unreachable) or error.status == 502:  # it stopped before it answered

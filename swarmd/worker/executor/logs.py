@@ -19,7 +19,7 @@ from swarmd.gocompat.times import parse_time
 STREAMS = {1: api.LogStream.LOG_STREAM_STDOUT, 2: api.LogStream.LOG_STREAM_STDERR}
 # Maximum bytes of a frame; a longer one means that this is not a log stream. Engines split output
 # into pieces of 16 KiB, and add time and details.
-frame_bytes_max = 1 << 20
+FRAME_BYTES_MAX = 1 << 20
 # The pieces of a line are joined up to this size; a longer line is sent in parts.
 LINE_MAX_BYTES = 256 << 10
 PIECE_BYTES = 16 << 10
@@ -71,7 +71,7 @@ class LogReader:
         if len(self._data) < 8:
             return None
         size = int.from_bytes(self._data[4:8], "big")
-        if size > frame_bytes_max or self._data[0] > 2:
+        if size > FRAME_BYTES_MAX or self._data[0] > 2:
             raise ValueError("the engine's log stream cannot be read")
         if len(self._data) < 8 + size:
             return None

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from swarmd import api
 from swarmd.base.confidential import Confidential
 from swarmd.cluster.model.templating import ExpandError, context, expander
-from swarmd.gocompat.template.errors import CallTrouble
+from swarmd.gocompat.template.errors import FunctionError
 from swarmd.worker.executor.base import Payloads, TaskFailed
 
 T = TypeVar("T")
@@ -141,5 +141,5 @@ def _by_target(
             try:
                 return data(id).decode("utf-8", "surrogateescape")
             except KeyError:
-                raise CallTrouble(f"{kind} {id} not found") from None
-    raise CallTrouble(f"{kind} target {name} not found")
+                raise FunctionError(f"{kind} {id} not found") from None
+    raise FunctionError(f"{kind} target {name} not found")

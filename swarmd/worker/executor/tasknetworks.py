@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.http.jsonclient import Calls
+from swarmd.http.jsonclient import JsonClient
 from swarmd.worker.executor.attachments import ContainerAttacher
 from swarmd.worker.executor.base import Container, Health, Phase
 from swarmd.worker.executor.copies import NetworkCopies
@@ -23,10 +23,10 @@ RUNNING = api.TaskState.RUNNING
 class TaskNetworks:
     """The executor's steps that concern networks. `spec` is always the expanded container spec.
 
-    They raise `TaskFailed`, `ValueError` for an unusable network, and the engine's `Refusal`.
+    They raise `TaskFailed`, `ValueError` for an unusable network, and the engine's `HTTPError`.
     """
 
-    def __init__(self, calls: Callable[[], Calls], endpoints: Endpoints) -> None:
+    def __init__(self, calls: Callable[[], JsonClient], endpoints: Endpoints) -> None:
         self.endpoints = endpoints
         self.copies = NetworkCopies(calls, endpoints)
         self.attachments = ContainerAttacher(calls, endpoints, self.copies)

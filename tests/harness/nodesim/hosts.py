@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
-from swarmd.base.aio import Lane
+from swarmd.base.aio import SerialExecutor
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import SwarmError
 from swarmd.manager.manager import Manager
-from swarmd.node.dependencies import Outfit
+from swarmd.node.dependencies import NodeDeps
 from swarmd.node.membership import Membership
 from swarmd.node.statedir import NodeSettings, StateDir
 from swarmd.node.swarm import SwarmNode
@@ -79,14 +79,12 @@ class Process:
         self.port: Any = None
         self.steps_left = 0
         """It fails at this step from now on; 0 for never."""
-        self.lanes: dict[Lane, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self.lanes: dict[SerialExecutor, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._tasks: list[asyncio.Task[Any]] = []
         world = host.world
-        entropy = SeededEntropy(world.chance.getrandbits(64))
-        outfit = Outfit(world.clock, entropy, world.network.dial, host.name)
-        self.node = SwarmNode(
-            host.state, outfit, lambda old: replace(old, advertise_addr=host.addr)
-        )
+        entropy = SeededEntropy(world.rng.getrandbits(64))
+        deps = NodeDeps(world.clock, entropy, world.network.dial, host.name)
+        self.node = SwarmNode(host.state, deps, lambda old: replace(old, advertise_addr=host.addr))
         self.ready = asyncio.Event()
         self.spawn(self.node.run(self.ready))
 
@@ -114,7 +112,7 @@ class Process:
         if self.steps_left or not self.alive:
             return
         world = self.host.world
-        fate = world.chance.choice(FATES)
+        fate = world.rng.choice(FATES)
         world.tell(fate, self.host)
         if fate == "loses its connections":
             world.network.reset(self)
@@ -138,11 +136,11 @@ class Process:
             task.get_loop().call_soon(task.cancel)
 
 
-async def run_in_lane(lane: Lane, work: Callable[[], T]) -> T:
-    """Replace `Lane.run`: no thread, but other tasks run before and after the work."""
+async def run_in_lane(executor: SerialExecutor, work: Callable[[], T]) -> T:
+    """Replace `SerialExecutor.run`: no thread, but other tasks run before and after the work."""
     process = PROCESS.get()
-    async with process.lanes[lane]:
-        await asyncio.sleep(process.host.world.chance.choice((0.001, 0.001, 0.02)))
+    async with process.lanes[executor]:
+        await asyncio.sleep(process.host.world.rng.choice((0.001, 0.001, 0.02)))
         result = work()
         await asyncio.sleep(0)
         return result

@@ -37,9 +37,9 @@ BROKEN = 'connection error: desc = "transport is closing"'
 class Network:
     """The links between hosts. `run` it, so that connections notice cut and mended links."""
 
-    def __init__(self, chance: random.Random, clock: LoopClock) -> None:
+    def __init__(self, rng: random.Random, clock: LoopClock) -> None:
         self.clock = clock
-        self.latency = partial(chance.choice, (0.001, 0.001, 0.005, 0.03))
+        self.latency = partial(rng.choice, (0.001, 0.001, 0.005, 0.03))
         self.cut: set[tuple[Host, Host]] = set()
         """No packet gets from the first host to the second."""
         self.barred: set[tuple[Host, Host]] = set()
@@ -151,7 +151,7 @@ class _Sockets:
 
 
 class Client(Reconnecting["Connection"]):
-    """Implements `rpc.Caller`."""
+    """Implements `rpc.RpcClient`."""
 
     network: Network
     process: Process

@@ -15,7 +15,7 @@ from swarmd.cluster.ca import tokens
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.cluster.store import edit
 from swarmd.manager.manager import Manager
-from swarmd.node.options import JoinWish, Wishes
+from swarmd.node.options import JoinOptions, NodeOptions
 from swarmd.rpc.tls import Credentials
 from tests.harness.nodesim.hosts import PROCESS, Host
 from tests.harness.nodesim.safety import TOKEN_USES, Ledger
@@ -53,9 +53,9 @@ class Operator:
             self._world.demand(host.membership, "M2", f"{host} cannot join, without any fault")
 
     async def _init(self, host: Host) -> None:
-        await host.process.node.init(Wishes(), host.settings())
+        await host.process.node.init(NodeOptions(), host.settings())
         cluster = edit(self._ledger.cluster)
-        if self._world.chance.random() < 0.5:  # members that were away need snapshots
+        if self._world.rng.random() < 0.5:  # members that were away need snapshots
             cluster.spec.raft.snapshot_interval = 20
             cluster.spec.raft.log_entries_for_slow_followers = 5
             await _update(cluster)
@@ -72,7 +72,7 @@ class Operator:
 
     async def join(self, host: Host, via: Host, kind: str) -> None:
         token = getattr(self._ledger.cluster.root_ca.join_tokens, kind, self._limited_token)
-        await host.process.node.join(JoinWish(token, host.settings(via.addr)))
+        await host.process.node.join(JoinOptions(token, host.settings(via.addr)))
 
     async def set_role(self, node_id: str, role: api.NodeRole) -> None:
         node = edit((await control("GetNode", node_id=node_id)).node)
@@ -106,20 +106,20 @@ class Operator:
 
     async def write_and_read(self) -> None:
         """Keep asking managers, also with the certificates of those that were demoted."""
-        chance = self._world.chance
+        rng = self._world.rng
         for number in itertools.count():
-            await asyncio.sleep(chance.uniform(0, 4))
+            await asyncio.sleep(rng.uniform(0, 4))
             managers = [host for host in self._world.hosts if host.manager]
             if not managers:
                 continue
-            chance.choice(managers).process.spawn(self.write(f"config{number}"))
+            rng.choice(managers).process.spawn(self.write(f"config{number}"))
             for host in managers:
                 host.process.spawn(self._read(self._written))
                 if (own := host.membership) and own.identity.is_manager:
                     self._kept[own.identity.node_id] = host, own.credentials()
             for node_id, (host, credentials) in self._kept.items():
                 if host.process.alive and self._is_demoted(node_id):
-                    host.process.spawn(self._intrude(node_id, credentials, chance.choice(managers)))
+                    host.process.spawn(self._intrude(node_id, credentials, rng.choice(managers)))
 
     async def write(self, name: str) -> bool:
         """Create a config; return whether that was acknowledged."""
@@ -134,7 +134,7 @@ class Operator:
         """Ask for a config, or have a change of it refused: neither may say that it is unknown."""
         found = True
         try:
-            if self._world.chance.random() < 0.5:
+            if self._world.rng.random() < 0.5:
                 await control("GetConfig", config_id=config_id)
             else:
                 spec = {"annotations": {"name": "renamed"}}

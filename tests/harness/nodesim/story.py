@@ -53,14 +53,14 @@ class Story:
 
     def __init__(self, world: World, ledger: Ledger) -> None:
         self._world, self._ledger = world, ledger
-        self._chance, self._network = world.chance, world.network
+        self._rng, self._network = world.rng, world.network
         self._progress = Progress(world, ledger)
         self._operator = Operator(world, ledger)
         self.waits: dict[str, list[float]] = defaultdict(list)
 
     async def run(self, directory: Path, managers: int, plot: Sequence[str]) -> None:
         """Found a swarm, and call the methods that `plot` names."""
-        world, chance = self._world, self._chance
+        world, rng = self._world, self._rng
         world.hosts.extend(Host(world, name, directory) for name in "abcdef")
         beside = [asyncio.create_task(self._network.run())]
         try:
@@ -70,7 +70,7 @@ class Story:
                 with suppress(_NotNow):
                     chosen = getattr(self, name)()
                     world.tell(name, await chosen if asyncio.iscoroutine(chosen) else chosen)
-                await self._pass(chance.choice((0.002, 0.05, 0.5, 3)) * chance.random())
+                await self._pass(rng.choice((0.002, 0.05, 0.5, 3)) * rng.random())
         finally:
             while world.hosts:
                 world.hosts.pop().process.end()
@@ -109,7 +109,7 @@ class Story:
         if not hosts:
             raise _NotNow
         weights = [2 + 2 * host.manager.raft.is_leader() if host.manager else 1 for host in hosts]
-        return self._chance.choices(hosts, weights)[0]
+        return self._rng.choices(hosts, weights)[0]
 
     def _manager(self) -> Host:
         return self._pick(lambda host: host.manager and host.manager.ready.is_set())
@@ -118,14 +118,14 @@ class Story:
         nodes = [one.id for one in self._ledger.nodes.values() if one.spec.desired_role == role]
         if not nodes:
             raise _NotNow
-        return self._chance.choice(nodes)
+        return self._rng.choice(nodes)
 
     # Faults. Each event returns what it has chosen, for the record.
 
     def cut(self) -> object:
         one = self._pick()
         other = self._pick(lambda host: host is not one)
-        how = self._chance.choice(("both ways", "one way", "firewall"))
+        how = self._rng.choice(("both ways", "one way", "firewall"))
         (self._network.barred if how == "firewall" else self._network.cut).add((one, other))
         if how == "both ways":
             self._network.cut.add((other, one))
@@ -157,18 +157,18 @@ class Story:
 
     def kill(self) -> object:
         host = self._pick(lambda host: host.membership)
-        host.powered = self._chance.random() < 0.5
+        host.powered = self._rng.random() < 0.5
         host.process.kill()
         return host, "daemon" if host.powered else "host"
 
     def doom(self) -> object:
         host = self._pick(lambda host: host.membership)
-        host.process.steps_left = self._chance.randint(1, 60)
+        host.process.steps_left = self._rng.randint(1, 60)
         return host
 
     def restart(self) -> object:
         hosts = [host for host in self._world.hosts if not host.process.alive]
-        hosts = [host for host in hosts if self._chance.random() < 0.8]
+        hosts = [host for host in hosts if self._rng.random() < 0.8]
         for host in hosts:
             host.start()
         return hosts
@@ -213,10 +213,10 @@ class Story:
 
     def join(self) -> object:
         host, via = self._pick(_is_stranger), self._manager()
-        kind = self._chance.choice(("manager", "manager", "worker"))
-        if self._chance.random() < 0.6:
-            steps = self._chance.randint(1, self._chance.choice((15, 60)))
-            self._chance.choice((host, via)).process.steps_left = steps
+        kind = self._rng.choice(("manager", "manager", "worker"))
+        if self._rng.random() < 0.6:
+            steps = self._rng.randint(1, self._rng.choice((15, 60)))
+            self._rng.choice((host, via)).process.steps_left = steps
         host.process.spawn(self._operator.join(host, via, kind))
         return host, kind, via
 
@@ -285,14 +285,14 @@ def _is_stranger(host: Host) -> bool:
     )
 
 
-def random_plot(chance: random.Random) -> list[str]:
+def random_plot(rng: random.Random) -> list[str]:
     """Choose events from a few kinds only, so that these meet each other often."""
-    kinds = [*chance.sample(EVENTS, chance.choice((4, 8, 16))), "restart"]
+    kinds = [*rng.sample(EVENTS, rng.choice((4, 8, 16))), "restart"]
     plot = []
     for _ in range(BURSTS):
-        plot += chance.choices(kinds, k=chance.randint(2, 7))
-        plot.append("settle" if chance.random() < 0.15 else "glance")
-    return [*plot, "force"] if chance.random() < 0.3 else [*plot, "mend_all", "glance"]
+        plot += rng.choices(kinds, k=rng.randint(2, 7))
+        plot.append("settle" if rng.random() < 0.15 else "glance")
+    return [*plot, "force"] if rng.random() < 0.3 else [*plot, "mend_all", "glance"]
 
 
 def run_seed(seed: int, plot: Sequence[str] = (), managers: int = 0) -> Report:
@@ -301,8 +301,8 @@ def run_seed(seed: int, plot: Sequence[str] = (), managers: int = 0) -> Report:
     The seed chooses hosts and moments; also the plot and the number of managers, unless given.
     """
     world = World(seed)
-    plot = plot or random_plot(world.chance)
-    managers = managers or world.chance.choice((1, 2, 3, 3, 3, 4))
+    plot = plot or random_plot(world.rng)
+    managers = managers or world.rng.choice((1, 2, 3, 3, 3, 4))
     ledger = Ledger(world)
     story = Story(world, ledger)
     with tempfile.TemporaryDirectory() as directory, world.installed(), ledger.watching():

@@ -23,9 +23,9 @@ class World(logging.Handler):
 
     def __init__(self, seed: int) -> None:
         super().__init__()
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.clock = LoopClock()
-        self.network = Network(self.chance, self.clock)
+        self.network = Network(self.rng, self.clock)
         self.hosts = self.network.hosts
         self.tally: Counter[str] = Counter()
         self.lines: list[str] = []
@@ -68,7 +68,7 @@ class World(logging.Handler):
     def installed(self) -> Iterator[None]:
         """Replace what would leave the process, or differ between two runs of a seed."""
         # A node's id is derived from its key, which no seed decides. So requests are numbered.
-        numbers: dict[bytes, bytes] = defaultdict(partial(self.chance.randbytes, 8))
+        numbers: dict[bytes, bytes] = defaultdict(partial(self.rng.randbytes, 8))
         joining_id = NodeCA._joining_id
         replaced = {
             "swarmd.rpc.server.TlsListener": partial(Port, self.network),
@@ -82,7 +82,7 @@ class World(logging.Handler):
                 ca, numbers[csr]
             ),
             # Certificates age by a jump of the clock, which is otherwise seen after half an hour.
-            "swarmd.node.renewer.look_again_seconds": 5.0,
+            "swarmd.node.renewer.LOOK_AGAIN_SECONDS": 5.0,
         }
         with ExitStack() as stack:
             for name, value in replaced.items():

@@ -62,7 +62,7 @@ class OwnAddress:
         self._requests = requests
         self._entropy = entropy
         self._wanted = wanted
-        self.trouble = ""
+        self.error = ""
         """Why the member list does not have the wanted address; empty when it has."""
         self._look = asyncio.Event()  # members or the wanted address have changed
         # Held during requests to the leader, which all have a time limit.
@@ -91,11 +91,11 @@ class OwnAddress:
             while True:
                 self._look.clear()
                 if self.settled:
-                    attempt, self.trouble = 0, ""
+                    attempt, self.error = 0, ""
                     await self._look.wait()
                     continue
-                if trouble := await self._try():
-                    self._complain(trouble, loud=attempt > 0)
+                if error := await self._try():
+                    self._complain(error, loud=attempt > 0)
                     await asyncio.sleep(RETRY.delay(attempt, self._entropy))
                     attempt += 1
 
@@ -104,9 +104,9 @@ class OwnAddress:
         if not loud:  # just started: there may be no leader yet
             log.info("%s", text)
             return
-        if text != self.trouble:
+        if text != self.error:
             log.warning("%s", text)
-        self.trouble = text
+        self.error = text
 
     async def _try(self) -> str:
         """Request the wanted address once; return the reason if that failed, else "".
@@ -146,7 +146,7 @@ class OwnAddress:
         log.info("this manager's address is now %s, no longer %s", addr, before)
 
     async def _insist(self, addr: str, *, unchecked: bool) -> None:
-        trouble: SwarmError = Unavailable("the leader could not be asked in time")
+        failure: SwarmError = Unavailable("the leader could not be asked in time")
         try:
             async with asyncio.timeout(MOVE_SECONDS):
                 while self.known != addr:
@@ -158,11 +158,11 @@ class OwnAddress:
                         if is_final(error):
                             raise
                         log.info("could not change the address to %s: %s", addr, error)
-                        trouble = error
+                        failure = error
                     await asyncio.sleep(AGAIN_SECONDS)
         except TimeoutError:
             if self.known != addr:
-                raise trouble from None
+                raise failure from None
 
     def _knows_leader(self) -> bool:
         return any(member.leader for member in self._raft.members())

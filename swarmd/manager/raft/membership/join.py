@@ -12,7 +12,7 @@ from swarmd.base.errors import LOST_LEADERSHIP, Code, SwarmError, Unavailable
 from swarmd.manager.interfaces import Dial
 from swarmd.manager.raft.transport.membership import CANNOT_DIAL_BACK, UNKNOWN_MANAGER
 from swarmd.rpc.identity import KNOWN_MANAGERS
-from swarmd.rpc.peer import Caller, Metadata
+from swarmd.rpc.peer import Metadata, RpcClient
 
 log = logging.getLogger(__name__)
 
@@ -125,12 +125,12 @@ async def join_group(
     """
     attempt = 0
     while True:
-        trouble: SwarmError = Unavailable("no other manager was asked")
+        failure: SwarmError = Unavailable("no other manager was asked")
         for via in managers():
             try:
                 caller = await dial(via)
             except SwarmError as error:
-                trouble = error
+                failure = error
                 continue
             try:
                 return await _join(caller, addr, lost, stored)
@@ -138,13 +138,13 @@ async def join_group(
                 if _ends(error, unsure):
                     raise CannotJoin(error) from error
                 unsure = unsure or not is_final(error)
-                trouble = error
+                failure = error
             finally:
                 await caller.close()
         if not unsure and attempt >= len(AGAIN_SECONDS):
-            raise CannotJoin(trouble) from trouble
+            raise CannotJoin(failure) from failure
         level = logging.WARNING if attempt == len(AGAIN_SECONDS) else logging.INFO
-        log.log(level, "this manager has not joined the others yet: %s", trouble.message)
+        log.log(level, "this manager has not joined the others yet: %s", failure.message)
         await asyncio.sleep(AGAIN_SECONDS[min(attempt, len(AGAIN_SECONDS) - 1)])
         attempt += 1
 
@@ -160,7 +160,7 @@ def _ends(error: SwarmError, unsure: bool) -> bool:
 
 
 async def _join(
-    caller: Caller, addr: str, lost: Collection[int], stored: StoredManagers | None
+    caller: RpcClient, addr: str, lost: Collection[int], stored: StoredManagers | None
 ) -> api.JoinResponse:
     answer = await _ask_and_learn(caller, addr, stored)
     if answer.raft_id in lost:
@@ -172,7 +172,7 @@ async def _join(
 
 
 async def _ask_and_learn(
-    caller: Caller, addr: str, stored: StoredManagers | None
+    caller: RpcClient, addr: str, stored: StoredManagers | None
 ) -> api.JoinResponse:
     """Ask to join and name the stored managers. If the leader names another, store it and retry."""
     if stored is None:
@@ -203,7 +203,7 @@ async def ask_to_join(dial: Dial, via: str, addr: str) -> api.JoinResponse:
         await caller.close()
 
 
-async def _ask(caller: Caller, addr: str, metadata: Metadata = ()) -> api.JoinResponse:
+async def _ask(caller: RpcClient, addr: str, metadata: Metadata = ()) -> api.JoinResponse:
     request = api.JoinRequest(addr=addr)
     answer: api.JoinResponse = await caller.unary(
         "RaftMembership/Join", request, timeout=JOIN_SECONDS, metadata=metadata
@@ -211,7 +211,7 @@ async def _ask(caller: Caller, addr: str, metadata: Metadata = ()) -> api.JoinRe
     return answer
 
 
-async def _give_up(caller: Caller, raft_id: int) -> None:
+async def _give_up(caller: RpcClient, raft_id: int) -> None:
     """Remove the Raft member that this node was before it lost its log.
 
     The leader still lists that member, and has answered the request to join with its id. But this

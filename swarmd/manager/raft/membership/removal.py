@@ -13,9 +13,9 @@ from collections.abc import Awaitable, Callable
 from swarmd import api
 from swarmd.base.errors import SwarmError
 from swarmd.cluster.model.quorum import majority
-from swarmd.manager.leadership import leaderless_ticks_max
+from swarmd.manager.leadership import LEADERLESS_TICKS_MAX
 from swarmd.manager.raft.node import RaftNode
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 
 log = logging.getLogger(__name__)
 
@@ -67,10 +67,10 @@ class OwnRemoval:
             return False
         members = self._raft.membership.known_ids()
         too_few = len(members - self._told) < majority(len(members))
-        return too_few or self._raft.leaderless_ticks() >= leaderless_ticks_max
+        return too_few or self._raft.leaderless_ticks() >= LEADERLESS_TICKS_MAX
 
 
-async def remove_demoted(raft: RaftNode, leader: Callable[[], Awaitable[Caller]]) -> None:
+async def remove_demoted(raft: RaftNode, leader: Callable[[], Awaitable[RpcClient]]) -> None:
     """Ask a stock leader to remove Raft members whose nodes are workers, until cancelled.
 
     A demotion first removes the member, and then changes the node's role. In between the node may

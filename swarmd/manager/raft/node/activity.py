@@ -18,7 +18,7 @@ _ANSWERS = (raftpb.MsgAppResp, raftpb.MsgHeartbeatResp)
 LEAVING_TICKS_MAX = 60 * PARTS
 
 
-class Answers:
+class PeerActivity:
     """Which members have answered this leader since it was elected.
 
     That a message could be sent to a member proves less: a frozen host still accepts messages for a

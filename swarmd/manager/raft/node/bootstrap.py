@@ -225,8 +225,8 @@ def decode_snapshot(data: bytes, where: str) -> api.Snapshot:
     """
     try:
         snapshot = parse(api.Snapshot, data)
-    except DecodeError as trouble:
-        raise DiskDamaged(where, None, f"snapshot: {trouble}") from trouble
+    except DecodeError as error:
+        raise DiskDamaged(where, None, f"snapshot: {error}") from error
     if snapshot.version != api.Snapshot.V0:
         raise DiskDamaged(where, None, f"unrecognized snapshot version {snapshot.version}")
     return snapshot

@@ -59,8 +59,8 @@ def decode(data: bytes) -> Restored:
     """Decode the result of `encode`. Raises `DiskDamaged`."""
     try:
         snapshot = raftpb.Snapshot.FromString(data)
-    except DecodeError as trouble:
-        raise DiskDamaged("backup", None, f"snapshot: {trouble}") from trouble
+    except DecodeError as error:
+        raise DiskDamaged("backup", None, f"snapshot: {error}") from error
     if not snapshot.metadata.index or not snapshot.metadata.term:
         raise DiskDamaged("backup", None, "the snapshot names no place in the log")
     return Restored(snapshot, decode_snapshot(snapshot.data, "backup"))

@@ -1,7 +1,7 @@
 """`RaftNode`: runs the Raft core. Persists, sends and applies what the core hands out.
 
 One task runs the loop. Only the event loop's thread uses the core, and only one worker thread (a
-`Lane`) writes the log. For each `Ready` the order is: persist (fsync) -> send -> apply ->
+`SerialExecutor`) writes the log. For each `Ready` the order is: persist (fsync) -> send -> apply ->
 `advance`, so nothing is acknowledged before it is durable. The one exception: a leader's entries
 are sent while the leader writes them itself.
 """
@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from swarmd import api
 from swarmd.api import raftpb
 from swarmd.base import metrics
-from swarmd.base.aio import Lane, Tasks, first_of
+from swarmd.base.aio import SerialExecutor, Tasks, first_of
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import NotLeader, SwarmError
@@ -29,7 +29,7 @@ from swarmd.cluster.ca.envelope import Encryptor
 from swarmd.cluster.model.quorum import Member
 from swarmd.cluster.raft import NONE, Config, ProposalDropped, RawNode, Ready, Role
 from swarmd.cluster.store import Store, StoreError
-from swarmd.manager.raft.node.activity import Answers, Leaving
+from swarmd.manager.raft.node.activity import Leaving, PeerActivity
 from swarmd.manager.raft.node.bootstrap import (
     MemberFiles,
     Opened,
@@ -47,7 +47,7 @@ from swarmd.manager.raft.node.proposals import (
     encode_request,
     request_number,
 )
-from swarmd.manager.raft.node.readindex import Confirmation, Confirming
+from swarmd.manager.raft.node.readindex import Confirmation, ReadIndexer
 from swarmd.manager.raft.node.snapshotting import SnapshotSource, Snapshotter, current_config
 from swarmd.manager.raft.node.timers import PARTS, STOCK_ELECTION, STOCK_HEARTBEAT, RaftTimers
 from swarmd.manager.raft.node.transport import Alone, Transport
@@ -60,7 +60,7 @@ TICK_SECONDS = 1.0
 # heartbeats, so that another member is elected.
 SLOW_DISK_TICKS = 5 * PARTS
 # Maximum number of entries applied in a row. After that, other tasks of the loop get a turn.
-apply_run_max = 500
+APPLY_RUN_MAX = 500
 # Loop turns until a queued message is written to the socket: link wakes, calls, writes.
 SENDING_TURNS = 3
 
@@ -94,7 +94,7 @@ class RaftNode:
         self._tick_seconds = tick_seconds
         self._ids = RequestIds(clock)
         self._waiting = Waiting()
-        self._confirming = Confirming()
+        self._confirming = ReadIndexer()
         self._wake = asyncio.Event()
         self._members = Members()
         self._listeners = Listeners[[]]()
@@ -106,7 +106,7 @@ class RaftNode:
         self._role = Role.FOLLOWER
         self._signalled = False
         self._leaving = Leaving()
-        self._answers = Answers()
+        self._answers = PeerActivity()
         self._behind: LogBehind | None = None
         self._may_campaign = False
         self._leaderless_ticks = 0
@@ -332,19 +332,19 @@ class RaftNode:
         `FailedPrecondition` when it cannot be opened, `LogBehind` when it is an older copy,
         `NotMember` once this member is removed.
         """
-        lane = Lane("raft-log")
+        executor = SerialExecutor("raft-log")
         held: list[Opened] = []
         try:
-            damage = await lane.run(partial(self._open, held))
+            damage = await executor.run(partial(self._open, held))
             for item in damage:
                 log.warning("raft state repaired: %s", item)
             try:
-                self._saver = Saver(held[0], lane, self._clock)
-                await self._run_on(held[0], lane, ready)
+                self._saver = Saver(held[0], executor, self._clock)
+                await self._run_on(held[0], executor, ready)
             finally:
-                await lane.run(self._saver.close)
+                await executor.run(self._saver.close)
         finally:
-            lane.close()
+            executor.close()
             for opened in held:  # release the lock on the files, also when cancelled
                 opened.disk.close()
 
@@ -353,10 +353,10 @@ class RaftNode:
         held.append(opened)
         return damage
 
-    async def _run_on(self, opened: Opened, lane: Lane, ready: asyncio.Event) -> None:
+    async def _run_on(self, opened: Opened, executor: SerialExecutor, ready: asyncio.Event) -> None:
         self._start(opened)
-        self._opened, self._lane = opened, lane
-        self._snapshotter = Snapshotter(opened.disk, opened.storage, lane, opened.log_bytes)
+        self._opened, self._executor = opened, executor
+        self._snapshotter = Snapshotter(opened.disk, opened.storage, executor, opened.log_bytes)
         reason = ""
         try:
             async with Tasks() as self._tasks:
@@ -459,7 +459,7 @@ class RaftNode:
             for _ in range(SENDING_TURNS):
                 await asyncio.sleep(0)
         for count, entry in enumerate(ready.committed):
-            if count % apply_run_max == apply_run_max - 1:
+            if count % APPLY_RUN_MAX == APPLY_RUN_MAX - 1:
                 await asyncio.sleep(0)
             self._apply(raw, entry)
         raw.advance()
@@ -535,7 +535,7 @@ class RaftNode:
         change = raftpb.ConfChange.FromString(entry.Data)
         if self._members.is_move(change):
             self._snapshotter.member_moved(entry.Index)
-        trouble = self._members.apply(change)
+        error = self._members.apply(change)
         raw.apply_conf_change(change)
         gone = change.node_id if change.type == raftpb.ConfChangeRemoveNode else NONE
         if gone == self.id:
@@ -543,10 +543,10 @@ class RaftNode:
         elif gone != NONE and gone == self._lead:
             raw.campaign()  # the leader was removed: elect another one
         proposal = self._waiting.take(change.id) if change.id else None
-        if proposal is not None and trouble is None:
+        if proposal is not None and error is None:
             proposal.on_commit(entry.Index)
         elif proposal is not None:
-            proposal.on_fail(ChangeRefused(trouble or ""))
+            proposal.on_fail(ChangeRefused(error or ""))
         if gone == self.id:
             self._resign()
         self._listeners.call()
@@ -590,7 +590,7 @@ class RaftNode:
         finished = partial(asyncio.get_running_loop().call_soon_threadsafe, done)
         async with self._snapshotter.busy:
             rotate = partial(self._opened.disk.rotate, encryptor, finished)
-            index = await self._lane.run(rotate)
+            index = await self._executor.run(rotate)
             self._snapshotter.rotation_begun(index)
         self._snapshot_when_due(self._core())
 

@@ -9,7 +9,7 @@ from functools import partial
 
 from swarmd.api import raftpb
 from swarmd.base import metrics
-from swarmd.base.aio import Lane
+from swarmd.base.aio import SerialExecutor
 from swarmd.base.clock import Clock
 from swarmd.cluster.raft import Ready
 from swarmd.manager.raft.node.bootstrap import Opened
@@ -26,10 +26,10 @@ class Saver:
     sole voter.
     """
 
-    def __init__(self, opened: Opened, lane: Lane, clock: Clock) -> None:
+    def __init__(self, opened: Opened, executor: SerialExecutor, clock: Clock) -> None:
         self._disk = opened.disk
         self._storage = opened.storage
-        self._lane = lane
+        self._executor = executor
         self._clock = clock
         self._unsaved: raftpb.HardState | None = None
         self._noting = False
@@ -42,13 +42,13 @@ class Saver:
         if ready.hard_state is not None:
             self._unsaved = ready.hard_state
         if ready.snapshot is not None:
-            await self._lane.run(partial(self._disk.adopt_snapshot, ready.snapshot))
+            await self._executor.run(partial(self._disk.adopt_snapshot, ready.snapshot))
             self._storage.apply_snapshot(ready.snapshot)
             snapshotter.adopted(ready.snapshot)
         if ready.must_sync:
             state, self._unsaved = self._unsaved, None
             begun = self._clock.monotonic()
-            await self._lane.run(partial(self._disk.save, state, ready.entries))
+            await self._executor.run(partial(self._disk.save, state, ready.entries))
             _sync_seconds.observe(self._clock.monotonic() - begun)
         self._storage.append(ready.entries)
         snapshotter.note_appended(ready.entries)
@@ -67,7 +67,7 @@ class Saver:
         must not be far behind.
         """
         state, self._noting = self._unsaved, True
-        await self._lane.run(partial(self._disk.save, state, (), sync=False))
+        await self._executor.run(partial(self._disk.save, state, (), sync=False))
         self._noting = False
         if self._unsaved is state:  # it may have changed meanwhile
             self._unsaved = None

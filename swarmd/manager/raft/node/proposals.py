@@ -10,7 +10,7 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.base import varint
 from swarmd.base.clock import Clock
-from swarmd.base.limits import entry_bytes_max
+from swarmd.base.limits import ENTRY_BYTES_MAX
 from swarmd.manager.raft.node.errors import RequestTooLarge
 from swarmd.manager.raft.wal.frames import Malformed, read_varint
 
@@ -94,7 +94,7 @@ def encode_request(number: int, actions: Sequence[bytes]) -> bytes:
     Raises `RequestTooLarge` over 1.5 MiB.
     """
     data = b"".join((bytes((_ID_TAG,)), varint.encode(number), *actions))
-    if len(data) > entry_bytes_max:
+    if len(data) > ENTRY_BYTES_MAX:
         raise RequestTooLarge
     return data
 

@@ -46,7 +46,7 @@ class Confirmation(Struct):
         return cls(confirmed, failed)
 
 
-class Confirming:
+class ReadIndexer:
     """The callers that wait until a quorum confirms that this member leads.
 
     Only the event loop's thread may use it.

@@ -16,7 +16,7 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.api import raftpb
 from swarmd.base import metrics
-from swarmd.base.aio import Lane
+from swarmd.base.aio import SerialExecutor
 from swarmd.cluster.model.defaults import default_spec
 from swarmd.cluster.raft import MemoryStorage
 from swarmd.cluster.store import Store
@@ -59,11 +59,13 @@ class SnapshotSource(Struct, frozen=True):
 class Snapshotter:
     """Takes the snapshots of one member; at most one at a time."""
 
-    def __init__(self, disk: RaftDisk, storage: MemoryStorage, lane: Lane, log_bytes: int) -> None:
+    def __init__(
+        self, disk: RaftDisk, storage: MemoryStorage, executor: SerialExecutor, log_bytes: int
+    ) -> None:
         self._disk = disk
         self._storage = storage
-        self._lane = lane  # the log's own lane
-        self._files_lane = Lane("raft-snapshot")
+        self._executor = executor  # the log's own lane
+        self._files_executor = SerialExecutor("raft-snapshot")
         self._rotation_index: int | None = None
         self._move_index = 0  # of the last entry that changed a member's address
         self.busy = asyncio.Lock()  # held while a snapshot is being taken
@@ -124,7 +126,9 @@ class Snapshotter:
         after 2, 4, 8 ... entries: nothing is lost, since older snapshots and the log still hold
         everything. Raises `DiskFailed` if the log itself cannot be written.
         """
-        data = await self._files_lane.run(partial(encode_snapshot, moment.members, moment.store))
+        data = await self._files_executor.run(
+            partial(encode_snapshot, moment.members, moment.store)
+        )
         if moment.index <= self._storage.snapshot().metadata.index:
             return  # a snapshot from the leader came meanwhile
         term = self._storage.term(moment.index)
@@ -133,8 +137,8 @@ class Snapshotter:
         )
         snapshot = raftpb.Snapshot(data=data, metadata=metadata)
         try:
-            await self._lane.run(partial(self._disk.mark_snapshot, metadata))
-            await self._files_lane.run(partial(self._disk.write_snapshot, snapshot))
+            await self._executor.run(partial(self._disk.mark_snapshot, metadata))
+            await self._files_executor.run(partial(self._disk.write_snapshot, snapshot))
         except OSError as error:
             self._gap = min(2 * self._gap, GAP_ENTRIES_MAX) or 1
             self._not_before = moment.index + self._gap
@@ -144,7 +148,7 @@ class Snapshotter:
         self._forget(moment, data)
         self.log_bytes = max(0, self.log_bytes - moment.log_bytes)
         self._snapshot_bytes = len(data)
-        await self._lane.run(partial(self._disk.purge, moment.config.keep_old_snapshots))
+        await self._executor.run(partial(self._disk.purge, moment.config.keep_old_snapshots))
         self._rotation_index = self._disk.rotation_index
 
     def _forget(self, moment: SnapshotSource, data: bytes) -> None:
@@ -179,7 +183,7 @@ class Snapshotter:
 
     def close(self) -> None:
         """End the worker thread."""
-        self._files_lane.close()
+        self._files_executor.close()
 
 
 def current_config(store: Store) -> api.RaftConfig:

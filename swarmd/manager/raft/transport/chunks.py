@@ -9,11 +9,11 @@ from collections.abc import Iterator
 
 from swarmd import api
 from swarmd.api import raftpb
-from swarmd.base.limits import chunk_bytes_max
+from swarmd.base.limits import CHUNK_BYTES_MAX
 
 
 def requests_for(
-    message: raftpb.Message, bytes_max: int = chunk_bytes_max
+    message: raftpb.Message, bytes_max: int = CHUNK_BYTES_MAX
 ) -> Iterator[api.StreamRaftMessageRequest]:
     """Return the requests that carry `message`: one, or several for a large snapshot.
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 
 _Status = api.HealthCheckResponse.ServingStatus
 # gRPC's own health protocol has a number more than swarmkit's.
 _NAMES: dict[int, str] = {number: name for name, number in _Status.items()}
 
 
-async def check_health(caller: Caller, timeout: float) -> None:
+async def check_health(caller: RpcClient, timeout: float) -> None:
     """Return if the manager behind `caller` serves Raft; raises `SwarmError` if not."""
     request = api.HealthCheckRequest(service="Raft")
     answer = await caller.unary("Health/Check", request, timeout=timeout)

@@ -13,7 +13,7 @@ from collections import deque
 
 from swarmd.api import raftpb
 
-append_bytes_max = 65535  # maximum bytes of entries in one message, as in etcd and stock managers
+APPEND_BYTES_MAX = 65535  # maximum bytes of entries in one message, as in etcd and stock managers
 
 
 class Outbox:
@@ -74,7 +74,7 @@ def _joined_appends(before: raftpb.Message, after: raftpb.Message) -> raftpb.Mes
     last = before.entries[-1]
     if (last.Index, last.Term) != (after.index, after.logTerm):
         return None
-    if after.entries and before.ByteSize() + after.ByteSize() > append_bytes_max:
+    if after.entries and before.ByteSize() + after.ByteSize() > APPEND_BYTES_MAX:
         return None
     before.entries.extend(after.entries)
     before.commit = after.commit

@@ -24,7 +24,7 @@ from swarmd.manager.interfaces import Dial
 from swarmd.manager.raft.transport.chunks import requests_for
 from swarmd.manager.raft.transport.health import check_health
 from swarmd.manager.raft.transport.outbox import Outbox
-from swarmd.rpc.peer import Caller, ClosedHere, Disconnected
+from swarmd.rpc.peer import ClosedHere, Disconnected, RpcClient
 
 log = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 # (docs/reference/protocol.md#members).
 REMOVED = "raft: member was removed from the cluster"
 
-queue_messages_max = 4096
+QUEUE_MESSAGES_MAX = 4096
 SEND_SECONDS = 2.0  # limit without progress: per piece of a snapshot, and per answer
 # Maximum seconds that a lone commit index waits for entries to travel with. Under load this halves
 # the number of calls. The followers of an idle leader learn of a commit later by this time.
@@ -54,7 +54,7 @@ class Reports(Struct, frozen=True):
     """The peer has said that this member was removed."""
 
 
-class PeerLink:
+class PeerConnection:
     """Sends queued messages to one peer, while `run` runs.
 
     To stop it, cancel `run`; or call `retire`, and `run` first tries to send what is queued.
@@ -70,10 +70,10 @@ class PeerLink:
         self._dial = dial
         self._reports = reports
         self._entropy = entropy
-        self._queue = Outbox(queue_messages_max)
+        self._queue = Outbox(QUEUE_MESSAGES_MAX)
         self._wake = asyncio.Event()
         self._retired = False
-        self._caller: Caller | None = None
+        self._caller: RpcClient | None = None
         self._unary_only = False
         self._failures = 0
         # Held during one connection attempt, which has a time limit and needs no other lock.
@@ -227,7 +227,7 @@ class PeerLink:
 
     # The connection
 
-    async def _connection(self) -> Caller:
+    async def _connection(self) -> RpcClient:
         async with self._dialling:
             if self._caller is None:
                 self._unary_only = False
@@ -240,7 +240,7 @@ class PeerLink:
             await caller.close()
 
 
-async def _process(caller: Caller, message: raftpb.Message, timeout: float | None) -> None:
+async def _process(caller: RpcClient, message: raftpb.Message, timeout: float | None) -> None:
     """Send one message in a single request, within `timeout` seconds; None: without a limit."""
     request = api.ProcessRaftMessageRequest(message=message)
     await caller.unary("Raft/ProcessRaftMessage", request, timeout=timeout)

@@ -40,11 +40,11 @@ NOT_YET_MEMBER = "raft: node is not yet part of a raft cluster"
 OPENING_SECONDS = 1.0  # well under the 2 s that senders give a message
 # Maximum bytes of unfinished snapshots in memory, of all senders together. It is the size of the
 # largest protobuf message. The stream that exceeds it is refused.
-streams_bytes_max = 2048 * MIB
+STREAMS_BYTES_MAX = 2048 * MIB
 # The same for senders that are not in the member list, such as a leader that joined recently.
-unlisted_bytes_max = 512 * MIB
+UNLISTED_BYTES_MAX = 512 * MIB
 # Maximum messages of one node that wait until their sender is reached. Further ones are ignored.
-searches_per_node_max = 8
+SEARCHES_PER_NODE_MAX = 8
 _ASKS_VOTE = (raftpb.MsgVote, raftpb.MsgPreVote)
 
 
@@ -120,8 +120,8 @@ class RaftService:
     def _hold(self, size: int, is_listed: bool) -> None:
         """Count bytes that a stream keeps. Raises `ResourceExhausted` after counting too many."""
         self._held[is_listed] += size
-        is_full = not is_listed and self._held[False] > unlisted_bytes_max
-        if is_full or self._held.total() > streams_bytes_max:
+        is_full = not is_listed and self._held[False] > UNLISTED_BYTES_MAX
+        if is_full or self._held.total() > STREAMS_BYTES_MAX:
             raise ResourceExhausted("raft: too many bytes of unfinished snapshots")
 
     async def resolve_address(
@@ -156,7 +156,7 @@ class RaftService:
         """Check the sender. False if its message is to be ignored; raises as `_needs_search`."""
         if not self._needs_search(message, peer):
             return True
-        if self._searches[peer.node_id] >= searches_per_node_max:
+        if self._searches[peer.node_id] >= SEARCHES_PER_NODE_MAX:
             return False
         self._searches[peer.node_id] += 1
         try:

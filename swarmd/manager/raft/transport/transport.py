@@ -17,15 +17,15 @@ from swarmd.base.entropy import Entropy
 from swarmd.base.errors import DeadlineExceeded, SwarmError, Unavailable
 from swarmd.manager.raft.node import RaftNode
 from swarmd.manager.raft.transport.health import check_health
-from swarmd.manager.raft.transport.peer import IDLE_SECONDS, SEND_SECONDS, PeerLink, Reports
+from swarmd.manager.raft.transport.peer import IDLE_SECONDS, SEND_SECONDS, PeerConnection, Reports
 from swarmd.rpc.address import join, split
-from swarmd.rpc.peer import Caller
+from swarmd.rpc.peer import RpcClient
 
 log = logging.getLogger(__name__)
 
-DialNode = Callable[[str, str], Awaitable[Caller]]
+DialNode = Callable[[str, str], Awaitable[RpcClient]]
 
-strangers_max = 16  # maximum number of unlisted members that are looked up at the same time
+STRANGERS_MAX = 16  # maximum number of unlisted members that are looked up at the same time
 
 
 class _Found(Struct):
@@ -47,7 +47,7 @@ class Peers:
         self._dial = dial
         self._entropy = entropy
         self._reports = Reports(self._report_unreachable, self._report_snapshot, removed)
-        self._links: dict[int, PeerLink] = {}
+        self._links: dict[int, PeerConnection] = {}
         self._strangers: set[int] = set()
         self._sought: set[int] = set()
         self._found: dict[int, _Found] = {}
@@ -121,16 +121,16 @@ class Peers:
                 self.found_at(member, addr)
         self._sought.discard(member.raft_id)
 
-    def _link(self, raft_id: int, addr: str, node_id: str) -> PeerLink:
+    def _link(self, raft_id: int, addr: str, node_id: str) -> PeerConnection:
         """Create the link to a member. Only the node `node_id` may answer at its address.
 
         A host that was set up again may still have the address of the member that it was before.
         Without this check it would count as that member, and as reachable.
         """
         dial = partial(self._dial_member, raft_id, node_id)
-        return PeerLink(raft_id, addr, dial, self._reports, self._entropy)
+        return PeerConnection(raft_id, addr, dial, self._reports, self._entropy)
 
-    async def _dial_member(self, raft_id: int, node_id: str, addr: str) -> Caller:
+    async def _dial_member(self, raft_id: int, node_id: str, addr: str) -> RpcClient:
         found = self._found.get(raft_id)
         if found is None or found.listed != addr:
             return await self._dial(addr, node_id)
@@ -205,7 +205,7 @@ class Peers:
             or tasks is None
             or node.membership.is_removed(raft_id)
             or raft_id in self._strangers
-            or len(self._strangers) >= strangers_max
+            or len(self._strangers) >= STRANGERS_MAX
         ):
             self._lost(message)
             return

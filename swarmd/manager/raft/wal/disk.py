@@ -319,8 +319,8 @@ def _choose(wal: Wal, snapshots: SnapshotFiles) -> _Choice:
     for name in snapshots.names():
         try:
             snapshot = snapshots.load(name)
-        except DiskDamaged as trouble:
-            damage.append(Damage(trouble.path, trouble.offset, f"{trouble.what}; set aside"))
+        except DiskDamaged as error:
+            damage.append(Damage(error.path, error.offset, f"{error.what}; set aside"))
             broken.append(name)
             continue
         content = wal.read(name.mark)
@@ -329,12 +329,12 @@ def _choose(wal: Wal, snapshots: SnapshotFiles) -> _Choice:
         damage.append(Damage(str(name.path), None, "the log does not know this snapshot; not used"))
     try:
         content = wal.read(SnapshotMark(0, 0))
-    except DiskDamaged as trouble:
+    except DiskDamaged as error:
         if damage:  # the damaged snapshot is the cause of the missing start
             first = damage[0]
             raise DiskDamaged(
                 first.path, first.offset, f"{first.what}, and no older state is left to start from"
-            ) from trouble
+            ) from error
         raise
     return _Choice(content, None, damage, broken)
 
@@ -368,8 +368,8 @@ def _open(disk: RaftDisk, choice: _Choice, decryptor: Decryptor) -> Loaded:
     )
     try:
         member = api.RaftMember.FromString(content.metadata)
-    except DecodeError as trouble:
-        raise DiskDamaged(str(disk._wal.tail_path), None, f"member: {trouble}") from trouble
+    except DecodeError as error:
+        raise DiskDamaged(str(disk._wal.tail_path), None, f"member: {error}") from error
     return Loaded(disk, member, state, entries, snapshot)
 
 

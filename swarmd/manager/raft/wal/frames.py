@@ -25,7 +25,7 @@ SECTOR_BYTES = 512  # a disk writes these whole or not at all
 _LENGTH_BITS = (1 << 56) - 1
 # Maximum size of a record in bytes, far above the largest entry (1.5 MiB). A larger length means
 # damage.
-record_bytes_max = 64 << 20
+RECORD_BYTES_MAX = 64 << 20
 
 
 class RecordType(enum.IntEnum):

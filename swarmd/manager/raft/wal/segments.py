@@ -20,6 +20,7 @@ from swarmd.manager.raft.wal.errors import DiskDamaged
 from swarmd.manager.raft.wal.files import last_data
 from swarmd.manager.raft.wal.frames import (
     HEADER_BYTES,
+    RECORD_BYTES_MAX,
     SECTOR_BYTES,
     LogRecord,
     Malformed,
@@ -28,7 +29,6 @@ from swarmd.manager.raft.wal.frames import (
     parse_length,
     parse_record,
     read_varint,
-    record_bytes_max,
 )
 
 _NAME = re.compile(r"^([0-9a-f]{16})-([0-9a-f]{16})\.wal$")
@@ -140,8 +140,8 @@ class _Scan:
         while offset < self._end:
             try:
                 record, crc, after = self._next(offset, crc)
-            except Malformed as trouble:
-                torn = self._torn(offset, crc, str(trouble), records)
+            except Malformed as error:
+                torn = self._torn(offset, crc, str(error), records)
                 break
             if len(records) < len(_HEAD) and record.kind is not _HEAD[len(records)]:
                 raise DiskDamaged(str(self._path), offset, "not the head of a segment")
@@ -167,7 +167,7 @@ class _Scan:
         length, padding = parse_length(header)
         start = offset + HEADER_BYTES
         stop = start + length
-        if length > record_bytes_max or stop + padding > self._size:
+        if length > RECORD_BYTES_MAX or stop + padding > self._size:
             raise Malformed("record does not fit in the file")
         if padding != -length % 8 or header[7] not in (0, 0x80 | padding) or not length:
             raise Malformed("frame header is not valid")
@@ -284,7 +284,7 @@ class _Scan:
             return self._has_empty_sector(offset, following)
         if self._end <= start or not any(self._take(offset, start)):
             return True  # at most a header, or a sector that was never written
-        if length > record_bytes_max or stop + padding > self._size:
+        if length > RECORD_BYTES_MAX or stop + padding > self._size:
             # This is an interrupted write if the file ends where its data ends, or if the record's
             # own fields confirm the length: when a process is killed, whole pages of the write may
             # be left in a file that was not extended yet. If only the header had been changed,
@@ -328,7 +328,7 @@ class _Scan:
             return False
         fields, at = found
         stop = at + fields[0x1A]
-        if crc is None or stop > self._size or fields[0x1A] > record_bytes_max:
+        if crc is None or stop > self._size or fields[0x1A] > RECORD_BYTES_MAX:
             return False
         return extend_crc(crc, self._take(at, stop)) == fields[0x10]
 

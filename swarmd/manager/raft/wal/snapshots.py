@@ -72,8 +72,8 @@ class SnapshotFiles:
         """Read and verify one file. Raises `DiskDamaged`."""
         try:
             return _decode(name)
-        except (Malformed, DecodeError) as trouble:
-            raise DiskDamaged(str(name.path), None, f"not a snapshot: {trouble}") from trouble
+        except (Malformed, DecodeError) as error:
+            raise DiskDamaged(str(name.path), None, f"not a snapshot: {error}") from error
 
     def set_aside(self, name: SnapshotName) -> None:
         """Rename a damaged file to `.broken`, as stock does, so that it is not tried again."""

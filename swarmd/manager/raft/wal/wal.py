@@ -168,8 +168,8 @@ class Wal:
             for record in segment.records:
                 try:
                     _take(content, record)
-                except (Malformed, DecodeError, ValueError) as trouble:
-                    raise DiskDamaged(str(name.path), record.offset, str(trouble)) from trouble
+                except (Malformed, DecodeError, ValueError) as error:
+                    raise DiskDamaged(str(name.path), record.offset, str(error)) from error
         return content
 
     def _segment(self, name: SegmentName, crc: int | None) -> Segment:
