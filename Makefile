@@ -100,10 +100,10 @@ SEED      ?= $(shell date +%Y%m%d)
 nightly: setup ## Long tests: other draws, 12000 simulated Raft groups; histories and kills of real ones, pauses, partitions (root, dockerd, podman)
 	$(BIN)/pytest -q -n auto --hypothesis-profile=nightly tests/property tests/unit
 	nice $(BIN)/python -m tests.sim.nightly $(NIGHTLY)
-	$(BIN)/python -m tests.harness.histories --runs $(HISTORIES) --seed $(SEED)
-	$(BIN)/python -m tests.harness.histories --runs 10 --seed $(SEED) --managers 5
-	$(BIN)/python -m tests.harness.histories --runs 3 --seed $(SEED) --managers 2 --engines 1 --seconds 60
-	$(BIN)/python -m tests.harness.kills --kills $(KILLS) --seed $(SEED)
+	$(BIN)/python -m tests.harness.faults.histories --runs $(HISTORIES) --seed $(SEED)
+	$(BIN)/python -m tests.harness.faults.histories --runs 10 --seed $(SEED) --managers 5
+	$(BIN)/python -m tests.harness.faults.histories --runs 3 --seed $(SEED) --managers 2 --engines 1 --seconds 60
+	$(BIN)/python -m tests.harness.faults.kills --kills $(KILLS) --seed $(SEED)
 	SWARMD_REQUIRE_ENGINE=1 $(BIN)/pytest -q -rP tests/nightly/nightly_*.py
 
 man: setup ## Write the manual pages from the programs' help

@@ -21,7 +21,7 @@ from bench.managers import Lan, Manager, OurManager, cpu_seconds, peak_bytes, rs
 from bench.services import managed, service_body
 from swarmd.net import descriptors
 from swarmd.rpc.limits import Limits, within_open_files
-from tests.harness.rest import Rest
+from tests.harness.lab.rest import Rest
 
 # The fleet runs in several processes, because one could not send the heartbeats of all nodes.
 FLEETS = 2

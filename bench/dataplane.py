@@ -34,9 +34,9 @@ from bench import program
 from bench.figures import Figures, Target
 from bench.managers import rss_bytes
 from swarmd.worker.network.protocol import Network, Subnet, TaskConfig, TaskState
-from tests.harness.dataplane import INGRESS, ServiceNode, at, overlay, service_lab, task
-from tests.harness.lan import Host, wait_until
-from tests.harness.overlay import Lab
+from tests.harness.lab.dataplane import INGRESS, ServiceNode, at, overlay, service_lab, task
+from tests.harness.lab.lan import Host, wait_until
+from tests.harness.lab.overlay import Lab
 
 PROGRAMS = {"stream": ("iperf3",), "requests": ("wrk", "nginx")}
 IDLE = "trap 'exit 0' TERM; sleep 1000000 & wait"

@@ -29,7 +29,7 @@ from bench import program
 from bench.figures import Figures, Target, load
 from bench.ledgers import Journal, Ledger, Window, Writer, audit, open_ledger, read_ledger
 from bench.managers import KINDS, Kind, Lan, Manager, grouped, wait_until
-from tests.harness.rest import Refused, Rest
+from tests.harness.lab.rest import Refused, Rest
 
 MANAGERS = 3
 PRIVATE_LEDGERS = 2  # for each manager; one more writer per manager uses a ledger that all share

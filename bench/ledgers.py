@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
-from tests.harness.rest import Refused, Rest
+from tests.harness.lab.rest import Refused, Rest
 
 Outcome = Literal["accepted", "refused", "unknown"]
 

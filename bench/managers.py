@@ -12,11 +12,11 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.harness.engines import Engine
-from tests.harness.lan import Host, Lan, wait_until
-from tests.harness.quorum import join_body
-from tests.harness.rest import Rest
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine
+from tests.harness.lab.lan import Host, Lan, wait_until
+from tests.harness.lab.quorum import join_body
+from tests.harness.lab.rest import Rest
+from tests.harness.lab.swarmds import Swarmd
 
 PORT = 2377
 MANAGER_SECONDS_MAX = 120.0  # time limit from a join until the manager can be used

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from bench import program
 from bench.figures import Figures, Target
 from bench.managers import KINDS, PORT, Kind, Lan, Manager, initialised, token_of
-from tests.harness.engines import Engine, import_busybox
+from tests.harness.lab.engines import Engine, import_busybox
 
 BOX = "/bin/busybox"
 SLEEP = (BOX, "sh", "-c", f"trap 'exit 0' TERM; while :; do {BOX} sleep 0.1; done")

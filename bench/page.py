@@ -24,8 +24,8 @@ from bench.figures import Figures, Target, load
 from bench.fleet import Fleet
 from bench.managers import Host, Kind, Lan, Manager, OurManager, StockManager, cpu_seconds
 from bench.services import managed
-from tests.harness.browser import Browser, PageServer, chromium
-from tests.harness.rest import Rest
+from tests.harness.lab.browser import Browser, PageServer, chromium
+from tests.harness.lab.rest import Rest
 
 FIRST_VIEW = Target("ours", "<=", 1000)
 EVENT = Target("ours", "<=", 200)

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import FrameType
 
 from bench.figures import ROOT, Figures, machine
-from tests.harness.lan import missing
+from tests.harness.lab.lan import missing
 
 OPEN_FILES = 8192  # for a TLS connection per simulated node; a daemon raises its own limit
 CANNOT_MEASURE = 2  # exit status; argparse uses it too, for an invalid command line

@@ -30,7 +30,7 @@ from bench.managers import (
     wait_until,
 )
 from bench.scenarios import label_updates
-from tests.harness.rest import Rest
+from tests.harness.lab.rest import Rest
 
 MANAGERS = 3
 THREE_TIMES = Target("ratio", ">=", 3.0)

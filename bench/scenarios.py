@@ -31,8 +31,8 @@ from bench.managers import (
     running,
     wait_until,
 )
-from tests.harness.quorum import join_body
-from tests.harness.rest import Rest
+from tests.harness.lab.quorum import join_body
+from tests.harness.lab.rest import Rest
 
 HALF_A_CORE = Target("ours", "<=", 50.0)
 START_SECONDS = Target("ours", "<=", 1.5)

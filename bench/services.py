@@ -31,7 +31,7 @@ from bench.managers import (
     peak_bytes,
     wait_until,
 )
-from tests.harness.rest import Refused, Rest
+from tests.harness.lab.rest import Refused, Rest
 
 # Maximum share of the engine's time or memory.
 NO_MORE, MEMORY, LOSS = (Target("ratio", "<=", bound) for bound in (1.0, 0.8, 0.5))

@@ -29,9 +29,9 @@ from swarmd.rpc import methods
 from swarmd.rpc.client import dial
 from swarmd.rpc.limits import Limits
 from swarmd.rpc.tls import Credentials
-from tests.harness.daemons import Daemon, daemon_place
-from tests.harness.flood import ATTACKS, flood
-from tests.harness.rest import Rest
+from tests.harness.lab.daemons import Daemon, daemon_place
+from tests.harness.lab.flood import ATTACKS, flood
+from tests.harness.lab.rest import Rest
 from tests.wire.rpc_kit import call
 
 TARGET = Target("ours", "<=", 250.0)

@@ -15,10 +15,10 @@ from pathlib import Path
 
 from playwright.sync_api import Page, expect
 
-from tests.harness.browser import Browser, Colours, PageServer, show
-from tests.harness.lan import Host, Lan, wait_until
-from tests.harness.rest import Rest
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.browser import Browser, Colours, PageServer, show
+from tests.harness.lab.lan import Host, Lan, wait_until
+from tests.harness.lab.rest import Rest
+from tests.harness.lab.swarmds import Swarmd
 
 SHOP = "registry.example.com/shop"
 SIZES = {"app": (8, 16), "db": (16, 64), "edge": (4, 8)}

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
-from tests.harness.daemons import daemon_place
-from tests.harness.engines import Lan, require_engine
+from tests.harness.lab.daemons import daemon_place
+from tests.harness.lab.engines import Lan, require_engine
 
 settings.register_profile("gate", deadline=None, derandomize=True)
 settings.register_profile("nightly", deadline=None, print_blob=True)

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
-from tests.harness.browser import (
+from tests.harness.lab.browser import (
     DESK,
     PHONE,
     Browser,
@@ -22,8 +22,8 @@ from tests.harness.browser import (
     steps_of_update,
     views_of,
 )
-from tests.harness.engines import Engine, Lan, import_busybox, require_engine
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, import_busybox, require_engine
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(240)]
 

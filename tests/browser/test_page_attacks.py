@@ -11,9 +11,9 @@ from urllib.parse import urlsplit
 import pytest
 from playwright.sync_api import expect
 
-from tests.harness.browser import Browser, PageServer, require_browser
-from tests.harness.lan import Host, Lan
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.browser import Browser, PageServer, require_browser
+from tests.harness.lab.lan import Host, Lan
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = pytest.mark.netns
 

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from playwright.sync_api import Error, Page, expect
 
-from tests.harness.browser import Browser, PageServer, require_browser, show
-from tests.harness.lan import Host, Lan
-from tests.harness.swarmds import Swarmd
-from tests.harness.tlsfiles import Authority
+from tests.harness.ca.tlsfiles import Authority
+from tests.harness.lab.browser import Browser, PageServer, require_browser, show
+from tests.harness.lab.lan import Host, Lan
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = pytest.mark.netns
 

@@ -12,9 +12,9 @@ from swarmd import api
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.engineapi.convert.task import task_json, task_row
 from swarmd.ui.files import find_file
-from tests.harness.browser import Browser, require_browser
-from tests.harness.ca_kit import NOW as CA_NOW
-from tests.harness.ca_kit import World
+from tests.harness.ca.ca_kit import NOW as CA_NOW
+from tests.harness.ca.ca_kit import World
+from tests.harness.lab.browser import Browser, require_browser
 
 SITE = "http://page.example"
 NOW = 1_800_000_000_000

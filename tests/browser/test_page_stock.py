@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.harness.browser import (
+from tests.harness.lab.browser import (
     Browser,
     PageServer,
     faults_of,
@@ -18,7 +18,7 @@ from tests.harness.browser import (
     steps_of_update,
     views_of,
 )
-from tests.harness.engines import Engine, Lan, import_busybox, require_engine
+from tests.harness.lab.engines import Engine, Lan, import_busybox, require_engine
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(240)]
 

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from swarmctl.__main__ import main
-from tests.harness.fakedaemon import FakeDaemon, serving
+from tests.harness.fakes.fakedaemon import FakeDaemon, serving
 
 FIXTURES = Path(__file__).parent.parent / "fixtures"
 

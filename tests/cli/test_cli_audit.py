@@ -10,7 +10,7 @@ import pytest
 
 from swarmctl.commands import audit
 from tests.cli.conftest import Run
-from tests.harness.fakedaemon import FakeDaemon, Reply
+from tests.harness.fakes.fakedaemon import FakeDaemon, Reply
 
 NOW = 1_795_278_390.0  # 2026-11-21T16:26:30Z
 

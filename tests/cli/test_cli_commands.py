@@ -15,7 +15,7 @@ from swarmctl.client import DEFAULT_API_VERSION
 from swarmctl.commands import ca, events
 from swarmctl.progress import ProgressLines
 from tests.cli.conftest import Run, recorded
-from tests.harness.fakedaemon import FakeDaemon, Reply
+from tests.harness.fakes.fakedaemon import FakeDaemon, Reply
 
 PEM = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
 

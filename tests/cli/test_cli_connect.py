@@ -22,7 +22,7 @@ from swarmctl.client import DEFAULT_API_VERSION
 from swarmctl.endpoint import choose_host, default_socket, resolve_endpoint
 from swarmctl.errors import CliError
 from tests.cli.conftest import Run
-from tests.harness.fakedaemon import FakeDaemon, Reply, serving
+from tests.harness.fakes.fakedaemon import FakeDaemon, Reply, serving
 
 
 @pytest.mark.parametrize(

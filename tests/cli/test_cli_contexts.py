@@ -16,7 +16,7 @@ from swarmctl.endpoint import resolve_endpoint
 from swarmctl.errors import CliError
 from swarmctl.ssh import command
 from tests.cli.conftest import Run
-from tests.harness.fakedaemon import FakeDaemon
+from tests.harness.fakes.fakedaemon import FakeDaemon
 
 REMOTE = "swarmctl system dial-stdio || docker system dial-stdio"
 Settings = Callable[..., dict[str, str]]

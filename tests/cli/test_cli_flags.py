@@ -13,7 +13,7 @@ from swarmctl.clickext import Command
 from swarmctl.options import Options, pass_options
 from swarmctl.paramtypes import CSV, DURATION, INT, NODE_ADDR, UINT, UINT32
 from tests.cli.conftest import Run, recorded
-from tests.harness.fakedaemon import FakeDaemon
+from tests.harness.fakes.fakedaemon import FakeDaemon
 
 RECORDED = recorded("cli/flags-28.2.2.json")
 GROUPS = ("swarm", "node", "network", "service", "secret", "config")

@@ -10,7 +10,7 @@ import pytest
 from swarmctl import humanize, tabwriter
 from swarmctl.values import TimeValue
 from tests.cli.conftest import Run
-from tests.harness.fakedaemon import FakeDaemon, Reply
+from tests.harness.fakes.fakedaemon import FakeDaemon, Reply
 
 TLS = {"TrustRoot": "r", "CertIssuerSubject": "s", "CertIssuerPublicKey": "k"}
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.cli.conftest import Run
-from tests.harness.fakedaemon import FakeDaemon, Reply
+from tests.harness.fakes.fakedaemon import FakeDaemon, Reply
 
 PEERS = [
     {"Hostname": "w10", "Addr": "10.0.0.10", "State": "alive", "Networks": ["n1", "n2"]},

@@ -9,7 +9,7 @@ import pytest
 from swarmctl.commands import preflight
 from swarmd.worker.network import requirements
 from tests.cli.conftest import Run
-from tests.harness.fakedaemon import FakeDaemon
+from tests.harness.fakes.fakedaemon import FakeDaemon
 
 Json = dict[str, Any]
 

@@ -11,7 +11,7 @@ import pytest
 
 import swarmctl
 import swarmd
-from tests.harness.fakedaemon import FakeDaemon, serving
+from tests.harness.fakes.fakedaemon import FakeDaemon, serving
 
 ROOT = Path(__file__).parent.parent.parent
 

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.harness.daemons import daemon_place, free_port, own_loopback_ip
+from tests.harness.lab.daemons import daemon_place, free_port, own_loopback_ip
 
 ROOT = Path(__file__).resolve().parents[2]
 

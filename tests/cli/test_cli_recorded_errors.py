@@ -9,7 +9,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from tests.cli.conftest import Run, check_error, recorded
-from tests.harness.fakedaemon import FakeDaemon, Reply, sort_query
+from tests.harness.fakes.fakedaemon import FakeDaemon, Reply, sort_query
 
 ROWS = {row["name"]: row for row in recorded("cli/errors.json") if row["args"][1] != "stack"}
 STATES = {

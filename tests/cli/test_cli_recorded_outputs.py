@@ -12,7 +12,7 @@ import pytest
 from swarmctl import __version__
 from swarmctl.commands import ca
 from tests.cli.conftest import Run, ours, recorded
-from tests.harness.fakedaemon import FakeDaemon, Reply, sort_query
+from tests.harness.fakes.fakedaemon import FakeDaemon, Reply, sort_query
 
 OUTPUTS = recorded("cli/outputs.json")
 REST = {

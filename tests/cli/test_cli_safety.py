@@ -14,7 +14,7 @@ from swarmctl.__main__ import DOCKER_HINT
 from swarmctl.commands.info import quorum_margin
 from swarmd.engineapi import texts
 from tests.cli.conftest import FIXTURES, Run, recorded
-from tests.harness.fakedaemon import FakeDaemon, Reply
+from tests.harness.fakes.fakedaemon import FakeDaemon, Reply
 
 OURS = {"Components": [{"Name": "Engine"}, {"Name": "swarmd", "Version": "1"}]}
 STOCK = {"Components": [{"Name": "Engine"}, {"Name": "containerd"}]}

@@ -20,7 +20,7 @@ from swarmctl.options import Options
 from tests.cli.conftest import Run, check_error, recorded
 from tests.cli.test_cli_recorded_outputs import OUTPUTS, check
 from tests.cli.test_cli_services_recorded import clock, states
-from tests.harness.fakedaemon import FakeDaemon, Reply
+from tests.harness.fakes.fakedaemon import FakeDaemon, Reply
 from tests.harness.serviceflags import BASES, SERVICE, changes, script
 
 __all__ = ["clock"]

@@ -21,7 +21,7 @@ from tests.cli.test_cli_recorded_outputs import (
     script,
     tasks_of,
 )
-from tests.harness.fakedaemon import FakeDaemon, Reply
+from tests.harness.fakes.fakedaemon import FakeDaemon, Reply
 
 REST = {**recorded("rest/service.json"), **recorded("rest/secret-config.json")}
 GROUPS = ("service", "secret", "config")

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from tests.cli.conftest import Run
-from tests.harness.fakedaemon import FakeDaemon
+from tests.harness.fakes.fakedaemon import FakeDaemon
 
 INFO = {"Swarm": {"NodeID": "", "ControlAvailable": False}}
 

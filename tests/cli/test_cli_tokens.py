@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.cli.conftest import Run, recorded
-from tests.harness.fakedaemon import FakeDaemon, Reply
+from tests.harness.fakes.fakedaemon import FakeDaemon, Reply
 
 NOW = 1_795_278_390.0  # 2026-11-21T16:26:30Z
 TEXT = "SWMTKN-1-" + "d" * 50 + "-" + "s" * 25

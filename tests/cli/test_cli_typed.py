@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.cli.conftest import Run
-from tests.harness.fakedaemon import FakeDaemon
+from tests.harness.fakes.fakedaemon import FakeDaemon
 
 PEER = {"NodeID": "n1", "Addr": "10.0.0.1:2377"}
 WORKER = {"NodeID": "n2", "NodeAddr": "10.0.0.2", "LocalNodeState": "active"}

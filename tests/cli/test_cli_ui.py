@@ -20,8 +20,8 @@ from swarmctl.commands.ui import can_browse, listen_address
 from swarmd.engineapi import TcpListen
 from swarmd.engineapi.server import tls_context
 from tests.cli.conftest import Run
-from tests.harness.fakedaemon import FakeDaemon, serving
-from tests.harness.tlsfiles import Authority
+from tests.harness.ca.tlsfiles import Authority
+from tests.harness.fakes.fakedaemon import FakeDaemon, serving
 
 # A browser that writes down what its file contains and who may read it.
 BROWSER = """#!/bin/sh

@@ -18,8 +18,8 @@ from swarmd.node.remotes import Remotes
 from swarmd.rpc.client import dial
 from swarmd.rpc.tls import Credentials
 from swarmd.worker.agent import Agent, describe
-from tests.harness.engines import Engine, Lan, require_engine, wait_until
-from tests.harness.lan import Host
+from tests.harness.lab.engines import Engine, Lan, require_engine, wait_until
+from tests.harness.lab.lan import Host
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(300)]
 

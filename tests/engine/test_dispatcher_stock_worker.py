@@ -25,8 +25,8 @@ from swarmd.node.bootstrap import found
 from swarmd.node.keystore import KeyStore
 from swarmd.node.options import NodeOptions
 from swarmd.node.statedir import StateDir
-from tests.harness.engines import Engine, Lan, import_busybox, require_engine, wait_until
-from tests.harness.lan import Host
+from tests.harness.lab.engines import Engine, Lan, import_busybox, require_engine, wait_until
+from tests.harness.lab.lan import Host
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(300)]
 

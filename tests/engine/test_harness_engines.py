@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, require_engine, require_netns, wait_until
+from tests.harness.lab.engines import Engine, Lan, require_engine, require_netns, wait_until
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(300)]
 

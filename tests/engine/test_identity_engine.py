@@ -11,8 +11,8 @@ from swarmd.cluster.ca import keyfile, tokens, unlock
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.node.keystore import KeyStore
 from swarmd.node.statedir import StateDir
-from tests.harness import joiner
-from tests.harness.engines import Engine, Lan, require_engine, wait_until
+from tests.harness.lab import joiner
+from tests.harness.lab.engines import Engine, Lan, require_engine, wait_until
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(300)]
 

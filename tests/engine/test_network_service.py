@@ -30,7 +30,7 @@ from swarmd.worker.network.protocol import (
     socket_path,
 )
 from swarmd.worker.network.requirements import command_line
-from tests.harness.dataplane import (
+from tests.harness.lab.dataplane import (
     INGRESS,
     PORT,
     Responder,
@@ -47,7 +47,7 @@ from tests.harness.dataplane import (
     udp_packet,
     who,
 )
-from tests.harness.lan import Host, wait_until
+from tests.harness.lab.lan import Host, wait_until
 
 pytestmark = pytest.mark.netns
 

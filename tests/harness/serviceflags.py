@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from tests.harness.fakedaemon import FakeDaemon, serving
+from tests.harness.fakes.fakedaemon import FakeDaemon, serving
 
 BASES = {"create": "service create -d --no-resolve-image x:1", "update": "service update -d web"}
 _FILE = {"UID": "0", "GID": "0", "Mode": 292}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, wait_until
-from tests.harness.quorum import (
+from tests.harness.lab.engines import Engine, Lan, wait_until
+from tests.harness.lab.quorum import (
     Node,
     change,
     init,
@@ -16,7 +16,7 @@ from tests.harness.quorum import (
     rest,
     wait_listed,
 )
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.harness.engines import require_netns, wait_until
-from tests.harness.lan import Lan
-from tests.harness.quorum import init, keep_short_log, leader, wait_leader, wait_listed
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import require_netns, wait_until
+from tests.harness.lab.lan import Lan
+from tests.harness.lab.quorum import init, keep_short_log, leader, wait_leader, wait_listed
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.netns, pytest.mark.timeout(300)]
 

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from tests.harness.daemons import ROOT, Daemon, Refused, daemon_place
-from tests.harness.lan import wait_until
+from tests.harness.lab.daemons import ROOT, Daemon, Refused, daemon_place
+from tests.harness.lab.lan import wait_until
 
 pytestmark = pytest.mark.timeout(300)
 PHRASE = "correct horse battery staple"

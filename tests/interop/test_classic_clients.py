@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.harness.classic import (
+from tests.harness.ca.tlsfiles import Files
+from tests.harness.lab.classic import (
     MANAGER_PORT,
     SLEEP,
     Walk,
@@ -21,8 +22,7 @@ from tests.harness.classic import (
     tls_flags,
     walking,
 )
-from tests.harness.engines import wait_until
-from tests.harness.tlsfiles import Files
+from tests.harness.lab.engines import wait_until
 
 # The time limit includes starting and stopping the engines, which takes minutes on a busy machine.
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]

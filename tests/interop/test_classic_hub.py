@@ -15,10 +15,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.harness.daemons import Daemon, daemon_place, free_port, own_loopback_ip
-from tests.harness.lan import wait_until
-from tests.harness.swarmds import Swarmd
-from tests.harness.tlsfiles import Authority
+from tests.harness.ca.tlsfiles import Authority
+from tests.harness.lab.daemons import Daemon, daemon_place, free_port, own_loopback_ip
+from tests.harness.lab.lan import wait_until
+from tests.harness.lab.swarmds import Swarmd
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.classic import SLEEP, Walk, info, members, node_of, run, walking
-from tests.harness.engines import wait_until
+from tests.harness.lab.classic import SLEEP, Walk, info, members, node_of, run, walking
+from tests.harness.lab.engines import wait_until
 
 # The time limit includes starting and stopping the engines, which takes minutes on a busy machine.
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.daemons import NOBODY, ROOT, as_ordinary_user, daemon_place
+from tests.harness.lab.daemons import NOBODY, ROOT, as_ordinary_user, daemon_place
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

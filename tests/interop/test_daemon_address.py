@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from swarmd.engineapi import addresses, texts
-from tests.harness.daemons import ROOT, Daemon, Refused, free_port, own_loopback_ip
-from tests.harness.lan import wait_until
+from tests.harness.lab.daemons import ROOT, Daemon, Refused, free_port, own_loopback_ip
+from tests.harness.lab.lan import wait_until
 
 pytestmark = pytest.mark.timeout(200)
 

@@ -14,8 +14,8 @@ import pytest
 
 from swarmd.cluster.ca import keyfile
 from swarmd.cluster.ca.unlock import parse_unlock_key
-from tests.harness.daemons import ROOT, Daemon, Refused, own_loopback_ip
-from tests.harness.lan import wait_until
+from tests.harness.lab.daemons import ROOT, Daemon, Refused, own_loopback_ip
+from tests.harness.lab.lan import wait_until
 
 LOCKED = (
     "Swarm is encrypted and needs to be unlocked before it can be used. "

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from tests.harness.daemons import Daemon, Refused, daemon_place
-from tests.harness.lan import wait_until
+from tests.harness.lab.daemons import Daemon, Refused, daemon_place
+from tests.harness.lab.lan import wait_until
 
 KEY, CERT = "certificates/swarm-node.key", "certificates/swarm-node.crt"
 ROOT = "certificates/swarm-root-ca.crt"

@@ -13,14 +13,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.daemons import (
+from tests.harness.lab.daemons import (
     Daemon,
     Refused,
     as_ordinary_user,
     free_port,
     own_loopback_ip,
 )
-from tests.harness.lan import wait_until
+from tests.harness.lab.lan import wait_until
 
 STOP_SECONDS = 3.0
 

@@ -19,8 +19,8 @@ from typing import Any
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, require_engine, wait_until
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, require_engine, wait_until
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(300)]
 

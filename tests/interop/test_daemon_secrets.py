@@ -12,8 +12,8 @@ import pytest
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SystemEntropy
 from swarmd.cluster.ca.root import new_root
-from tests.harness.daemons import Daemon, Refused
-from tests.harness.lan import wait_until
+from tests.harness.lab.daemons import Daemon, Refused
+from tests.harness.lab.lan import wait_until
 
 DATA = b"the-word-nobody-may-read"
 

@@ -10,9 +10,9 @@ import sys
 import urllib.request
 from pathlib import Path
 
-from tests.harness.daemons import ROOT, Daemon, free_port, own_loopback_ip
-from tests.harness.lan import wait_until
-from tests.harness.rest import answers
+from tests.harness.lab.daemons import ROOT, Daemon, free_port, own_loopback_ip
+from tests.harness.lab.lan import wait_until
+from tests.harness.lab.rest import answers
 
 
 def metrics_at(addr: str) -> bool:

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.daemons import Daemon, daemon_place, free_port, own_loopback_ip
-from tests.harness.engines import require_engine
-from tests.harness.tlsfiles import Authority
+from tests.harness.ca.tlsfiles import Authority
+from tests.harness.lab.daemons import Daemon, daemon_place, free_port, own_loopback_ip
+from tests.harness.lab.engines import require_engine
 
 
 @dataclass

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, wait_until
-from tests.harness.quorum import init, join, wait_listed
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, wait_until
+from tests.harness.lab.quorum import init, join, wait_listed
+from tests.harness.lab.swarmds import Swarmd
 from tests.interop.test_executor import create, engine, rows, runs, within, worker  # noqa: F401
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]

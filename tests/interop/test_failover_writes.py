@@ -8,7 +8,7 @@ import pytest
 
 from bench.failover import MANAGERS, group
 from bench.managers import OurManager
-from tests.harness.engines import require_netns
+from tests.harness.lab.engines import require_netns
 
 pytestmark = [pytest.mark.netns, pytest.mark.timeout(300)]
 

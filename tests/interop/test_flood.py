@@ -12,8 +12,8 @@ import pytest
 
 from bench.managers import peak_bytes, rss_bytes
 from swarmd.rpc.limits import FILES_PER_CONNECTION, Limits
-from tests.harness.daemons import Daemon, daemon_place
-from tests.harness.flood import ATTACKS, flood, flood_with_calls
+from tests.harness.lab.daemons import Daemon, daemon_place
+from tests.harness.lab.flood import ATTACKS, flood, flood_with_calls
 from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.timeout(240)

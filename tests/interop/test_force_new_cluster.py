@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.daemons import Daemon, Refused
-from tests.harness.engines import Engine, Lan, require_engine, wait_until
-from tests.harness.quorum import SOON_MISSED, init, join, label, label_of, wait_listed
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.daemons import Daemon, Refused
+from tests.harness.lab.engines import Engine, Lan, require_engine, wait_until
+from tests.harness.lab.quorum import SOON_MISSED, init, join, label, label_of, wait_listed
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = pytest.mark.timeout(300)
 

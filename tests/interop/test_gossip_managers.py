@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.engines import require_netns
-from tests.harness.lan import Lan, wait_until
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import require_netns
+from tests.harness.lab.lan import Lan, wait_until
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.netns, pytest.mark.timeout(200)]
 

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, import_busybox, wait_until
-from tests.harness.quorum import join
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, import_busybox, wait_until
+from tests.harness.lab.quorum import join
+from tests.harness.lab.swarmds import Swarmd
 from tests.interop.test_gossip_managers import peers
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]

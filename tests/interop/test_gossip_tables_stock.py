@@ -25,7 +25,7 @@ from swarmd.worker.network.protocol import (
     TaskConfig,
     TaskState,
 )
-from tests.harness.engines import Engine, Lan, import_busybox, wait_until
+from tests.harness.lab.engines import Engine, Lan, import_busybox, wait_until
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(300)]
 

@@ -1,6 +1,6 @@
 """Three swarmd managers with cut links, kills and pauses: the clients' histories are linearizable.
 
-This runs a few histories; `make nightly` runs a hundred (`tests/harness/histories.py`). To run more
+This runs a few histories; `make nightly` runs a hundred (`tests/harness/faults/histories.py`). To run more
 here, set SWARMD_HISTORIES=20, and SWARMD_HISTORY_SEED=7 for another seed.
 """
 
@@ -13,11 +13,11 @@ from collections.abc import Iterator, Sequence
 
 import pytest
 
-from tests.harness.engines import require_netns, wait_until
-from tests.harness.histories import group, run_seed
-from tests.harness.lan import Lan
-from tests.harness.nemesis import elections, host_of, ranked
-from tests.harness.quorum import Node, rest
+from tests.harness.faults.histories import group, run_seed
+from tests.harness.faults.nemesis import elections, host_of, ranked
+from tests.harness.lab.engines import require_netns, wait_until
+from tests.harness.lab.lan import Lan
+from tests.harness.lab.quorum import Node, rest
 
 pytestmark = [pytest.mark.netns, pytest.mark.timeout(600)]
 

@@ -13,8 +13,8 @@ from cryptography import x509
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SystemEntropy
 from swarmd.cluster.ca.root import new_root
-from tests.harness.engines import Engine, Lan, wait_until
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, wait_until
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(200)]
 

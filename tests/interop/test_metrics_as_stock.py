@@ -7,9 +7,9 @@ import urllib.request
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, require_engine, wait_until
-from tests.harness.quorum import Node, init, join
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, require_engine, wait_until
+from tests.harness.lab.quorum import Node, init, join
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(200)]
 

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from cryptography import x509
 
-from tests.harness import joiner
-from tests.harness.engines import Engine, Lan, wait_until
-from tests.harness.quorum import Node, init, join, label, label_of, leader, rest, wait_listed
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab import joiner
+from tests.harness.lab.engines import Engine, Lan, wait_until
+from tests.harness.lab.quorum import Node, init, join, label, label_of, leader, rest, wait_listed
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.harness.engines import require_engine, wait_until
-from tests.harness.overlay import PROGRAMS, Lab
+from tests.harness.lab.engines import require_engine, wait_until
+from tests.harness.lab.overlay import PROGRAMS, Lab
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.harness.engines import require_engine, wait_until
-from tests.harness.overlay import CASES, PROGRAMS, WEB, Lab
+from tests.harness.lab.engines import require_engine, wait_until
+from tests.harness.lab.overlay import CASES, PROGRAMS, WEB, Lab
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 from swarmd import VERSION
-from tests.harness.engines import Engine, Lan, import_busybox, wait_until
-from tests.harness.quorum import (
+from tests.harness.lab.engines import Engine, Lan, import_busybox, wait_until
+from tests.harness.lab.quorum import (
     containers,
     init,
     join,
@@ -19,7 +19,7 @@ from tests.harness.quorum import (
     rest,
     wait_listed,
 )
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.daemons import Daemon, Refused, own_loopback_ip
-from tests.harness.lan import wait_until
+from tests.harness.lab.daemons import Daemon, Refused, own_loopback_ip
+from tests.harness.lab.lan import wait_until
 
 pytestmark = pytest.mark.timeout(300)
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, wait_until
-from tests.harness.quorum import init, join, label, label_of, listed, wait_listed
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, wait_until
+from tests.harness.lab.quorum import init, join, label, label_of, listed, wait_listed
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(200)]
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.daemons import ROOT, Daemon, daemon_place
-from tests.harness.engines import Engine, Lan, import_busybox, require_engine, wait_until
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.daemons import ROOT, Daemon, daemon_place
+from tests.harness.lab.engines import Engine, Lan, import_busybox, require_engine, wait_until
+from tests.harness.lab.swarmds import Swarmd
 
 
 def ctl(daemon: Daemon, *words: str, stdin: str = "") -> str:

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, import_busybox, wait_until
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, import_busybox, wait_until
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 

@@ -10,8 +10,8 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, import_busybox, wait_until
-from tests.harness.quorum import (
+from tests.harness.lab.engines import Engine, Lan, import_busybox, wait_until
+from tests.harness.lab.quorum import (
     STOCK_ELECTION_SECONDS,
     Node,
     init,
@@ -20,7 +20,7 @@ from tests.harness.quorum import (
     wait_leader,
     wait_listed,
 )
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.engines import require_engine, wait_until
-from tests.harness.overlay import Lab
-from tests.harness.rest import Rest
+from tests.harness.lab.engines import require_engine, wait_until
+from tests.harness.lab.overlay import Lab
+from tests.harness.lab.rest import Rest
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(300)]
 

@@ -12,7 +12,7 @@ from contextlib import closing
 import pytest
 
 from swarmd.worker.network.ipsec import spi
-from tests.harness.dataplane import (
+from tests.harness.lab.dataplane import (
     ServiceLab,
     ServiceNode,
     Wiretap,
@@ -27,7 +27,7 @@ from tests.harness.dataplane import (
     udp_packet,
     who,
 )
-from tests.harness.lan import wait_until
+from tests.harness.lab.lan import wait_until
 
 SECRET = overlay("secret", 1, encrypted=True)
 PLAIN = overlay("plain", 2)

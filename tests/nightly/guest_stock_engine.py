@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from tests.harness.dataplane import Wiretap
-from tests.harness.lan import wait_until
-from tests.harness.overlay import Lab
+from tests.harness.lab.dataplane import Wiretap
+from tests.harness.lab.lan import wait_until
+from tests.harness.lab.overlay import Lab
 
 
 def test_stock_engine_balances_into_our_task_and_encrypts_both_ways() -> None:

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.engines import require_engine, wait_until
-from tests.harness.lan import Host
-from tests.harness.overlay import PROGRAMS
-from tests.harness.process import ROOT
+from tests.harness.lab.engines import require_engine, wait_until
+from tests.harness.lab.lan import Host
+from tests.harness.lab.overlay import PROGRAMS
+from tests.harness.lab.process import ROOT
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(600)]
 

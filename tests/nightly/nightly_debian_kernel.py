@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.vm import debian_kernel, run_pytest
+from tests.harness.lab.vm import debian_kernel, run_pytest
 
 pytestmark = pytest.mark.timeout(3600)
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, import_busybox, wait_until
-from tests.harness.quorum import init, join, wait_leader, wait_listed
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, import_busybox, wait_until
+from tests.harness.lab.quorum import init, join, wait_leader, wait_listed
+from tests.harness.lab.swarmds import Swarmd
 from tests.interop.test_gossip_managers import peers
 from tests.interop.test_gossip_stock import (
     WAIT,

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, import_busybox, wait_until
-from tests.harness.quorum import init
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, import_busybox, wait_until
+from tests.harness.lab.quorum import init
+from tests.harness.lab.swarmds import Swarmd
 from tests.interop.test_executor import create, engine, rows, runs, within, worker  # noqa: F401
 from tests.interop.test_executor_leftovers import (  # noqa: F401
     IDLE,

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.ca.tlsfiles import Authority
 from tests.harness.checkout import ROOT
-from tests.harness.engines import BUSYBOX, Engine, Lan, import_busybox, wait_until
-from tests.harness.swarmds import Swarmd
-from tests.harness.tlsfiles import Authority
+from tests.harness.lab.engines import BUSYBOX, Engine, Lan, import_busybox, wait_until
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 

@@ -11,7 +11,7 @@ import time
 
 import pytest
 
-from tests.harness.servicechaos import LARGE, run
+from tests.harness.services.servicechaos import LARGE, run
 
 pytestmark = pytest.mark.timeout(3600)
 

@@ -10,9 +10,9 @@ import time
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, import_busybox, wait_until
-from tests.harness.quorum import init, join, wait_listed
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, import_busybox, wait_until
+from tests.harness.lab.quorum import init, join, wait_listed
+from tests.harness.lab.swarmds import Swarmd
 from tests.interop.test_services_stock import SHELL, running, wait_running
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]

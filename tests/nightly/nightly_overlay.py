@@ -19,9 +19,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.engines import require_engine, wait_until
-from tests.harness.lan import Host
-from tests.harness.overlay import CASES, PROGRAMS, WEB, Lab
+from tests.harness.lab.engines import require_engine, wait_until
+from tests.harness.lab.lan import Host
+from tests.harness.lab.overlay import CASES, PROGRAMS, WEB, Lab
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(900)]
 

@@ -9,9 +9,9 @@ import time
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, wait_until
-from tests.harness.nemesis import elections, host_of
-from tests.harness.quorum import (
+from tests.harness.faults.nemesis import elections, host_of
+from tests.harness.lab.engines import Engine, Lan, wait_until
+from tests.harness.lab.quorum import (
     Node,
     init,
     join,
@@ -20,7 +20,7 @@ from tests.harness.quorum import (
     wait_leader,
     wait_listed,
 )
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(900)]
 CUT_SECONDS = 30.0

@@ -19,11 +19,11 @@ from statistics import median
 import pytest
 
 from bench import httpload
-from tests.harness.engines import require_netns
-from tests.harness.histories import group
-from tests.harness.lan import Lan, wait_until
-from tests.harness.nemesis import elections, ranked
-from tests.harness.quorum import Node, rest
+from tests.harness.faults.histories import group
+from tests.harness.faults.nemesis import elections, ranked
+from tests.harness.lab.engines import require_netns
+from tests.harness.lab.lan import Lan, wait_until
+from tests.harness.lab.quorum import Node, rest
 
 pytestmark = [pytest.mark.netns, pytest.mark.timeout(900)]
 STALL_SECONDS_MAX = 0.3  # beside what a test does itself

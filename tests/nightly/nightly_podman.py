@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.engines import Lan, import_busybox, require_engine
-from tests.harness.podman import Podman
-from tests.harness.quorum import Node
+from tests.harness.lab.engines import Lan, import_busybox, require_engine
+from tests.harness.lab.podman import Podman
+from tests.harness.lab.quorum import Node
 from tests.interop.test_executor import (  # noqa: F401
     boss,
     create,

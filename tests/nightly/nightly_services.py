@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, import_busybox, require_engine, wait_until
-from tests.harness.podman import Podman
-from tests.harness.quorum import Node, init, join, wait_listed
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, import_busybox, require_engine, wait_until
+from tests.harness.lab.podman import Podman
+from tests.harness.lab.quorum import Node, init, join, wait_listed
+from tests.harness.lab.swarmds import Swarmd
 from tests.interop.test_services_stock import (
     OLD_CLI,
     SERVE,

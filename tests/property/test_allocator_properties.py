@@ -17,7 +17,7 @@ from swarmd.cluster.allocator.planner import KEY
 from swarmd.cluster.allocator.subnets import Block, Subnets
 from swarmd.cluster.planning import make
 from swarmd.cluster.store import Batch, Store, Transaction, edit
-from tests.harness.planners import a_moment
+from tests.harness.services.planners import a_moment
 
 POOL = IPv4Network("10.0.0.0/26")
 

@@ -21,7 +21,7 @@ from swarmd.manager.controlapi import filters, redact
 from swarmd.manager.controlapi.durations import nanoseconds
 from swarmd.manager.controlapi.validate_names import check_dns_name
 from swarmd.manager.controlapi.validate_task import is_image_reference
-from tests.harness.controlapi import FakeMember
+from tests.harness.manager.controlapi import FakeMember
 
 KEY_MARK = b"\xfekey-material\xff"
 short = st.text(string.ascii_letters + string.digits + "-_. ", max_size=12)

@@ -11,7 +11,7 @@ from swarmd.base.clock import ManualClock
 from swarmd.cluster.store import Store, edit
 from swarmd.manager.dispatcher.assignments import AssignmentSet, differs
 from swarmd.manager.dispatcher.hub import Hub, Listener
-from tests.harness.localstore import LocalCommitter
+from tests.harness.manager.localstore import LocalCommitter
 
 S = api.TaskState
 LIFE = (S.PENDING, S.ASSIGNED, S.ACCEPTED, S.RUNNING, S.COMPLETE)

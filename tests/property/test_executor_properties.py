@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from swarmd import api
 from swarmd.worker.executor import remove_abandoned
 from tests.harness.waiting import eventually
-from tests.unit.test_worker_engine import S, a_place, a_task
+from tests.unit.worker.executor.test_worker_engine import S, a_place, a_task
 
 TASK_ID, OTHER_ID = "t" * 25, "o" * 25
 # ROOT stands for the test's directory, which has the folder `victim` and the daemon's `records`.

@@ -15,7 +15,7 @@ from swarmd import api
 from swarmd.cluster.controllers.keymanager import SUBSYSTEMS, KeyManager
 from swarmd.cluster.controllers.rolemanager import RoleManager
 from swarmd.cluster.model.quorum import can_remove
-from tests.harness.planners import a_moment, carry_out, plan_twice, settle, store_of
+from tests.harness.services.planners import a_moment, carry_out, plan_twice, settle, store_of
 
 NOW = 1_700_000_000.0
 ROLES = (api.NodeRole.WORKER, api.NodeRole.MANAGER)

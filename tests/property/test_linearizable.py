@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.harness import linearizable
-from tests.harness.linearizable import (
+from tests.harness.faults import linearizable
+from tests.harness.faults.linearizable import (
     Action,
     NotLinearizable,
     Op,

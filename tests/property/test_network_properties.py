@@ -31,7 +31,7 @@ from swarmd.worker.network.records import (
     own_records,
 )
 from swarmd.worker.network.topology import overlays
-from tests.harness.dataplane import INGRESS, keys, overlay
+from tests.harness.lab.dataplane import INGRESS, keys, overlay
 
 NETWORKS = (INGRESS, overlay("a", 1), overlay("b", 2, 3), overlay("c", 4, encrypted=True))
 HOSTS = [IPv4Address(f"192.0.2.{n}") for n in (1, 2, 3)]

@@ -11,7 +11,7 @@ from swarmd.cluster.raft.log import RaftLog
 from swarmd.cluster.raft.messages import NORMAL, take
 from swarmd.cluster.raft.progress import Inflights, Progress, ProgressState
 from swarmd.cluster.raft.quorum import VoteResult, committed_index, majority, vote_result
-from tests.harness.raft_group import Group
+from tests.harness.raft.group import Group
 
 ids = st.integers(1, 9)
 voters = st.sets(ids, min_size=1, max_size=7).map(lambda found: tuple(sorted(found)))

@@ -20,9 +20,10 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from multiprocessing import Pool
 
-from tests.harness import raft_live, raft_pace, raft_sim, servicechaos
 from tests.harness.nodesim import story
-from tests.harness.raft_coverage import KINDS, Report, missing, table
+from tests.harness.raft import live, pace, sim
+from tests.harness.raft.coverage import KINDS, Report, missing, table
+from tests.harness.services import servicechaos
 
 PROGRESS_SECONDS = 30.0
 # Minimum number of seeds after which every kind of event must have happened.
@@ -46,9 +47,9 @@ def services(seed: int) -> Report:
 
 
 SUITES = (
-    Suite("live", "leaders while faults stand", 50_000, raft_live.run_seed, raft_live.KINDS),
-    Suite("raft", "Raft members in bad worlds", 10_000, raft_sim.run_seed, KINDS),
-    Suite("pace", "swarmd and stock timing", 2_000, raft_pace.run_seed, raft_pace.EPISODES),
+    Suite("live", "leaders while faults stand", 50_000, live.run_seed, live.KINDS),
+    Suite("raft", "Raft members in bad worlds", 10_000, sim.run_seed, KINDS),
+    Suite("pace", "swarmd and stock timing", 2_000, pace.run_seed, pace.EPISODES),
     Suite("services", "services under failures and changes of leader", 10_000, services),
     Suite("nodes", "whole nodes while faults stand", 2_000, story.run_seed, story.KINDS),
 )

@@ -9,7 +9,7 @@ import pytest
 
 from swarmd.base.entropy import pick
 from swarmd.gossip import limits
-from tests.harness.gossipsim import Simulation
+from tests.harness.gossip.gossipsim import Simulation
 
 # Time limit: the longest pause before a manager's address is tried again, the longest suspicion,
 # and a few rounds of gossip.

@@ -9,7 +9,7 @@ from swarmd.gossip import limits
 from swarmd.gossip.cluster import SavedCluster
 from swarmd.gossip.tables import EntryKey, EntryValue
 from swarmd.gossip.wire import Address
-from tests.harness.gossipsim import Node, Simulation
+from tests.harness.gossip.gossipsim import Node, Simulation
 
 MANAGERS = ("10.0.0.1", "10.0.0.2")
 NETWORKS = ("front", "back", "third")

@@ -15,8 +15,8 @@ from swarmd.base.errors import Unavailable
 from swarmd.cluster.planning import Effect, Key, Plan, PlanContext, Planner, Update, make_possible
 from swarmd.cluster.store import Event, Store, View, edit
 from swarmd.manager.leader import reconciler
-from tests.harness.planners import StoreCommitter
-from tests.harness.raft_checks import Broken, first_failure
+from tests.harness.raft.checks import Broken, first_failure
+from tests.harness.services.planners import StoreCommitter
 from tests.harness.virtual import LoopClock, run_virtual
 
 SEEDS = 20

@@ -19,7 +19,7 @@ from swarmd.manager.raft.node.snapshotting import Snapshotter
 from swarmd.node.identity import IdentityClient
 from tests.harness.nodesim.hosts import PROCESS
 from tests.harness.nodesim.story import Story, run_seed
-from tests.harness.raft_checks import first_failure
+from tests.harness.raft.checks import first_failure
 from tests.harness.waiting import eventually
 
 SEEDS = 15

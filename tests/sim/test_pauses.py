@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.pauses import Paused, run_paused
+from tests.harness.raft.pauses import Paused, run_paused
 from tests.harness.waiting import eventually
 
 

@@ -1,4 +1,4 @@
-"""Elections while faults remain, see `tests/harness/raft_live.py`. Nightly runs use more seeds."""
+"""Elections while faults remain, see `tests/harness/raft/live.py`. Nightly runs use more seeds."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from swarmd.cluster.raft import commits, core, leader, log, node, quorum, step
 from swarmd.cluster.raft.messages import sender
 from swarmd.cluster.raft.types import NONE, Role
 from swarmd.manager.raft.node import activity
-from tests.harness import raft_live
-from tests.harness.raft_checks import first_failure
-from tests.harness.raft_coverage import missing
+from tests.harness.raft import live
+from tests.harness.raft.checks import first_failure
+from tests.harness.raft.coverage import missing
 
 SEEDS = 400
 CHUNK = 100
@@ -26,30 +26,30 @@ CHUNK = 100
 
 @pytest.mark.parametrize("start", range(0, SEEDS, CHUNK))
 def test_who_reaches_a_quorum_gets_a_leader(start):
-    outcomes = [raft_live.run_seed(seed) for seed in range(start, start + CHUNK)]
-    assert not missing(sum((one.tally for one in outcomes), Counter()), raft_live.KINDS)
-    waits = sorted(wait for one in outcomes for wait in one.figures[raft_live.WAITS])
+    outcomes = [live.run_seed(seed) for seed in range(start, start + CHUNK)]
+    assert not missing(sum((one.tally for one in outcomes), Counter()), live.KINDS)
+    waits = sorted(wait for one in outcomes for wait in one.figures[live.WAITS])
     assert len(waits) > CHUNK and waits[len(waits) // 2] < 2
 
 
 @pytest.mark.parametrize("seed", [702670, 800367, 900013, 900738])
 def test_a_removed_follower_that_alone_knows_of_it_votes_for_the_others(seed):
-    assert raft_live.run_seed(seed).tally["committed"]
+    assert live.run_seed(seed).tally["committed"]
 
 
 @pytest.mark.parametrize("seed", [800569, 900708])
 def test_members_that_cannot_know_that_they_are_a_quorum_owe_no_leader(seed):
-    assert raft_live.run_seed(seed).tally["nobody could lead"]
+    assert live.run_seed(seed).tally["nobody could lead"]
 
 
 @pytest.mark.parametrize("seed", [800670, 802150])
 def test_a_removed_member_may_end_before_it_leads(seed):
-    assert raft_live.run_seed(seed).tally["committed"]
+    assert live.run_seed(seed).tally["committed"]
 
 
 def test_a_seed_is_a_run():
-    assert raft_live.run_seed(3) == raft_live.run_seed(3)
-    assert raft_live.run_seed(3) != raft_live.run_seed(4)
+    assert live.run_seed(3) == live.run_seed(3)
+    assert live.run_seed(3) != live.run_seed(4)
 
 
 # Deliberate errors: each replaces one function, and a seed must detect it.
@@ -118,7 +118,7 @@ class Fault:
     @property
     def seeds(self) -> range:
         """Return the seeds to try."""
-        every = raft_live.RARE_EVERY
+        every = live.RARE_EVERY
         return range(1000) if self.rare is None else range(self.rare * every, 9000, 4 * every)
 
 
@@ -141,8 +141,8 @@ FAULTS = (
 @pytest.mark.parametrize("planted", FAULTS, ids=lambda fault: fault.name)
 def test_planted_faults_are_found(monkeypatch, planted):
     monkeypatch.setattr(planted.place, planted.attribute, planted.fault)
-    report = first_failure(raft_live.run_seed, planted.seeds)
+    report = first_failure(live.run_seed, planted.seeds)
     assert report.startswith("seed ")
     assert re.search(planted.symptom, report.splitlines()[0])
     monkeypatch.undo()
-    assert raft_live.run_seed(int(report.split()[1])), "the seed fails only because of the fault"
+    assert live.run_seed(int(report.split()[1])), "the seed fails only because of the fault"

@@ -1,4 +1,4 @@
-"""Timing of swarmd and stock members in virtual time, see `tests/harness/raft_pace.py`."""
+"""Timing of swarmd and stock members in virtual time, see `tests/harness/raft/pace.py`."""
 
 import re
 from collections import Counter
@@ -7,9 +7,10 @@ import pytest
 
 from swarmd.cluster.raft import Role
 from swarmd.manager.raft.node import timers
-from tests.harness import raft_member, raft_pace, raft_world
-from tests.harness.raft_checks import first_failure
-from tests.harness.raft_coverage import missing
+from tests.harness.raft import member as raft_member
+from tests.harness.raft import pace, world
+from tests.harness.raft.checks import first_failure
+from tests.harness.raft.coverage import missing
 
 SEEDS = 40
 CHUNK = 10
@@ -17,19 +18,19 @@ CHUNK = 10
 
 @pytest.mark.parametrize("start", range(0, SEEDS, CHUNK))
 def test_promises_of_the_timers_hold(start):
-    outcomes = [raft_pace.run_seed(seed) for seed in range(start, start + CHUNK)]
+    outcomes = [pace.run_seed(seed) for seed in range(start, start + CHUNK)]
     # Not all kinds happen with so few seeds. Nightly runs check that all do.
     tally = sum((outcome.tally for outcome in outcomes), Counter())
-    assert len(missing(tally, raft_pace.EPISODES)) <= len(raft_pace.EPISODES) / 3
-    fast = sorted(took for outcome in outcomes for took in outcome.figures[raft_pace.FAST])
-    stock = sorted(took for outcome in outcomes for took in outcome.figures[raft_pace.STOCK])
+    assert len(missing(tally, pace.EPISODES)) <= len(pace.EPISODES) / 3
+    fast = sorted(took for outcome in outcomes for took in outcome.figures[pace.FAST])
+    stock = sorted(took for outcome in outcomes for took in outcome.figures[pace.STOCK])
     assert fast[len(fast) // 2] < 2
     assert all(took > 7 for took in stock)
 
 
 def test_a_seed_is_a_run_of_the_timers():
-    assert raft_pace.run_seed(3) == raft_pace.run_seed(3)
-    assert raft_pace.run_seed(3) != raft_pace.run_seed(4)
+    assert pace.run_seed(3) == pace.run_seed(3)
+    assert pace.run_seed(3) != pace.run_seed(4)
 
 
 def greedy(self, voters):
@@ -59,14 +60,14 @@ now = timers.RaftTimers.now
         (timers.RaftTimers, "now", hasty, "waits 10"),
         (timers.RaftTimers, "now", quick_to_resign, "was disturbed|10 ticks, not 100"),
         (raft_member.Member, "pre_vote", False, "was disturbed|2 leaders came"),
-        (raft_world.World, "_beat", lambda self, member, node: None, "disk of a leader"),
-        (raft_world, "SLOW_DISK_TICKS", 1 << 40, "no leader within"),
+        (world.World, "_beat", lambda self, member, node: None, "disk of a leader"),
+        (world, "SLOW_DISK_TICKS", 1 << 40, "no leader within"),
     ],
     ids=["greedy", "hasty", "quick to resign", "no pre-vote", "heartbeats wait", "never silent"],
 )
 def test_planted_faults_of_timing_are_found(monkeypatch, place, name, fault, symptom):
     monkeypatch.setattr(place, name, fault)
-    report = first_failure(raft_pace.run_seed, range(40))
+    report = first_failure(pace.run_seed, range(40))
     assert report.startswith("seed ")
     assert re.search(symptom, report.splitlines()[0])
     assert re.search(r"(recv|lost) \d->\d", report)  # the report also shows earlier messages

@@ -1,4 +1,4 @@
-"""The Raft core with many random faults, see `tests/harness/raft_sim.py`.
+"""The Raft core with many random faults, see `tests/harness/raft/sim.py`.
 
 Nightly runs use more seeds.
 """
@@ -9,9 +9,9 @@ from collections import Counter
 import pytest
 
 from swarmd.cluster.raft import leader, log, quorum
-from tests.harness import raft_sim
-from tests.harness.raft_checks import first_failure
-from tests.harness.raft_coverage import missing
+from tests.harness.raft import sim
+from tests.harness.raft.checks import first_failure
+from tests.harness.raft.coverage import missing
 
 SEEDS = 300
 CHUNK = 30
@@ -19,7 +19,7 @@ CHUNK = 30
 
 @pytest.mark.parametrize("start", range(0, SEEDS, CHUNK))
 def test_promises_hold_in_bad_worlds(start):
-    outcomes = [raft_sim.run_seed(seed) for seed in range(start, start + CHUNK)]
+    outcomes = [sim.run_seed(seed) for seed in range(start, start + CHUNK)]
     assert sum(outcome.tally["committed"] for outcome in outcomes) > 30 * CHUNK
     assert sum(outcome.tally["terms"] for outcome in outcomes) > 2 * CHUNK
     assert sum(outcome.tally["wedged"] for outcome in outcomes) <= 1
@@ -28,15 +28,15 @@ def test_promises_hold_in_bad_worlds(start):
 def test_every_kind_of_fault_happens_within_a_hundred_seeds():
     tally = Counter()
     for seed in range(SEEDS, SEEDS + 100):
-        tally += raft_sim.run_seed(seed).tally
+        tally += sim.run_seed(seed).tally
         if not missing(tally):
             break
     assert not missing(tally)
 
 
 def test_a_seed_is_a_run():
-    assert raft_sim.run_seed(3) == raft_sim.run_seed(3)
-    assert raft_sim.run_seed(3) != raft_sim.run_seed(4)
+    assert sim.run_seed(3) == sim.run_seed(3)
+    assert sim.run_seed(3) != sim.run_seed(4)
 
 
 def everyone_is_up_to_date(self, index, term):
@@ -68,7 +68,7 @@ def test_the_simulator_finds_planted_faults(monkeypatch, place, name, fault, sym
     """A failing run names its seed and shows the last events."""
     monkeypatch.setattr(place, name, fault)
     # Not seed 2: with half as a quorum it fails before the first message.
-    report = first_failure(raft_sim.run_seed, range(3, 123))
+    report = first_failure(sim.run_seed, range(3, 123))
     assert report.startswith("seed ")
     assert symptom in report
     assert re.search(r"(recv|lost) \d->\d", report)  # the report also shows earlier messages

@@ -31,7 +31,7 @@ from swarmd.node.renewer import Renewed, Renewer
 from swarmd.rpc.methods import python_name
 from swarmd.rpc.peer import Peer
 from swarmd.rpc.tls import Credentials
-from tests.harness.ca_kit import CLUSTER_ID, NOW, State, World
+from tests.harness.ca.ca_kit import CLUSTER_ID, NOW, State, World
 from tests.harness.virtual import LoopClock, run_virtual
 
 CLOCK = LoopClock(NOW)

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.harness.scenarios import play
-from tests.harness.traces import differences
+from tests.harness.services.scenarios import play
+from tests.harness.services.traces import differences
 
 SCENARIOS = Path(__file__).parents[1] / "fixtures" / "orchestration"
 NAMES = sorted(path.stem for path in SCENARIOS.glob("*.json") if ".trace" not in path.name)

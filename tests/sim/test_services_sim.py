@@ -23,9 +23,9 @@ from swarmd.cluster.orchestrator import (
 )
 from swarmd.cluster.scheduler import Scheduler, filters, nodes
 from swarmd.cluster.store import Batch, Transaction, edit
-from tests.harness import simswarm
-from tests.harness.servicechaos import MIDDLE, Size, run
-from tests.harness.serviceinvariants import Broken
+from tests.harness.services import simswarm
+from tests.harness.services.servicechaos import MIDDLE, Size, run
+from tests.harness.services.serviceinvariants import Broken
 from tests.harness.virtual import run_virtual
 
 SMALL = Size(nodes=4, services=3, replicas=6, steps=16)

@@ -13,9 +13,9 @@ from google.protobuf.json_format import ParseDict
 
 from swarmd import api
 from swarmd.base.timestamps import seconds
-from tests.harness import simswarm
-from tests.harness.simservice import ELECTION_SECONDS, Watched
-from tests.harness.simswarm import Behaviour, SimSwarm, SimWorker
+from tests.harness.services import simswarm
+from tests.harness.services.simservice import ELECTION_SECONDS, Watched
+from tests.harness.services.simswarm import Behaviour, SimSwarm, SimWorker
 from tests.harness.virtual import run_virtual
 
 LEFT = Path(__file__).parents[1] / "fixtures" / "takeover" / "stock-20.10.24.json"

@@ -11,8 +11,8 @@ import pytest
 
 from swarmd import api
 from swarmd.cluster.orchestrator.tasks import reported_at
-from tests.harness.simservice import ELECTION_SECONDS, Watched, begin, fail_over, played
-from tests.harness.simswarm import SimSwarm
+from tests.harness.services.simservice import ELECTION_SECONDS, Watched, begin, fail_over, played
+from tests.harness.services.simswarm import SimSwarm
 
 _State = api.TaskState
 _Action = api.UpdateConfig.FailureAction

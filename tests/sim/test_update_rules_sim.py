@@ -12,9 +12,9 @@ import pytest
 from swarmd import api
 from swarmd.base.errors import Conflict, FailedPrecondition
 from swarmd.cluster.store import Batch, Transaction, edit
-from tests.harness import simswarm
-from tests.harness.simservice import Watched, begin, fail_over, played
-from tests.harness.simswarm import SimSwarm
+from tests.harness.services import simswarm
+from tests.harness.services.simservice import Watched, begin, fail_over, played
+from tests.harness.services.simswarm import SimSwarm
 from tests.harness.virtual import run_virtual
 from tests.sim.test_updates_sim import second_image, service
 

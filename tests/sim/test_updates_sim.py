@@ -12,10 +12,10 @@ from swarmd import api
 from swarmd.cluster.orchestrator.planner import Orchestrator
 from swarmd.cluster.planning import make_possible
 from swarmd.cluster.store import Transaction, edit
-from tests.harness import simswarm
-from tests.harness.planners import a_moment, store_of
-from tests.harness.simservice import Watched, begin, fail_over, played
-from tests.harness.simswarm import SimSwarm
+from tests.harness.services import simswarm
+from tests.harness.services.planners import a_moment, store_of
+from tests.harness.services.simservice import Watched, begin, fail_over, played
+from tests.harness.services.simswarm import SimSwarm
 from tests.harness.virtual import LoopClock, run_virtual
 
 _State = api.TaskState

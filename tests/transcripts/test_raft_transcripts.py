@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.raft_script import RULE, Script, rewritten
+from tests.harness.raft.script import RULE, Script, rewritten
 
 FILES = sorted((Path(__file__).parent / "raft").glob("*.txt"))
 

@@ -10,9 +10,9 @@ import pytest
 from swarmd import api
 from swarmd.api import raftpb
 from swarmd.base.errors import InvalidArgument
-from tests.harness import h2peer
+from tests.harness.fakes import h2peer
 from tests.harness.waiting import eventually
-from tests.unit.test_raftservice import Reservations, message
+from tests.unit.manager.raft.test_raftservice import Reservations, message
 from tests.wire.rpc_kit import Root, calls_in_progress, dialled, raw_connection, serving
 
 METHOD = "Raft/StreamRaftMessage"

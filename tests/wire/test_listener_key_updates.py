@@ -13,8 +13,8 @@ import pytest
 from swarmd.base.clock import SystemClock
 from swarmd.net import tlsconnection as link
 from swarmd.rpc.tunnel import open_link
-from tests.harness.h2peer import HELLO
-from tests.harness.keyupdates import Stubborn, needs_library
+from tests.harness.fakes.h2peer import HELLO
+from tests.harness.fakes.keyupdates import Stubborn, needs_library
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import Root, dummy_services, serving
 

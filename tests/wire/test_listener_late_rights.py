@@ -8,7 +8,7 @@ from swarmd.base.errors import PermissionDenied, Unavailable
 from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.rpc import leaderproxy
 from swarmd.rpc.peer import RpcClient
-from tests.harness import h2peer
+from tests.harness.fakes import h2peer
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (
     Cluster,

@@ -28,7 +28,7 @@ from swarmd.rpc.client import dial
 from swarmd.rpc.limits import FILES_PER_CONNECTION, Limits, within_open_files
 from swarmd.rpc.server import Server
 from swarmd.rpc.tls import Credentials
-from tests.harness import h2peer
+from tests.harness.fakes import h2peer
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (
     HEARTBEAT,

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, require_engine, wait_until
+from tests.harness.lab.engines import Engine, Lan, require_engine, wait_until
 
 pytestmark = pytest.mark.engine
 

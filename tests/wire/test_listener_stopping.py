@@ -6,7 +6,7 @@ import asyncio
 import socket
 
 from swarmd.rpc.server import Limits, Server
-from tests.harness import h2peer
+from tests.harness.fakes import h2peer
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import Cluster, Root, calls_in_progress, dummy_services, raw_connection
 from tests.wire.test_listener_limits import ended, house

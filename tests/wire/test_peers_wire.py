@@ -13,7 +13,7 @@ from swarmd.manager.raft.node.members import Members, raft_member
 from swarmd.manager.raft.transport import RaftService
 from swarmd.manager.raft.transport.peer import PeerConnection, Reports
 from swarmd.rpc.client import dial
-from tests.unit.test_raftservice import state
+from tests.unit.manager.raft.test_raftservice import state
 from tests.wire.rpc_kit import Root, dummy_services, serving
 
 

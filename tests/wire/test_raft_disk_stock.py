@@ -29,7 +29,7 @@ from swarmd.manager.raft.wal import RaftDisk
 from swarmd.manager.raft.wal.disk import SNAPSHOT_DIR, WAL_DIR
 from swarmd.manager.raft.wal.frames import SnapshotMark
 from swarmd.manager.raft.wal.wal import Wal
-from tests.harness.engines import Engine, require_engine, wait_until
+from tests.harness.lab.engines import Engine, require_engine, wait_until
 
 pytestmark = pytest.mark.engine
 NEW_KEY = bytes(range(32))

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from swarmd.base.aio import SerialExecutor
-from tests.harness.engines import Engine, require_engine
+from tests.harness.lab.engines import Engine, require_engine
 from tests.wire.rest_kit import FakeBackend, Rest, serving
 
 pytestmark = pytest.mark.engine

@@ -15,8 +15,8 @@ import pytest
 from swarmd.daemon import engine as daemon_engine
 from swarmd.daemon.engine import DockerEngine, find_engine
 from swarmd.engineapi import texts
-from tests.harness.daemons import Daemon, daemon_place
-from tests.harness.lan import wait_until
+from tests.harness.lab.daemons import Daemon, daemon_place
+from tests.harness.lab.lan import wait_until
 from tests.wire.rest_kit import INACTIVE, MANAGER, FakeBackend, serving
 
 

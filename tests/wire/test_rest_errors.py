@@ -24,7 +24,7 @@ from swarmd.base.errors import (
 from swarmd.engineapi import HTTPError, LocalState, texts
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
-from tests.harness.controlapi import FakeMember, Room, a_cluster, a_node, a_service_spec
+from tests.harness.manager.controlapi import FakeMember, Room, a_cluster, a_node, a_service_spec
 from tests.wire.rest_kit import (
     INACTIVE,
     LOCKED,

@@ -17,8 +17,8 @@ from swarmd.base.aio import Tasks
 from swarmd.engineapi import registry as registry_client
 from swarmd.engineapi.errors import HTTPError
 from swarmd.engineapi.routes import distribution
-from tests.harness.fakeregistry import INDEX, MANIFEST, serving_registry
-from tests.harness.tlsfiles import Authority
+from tests.harness.ca.tlsfiles import Authority
+from tests.harness.fakes.fakeregistry import INDEX, MANIFEST, serving_registry
 from tests.wire.rest_kit import MANAGER, FakeBackend, FakeControl, Rest, serving
 
 ARM = {"architecture": "arm64", "os": "linux", "variant": "v8"}

@@ -19,7 +19,7 @@ from swarmd.engineapi.engine import EngineClient
 from swarmd.engineapi.routes import logs
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
-from tests.harness.controlapi import Room, a_cluster, a_service_spec
+from tests.harness.manager.controlapi import Room, a_cluster, a_service_spec
 from tests.wire.rest_kit import MANAGER, WORKER, FakeBackend, FakeControl, recorded, serving
 from tests.wire.test_rest_errors import CASES as ELSEWHERE
 

@@ -25,7 +25,7 @@ from swarmd.engineapi import server as engineapi_server
 from swarmd.http import tls
 from swarmd.ui.app import UIInfo
 from swarmd.ui.server import UIAddress, serving
-from tests.harness.tlsfiles import trusting
+from tests.harness.ca.tlsfiles import trusting
 from tests.wire.rest_kit import HOST, FakeBackend
 
 STRANGER = ("127.0.0.9", 0)

@@ -16,7 +16,7 @@ from swarmd.cluster.store import edit
 from swarmd.engineapi import texts
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
-from tests.harness.controlapi import Room, a_cluster
+from tests.harness.manager.controlapi import Room, a_cluster
 from tests.wire.rest_kit import WORKER, FakeBackend, Rest, serving
 
 HOUR = 3600 * 10**9

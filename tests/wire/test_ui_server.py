@@ -23,7 +23,7 @@ from swarmd.http.errors import HTTPError
 from swarmd.ui.access import KEY_SECONDS, SESSIONS_MAX, Sessions
 from swarmd.ui.app import SECURITY
 from swarmd.ui.files import FOLDER, find_file
-from tests.harness.tlsfiles import Authority
+from tests.harness.ca.tlsfiles import Authority
 from tests.wire.ui_kit import Browser, RecordingDaemon, browsing, listening, showing
 
 

@@ -17,7 +17,7 @@ from swarmd.http.errors import HTTPError
 from swarmd.ui import access
 from swarmd.ui.app import UIInfo
 from swarmd.ui.server import UIAddress, serving
-from tests.harness.tlsfiles import Authority
+from tests.harness.ca.tlsfiles import Authority
 from tests.wire.rest_kit import HOST, FakeBackend
 
 

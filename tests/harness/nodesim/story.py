@@ -23,8 +23,8 @@ from tests.harness.nodesim.operator import Operator
 from tests.harness.nodesim.progress import BOUNDS, Progress
 from tests.harness.nodesim.safety import Ledger
 from tests.harness.nodesim.world import World
-from tests.harness.raft_checks import Broken
-from tests.harness.raft_coverage import Report
+from tests.harness.raft.checks import Broken
+from tests.harness.raft.coverage import Report
 from tests.harness.virtual import run_virtual
 
 BURSTS = 5

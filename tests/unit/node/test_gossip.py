@@ -1,0 +1,48 @@
+"""The warning of a manager that takes no part in the gossip ring."""
+
+from __future__ import annotations
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from swarmd import api
+from swarmd.base.aio import Tasks
+from swarmd.base.clock import ManualClock
+from swarmd.base.entropy import SeededEntropy
+from swarmd.cluster.store import Store
+from swarmd.node.gossip import LOOK_SECONDS, Ring
+from tests.harness.manager.localstore import LocalCommitter
+from tests.harness.virtual import run_virtual
+
+
+@pytest.mark.parametrize("address", ["127.0.0.1:2377", "[::1]:2377"])
+def test_an_overlay_between_managers_on_loopback_is_warned_of(address: str) -> None:
+    store = Store()
+    committer = LocalCommitter(store, ManualClock())
+    cluster = api.Cluster(id="c")
+    cluster.spec.annotations.name = "default"
+    cluster.network_bootstrap_keys.add(subsystem="networking:gossip", key=b"k" * 16)
+    committer.write(lambda tx: tx.create(cluster))
+    members = [SimpleNamespace(raft_id=id, addr=address) for id in (1, 2)]
+    raft: Any = SimpleNamespace(id=1, members=lambda: members, subscribe=lambda _: lambda: None)
+    known: Any = SimpleNamespace(known=address)
+    ring = Ring(store, raft, known, SeededEntropy(1), "")
+
+    async def scenario() -> None:
+        async with Tasks() as tasks:
+            running = tasks.spawn(ring.run(), "ring")
+            await asyncio.sleep(LOOK_SECONDS)
+            assert ring.warning() == "", "no overlay network is used"
+            network = api.Network(id="n")
+            network.driver_state.name = "overlay"
+            committer.write(lambda tx: tx.create(network))
+            assert ring.warning().startswith(
+                "No manager takes part in the gossip of overlay networks "
+                f"(other hosts cannot reach this manager's address {address}): "
+            )
+            running.cancel()
+
+    run_virtual(scenario())
