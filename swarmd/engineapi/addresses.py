@@ -14,9 +14,9 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from msgspec import Struct
 
 from swarmd.cluster.model.defaults import DEFAULT_POOL, SUBNET_BITS
-from swarmd.engineapi.convert.cidr import parse_cidr
 from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.engineapi.interfaces import Address, Interface
+from swarmd.gocompat.cidr import parse_cidr
 from swarmd.gocompat.hostport import join_host_port, split_host_port
 from swarmd.gocompat.strconv import quote
 

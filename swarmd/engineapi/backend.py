@@ -181,8 +181,8 @@ class Backend(Protocol):
     """The node that this API belongs to.
 
     `init`, `leave` and `unlock` raise `HTTPError` or `SwarmError`, whose texts reach the client
-    unchanged. `join` raises `HTTPError` if this node refuses, and `SwarmError` for an error from the
-    remote manager, which is shown with the gRPC prefix.
+    unchanged. `join` raises `HTTPError` if this node refuses, and `SwarmError` for an error from
+    the remote manager, which is shown with the gRPC prefix.
     """
 
     async def init(self, request: InitRequest) -> str:

@@ -174,7 +174,7 @@ class RestCall:
             raise bad_request("http: request body too large") from None
 
     async def large_body(self, bytes_max: int) -> bytes:
-        """Return a request body of at most `bytes_max`. Raises a 413 `HTTPError` above the limit."""
+        """Return a body of at most `bytes_max`. Raises a 413 `HTTPError` above the limit."""
         try:
             return await self.request.clone(client_max_size=bytes_max).read()
         except web.HTTPRequestEntityTooLarge:

@@ -29,7 +29,7 @@ SOCKET_MODE = 0o660
 BACKLOG_MAX = 512
 # Maximum connections to the unix sockets, and as many to the TCP addresses. Lower if the system
 # allows few open files. At the limit the oldest connection without a request is closed.
-clients_max = 1024
+CLIENTS_MAX = 1024
 
 
 class TcpListen(Struct, frozen=True):
@@ -72,7 +72,7 @@ class APIServer:
         """
         self.api.broken = asyncio.get_running_loop().create_future()
         web_server = await RawServer.of(self.api.application())
-        most = share(descriptors.REST / 2, clients_max)
+        most = share(descriptors.REST / 2, CLIENTS_MAX)
         async with AsyncExitStack() as stack:
             # Clean-up runs from the last entry to the first: listeners close before the connections
             # end.

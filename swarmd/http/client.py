@@ -1,7 +1,7 @@
 """Clients of container engines.
 
-`UnixClient` makes requests with aiohttp. `Dialer` opens raw connections, for `relay` and `hijack`: they
-pass on requests of clients byte by byte, and aiohttp cannot end one direction of a stream.
+`UnixClient` makes requests with aiohttp. `Dialer` opens raw connections, for `relay` and `hijack`:
+they pass on requests of clients byte by byte, and aiohttp cannot end one direction of a stream.
 """
 
 from __future__ import annotations

@@ -14,12 +14,11 @@ from swarmd.base.aio import changes, until
 from swarmd.base.errors import NO_LEADER, NotFound, NotLeader, SwarmError, Unavailable
 from swarmd.manager.interfaces import Dial
 from swarmd.manager.raft.node import Confirmation, NodeStopped, RaftNode
+from swarmd.manager.raft.node.timers import LEADERLESS_TICKS_MAX
 from swarmd.rpc.peer import RpcClient
 
 log = logging.getLogger(__name__)
 
-# Maximum number of ticks that a call waits for a leader. Then it fails with the no-leader error.
-LEADERLESS_TICKS_MAX = 10
 # Retry interval in seconds while the leader is known but unreachable. A change of leader wakes us
 # immediately.
 LOOK_SECONDS = 0.25

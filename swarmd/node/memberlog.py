@@ -34,7 +34,7 @@ _ASIDE = "raft-removed-"
 
 
 class MemberLog:
-    """Implements `manager.raft.membership.join.Joiner`. Methods without `async` block: call them in a thread."""
+    """Implements `join.Joiner`. Methods without `async` block: call them in a thread."""
 
     def __init__(
         self,

@@ -9,8 +9,8 @@
     raft/, worker/, audit/                  used by other packages
 
 Every file is replaced as a whole: a temporary file is written, synced and renamed, then the
-directory is synced. Calls block on the disk, so run them in a `SerialExecutor`. Certificate and key are read
-and written by `keystore`, which a node without a swarm does not need.
+directory is synced. Calls block on the disk, so run them in a `SerialExecutor`. Certificate and key
+are read and written by `keystore`, which a node without a swarm does not need.
 
 See docs/reference/protocol.md#files-of-a-node.
 """

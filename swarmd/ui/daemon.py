@@ -82,7 +82,7 @@ class Daemon:
 
     @asynccontextmanager
     async def connection(self, *, new: bool) -> AsyncIterator[Connection]:
-        """Yield a connection for one call. Raises a 503 `HTTPError` if the daemon cannot be reached.
+        """Yield a connection for one call. Raises a 503 `HTTPError` if the daemon is unreachable.
 
         A call that must not be sent twice needs a `new` connection: the daemon may be closing an
         old one.

@@ -1,7 +1,7 @@
 """Three swarmd managers with cut links, kills and pauses: the clients' histories are linearizable.
 
-This runs a few histories; `make nightly` runs a hundred (`tests/harness/faults/histories.py`). To run more
-here, set SWARMD_HISTORIES=20, and SWARMD_HISTORY_SEED=7 for another seed.
+This runs a few histories; `make nightly` runs a hundred (`tests/harness/faults/histories.py`). To
+run more here, set SWARMD_HISTORIES=20, and SWARMD_HISTORY_SEED=7 for another seed.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ Factory = Callable[[], asyncio.Protocol]
 BACKLOG_MAX = 512
 # Maximum connections to the unix sockets, and as many again to the TCP addresses; fewer where the
 # system grants few open files. When full, the oldest one without a request is closed.
-clients_max = 1024
+CLIENTS_MAX = 1024
 
 
 class ClassicServer:
@@ -59,7 +59,7 @@ class ClassicServer:
         """
         self._api.broken = asyncio.get_running_loop().create_future()
         web_server = await RawServer.of(self._api.application())
-        most = share(descriptors.MANAGE / 2, clients_max)
+        most = share(descriptors.MANAGE / 2, CLIENTS_MAX)
         unix = limited(web_server, most, most)
         tcp = limited(secured(web_server, self._context), most, max(1, most // 2))
         async with AsyncExitStack() as stack:

@@ -1,8 +1,8 @@
 """Which subnets, addresses, VXLAN ids and ports are in use, according to the stored objects.
 
-`Ledger` is kept up to date from events; `Reservations` adds what one plan of the allocator takes. The
-ledger covers networks, nodes, services and tasks, including what a stock leader gave them, so that
-nothing is given twice.
+`Ledger` is kept up to date from events; `Reservations` adds what one plan of the allocator takes.
+The ledger covers networks, nodes, services and tasks, including what a stock leader gave them, so
+that nothing is given twice.
 """
 
 from __future__ import annotations

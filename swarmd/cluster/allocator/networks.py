@@ -57,8 +57,8 @@ def allocate(
 ) -> api.Network:
     """Return a copy of the network with subnets, gateways and driver state.
 
-    `reservations` records what is taken. `bits` is the prefix length of subnets cut from `pools`. Raises
-    CannotAllocate; then nothing has been taken.
+    `reservations` records what is taken. `bits` is the prefix length of subnets cut from `pools`.
+    Raises CannotAllocate; then nothing has been taken.
     """
     draft = edit(network)
     driver = network.spec.driver_config.name or OVERLAY

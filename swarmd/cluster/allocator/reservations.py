@@ -1,4 +1,4 @@
-"""`Reservations`: the subnets, addresses, VXLAN ids and ports that one plan of the allocator takes."""
+"""The subnets, addresses, VXLAN ids and ports that one plan of the allocator takes."""
 
 from __future__ import annotations
 

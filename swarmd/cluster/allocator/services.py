@@ -62,8 +62,8 @@ def settle(
 ) -> api.Service:
     """Return a copy of the service with published ports and virtual addresses.
 
-    They are taken from `reservations`, which knows what is free. Raises CannotAllocate; then nothing has
-    been taken.
+    They are taken from `reservations`, which knows what is free. Raises CannotAllocate; then
+    nothing has been taken.
     """
     draft = edit(service)
     before = service.endpoint

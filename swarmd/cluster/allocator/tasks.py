@@ -22,8 +22,8 @@ def admit(
 ) -> api.Task:
     """Return a copy of the task with its networks, its service's endpoint, and state PENDING.
 
-    `ingress` is the network of the routing mesh, if there is one. `reservations` knows which addresses are
-    free. Raises CannotAllocate; then nothing stays taken there.
+    `ingress` is the network of the routing mesh, if there is one. `reservations` knows which
+    addresses are free. Raises CannotAllocate; then nothing stays taken there.
     """
     service = view.get(api.Service, task.service_id) if task.service_id else None
     draft = edit(task)

@@ -26,9 +26,9 @@ ROTATION_SECONDS = 12 * 3600.0
 class KeyManager(Planner):
     """Writes the cluster's network keys (`Cluster.network_bootstrap_keys`) and their lamport time.
 
-    It plans for one object, the default cluster. `Plan.memo` is the `PlanContext.uptime` at which this
-    leader last wrote the keys, or else made its first plan. The 12 hours until the next rotation
-    count from there, so they start anew with each leader.
+    It plans for one object, the default cluster. `Plan.memo` is the `PlanContext.uptime` at which
+    this leader last wrote the keys, or else made its first plan. The 12 hours until the next
+    rotation count from there, so they start anew with each leader.
     """
 
     name = "keymanager"

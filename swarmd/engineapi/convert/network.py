@@ -6,7 +6,6 @@ from collections.abc import Mapping
 
 from swarmd import api
 from swarmd.cluster.model.networks import is_ingress
-from swarmd.engineapi.convert.cidr import parse_cidr
 from swarmd.engineapi.convert.common import (
     Json,
     annotations_json,
@@ -19,6 +18,7 @@ from swarmd.engineapi.convert.common import (
 )
 from swarmd.engineapi.convert.fields import Fields
 from swarmd.engineapi.errors import HTTPError
+from swarmd.gocompat.cidr import parse_cidr
 
 # First API versions that have a network's field, as (major, minor).
 _ENABLE_IPV4 = (1, 48)

@@ -80,7 +80,7 @@ def fill_driver(fields: Fields, driver: api.Driver) -> None:
 
 
 def read_base64(text: str) -> bytes:
-    """Decode base64. Raises a 400 `HTTPError` that names the same position in the text as Go does."""
+    """Decode base64. Raises a 400 `HTTPError` that names the same position as Go does."""
     data = text.encode("utf-8", "surrogatepass").replace(b"\n", b"").replace(b"\r", b"")
     try:
         # Python accepts extra padding after complete groups of four characters.

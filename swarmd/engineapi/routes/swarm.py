@@ -87,7 +87,7 @@ async def init(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def refuse_second_node(context: Context) -> None:
-    """Raise a `HTTPError` if the local engine is in a swarm itself: this host would be two nodes."""
+    """Raise `HTTPError` if the local engine is in a swarm itself: this host would be two nodes."""
     try:
         info = await context.engine.get_object("/info") if context.engine is not None else {}
     except HTTPError:

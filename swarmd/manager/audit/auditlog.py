@@ -174,7 +174,7 @@ class AuditLog:
             _write_now(files, self._pending, self._followed)
 
     async def _write(self, executor: SerialExecutor, files: AuditFiles) -> bool:
-        """Write pending entries in the thread `executor`. Returns False if the disk refuses them."""
+        """Write pending entries in `executor`. Returns False if the disk refuses them."""
         entries, before, followed = tuple(self._pending), self._written, self._followed
 
         def write() -> bool:

@@ -32,7 +32,7 @@ FOREIGN_TASK = "cannot update a task not assigned this node"
 MANAGER_WEIGHT = 10
 # Changes are sent after this many seconds without a further change, or when this many changes have
 # been collected. Both are as in stock managers.
-quiet_seconds = 0.1
+QUIET_SECONDS = 0.1
 MODIFICATIONS_MAX = 100
 
 
@@ -318,7 +318,7 @@ class Dispatcher:
                 break
             if fresh := self._look(leader_state, told, listener, session_id):
                 modified += fresh
-                quiet_at = loop.time() + quiet_seconds
+                quiet_at = loop.time() + QUIET_SECONDS
 
     def _look(
         self, leader_state: LeaderState, told: AssignmentSet, listener: Listener, session_id: str

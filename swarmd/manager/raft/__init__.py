@@ -1,1 +1,1 @@
-"""This manager's Raft member: its driver, its log on disk, its peers, and its place in the group."""
+"""This manager's Raft member: its driver, log, peers and place in the group."""

@@ -80,7 +80,7 @@ class _Clocks:
 
 
 class _Disk:
-    """Replaces `SerialExecutor`, the thread that writes to a member's disk, by waits in virtual time."""
+    """Replaces the thread that writes to a member's disk, by waits in virtual time."""
 
     def __init__(self, times: Times) -> None:
         self._times = times

@@ -1,6 +1,7 @@
 """Runs orchestration scenarios on a simulated swarm and records the events.
 
-The result has the form that `tests.harness.services.traces` compares with the recording of a stock manager.
+The result has the form that `tests.harness.services.traces` compares with the recording of a stock
+manager.
 """
 
 from __future__ import annotations

@@ -441,7 +441,7 @@ class SimSwarm:
         loop = asyncio.get_running_loop()
         if api.Task in batch.kinds:
             self._task_changed_at = loop.time()
-        pause = dispatcher.quiet_seconds
+        pause = dispatcher.QUIET_SECONDS
         for event in batch.events:
             task = event.object
             worker = self.workers.get(task.node_id) if isinstance(task, api.Task) else None

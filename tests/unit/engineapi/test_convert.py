@@ -15,7 +15,6 @@ from hypothesis import strategies as st
 
 from swarmd import api
 from swarmd.base.timestamps import duration, nanoseconds
-from swarmd.engineapi.convert.cidr import parse_cidr
 from swarmd.engineapi.convert.cluster import (
     cluster_json,
     cluster_spec,
@@ -31,6 +30,7 @@ from swarmd.engineapi.convert.issuer import issuer
 from swarmd.engineapi.convert.network import network_json, network_spec
 from swarmd.engineapi.convert.node import node_json, node_spec
 from swarmd.engineapi.errors import HTTPError
+from swarmd.gocompat.cidr import parse_cidr
 from tests.wire.rest_kit import recorded
 
 V41 = (1, 41)

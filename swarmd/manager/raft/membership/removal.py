@@ -13,8 +13,8 @@ from collections.abc import Awaitable, Callable
 from swarmd import api
 from swarmd.base.errors import SwarmError
 from swarmd.cluster.model.quorum import majority
-from swarmd.manager.leadership import LEADERLESS_TICKS_MAX
 from swarmd.manager.raft.node import RaftNode
+from swarmd.manager.raft.node.timers import LEADERLESS_TICKS_MAX
 from swarmd.rpc.peer import RpcClient
 
 log = logging.getLogger(__name__)

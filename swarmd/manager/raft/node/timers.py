@@ -50,6 +50,8 @@ HELLO = 0x73776D31  # "I know these marks"
 FAST = 0x73776D32  # leader to follower: "use the shorter timeout"
 # The messages that make a member follow their sender.
 _FROM_A_LEADER = frozenset((raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap))
+# Maximum number of ticks that a call waits for a leader. Then it fails with the no-leader error.
+LEADERLESS_TICKS_MAX = 10
 
 
 class RaftTimers:
