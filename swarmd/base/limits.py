@@ -14,7 +14,7 @@ CHANGES_PER_ENTRY_MAX = 2048
 
 # Maximum bytes of one gRPC message that a manager receives. Stock managers split snapshots into
 # pieces of at most 4 MiB.
-receive_bytes_max = 8 * MIB
+RECEIVE_BYTES_MAX = 8 * MIB
 CHUNK_BYTES_MAX = 4 * MIB
 
 # Not a stock limit: how many tasks a service may ask for. A number with too many zeros would fill

@@ -14,7 +14,7 @@ from swarmd.base.aio import changes, until
 from swarmd.base.errors import NO_LEADER, NotFound, NotLeader, SwarmError, Unavailable
 from swarmd.manager.interfaces import Dial
 from swarmd.manager.raft.node import Confirmation, NodeStopped, RaftNode
-from swarmd.manager.raft.node.timers import LEADERLESS_TICKS_MAX
+from swarmd.manager.raft.node.timers import LEADER_WAIT_TICKS_MAX
 from swarmd.rpc.peer import RpcClient
 
 log = logging.getLogger(__name__)
@@ -180,7 +180,7 @@ class RaftLeadership:
         leader = self._raft.leader()
         if leader is None:
             # A node that is still joining has no raft id, and counts no ticks.
-            if not self._raft.id or self._raft.leaderless_ticks() > LEADERLESS_TICKS_MAX:
+            if not self._raft.id or self._raft.leaderless_ticks() > LEADER_WAIT_TICKS_MAX:
                 raise NotLeader(NO_LEADER)
             return None, Unavailable("the leader is being elected")
         if leader.raft_id == self._raft.id:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 from msgspec.structs import replace
 
-from swarmd.base.limits import receive_bytes_max
+from swarmd.base.limits import RECEIVE_BYTES_MAX
 from swarmd.net import descriptors
 
 # The TCP connection, and both ends of the unix socket to gRPC.
@@ -71,7 +71,7 @@ class Limits(Struct, frozen=True):
     manager: RoleLimits = RoleLimits(
         connections_max=1024,
         per_client_max=16,
-        message_bytes_max=receive_bytes_max,
+        message_bytes_max=RECEIVE_BYTES_MAX,
         streams_max=100_000,
         queued_calls_max=50_000,
         metadata_bytes_max=16 << 10,

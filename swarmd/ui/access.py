@@ -52,7 +52,7 @@ class HostCheck:
             raise HTTPError(403, "open this page by the printed address")
 
     def check_caller(self, request: web.BaseRequest) -> None:
-        """Raise a 403 `HTTPError` if another web page makes the request. Call `check_host` first."""
+        """Raise a 403 `HTTPError` if another web page asks. Call `check_host` first."""
         origins = request.headers.getall("Origin", ())
         site = request.headers.getall("Sec-Fetch-Site", ())
         own = f"{self._scheme}://{request.headers['Host']}"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, import_busybox, wait_until
-from tests.harness.quorum import init
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, import_busybox, wait_until
+from tests.harness.lab.quorum import init
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(200)]
 

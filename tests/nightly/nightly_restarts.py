@@ -7,9 +7,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.harness.engines import Engine, Lan, import_busybox, wait_until
-from tests.harness.quorum import containers, init, join, rest, wait_listed
-from tests.harness.swarmds import Swarmd
+from tests.harness.lab.engines import Engine, Lan, import_busybox, wait_until
+from tests.harness.lab.quorum import containers, init, join, rest, wait_listed
+from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 

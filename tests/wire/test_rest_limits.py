@@ -22,7 +22,7 @@ async def ended(reader: asyncio.StreamReader) -> None:
 async def test_idle_clients_lock_nobody_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server, "clients_max", 3)
+    monkeypatch.setattr(server, "CLIENTS_MAX", 3)
     async with serving(tmp_path) as rest:
         listener, follower = await asyncio.open_unix_connection(rest.path)
         follower.write(b"GET /events HTTP/1.1\r\nHost: x\r\n\r\n")

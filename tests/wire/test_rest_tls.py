@@ -115,7 +115,7 @@ async def test_tcp_needs_a_certificate_of_the_right_root(tmp_path: Path) -> None
 async def test_silent_connections_do_not_keep_clients_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(engineapi_server, "clients_max", 4)
+    monkeypatch.setattr(engineapi_server, "CLIENTS_MAX", 4)
     async with listening(tmp_path) as (port, client):
         crowd = [await asyncio.open_connection("127.0.0.1", port) for _ in range(8)]
         assert await ping(port, client("client")) == b"HTTP/1.1 200 OK\r\n"

@@ -27,7 +27,7 @@ CALL_SECONDS = 5.0
 HEARTBEAT_SECONDS_DEFAULT = 5.0
 REPORTS_PER_CALL_MAX = 1024
 # Maximum log subscriptions remembered, including finished ones. When full, the oldest is cancelled.
-subscriptions_max = 1000
+SUBSCRIPTIONS_MAX = 1000
 
 INITIATION_TIMED_OUT = "session initiation timed out"
 NO_BEGINNING = "the manager's assignments begin in the middle"
@@ -175,7 +175,7 @@ class Session:
             return
         if sending is not None:
             return  # managers may send it twice
-        if len(self._sending) >= subscriptions_max:
+        if len(self._sending) >= SUBSCRIPTIONS_MAX:
             self._sending.pop(next(iter(self._sending))).cancel()
         work = self._publish(message)
         self._sending[message.id] = tasks.spawn(work, f"agent-logs-{message.id}")

@@ -471,7 +471,7 @@ async def test_json_nested_too_deeply_is_a_bad_request() -> None:
 async def test_silent_clients_neither_pile_up_nor_lock_others_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(api_server, "clients_max", 8)
+    monkeypatch.setattr(api_server, "CLIENTS_MAX", 8)
     async with fake_engines("n1") as (one,), managing(one) as it:
         host, _, port = it.link.address.rpartition(":")
         silent = [await asyncio.open_connection(host, int(port)) for _ in range(20)]

@@ -13,7 +13,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks, until
 from swarmd.base.errors import NO_LEADER, DeadlineExceeded, NotFound, NotLeader
 from swarmd.cluster.model.quorum import Member
-from swarmd.manager.leadership import LEADERLESS_TICKS_MAX, RELAY, RaftLeadership
+from swarmd.manager.leadership import LEADER_WAIT_TICKS_MAX, RELAY, RaftLeadership
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import ClosedHere, Disconnected, Peer
 from tests.harness.virtual import run_virtual
@@ -158,7 +158,7 @@ def test_the_search_delays_neither_the_no_leader_error_nor_a_new_leader() -> Non
         async with five() as group:
             group.cut()
             group.hanging |= {"first", "second"}
-            group.ticks = LEADERLESS_TICKS_MAX + 1
+            group.ticks = LEADER_WAIT_TICKS_MAX + 1
             await asyncio.sleep(2)
             assert group.connected() == ["first"], "its check hangs"
             with pytest.raises(NotLeader, match=NO_LEADER):

@@ -14,7 +14,7 @@ from swarmd import api
 from swarmd.base.errors import SwarmError
 from swarmd.cluster.model.quorum import majority
 from swarmd.manager.raft.node import RaftNode
-from swarmd.manager.raft.node.timers import LEADERLESS_TICKS_MAX
+from swarmd.manager.raft.node.timers import LEADER_WAIT_TICKS_MAX
 from swarmd.rpc.peer import RpcClient
 
 log = logging.getLogger(__name__)
@@ -67,7 +67,7 @@ class OwnRemoval:
             return False
         members = self._raft.membership.known_ids()
         too_few = len(members - self._told) < majority(len(members))
-        return too_few or self._raft.leaderless_ticks() >= LEADERLESS_TICKS_MAX
+        return too_few or self._raft.leaderless_ticks() >= LEADER_WAIT_TICKS_MAX
 
 
 async def remove_demoted(raft: RaftNode, leader: Callable[[], Awaitable[RpcClient]]) -> None:

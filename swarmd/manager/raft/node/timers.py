@@ -51,7 +51,7 @@ FAST = 0x73776D32  # leader to follower: "use the shorter timeout"
 # The messages that make a member follow their sender.
 _FROM_A_LEADER = frozenset((raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap))
 # Maximum number of ticks that a call waits for a leader. Then it fails with the no-leader error.
-LEADERLESS_TICKS_MAX = 10
+LEADER_WAIT_TICKS_MAX = 10
 
 
 class RaftTimers:

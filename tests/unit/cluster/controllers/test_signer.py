@@ -120,7 +120,7 @@ def test_a_new_node_gets_the_certificate_that_a_plan_would_give_it() -> None:
     assert ours == planned
 
 
-@pytest.mark.parametrize("trouble", ["request", "not accepted", "no key", "external CA"])
+@pytest.mark.parametrize("error", ["request", "not accepted", "no key", "external CA"])
 def test_a_new_node_that_the_local_key_cannot_sign_is_left_to_the_plan(error: str) -> None:
     world = World()
     world.add_node("n1", state=State.PENDING, csr=b"junk" if error == "request" else CSR)

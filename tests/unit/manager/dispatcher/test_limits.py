@@ -316,7 +316,7 @@ def test_a_node_that_waits_for_new_tasks_is_told_their_newest_state(
             await anext(stream)
             world.put(a_task("t", "a"))
             loop = asyncio.get_running_loop()
-            stop = dispatcher.quiet_seconds + leaderstate.TASK_SECONDS / 2
+            stop = dispatcher.QUIET_SECONDS + leaderstate.TASK_SECONDS / 2
             loop.call_later(stop, lambda: world.edit(api.Task, "t", _shut_down))
             (change,) = (await anext(stream)).changes
             assert change.assignment.task.desired_state == S.SHUTDOWN

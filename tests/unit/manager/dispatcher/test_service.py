@@ -1003,7 +1003,7 @@ async def test_constant_status_reports_do_not_hold_up_a_change(
 async def test_a_hundred_changes_do_not_wait_for_quiet(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dispatcher, "quiet_seconds", 3600.0)
+    monkeypatch.setattr(dispatcher, "QUIET_SECONDS", 3600.0)
     world.put(*[a_task(f"t{i:03}", state=S.PENDING) for i in range(100)])
     async with world.leading():
         session, message = await world.register()

@@ -13,7 +13,7 @@ from swarmd.api import raftpb
 from swarmd.base.errors import FailedPrecondition
 from swarmd.cluster.model.quorum import Member
 from swarmd.cluster.store import Store
-from swarmd.manager.leadership import LEADERLESS_TICKS_MAX
+from swarmd.manager.leadership import LEADER_WAIT_TICKS_MAX
 from swarmd.manager.raft.membership.removal import OwnRemoval, remove_demoted
 from swarmd.manager.raft.node import Members
 from swarmd.manager.raft.node.members import raft_member
@@ -72,8 +72,8 @@ class FakeRaft:
         ([LEADER], 0, OTHER, False),
         ([OWN], 0, OTHER, False),
         ([LEADER, 0], 1, OTHER, False),  # the next leader is being elected
-        ([LEADER, 0], LEADERLESS_TICKS_MAX, OTHER, True),
-        ([0], LEADERLESS_TICKS_MAX, OTHER, True),
+        ([LEADER, 0], LEADER_WAIT_TICKS_MAX, OTHER, True),
+        ([0], LEADER_WAIT_TICKS_MAX, OTHER, True),
     ],
 )
 def test_a_manager_with_a_leader_believes_the_leader_alone(

@@ -20,7 +20,7 @@ from swarmd.base.errors import (
 )
 from swarmd.cluster.model.quorum import Member
 from swarmd.cluster.raft import Role
-from swarmd.manager.leadership import LEADERLESS_TICKS_MAX, LEAVE_SECONDS, RaftLeadership
+from swarmd.manager.leadership import LEADER_WAIT_TICKS_MAX, LEAVE_SECONDS, RaftLeadership
 from swarmd.manager.raft.membership.join import JOIN_SECONDS, CannotJoin, join_group
 from swarmd.manager.raft.node import Confirmation
 from swarmd.manager.raft.transport.membership import CANNOT_DIAL_BACK
@@ -253,7 +253,7 @@ def test_no_leader_and_a_leader_that_is_not_ready() -> None:
             await leadership.leader_caller()
         raft.leads = False
         raft.lead = 0
-        raft.ticks = LEADERLESS_TICKS_MAX
+        raft.ticks = LEADER_WAIT_TICKS_MAX
         with pytest.raises(Unavailable):
             await leadership.leader_caller()
         raft.ticks += 1

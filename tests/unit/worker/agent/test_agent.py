@@ -673,7 +673,7 @@ async def test_log_subscriptions_are_closed_once(world: World, error) -> None:
 
 @agent_test
 async def test_remembered_subscriptions_are_bounded(world: World) -> None:
-    session_module.subscriptions_max, before = 3, session_module.subscriptions_max
+    session_module.SUBSCRIPTIONS_MAX, before = 3, session_module.SUBSCRIPTIONS_MAX
     try:
         async with world.running():
             line = await world.next_session()
@@ -682,4 +682,4 @@ async def test_remembered_subscriptions_are_bounded(world: World) -> None:
                 async with asyncio.timeout(60):
                     assert (await line.published.get())[0].subscription_id == id
     finally:
-        session_module.subscriptions_max = before
+        session_module.SUBSCRIPTIONS_MAX = before
