@@ -392,6 +392,12 @@ class NetworkDB:
 
     def _receive_bulk_sync(self, now: float, message: pb.BulkSyncMessage) -> None:
         self._table_clock.witness(message.l_time)
+        if message.unsolicited and message.node_name != self._name:
+            # A stock engine's request arrives before the event that it has joined. That event must
+            # not cause a request of ours, which could cross the engine's for its next network.
+            for network in message.networks:
+                if network in self._joined:
+                    self.attachments.record(message.node_name, network, AttachmentState(0))
         if self._joined:
             self._receive_events(now, message.payload, limits.BULK_EVENTS_MAX, gossip=False)
         sender = self._members.get(message.node_name)

@@ -358,3 +358,20 @@ def test_a_member_that_asks_when_it_joins_is_not_asked(attached: GossipCluster) 
         and networkdb.GossipMessage.FromString(message.data).type == networkdb.BULK_SYNC
     }
     assert asked == {B}
+
+
+def test_a_request_that_overtakes_the_join_counts_as_the_join(cluster: GossipCluster) -> None:
+    """A stock engine asks at once, and gossips that it has joined only at its next round."""
+    cluster.networkdb.publish(7.0, {"net": {}})
+    ask = networkdb.BulkSyncMessage(l_time=7, unsolicited=True, node_name="a", networks=["net"])
+    cluster.receive_stream(7.0, User(encode_message(networkdb.BULK_SYNC, ask)))
+    cluster.take()
+    cluster.receive_packet(7.1, table_event("a", "k", 8), A)
+    cluster.receive_packet(7.2, network_event(networkdb.NetworkEvent.JOIN, 3, "a"), A)
+    assert keys(cluster) == ["k"]
+    assert not [
+        message
+        for _, _, message in run(cluster, 7.2, 9.0)
+        if isinstance(message, User)
+        and networkdb.GossipMessage.FromString(message.data).type == networkdb.BULK_SYNC
+    ]
