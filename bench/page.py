@@ -97,12 +97,12 @@ QUICK = Sizes(nodes=5, services=2, replicas=10, rounds=2, cost_seconds=1.0)
 
 
 class Shown:
-    """One manager, whose swarm is shown by a browser on the host `reservations`."""
+    """One manager, whose swarm is shown by a browser on the host `workstation`."""
 
     def __init__(
-        self, manager: Manager, reservations: Host, browser: Browser, figures: Figures
+        self, manager: Manager, workstation: Host, browser: Browser, figures: Figures
     ) -> None:
-        self._manager, self._desk, self._browser = manager, reservations, browser
+        self._manager, self._workstation, self._browser = manager, workstation, browser
         self._figures = figures
 
     def note(self, name: str, unit: str, value: float, target: Target | None = None) -> None:
@@ -112,7 +112,7 @@ class Shown:
     @contextlib.contextmanager
     def opened(self) -> Iterator[Page]:
         """Open the page in a new profile and wait until it shows the swarm."""
-        with PageServer(self._desk, self._manager) as server:
+        with PageServer(self._workstation, self._manager) as server:
             profile = self._browser.profile()
             profile.add_init_script(WATCH)
             page = profile.new_page()
@@ -190,8 +190,8 @@ def measure(kind: Kind, sizes: Sizes, figures: Figures) -> None:
                 rest.call("POST", "/services/create", service(f"service-{number}", sizes.replicas))
         tasks = sizes.services * sizes.replicas
         fleet.wait_for(f"{tasks} tasks run", lambda row: row["running"] == tasks, 300)
-        with Browser(lan.host("desk")) as browser:
-            shown = Shown(manager, lan.host("desk"), browser, figures)
+        with Browser(lan.host("workstation")) as browser:
+            shown = Shown(manager, lan.host("workstation"), browser, figures)
             for _ in range(sizes.rounds):
                 shown.first_view()
             shown.events(sizes)

@@ -133,10 +133,10 @@ def main(folder: Path) -> None:
     ):
         fill(first)
         web = first.ctl("service", "inspect", "--format", "{{.ID}}", "shop_web").stdout.strip()
-        reservations = lan.host("desk")
-        reservations.run(["sh", "-c", LINK, "sh", str(first.socket)])
+        workstation = lan.host("workstation")
+        workstation.run(["sh", "-c", LINK, "sh", str(first.socket)])
         first.socket = SOCKET
-        with PageServer(reservations, first) as server, Browser(reservations) as browser:
+        with PageServer(workstation, first) as server, Browser(workstation) as browser:
             take(browser.open(server.address), web, folder)
 
 

@@ -78,10 +78,10 @@ def scene() -> Iterator[Scene]:
             import_busybox(engine)
             engine.docker("swarm", "join", "--token", manager.token(), f"{manager.ip}:2377")
         manager.ctl("network", "create", "--driver", "overlay", "--subnet", "10.9.8.0/24", "back")
-        reservations = lan.host("desk")
+        workstation = lan.host("workstation")
         with (
-            PageServer(reservations, manager, "--allow-changes") as server,
-            Browser(reservations) as browser,
+            PageServer(workstation, manager, "--allow-changes") as server,
+            Browser(workstation) as browser,
         ):
             yield Scene(lan, manager, browser.open(server.address))
 

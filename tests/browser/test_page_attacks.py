@@ -48,30 +48,30 @@ BORROW = """() => {
 
 
 @pytest.fixture(scope="module")
-def reservations() -> Iterator[tuple[Host, Swarmd]]:
+def workstation() -> Iterator[tuple[Host, Swarmd]]:
     """Return the host of a user and a manager that it can reach."""
     require_browser()
     with Lan() as lan, Swarmd("m1", lan=lan) as manager:
         manager.ctl("init", "--advertise-addr", manager.ip)
-        yield lan.host("desk"), manager
+        yield lan.host("workstation"), manager
 
 
 @pytest.fixture(scope="module")
-def browser(reservations: tuple[Host, Swarmd]) -> Iterator[Browser]:
-    with Browser(reservations[0], [f"--host-resolver-rules=MAP {REBOUND} 127.0.0.1"]) as made:
+def browser(workstation: tuple[Host, Swarmd]) -> Iterator[Browser]:
+    with Browser(workstation[0], [f"--host-resolver-rules=MAP {REBOUND} 127.0.0.1"]) as made:
         yield made
 
 
 @pytest.fixture
-def server(reservations: tuple[Host, Swarmd]) -> Iterator[PageServer]:
-    with PageServer(*reservations) as made:
+def server(workstation: tuple[Host, Swarmd]) -> Iterator[PageServer]:
+    with PageServer(*workstation) as made:
         yield made
 
 
 @pytest.fixture
-def other_page(reservations: tuple[Host, Swarmd]) -> Iterator[str]:
+def other_page(workstation: tuple[Host, Swarmd]) -> Iterator[str]:
     """Serve an empty page at another port. Returns its address."""
-    with site_of(reservations[0], EmptyPage) as port:
+    with site_of(workstation[0], EmptyPage) as port:
         yield f"http://127.0.0.1:{port}/"
 
 
@@ -144,7 +144,7 @@ def test_a_name_that_was_rebound_to_loopback_is_refused(
 
 
 def test_a_stranger_at_the_port_of_an_ended_server_is_not_believed(
-    reservations: tuple[Host, Swarmd], browser: Browser
+    workstation: tuple[Host, Swarmd], browser: Browser
 ) -> None:
     heard = []
 
@@ -155,10 +155,10 @@ def test_a_stranger_at_the_port_of_an_ended_server_is_not_believed(
             heard.append((self.path.partition("?")[0], self.headers["Authorization"]))
             super().do_GET()
 
-    with PageServer(*reservations) as server:
+    with PageServer(*workstation) as server:
         page = browser.open(server.address)
         port = urlsplit(server.origin).port or 0
-    with site_of(reservations[0], Stranger, port):
+    with site_of(workstation[0], Stranger, port):
         expect(page.locator("main")).to_contain_text("This page has no session", timeout=45_000)
         assert heard == [("/session/proof", None)]
         other = page.context.new_page()

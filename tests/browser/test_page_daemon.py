@@ -37,12 +37,12 @@ class Scene:
     manager: Swarmd
     authority: Authority
     browser: Browser
-    reservations: Host
+    workstation: Host
     """The browser's host."""
 
     def serve(self, *options: str) -> PageServer:
         """Return a page of `swarmctl ui` for the same manager."""
-        return PageServer(self.reservations, self.manager, *options)
+        return PageServer(self.workstation, self.manager, *options)
 
 
 @pytest.fixture(scope="module")
@@ -56,9 +56,9 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         args = ("--engine", "none", "--ui-listen", f"{ip}:{PORT}", *map(str, tls))
         with Swarmd("m1", lan=lan, args=args) as manager:
             manager.ctl("init", "--advertise-addr", manager.ip)
-            reservations = lan.host("desk")
-            with Browser(reservations) as browser:
-                yield Scene(manager, authority, browser, reservations)
+            workstation = lan.host("workstation")
+            with Browser(workstation) as browser:
+                yield Scene(manager, authority, browser, workstation)
 
 
 def test_the_page_goes_on_when_its_daemon_has_restarted(scene: Scene) -> None:
@@ -120,7 +120,7 @@ def test_the_loss_of_a_majority_is_said_first(scene: Scene) -> None:
     with Lan() as lan, Swarmd("a", lan=lan) as one, Swarmd("b", lan=lan) as other:
         one.ctl("init", "--advertise-addr", one.ip)
         other.ctl("join", "--token", one.token("manager"), f"{one.ip}:2377")
-        with PageServer(scene.reservations, one) as server:
+        with PageServer(scene.workstation, one) as server:
             main = show(scene.browser.open(server.address), "cluster")
             expect(main).to_contain_text("none may be lost", timeout=SOON)
             other.kill()

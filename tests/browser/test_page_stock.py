@@ -49,11 +49,11 @@ def scene() -> Iterator[Scene]:
         manager.docker(
             "swarm", "init", "--advertise-addr", manager.ip, "--dispatcher-heartbeat", "1s"
         )
-        reservations = lan.host("desk")
+        workstation = lan.host("workstation")
         with (
-            PageServer(reservations, manager, "--allow-changes") as server,
-            PageServer(reservations, manager) as reading,
-            Browser(reservations) as browser,
+            PageServer(workstation, manager, "--allow-changes") as server,
+            PageServer(workstation, manager) as reading,
+            Browser(workstation) as browser,
         ):
             pages = [browser.open(each.address) for each in (server, reading)]
             yield Scene(lan, manager, *pages)
@@ -89,7 +89,7 @@ def test_tasks_are_read_after_an_event_without_the_usual_pause(scene: Scene) -> 
     """The pause of one second never ends here."""
     endless = "const set = setTimeout; setTimeout = (call, ms) => ms === 1000 ? 0 : set(call, ms);"
     with (
-        PageServer(scene.lan.host("desk"), scene.manager) as server,
+        PageServer(scene.lan.host("workstation"), scene.manager) as server,
         scene.page.context.new_page() as page,
     ):
         page.add_init_script(endless)

@@ -166,7 +166,7 @@ PASSING = [
 ]
 
 
-@pytest.mark.parametrize("error", PASSING, ids=lambda error: error.message[:20])
+@pytest.mark.parametrize("failure", PASSING, ids=lambda error: error.message[:20])
 def test_what_passes_is_waited_out(failure: SwarmError) -> None:
     raft = FakeRaft()
     ways = FakeWays(raft, *[failure] * 7)
