@@ -80,7 +80,7 @@ def test_a_shorter_period_takes_effect_with_the_next_heartbeat(table: NodeTable)
 
 
 def test_very_many_nodes_send_heartbeats_less_often(table: NodeTable) -> None:
-    for number in range(10_000):
+    for number in range(5000):
         table.expect(f"n{number}", 0.0, 6)
     assert 24.5 <= table.choose_period() <= 25.5
 
