@@ -301,6 +301,18 @@ def test_encrypted_network_works_or_is_rejected_with_the_reason(lab: ServiceLab)
             a.put(config)
 
 
+def test_ipsec_policies_come_and_go_with_an_encrypted_ingress(lab: ServiceLab) -> None:
+    """Policies load also where the kernel has no ESP."""
+    a = lab.nodes[0]
+    before = a.config.attachments
+    encrypted = NodeAttachment(replace(INGRESS, encrypted=True), before[0].address)
+    a.configure(attachments=(encrypted, *before[1:]))
+    wait_until("one for each peer", lambda: a.kernel_state()[0].count("tmpl src") == 2)
+    assert "action block" in a.kernel_state()[0]
+    a.configure(attachments=before)
+    assert a.host.run(["ip", "xfrm", "policy"]).stdout == ""
+
+
 def test_forged_sources_reach_no_other_network(lab: ServiceLab, outside: Host) -> None:
     a, b, _ = lab.nodes
     attacker = a.start(task("attacker", at(FRONT, "10.0.1.10")))

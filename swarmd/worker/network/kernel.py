@@ -228,8 +228,9 @@ class Kernel:
         self.facts = listings.parse_host_networking(listing, prefix)
         # A kernel without XFRM holds no states, and `encryption_error` tells of it.
         with contextlib.suppress(KernelError):
-            queries = _lines(["xfrm state list nokeys", "xfrm policy list"])
-            ipsec = await self._host.namespace.run("ip", "-batch", "-", stdin=queries)
+            # Not in one batch: `ip` ends after either list.
+            ipsec = await self._host.namespace.run("ip", "xfrm", "state", "list", "nokeys")
+            ipsec += await self._host.namespace.run("ip", "xfrm", "policy", "list")
             self._host.found.entries |= listings.parse_ipsec(ipsec, self._layout.owner)
 
     async def _apply_devices(self, wanted: KernelState, spare_devices: bool) -> None:
