@@ -110,7 +110,7 @@ def show_container(container: Json, networks: LocalNetworks) -> None:
     host, settings = container.get("HostConfig") or {}, container.get("NetworkSettings") or {}
     with suppress(KeyError, ValueError, TypeError):
         requested = json.loads(labels.pop(REQUESTED_LABEL))
-        host |= {} if listed else {"Dns": requested["Dns"]}
+        host |= {} if listed else {name: requested[name] for name in ("Dns", "PortBindings")}
     if original := original_of(host.get("NetworkMode") or ""):
         host["NetworkMode"] = original[0]
     overlays = {one.network.id for one in networks.attachments()}

@@ -16,8 +16,8 @@ from swarmd.base.aio import Tasks, race, until
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.model.networks import is_overlay
-from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL
-from swarmd.cluster.store import View
+from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, swarmd_version
+from swarmd.cluster.store import Store, View
 from swarmd.http.errors import HTTPError
 from swarmd.http.jsonclient import JsonClient
 from swarmd.manager.manager import Manager
@@ -75,6 +75,7 @@ class NodeNetwork:
         self.client = process.client
         self.endpoints = Endpoints(self.client, self.why_unusable)
         self.tasks = TaskNetworks(calls, self.endpoints)
+        self._store: Store | None = None  # of this node's manager
         self.relay: Ring | None = None
         """This manager's part in the gossip, while the service does not have the port."""
         self._reset()
@@ -261,8 +262,16 @@ class NodeNetwork:
             gossip_keys=self._keys_of("networking:gossip"),
             ipsec_keys=self._keys_of("networking:ipsec"),
             managers=tuple(one for one in self._managers if one != advertise),
+            peers=self._stock_nodes(),
             attachments=tuple(attachments),
         )
+
+    def _stock_nodes(self) -> tuple[IPv4Address, ...]:
+        """Return, on a manager, the ready stock engines: they may have come before our port."""
+        nodes = self._store.view().all(api.Node) if self._store is not None else ()
+        ready = (one for one in nodes if one.status.state == api.NodeStatus.State.READY)
+        found = {_ipv4(one.status.addr) for one in ready if not swarmd_version(one)}
+        return tuple(sorted(one for one in found if one and not one.is_loopback))
 
     def _keys_of(self, subsystem: str) -> tuple[NetworkKey, ...]:
         keys = (key for key in self._keys if key.subsystem == subsystem)
@@ -273,6 +282,13 @@ class NodeNetwork:
 
     async def run_relay(self, manager: Manager, entropy: Entropy) -> None:
         """Relay the gossip for this node's manager whenever no service runs, until cancelled."""
+        self._store = manager.store
+        try:
+            await self._relay_when_needed(manager, entropy)
+        finally:
+            self._store = None
+
+    async def _relay_when_needed(self, manager: Manager, entropy: Entropy) -> None:
         while True:
             await self._until(lambda: self._has_engine is not None and not self.uses_service)
             listen = self._listen_host()

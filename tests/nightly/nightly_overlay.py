@@ -96,6 +96,17 @@ def test_stack_files_whose_worker_is_stock(lab: Lab) -> None:
     run_cases(lab)
 
 
+def test_a_stock_worker_that_came_before_the_managers_gossip_port_is_contacted(lab: Lab) -> None:
+    lab.start_engines("m", "s")
+    manager = lab.node("m", manager=True)
+    lab.lan.host("m").run(
+        ["iptables", "-A", "INPUT", "-p", "tcp", "--dport", "7946", "-j", "REJECT"]
+    )
+    lab.stock("s")
+    peers = ("network", "peers")
+    wait_until("it is in the gossip", lambda: lab.nodes["s"].ip in manager.ctl(*peers).stdout, 30)
+
+
 def test_stack_files_under_a_stock_leader(lab: Lab) -> None:
     lab.start_engines("s", "m", "w")
     leader = lab.stock("s", manager=True)

@@ -188,7 +188,7 @@ def test_the_mesh_and_the_docker_socket_outlive_restarts_of_the_units(engine: En
         *(f"--mount=type=bind,src={path},dst={path}" for path in mounts),
         *("--network=back", "--publish=8080:80", "--cap-drop=ALL", "busybox", "sh", "-c", WEB),
     )
-    wait_until("the mesh responds", responds, 45)
+    wait_until("the mesh responds", responds, 25)
     status = Path(f"/proc/{service()}/status").read_text()
     assert f"Uid:\t{SERVICE_ID}\t" in status and "CapBnd:\t0000000000201400" in status
     container = engine.docker("ps", "-q").stdout.strip()

@@ -69,7 +69,6 @@ def create_request(body: Json, key: str, endpoints: Mapping[str, LocalEndpoint])
     mode = host.get("NetworkMode") or ""
     changed = with_networks(body, list(endpoints.values()))["HostConfig"] | {
         "NetworkMode": endpoints[mode].name if mode in endpoints else mode,
-        "PortBindings": host.get("PortBindings"),  # the engine publishes them on a bridge
     }
     return body | {
         "Labels": (body.get("Labels") or {}) | labels,
@@ -155,7 +154,11 @@ def container_config(
     alone = ours >= set(info["NetworkSettings"].get("Networks") or ())
     aliases = [info["Id"][:SHORT_ID_LENGTH], info["Config"].get("Hostname")]
     requested = _requested(info)
-    publishes = alone and (starting or info["State"].get("Running"))
+    # The engine has kept the ports of a container that was created without an overlay network.
+    ours_to_publish = alone or requested.get("PortBindings") != info["HostConfig"].get(
+        "PortBindings"
+    )
+    publishes = ours_to_publish and (starting or info["State"].get("Running"))
     return replace(
         config,
         state=TaskState.SERVING if running else TaskState.PREPARED,

@@ -99,7 +99,8 @@ class GossipMember:
         cluster = server.cluster
         cluster.networkdb.publish(_now(), self._entries(node, tasks, cluster.members.own.name))
         self._collect_changes()
-        server.expect_managers(Address(str(ip), node.gossip_port) for ip in node.managers)
+        contacts = (*node.managers, *node.peers)
+        server.expect_managers(Address(str(ip), node.gossip_port) for ip in contacts)
 
     def records(self) -> Mapping[str, NetworkRecords]:
         """Return the records by network id. An unchanged network keeps its object."""

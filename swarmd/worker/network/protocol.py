@@ -122,6 +122,8 @@ class NodeConfig(Struct, frozen=True):
     gossip_keys: tuple[NetworkKey, ...] = ()  # subsystem networking:gossip, in any order
     ipsec_keys: tuple[NetworkKey, ...] = ()  # subsystem networking:ipsec, in any order
     managers: tuple[IPv4Address, ...] = ()  # through which gossip is joined
+    # Further nodes to contact. A stock engine that found no manager's port waits for a minute.
+    peers: tuple[IPv4Address, ...] = ()
     # The service keeps an attachment that is dropped here for as long as a task still uses it.
     attachments: tuple[NodeAttachment, ...] = ()
 
