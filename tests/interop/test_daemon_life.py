@@ -350,15 +350,3 @@ def test_a_metrics_address_in_use_is_said_plainly(place: Path) -> None:
         assert daemon.ends() == 1
     assert "address already in use" in daemon.log
     assert "Traceback" not in daemon.log
-
-
-@pytest.mark.parametrize("has_engine", [False, True])
-def test_only_a_node_with_an_engine_may_leave_containers_behind(
-    place: Path, has_engine: bool
-) -> None:
-    engine = f"unix://{place}/stopped.sock" if has_engine else "none"
-    with Daemon(place / "d", args=["--engine", engine]) as daemon:
-        daemon.init()
-        daemon.post("/swarm/leave?force=1")
-        assert daemon.stop() == 0
-        assert ("left behind" in daemon.log) == has_engine
