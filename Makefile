@@ -4,7 +4,7 @@ VENV   ?= .venv
 BIN    := $(VENV)/bin
 PROTOS := $(sort $(wildcard proto/swarmd/api/pb/*.proto))
 
-.PHONY: help setup lock up down cluster cluster-down check test check-lowest check-newest nightly proto man page screenshots bench clean
+.PHONY: help setup lock up down cluster cluster-down check test test-fast check-lowest check-newest nightly proto man page screenshots bench clean
 .DEFAULT_GOAL := help
 
 help: ## List the targets
@@ -79,6 +79,9 @@ WORKERS ?= $(shell expr $$(nproc) + 1)
 test: setup ## Run every test; engine tests skip with a reason where there is no root or dockerd
 	$(BIN)/python -m compileall -q swarmd swarmctl
 	$(BIN)/pytest -q -n $(WORKERS) --dist worksteal
+
+test-fast: setup ## The unit tests, in about a minute; needs neither root nor Docker
+	$(BIN)/pytest -q -n auto -m 'not slow and not engine and not netns' tests/unit
 
 # An environment of its own for each, as an installation in the wild may have it.
 WITH ?= $(PYTHON)
