@@ -22,6 +22,7 @@ from swarmctl.commands import (
     preflight,
     recover,
     secret_config,
+    stack,
     swarm,
     system,
     task,
@@ -37,7 +38,7 @@ from swarmctl.output import echo, warn
 PROGRAM = "swarmctl"
 DOCKER_HINT = 'Type "swarmctl" in place of "docker", which may talk to another daemon.'
 # Without -H, docker would ask the engine, which is in no swarm and advises to start a second one.
-DOCKER_COMMANDS = ("container", "exec", "image", "logs", "ps", "run", "stack", "volume")
+DOCKER_COMMANDS = ("container", "exec", "image", "logs", "ps", "run", "volume")
 DOCKER_COMMAND_HINT = (
     "docker has that command. Let it talk to swarmd, which passes on what is for the engine:\n"
     "    docker -H unix:///run/swarmd/swarmd.sock ..."
@@ -117,6 +118,7 @@ for _command in (
     secret_config.config,
     secret_config.secret,
     service,
+    stack.stack,
     system.system,
     task.task,
     token.token,

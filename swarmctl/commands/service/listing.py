@@ -50,15 +50,23 @@ _LISTING = Listing(
 @pass_client
 def ls(client: Client, filters: Filters, output_format: str, quiet: bool) -> None:
     """List services."""
+    print_services(list_services(client, filters, quiet), output_format, quiet)
+
+
+def list_services(client: Client, filters: Filters, quiet: bool) -> list[Service]:
+    """Return the services that match; unless `quiet`, with the numbers of their tasks."""
     query = dict(filter_query(filters) or {})
     if not quiet:
         query["status"] = "true"
     services = client.get("/services", query).json() or []
     if not quiet:
         _count_tasks(client, services)
-    services.sort(key=lambda service: natural_key(service["Spec"].get("Name", "")))
-    rows = [_row(service) for service in services]
-    _LISTING.print(rows, output_format, quiet)
+    return sorted(services, key=lambda service: natural_key(service["Spec"].get("Name", "")))
+
+
+def print_services(services: Sequence[Service], output_format: str, quiet: bool) -> None:
+    """Print services as `service ls` does."""
+    _LISTING.print([_row(service) for service in services], output_format, quiet)
 
 
 def _count_tasks(client: Client, services: Sequence[Service]) -> None:

@@ -18,7 +18,7 @@ from swarmctl.commands.lookup import fetch_service, path_of, service_names
 from swarmctl.commands.task_table import Names
 from swarmctl.errors import ApiError, CliError
 from swarmctl.humanize import printable, short_id
-from swarmctl.options import Options, complete_from, pass_client, pass_options
+from swarmctl.options import Options, combine, complete_from, pass_client, pass_options
 
 # Kinds of frames in a log stream.
 _STDERR, _SYSTEM_ERROR = 2, 3
@@ -54,34 +54,49 @@ def _source(client: Client, reference: str) -> _LogSource:
     return _LogSource(path_of("task", reference), tty, len(str(task.get("Slot", 0))))
 
 
+log_options = combine(
+    click.option("--details", is_flag=True, help="Show extra details provided to logs."),
+    click.option("--follow", "-f", is_flag=True, help="Follow log output."),
+    click.option("--no-resolve", is_flag=True, help="Do not map IDs to Names in output."),
+    click.option("--no-task-ids", is_flag=True, help="Do not include task IDs in output."),
+    click.option("--no-trunc", is_flag=True, help="Do not truncate output."),
+    click.option("--raw", is_flag=True, help="Do not neatly format logs."),
+    click.option(
+        "--since",
+        default="",
+        help='Show logs since timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" for '
+        "42 minutes).",
+    ),
+    click.option(
+        "--tail",
+        "-n",
+        default="all",
+        show_default=True,
+        help="Number of lines to show from the end of the logs.",
+    ),
+    click.option("--timestamps", "-t", is_flag=True, help="Show timestamps."),
+)
+
+
 @click.command(cls=Command)
-@click.option("--details", is_flag=True, help="Show extra details provided to logs.")
-@click.option("--follow", "-f", is_flag=True, help="Follow log output.")
-@click.option("--no-resolve", is_flag=True, help="Do not map IDs to Names in output.")
-@click.option("--no-task-ids", is_flag=True, help="Do not include task IDs in output.")
-@click.option("--no-trunc", is_flag=True, help="Do not truncate output.")
-@click.option("--raw", is_flag=True, help="Do not neatly format logs.")
-@click.option(
-    "--since",
-    default="",
-    help='Show logs since timestamp (e.g. "2013-01-02T13:23:37Z") or relative (e.g. "42m" for '
-    "42 minutes).",
-)
-@click.option(
-    "--tail",
-    "-n",
-    default="all",
-    show_default=True,
-    help="Number of lines to show from the end of the logs.",
-)
-@click.option("--timestamps", "-t", is_flag=True, help="Show timestamps.")
+@log_options
 @click.argument("reference", metavar="SERVICE|TASK", shell_complete=complete_from(service_names))
 @pass_options
 @pass_client
 def logs(client: Client, options: Options, reference: str) -> None:
     """Fetch the logs of a service or task."""
+    print_logs(client, options, reference)
+
+
+def print_logs(
+    client: Client, options: Options, reference: str, *, tty_as_raw: bool = False
+) -> None:
+    """Print the logs of a service or task by the `log_options`. Raises CliError.
+
+    Logs of a service with a terminal have no prefixes, and need `--raw` or `tty_as_raw`.
+    """
     source = _source(client, reference)
-    if source.tty and not options["raw"]:
+    if source.tty and not options["raw"] and not tty_as_raw:
         raise CliError("tty service logs only supported with --raw")
     query = {"stdout": "1", "stderr": "1", "tail": options["tail"]}
     if options["since"]:
@@ -89,7 +104,7 @@ def logs(client: Client, options: Options, reference: str) -> None:
     for name, wanted in (
         ("timestamps", options["timestamps"]),
         ("follow", options["follow"]),
-        ("details", options["details"] or not options["raw"]),  # details name the task of a line
+        ("details", options["details"] or not (options["raw"] or source.tty)),  # name the task
     ):
         if wanted:
             query[name] = "1"

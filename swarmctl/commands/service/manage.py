@@ -11,7 +11,7 @@ from swarmctl import images
 from swarmctl.clickext import Command
 from swarmctl.client import Client
 from swarmctl.commands.lookup import fetch_service, path_of, remove_each, service_names
-from swarmctl.commands.service import converging, references
+from swarmctl.commands.service import converging, extensions, references
 from swarmctl.commands.service.options import (
     create_options,
     detach_option,
@@ -46,6 +46,16 @@ def _warn(warnings: Sequence[str] | None) -> None:
         warn(warning)
 
 
+def _extend(client: Client, options: Options, spec: Service) -> None:
+    """Apply the flags that docker lacks, and say what of them this swarm cannot do."""
+    if options.changed & extensions.FLAGS:
+        try:
+            extensions.apply_flags(options, spec)
+        except ValueError as error:
+            raise CliError(str(error)) from None
+        _warn(list(extensions.limitations(spec, client.get("/nodes").json() or [])))
+
+
 def _wait(
     client: Client, options: Options, reference: str, quiet: bool = False, *, rollback: bool = False
 ) -> None:
@@ -73,6 +83,7 @@ def create(client: Client, options: Options, image: str, command: Sequence[str])
     """Create a new service."""
     require_api_versions(client, options)
     spec = new_service(options, [image, *command], lambda name: references.network_id(client, name))
+    _extend(client, options, spec)
     task = spec["TaskTemplate"]
     container = task["ContainerSpec"]
     secrets = references.resolved(client, "secret", options["secret"])
@@ -106,6 +117,7 @@ def update(client: Client, options: Options, reference: str) -> None:
         query["rollback"] = "previous"
     spec = service["Spec"]
     change_service(options, spec, lambda name: references.network_id(client, name))
+    _extend(client, options, spec)
     task = spec["TaskTemplate"]
     _change_references(client, options, task["ContainerSpec"])
     headers = _headers(options, task["ContainerSpec"]["Image"])

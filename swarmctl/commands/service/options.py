@@ -9,6 +9,7 @@ import click
 from click import BOOL, STRING
 
 from swarmctl.client import Client
+from swarmctl.commands.service.extensions import DEPENDENCY, DEVICE, GPUS, IPC, PID, SECURITY_OPT
 from swarmctl.commands.service.paramtypes import (
     ADDRESS,
     BYTES,
@@ -37,7 +38,7 @@ LIST = Parsed("list", str)
 # Options of these types can be repeated.
 _REPEATABLE = (
     *(LIST, LABEL, ENV, ADDRESS, DOMAIN, HOST, GENERIC, PREFERENCE),
-    *(ULIMIT, SECRET, CONFIG, NETWORK, PORT, MOUNT),
+    *(ULIMIT, SECRET, CONFIG, NETWORK, PORT, MOUNT, DEPENDENCY, DEVICE, SECURITY_OPT),
 )
 _SHORT = {
     "detach": "d",
@@ -100,6 +101,14 @@ _COMMON: tuple[Row, ...] = (
     ("credential-spec", CREDENTIALS, "Credential spec for managed service account (Windows only)"),
     ("endpoint-mode", STRING, "Endpoint mode (vip or dnsrr)"),
     ("entrypoint", WORDS, "Overwrite the default ENTRYPOINT of the image"),
+    (
+        "gpus",
+        GPUS,
+        'GPUs for each container ("all", a number, "device=ID"); the node must allow it',
+    ),
+    ("ipc", IPC, 'IPC mode ("host", "none", "shareable", "private"); the node must allow it'),
+    ("pid", PID, 'PID namespace ("host", "private"); the node must allow it'),
+    ("privileged", BOOL, "Give extended privileges to the containers; the node must allow it"),
     ("health-cmd", STRING, "Command to run to check health"),
     ("health-interval", POSITIVE, "Time between running the check (ms|s|m|h)"),
     ("health-retries", INT, "Consecutive failures needed to report unhealthy"),
@@ -182,6 +191,9 @@ _CREATE: tuple[Row, ...] = (
     ("config", CONFIG, "Specify configurations to expose to the service"),
     ("constraint", LIST, "Placement constraints"),
     ("container-label", LABEL, "Container labels"),
+    ("depends-on", DEPENDENCY, 'Wait for a service to be "started", "healthy" or "completed"'),
+    ("device", DEVICE, "Add a host device to the containers; the node must allow it"),
+    ("security-opt", SECURITY_OPT, "Security options; the node must allow them"),
     ("dns", ADDRESS, "Set custom DNS servers"),
     ("dns-option", LIST, "Set DNS options"),
     ("dns-search", DOMAIN, "Set custom DNS search domains"),
@@ -209,6 +221,12 @@ _UPDATE: tuple[Row, ...] = (
     ("constraint-rm", LIST, "Remove a constraint"),
     ("container-label-add", LABEL, "Add or update a container label"),
     ("container-label-rm", LIST, "Remove a container label by its key"),
+    ("depends-on-add", DEPENDENCY, "Add or update a service to wait for"),
+    ("depends-on-rm", DEPENDENCY, "Remove a service to wait for"),
+    ("device-add", DEVICE, "Add or update a host device"),
+    ("device-rm", DEVICE, "Remove a host device by its path on the host"),
+    ("security-opt-add", SECURITY_OPT, "Add a security option"),
+    ("security-opt-rm", SECURITY_OPT, "Remove a security option"),
     ("dns-add", ADDRESS, "Add or update a custom DNS server"),
     ("dns-option-add", LIST, "Add or update a DNS option"),
     ("dns-option-rm", LIST, "Remove a DNS option"),

@@ -1,0 +1,1 @@
+"""Stacks: from compose files to the objects of a swarm."""

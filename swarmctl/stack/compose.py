@@ -1,0 +1,189 @@
+"""Read compose files with `docker compose config`, and the files and variables that they name."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from swarmctl.errors import CliError
+from swarmctl.output import warn
+
+Json = dict[str, Any]
+MISSING_PROGRAM = (
+    "swarmctl reads compose files with Docker Compose 2.24 or newer, and found neither the plugin "
+    '"docker compose" nor such a "docker-compose" in PATH.\n'
+    "Install the package docker-compose-plugin (Docker's repository) or docker-compose (Debian 13, "
+    "conda-forge).\n"
+    '"docker stack deploy" works without it, for files in the old version 3 format.'
+)
+_DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
+_PLUGIN_DIRECTORIES = ("/usr/local/lib", "/usr/local/libexec", "/usr/lib", "/usr/libexec")
+_LOG_LINE = re.compile(r'time="[^"]*" level=\w+ msg="(.*)"')
+
+
+@dataclass(frozen=True)
+class Project:
+    """All that the conversion needs from the client's machine.
+
+    `model` is the JSON of `docker compose config`, with `$$` read as `$`. `contents` has, by
+    ("secret" or "config", key), the bytes of a file or variable, or a text that says why there are
+    none; and by ("seccomp", path) the profiles. `relative_binds` has the absolute sources of binds
+    that were written as relative paths, and whether they exist on this machine.
+    """
+
+    name: str
+    model: Json
+    contents: dict[tuple[str, str], bytes | str] = field(default_factory=dict)
+    relative_binds: dict[str, bool] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Source:
+    """The compose files and how to read them. No `files`: Compose looks for `compose.yaml`.
+
+    `stdin` is the content of the file `-`.
+    """
+
+    files: Sequence[str] = ()
+    profiles: Sequence[str] = ()
+    env_files: Sequence[str] = ()
+    stdin: bytes = b""
+
+    def arguments(self) -> list[str]:
+        """Return Compose's global options for this source."""
+        flags = {"--file": self.files, "--profile": self.profiles, "--env-file": self.env_files}
+        return [f"{flag}={value}" for flag, values in flags.items() for value in values]
+
+    def directory(self) -> Path:
+        """Return the directory in which relative paths start and `.env` is."""
+        files = self.files or os.environ.get("COMPOSE_FILE", "").split(os.pathsep)
+        if named := [name for name in files if name not in ("", "-")]:
+            return Path(named[0]).absolute().parent
+        here = Path.cwd()
+        above = () if self.files else (here, *here.parents)
+        return next((d for d in above if any((d / name).exists() for name in _DEFAULT_FILES)), here)
+
+
+def find_program() -> str | None:
+    """Return the path of Docker Compose 2 or newer: docker's plugin, else the one in PATH."""
+    home = os.environ.get("DOCKER_CONFIG") or os.path.expanduser("~/.docker")
+    directories = [home, *(f"{directory}/docker" for directory in _PLUGIN_DIRECTORIES)]
+    places = [f"{directory}/cli-plugins" for directory in directories]
+    for place in (*places, *os.get_exec_path()):
+        if path := shutil.which("docker-compose", path=place):
+            with open(path, "rb") as file:
+                if b"python" not in file.readline(200):  # version 1, which cannot write JSON
+                    return path
+    return None
+
+
+def run_config(
+    arguments: Sequence[str], stdin: bytes, *options: str, show_warnings: bool = True
+) -> str:
+    """Return the output of `docker-compose ARGUMENTS config OPTIONS`. Raises CliError."""
+    program = find_program()
+    if program is None:
+        raise CliError(MISSING_PROGRAM)
+    command = [program, *arguments, "config", *options]
+    done = subprocess.run(command, input=stdin, capture_output=True, check=False)
+    lines = [_message(line) for line in done.stderr.decode(errors="replace").splitlines()]
+    # `docker stack deploy` needed that key for years, and other users of the file may still.
+    text = "\n".join(line for line in lines if "`version` is obsolete" not in line)
+    if "unknown flag" in text:
+        text += f"\n{MISSING_PROGRAM}"
+    if "no configuration file provided" in text:
+        text = "no compose.yaml in this directory or above: name a file with --compose-file (-c)"
+    if done.returncode:
+        raise CliError(text or f"{program} ended with status {done.returncode}")
+    if text and show_warnings:
+        warn(text)
+    return done.stdout.decode()
+
+
+def _message(line: str) -> str:
+    found = _LOG_LINE.fullmatch(line)
+    return line if found is None else "warning: " + found[1].replace('\\"', '"')
+
+
+def parse_model(text: str) -> Json:
+    """Parse the JSON of `docker compose config`, which writes each `$` as `$$`."""
+    model: Json = json.loads(text.replace("$$", "$"))
+    return model
+
+
+def load(source: Source, name: str = "", *, find_relative_binds: bool = False) -> Project:
+    """Read a project. Without `name`, that of the file or its directory counts. Raises CliError."""
+    arguments = [*source.arguments(), "--all-resources"]
+    if name:
+        # Compose allows fewer names than stacks do. The conversion puts the stack's name back.
+        plain = re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-") or "stack"
+        arguments.append(f"--project-name={plain}")
+    model = parse_model(run_config(arguments, source.stdin, "--format=json"))
+    relative = {}
+    if find_relative_binds and (binds := dict(_binds(model))):
+        options = ("--format=json", "--no-path-resolution", "--no-env-resolution")
+        try:
+            raw = parse_model(run_config(arguments, source.stdin, *options, show_warnings=False))
+        except CliError:  # older versions lack an option, or need resolved paths for `include`
+            raw = {}
+        written, inside = dict(_binds(raw)), f"{source.directory()}/"
+        relative = {
+            path: os.path.exists(path)
+            for place, path in binds.items()
+            if written.get(place, path) != path or (not raw and f"{path}/".startswith(inside))
+        }
+    return Project(name or model["name"], model, dict(_contents(model, source)), relative)
+
+
+def _binds(model: Json) -> Iterator[tuple[tuple[str, str], str]]:
+    for name, service in (model.get("services") or {}).items():
+        for mount in service.get("volumes") or ():
+            if mount["type"] == "bind":
+                yield (name, mount["target"]), mount.get("source", "")
+
+
+def _contents(model: Json, source: Source) -> Iterator[tuple[tuple[str, str], bytes | str]]:
+    for kind in ("secret", "config"):
+        for key, entry in (model.get(f"{kind}s") or {}).items():
+            if entry.get("external"):
+                continue
+            if "file" in entry:
+                yield (kind, key), _read(Path(entry["file"]))
+            elif "environment" in entry:
+                yield (kind, key), _variable(entry["environment"], source)
+    for service in (model.get("services") or {}).values():
+        for option in service.get("security_opt") or ():
+            if path := seccomp_path(option):
+                yield ("seccomp", path), _read(source.directory() / path)
+
+
+def seccomp_path(security_opt: str) -> str:
+    """Return the file that a security option like `seccomp=profile.json` names, or ""."""
+    found = re.fullmatch(r"seccomp[:=](.+)", security_opt)
+    return found[1] if found and found[1] not in ("unconfined", "builtin") else ""
+
+
+def _read(path: Path) -> bytes | str:
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        return f"cannot read {path}: {error.strerror}"
+
+
+def _variable(name: str, source: Source) -> bytes | str:
+    if name in os.environ:
+        return os.fsencode(os.environ[name])
+    # Only Compose can say what `.env` means, so it gets a file that consists of the variable.
+    probe = {"name": "probe", "services": {}, "x-value": f"${{{name}+=}}${{{name}-}}"}
+    arguments = Source(["-"], env_files=source.env_files).arguments()
+    arguments.append(f"--project-directory={source.directory()}")
+    text = run_config(arguments, json.dumps(probe).encode(), "--format=json", show_warnings=False)
+    value: str = parse_model(text).get("x-value", "")
+    return value[1:].encode() if value else f"the variable {name} is not set"

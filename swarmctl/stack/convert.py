@@ -1,0 +1,107 @@
+"""Convert a compose project to the objects of a stack. Pure: no files, no daemon."""
+
+from __future__ import annotations
+
+import base64
+from dataclasses import dataclass, field
+
+from swarmctl.commands.service.spec import omit_empty
+from swarmctl.stack.compose import Json, Project
+from swarmctl.stack.context import PREDEFINED_NETWORKS, Context
+from swarmctl.stack.keys import Report, check_keys
+from swarmctl.stack.service import ServiceConverter, isolated_network
+from swarmctl.versions import KINDS
+
+
+@dataclass
+class Stack:
+    """The wanted state of a stack, in the JSON of the REST API.
+
+    `services` has ServiceSpecs by their key in the file. `networks` has the bodies of
+    `POST /networks/create` by name. `files` has the specs of secrets and configs by (kind, name).
+    Networks, secrets and configs that services use and that are not here are external.
+    """
+
+    name: str
+    report: Report
+    services: dict[str, Json] = field(default_factory=dict)
+    networks: dict[str, Json] = field(default_factory=dict)
+    files: dict[tuple[str, str], Json] = field(default_factory=dict)
+
+
+def convert(project: Project, api_version: tuple[int, ...]) -> Stack:
+    """Return the stack for `project`. Its report names all that does not take effect."""
+    context = Context(project, api_version)
+    stack = Stack(project.name, context.report)
+    check_keys(project.model, context.report)
+    services = context.section("services")
+    for key, service in services.items():
+        try:
+            stack.services[key] = ServiceConverter(context, key).spec()
+        except ValueError as error:
+            context.report.refuse(f"services.{key}", str(error))
+        if service.get("network_mode") == "none":
+            name = isolated_network(context, key)
+            stack.networks[name] = _network(context, key, name, {"internal": True})
+    used = {key for service in services.values() for key in service.get("networks") or ()}
+    for key, entry in context.section("networks").items():
+        name = context.object_name("networks", key)
+        if key in used and not entry.get("external") and name not in PREDEFINED_NETWORKS:
+            stack.networks[name] = _network(context, key, name, entry)
+    for kind in KINDS:
+        used = {use["source"] for each in services.values() for use in each.get(f"{kind}s", ())}
+        for key, entry in context.section(f"{kind}s").items():
+            if not entry.get("external") and (spec := _file(context, kind, key, key in used)):
+                stack.files[kind, spec["Name"]] = spec
+    return stack
+
+
+def _network(context: Context, key: str, name: str, entry: Json) -> Json:
+    driver, options = entry.get("driver", "overlay"), entry.get("driver_opts") or {}
+    if driver == "bridge":  # Compose's default; what it means to the services is an overlay network
+        driver = "overlay"
+        for option in [each for each in options if ".network.bridge." in each]:
+            path = f"networks.{key}.driver_opts.{option}"
+            context.report.warn(path, "ignored: in a swarm, this is an overlay network")
+        options = {each: value for each, value in options.items() if ".network.bridge." not in each}
+    ipam, pools = entry.get("ipam") or {}, []
+    for pool in ipam.get("config") or ():
+        if driver == "overlay" and ":" in pool.get("subnet", ""):
+            text = f"{pool['subnet']} is ignored: overlay networks of a stack have IPv4 only"
+            context.report.warn(f"networks.{key}.ipam.config", text)
+            continue
+        fields = {"Subnet": "subnet", "IPRange": "ip_range", "Gateway": "gateway"}
+        pools.append(omit_empty({field: pool.get(each) for field, each in fields.items()}))
+    return omit_empty(
+        {
+            "Name": name,
+            "Driver": driver,
+            "Scope": "swarm",
+            "Options": options,
+            "Internal": entry.get("internal"),
+            "Attachable": entry.get("attachable"),
+            "Labels": context.labels(entry.get("labels")),
+            "IPAM": omit_empty(
+                {"Driver": ipam.get("driver"), "Options": ipam.get("options"), "Config": pools}
+            ),
+        }
+    )
+
+
+def _file(context: Context, kind: str, key: str, used: bool) -> Json | None:
+    entry = context.entry(f"{kind}s", key)
+    spec = {
+        "Name": context.object_name(f"{kind}s", key),
+        "Labels": context.labels(entry.get("labels")),
+        "Templating": omit_empty({"Name": entry.get("template_driver")}),
+        "Driver": omit_empty({"Name": entry.get("driver"), "Options": entry.get("driver_opts")}),
+    }
+    if not entry.get("driver"):
+        data = context.project.contents.get((kind, key), entry.get("content", "").encode())
+        if isinstance(data, str) or not data:
+            if used:  # else it may belong to a profile that is off
+                text = data if isinstance(data, str) else f"a swarm cannot store an empty {kind}"
+                context.report.refuse(f"{kind}s.{key}", text)
+            return None
+        spec["Data"] = base64.b64encode(data).decode()
+    return omit_empty(spec)

@@ -1,0 +1,181 @@
+"""The calls of a deploy: read what the swarm has, carry out the steps, wait for the services."""
+
+from __future__ import annotations
+
+import base64
+import sys
+import time
+from collections.abc import Collection, Mapping, Sequence
+
+from swarmctl import versions
+from swarmctl.client import Client
+from swarmctl.commands.lookup import path_of
+from swarmctl.commands.service.references import AUTH_HEADER, pin_image
+from swarmctl.credentials import for_image
+from swarmctl.errors import ApiError, CliError
+from swarmctl.options import filter_query
+from swarmctl.output import echo, warn
+from swarmctl.progress import ProgressLines
+from swarmctl.stack.compose import Json
+from swarmctl.stack.context import IMAGE_LABEL, NAMESPACE_LABEL, PREDEFINED_NETWORKS
+from swarmctl.stack.convert import Stack
+from swarmctl.stack.plan import Step, Stored, current_version, stack_of, used_networks
+from swarmctl.stack.readiness import Readiness, State, Status, has_given_up
+
+POLL_SECONDS = 0.3
+UPDATE_ATTEMPTS = 5
+_VERBS = {"create": "Creating", "update": "Updating", "remove": "Removing"}
+
+
+def list_of(client: Client, kind: str, stack: str, *filters: tuple[str, str]) -> list[Json]:
+    """Return a stack's services, tasks, networks, secrets or configs. `kind` is the singular."""
+    query = filter_query([("label", f"{NAMESPACE_LABEL}={stack}"), *filters])
+    return client.get(f"/{kind}s", query).json() or []
+
+
+def read_stored(client: Client, stack: Stack, nodes: list[Json]) -> Stored:
+    """Return what the swarm has of all that matters to `stack`. Writes nothing."""
+    stored = Stored(client.get("/services").json() or [], nodes)
+    listed = sorted(client.get("/networks").json() or [], key=lambda each: each["Scope"] == "swarm")
+    stored.networks = {network["Name"]: network for network in listed}
+    for name in used_networks(stack).intersection(PREDEFINED_NETWORKS):
+        # The list has the engine's own network of this name, and services use the swarm's.
+        found = client.get(path_of("network", name), {"scope": "swarm"}).json()
+        stored.networks[name] = found | {"Scope": "swarm"}
+    stored.files = {kind: client.get(f"/{kind}s").json() or [] for kind in versions.KINDS}
+    for (kind, name), spec in stack.files.items():
+        old = current_version(stack.name, name, stored.files[kind])
+        if old is not None and versions.has_content(client, kind, old, spec):
+            stored.unchanged.add(old["ID"])
+    own = [service for service in stored.services if stack_of(service) == stack.name]
+    jobs = [("service", service["ID"]) for service in own if "JobStatus" in service]
+    tasks = list_of(client, "task", stack.name, *jobs) if jobs else []
+    for service in own:
+        if (service.get("UpdateStatus") or {}).get("State") == "paused":
+            stored.resend[service["Spec"]["Name"]] = "its paused update goes on"
+        elif "JobStatus" in service and has_given_up(service, tasks):
+            stored.resend[service["Spec"]["Name"]] = "the job has failed, and runs again"
+    return stored
+
+
+def registry_headers(stack: Stack, stored: Stored) -> dict[str, dict[str, str]]:
+    """Return, by name of a service, the header with the credentials for its image.
+
+    Stored credentials cannot be compared and may have expired, so services that have some are
+    marked to be sent again. Jobs are not, because they would run again.
+    """
+    wanted = {spec["Labels"][IMAGE_LABEL] for spec in stack.services.values()}
+    tokens = {image: for_image(image) for image in wanted if image}
+    found = {}
+    for spec in stack.services.values():
+        token = tokens.get(spec["Labels"][IMAGE_LABEL], "")
+        found[spec["Name"]] = {AUTH_HEADER: token}
+        known = base64.urlsafe_b64decode(token)
+        has_login = b'"password"' in known or b'token"' in known
+        if has_login and spec["Mode"].keys() & {"Replicated", "Global"}:
+            stored.resend.setdefault(spec["Name"], "gets the credentials for its registry again")
+    return found
+
+
+def resolve_images(
+    client: Client, stack: Stack, stored: Stored, when: str, headers: Mapping[str, dict[str, str]]
+) -> None:
+    """Give the stack's images their digests and platforms. `when` is always, changed or never.
+
+    An image that is not looked up, or not found, stays as stored if its name is the same.
+    """
+    old_specs = {service["Spec"]["Name"]: service["Spec"] for service in stored.services}
+    pinned: dict[str, Json | None] = {}
+    for spec in stack.services.values():
+        task, old = spec["TaskTemplate"], old_specs.get(spec["Name"], {})
+        image = task["ContainerSpec"]["Image"]
+        same = (old.get("Labels") or {}).get(IMAGE_LABEL) == spec["Labels"][IMAGE_LABEL]
+        found = None
+        if when == "always" or (when == "changed" and not same):
+            if image not in pinned:
+                probe = {"ContainerSpec": {"Image": image}}
+                warning = pin_image(client, probe, headers.get(spec["Name"], {}))
+                pinned[image] = None if warning else probe
+                if warning:
+                    warn(warning)
+            found = pinned[image]
+        if found := found or (old["TaskTemplate"] if same else None):
+            task["ContainerSpec"]["Image"] = found["ContainerSpec"]["Image"]
+            if platforms := (found.get("Placement") or {}).get("Platforms"):
+                task["Placement"].setdefault("Platforms", platforms)
+
+
+def apply(client: Client, steps: Sequence[Step], headers: Mapping[str, dict[str, str]]) -> None:
+    """Carry out the steps, and print each as docker does. Raises CliError if one fails."""
+    created: list[tuple[str, str, str]] = []
+    for step in steps:
+        updates_service = (step.action, step.kind) == ("update", "service")
+        suffix = f" (id: {step.old['ID']})" if updates_service else ""
+        echo(f"{_VERBS[step.action]} {step.kind} {step.name}{suffix}")
+        for kind, name, id in created if step.kind == "service" and step.spec else ():
+            versions.point_to(kind, step.spec, name, name, id)
+        try:
+            response = _write(
+                client, step, headers.get(step.name) if step.kind == "service" else None
+            )
+        except ApiError as error:
+            raise CliError(f"failed to {step.action} {step.kind} {step.name}: {error}") from None
+        if step.action == "create" and step.kind in versions.KINDS:
+            created.append((step.kind, step.name, response["ID"]))
+        for warning in response.get("Warnings") or ():
+            warn(warning)
+
+
+def _write(client: Client, step: Step, headers: dict[str, str] | None) -> Json:
+    if step.action == "create":
+        return client.post(f"/{step.kind}s/create", step.spec, headers=headers).json() or {}
+    path, old = path_of(step.kind, step.old["ID"]), step.old
+    if step.action == "remove":
+        client.delete(path)
+        return {}
+    attempts = 1
+    while True:
+        query = {"version": str(old["Version"]["Index"])}
+        try:
+            return client.post(f"{path}/update", step.spec, query, headers).json() or {}
+        except ApiError as error:
+            if "update out of sequence" not in error.message or attempts == UPDATE_ATTEMPTS:
+                raise
+            # Managers write into a service, too. Only another spec is a conflict.
+            old, attempts = client.get(path).json(), attempts + 1
+            if old["Spec"] != step.old["Spec"]:
+                raise
+
+
+def wait(
+    client: Client, stack: Stack, changed: Collection[str], *, quiet: bool, timeout_seconds: float
+) -> None:
+    """Show each service's progress until all are ready. A timeout of 0 is none.
+
+    Raises CliError, with a reason for each, if services do not come up.
+    """
+    names = {spec["Name"] for spec in stack.services.values()}
+    progress, readiness = ProgressLines(sys.stdout, quiet=quiet), Readiness(changed)
+    shown: dict[str, Status] = {}
+    start = time.monotonic()
+    while True:
+        services = [s for s in list_of(client, "service", stack.name) if s["Spec"]["Name"] in names]
+        tasks = list_of(client, "task", stack.name, ("_up-to-date", "true"))
+        now = time.monotonic()
+        statuses = dict.fromkeys(sorted(names), Status(State.FAILED, "the service was removed"))
+        statuses |= readiness.update(services, tasks, now)
+        for name, status in statuses.items():
+            if name not in shown or shown[name].text != status.text:
+                progress.line(name, status.text)
+        shown = statuses
+        if readiness.is_over(statuses.values(), now) or 0 < timeout_seconds <= now - start:
+            break
+        time.sleep(POLL_SECONDS)
+    failed = [
+        f"service {name} did not come up: {status.text}"
+        for name, status in shown.items()
+        if status.state is not State.READY
+    ]
+    if failed:
+        hint = f"The stack stays deployed: see `swarmctl stack ps {stack.name}` and `stack logs`."
+        raise CliError("\n".join([*failed, hint]))

@@ -1,0 +1,180 @@
+"""Decide from services and their tasks whether a deploy has succeeded, failed or goes on. Pure."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from enum import Enum
+from typing import NamedTuple
+
+from swarmctl.stack.compose import Json
+from swarmd.base.go.durations import SECOND
+from swarmd.base.labels import dependencies_of
+
+MONITOR_SECONDS = 5.0  # how long tasks must keep running, unless the service says otherwise
+FAILURES_MAX = 3
+# How long services may be stuck after all others are ready. Applications often crash until their
+# database is there, and need one more restart then.
+STUCK_SECONDS = 15.0
+_FAILED = ("failed", "rejected")
+
+
+class State(Enum):
+    """How a service is doing. STUCK may still mend; FAILED does not without a change."""
+
+    READY = "ready"
+    STARTING = "starting"
+    STUCK = "stuck"
+    FAILED = "failed"
+
+
+class Status(NamedTuple):
+    """A service's state, and a text for people: its progress, or the reason of its task."""
+
+    state: State
+    text: str
+
+
+def _state(task: Json) -> str:
+    return str(task["Status"]["State"])
+
+
+def _is_wanted(task: Json) -> bool:
+    ended = _state(task) in ("complete", "shutdown", *_FAILED)
+    return task["DesiredState"] not in ("shutdown", "remove") and not ended
+
+
+def _reason(task: Json) -> str:
+    return f"task {task['ID'][:12]}: {task['Status'].get('Err') or _state(task)}"
+
+
+def _of_this_run(service: Json, tasks: Iterable[Json]) -> list[Json]:
+    def iteration(holder: Json | None) -> int:
+        return int(((holder or {}).get("JobIteration") or {}).get("Index", 0))
+
+    own = (task for task in tasks if task["ServiceID"] == service["ID"])
+    found = [task for task in own if iteration(task) == iteration(service.get("JobStatus"))]
+    return sorted(found, key=lambda task: task["Version"]["Index"])
+
+
+def _last_tasks(tasks: Sequence[Json]) -> list[Json]:
+    """Return the newest task of each slot or node where none is meant to run any more."""
+    places = defaultdict(list)
+    for task in tasks:
+        places[task.get("Slot") or task.get("NodeID")].append(task)
+    last = (held[-1] for held in places.values() if not any(map(_is_wanted, held)))
+    return [task for task in last if task["DesiredState"] != "remove"]
+
+
+def _wanted_count(service: Json, tasks: Sequence[Json]) -> int | None:
+    mode = service["Spec"]["Mode"]
+    if "Replicated" in mode:
+        return int(mode["Replicated"].get("Replicas", 0))
+    if "ReplicatedJob" in mode:
+        return int(mode["ReplicatedJob"].get("TotalCompletions", 0))
+    return len({task.get("NodeID") for task in tasks if _state(task) != "shutdown"}) or None
+
+
+def has_given_up(service: Json, tasks: Iterable[Json]) -> bool:
+    """Whether tasks of a service have failed, and none runs or is going to."""
+    own = _of_this_run(service, tasks)
+    return not any(map(_is_wanted, own)) and any(_state(t) in _FAILED for t in _last_tasks(own))
+
+
+class Readiness:
+    """Follows the services of one deploy. Times are seconds on any steady clock."""
+
+    def __init__(self, changed: Iterable[str]) -> None:
+        """`changed` has the names of the services that the deploy has created or updated."""
+        self._changed = set(changed)
+        self._running: dict[str, tuple[set[str], float]] = {}
+        self._failures: dict[str, dict[str, Json]] = defaultdict(dict)
+        self._stuck_since: float | None = None
+
+    def update(
+        self, services: Sequence[Json], tasks: Sequence[Json], now: float
+    ) -> dict[str, Status]:
+        """Return the status of each service by name. `tasks` are those of the current specs."""
+        found = {
+            service["Spec"]["Name"]: self._status(service, _of_this_run(service, tasks), now)
+            for service in services
+        }
+        for _ in services:  # once for each link that a chain of dependencies can have
+            blocked = {
+                service["Spec"]["Name"]: found[each.service].state
+                for service in services
+                if found[service["Spec"]["Name"]].state is State.STARTING
+                for each in dependencies_of(service["Spec"]["Labels"])
+                if f"waiting for {each.service} " in found[service["Spec"]["Name"]].text
+                and each.service in found
+                and found[each.service].state is not State.STARTING
+            }
+            if not blocked:
+                break
+            for name, state in blocked.items():
+                worst = State.FAILED if state is State.FAILED else State.STUCK
+                found[name] = Status(worst, found[name].text)
+        return found
+
+    def is_over(self, statuses: Iterable[Status], now: float) -> bool:
+        """Whether waiting longer is of no use."""
+        states = {status.state for status in statuses}
+        if State.STARTING in states or State.STUCK not in states:
+            self._stuck_since = None
+            return State.STARTING not in states
+        self._stuck_since = now if self._stuck_since is None else self._stuck_since
+        return now - self._stuck_since >= STUCK_SECONDS
+
+    def _status(self, service: Json, tasks: list[Json], now: float) -> Status:
+        name, update = service["Spec"]["Name"], service.get("UpdateStatus") or {}
+        failures = self._failures[name]
+        failures |= {task["ID"]: task for task in tasks if _state(task) in _FAILED}
+        reason = _reason(list(failures.values())[-1]) if failures else ""
+        undone = update.get("State", "").startswith("rollback") and name in self._changed
+        if undone or update.get("State") == "paused":
+            text = "update rolled back" if undone else update.get("Message", "update paused")
+            return Status(State.FAILED, f"{text}: {reason}" if reason else text)
+        job, wanted = "JobStatus" in service, _wanted_count(service, tasks)
+        live, last = [task for task in tasks if _is_wanted(task)], _last_tasks(tasks)
+        running = {task["ID"] for task in live if _state(task) == "running"}
+        done = sum(_state(task) == "complete" for task in (tasks if job else last))
+        count = done if job else done + len(running)
+        text = f"{count}/{wanted or 0} {'complete' if job or (done and not live) else 'running'}"
+        updating = not job and update.get("State") == "updating"
+        if wanted is not None and count >= wanted and not updating:
+            if job or self._is_stable(service, running, now):
+                return Status(State.READY, text)
+            status = Status(State.STARTING, f"{text}, verifying")
+        else:
+            self._running.pop(name, None)
+            status = _waiting(text, live, wanted)
+            if (ended := [t for t in last if _state(t) in _FAILED]) and len(live) < (wanted or 0):
+                # Jobs get their next task a moment later; services get it in the same step.
+                policy = service["Spec"]["TaskTemplate"].get("RestartPolicy") or {}
+                state = State.FAILED if policy.get("Condition") == "none" else State.STUCK
+                return Status(state, _reason(ended[-1]))
+        if len(failures) >= FAILURES_MAX:
+            return Status(State.STUCK, reason)
+        if sum(_state(task) == "complete" for task in tasks) >= FAILURES_MAX and not job:
+            return Status(State.STUCK, 'its tasks end and are started again: set restart: "no"')
+        return status
+
+    def _is_stable(self, service: Json, running: set[str], now: float) -> bool:
+        name = service["Spec"]["Name"]
+        if not running or (name not in self._changed and not self._failures[name]):
+            return True
+        known, since = self._running.get(name, (set(), now))
+        self._running[name] = running, since if running <= known else now
+        monitor = (service["Spec"].get("UpdateConfig") or {}).get("Monitor", 0) / SECOND
+        return now - self._running[name][1] >= min(monitor or MONITOR_SECONDS, MONITOR_SECONDS)
+
+
+def _waiting(text: str, live: Sequence[Json], wanted: int | None) -> Status:
+    if wanted is None:
+        return Status(State.STUCK, "no node is available that meets its constraints")
+    slow = [task for task in live if _state(task) != "running"]
+    errors = [task["Status"]["Err"] for task in slow if task["Status"].get("Err")]
+    if not errors:
+        return Status(State.STARTING, f"{text}, {_state(slow[0])}" if slow else text)
+    waits = len(errors) < len(slow) or errors[0].startswith("waiting for ")
+    return Status(State.STARTING if waits else State.STUCK, f"{text}, {errors[0]}")

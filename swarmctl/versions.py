@@ -1,0 +1,93 @@
+"""Versions of secrets and configs, which a swarm cannot change once they are stored.
+
+The first version has the plain name. Later ones are `NAME.v2`, `NAME.v3`, and name the first in a
+label. Neither says anything about the content, so nobody can test guesses of a secret against them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from swarmctl.client import Client
+from swarmctl.errors import ApiError
+from swarmd.base.go.times import parse_time
+
+Json = dict[str, Any]
+KINDS = ("secret", "config")
+VERSION_OF_LABEL = "swarmd.version-of"
+NAME_CHARS_MAX = 64
+
+
+def base_name(stored: Json) -> str:
+    """Return the name that all versions of a secret or config share."""
+    spec = stored["Spec"]
+    return str((spec.get("Labels") or {}).get(VERSION_OF_LABEL) or spec["Name"])
+
+
+def versions_of(name: str, stored: Iterable[Json]) -> list[Json]:
+    """Return the versions of `name` among the API's secrets or configs. The newest is the last."""
+    found = [each for each in stored if base_name(each) == name]
+    return sorted(found, key=lambda each: parse_time(each["CreatedAt"]) or 0)
+
+
+def next_version(spec: Json, stored: Sequence[Json]) -> Json:
+    """Return `spec` as a new version, with a name that none of the `stored` objects has."""
+    name, taken = spec["Name"], {each["Spec"]["Name"] for each in stored}
+    known = [each["Spec"]["Name"] for each in versions_of(name, stored)]
+    if not known and name not in taken:
+        return spec
+    numbers = [int(found[1]) for each in known if (found := re.search(r"\.v(\d+)$", each))]
+    number = max(numbers, default=1) + 1
+    while (new := f"{name[: NAME_CHARS_MAX - len(str(number)) - 2]}.v{number}") in taken:
+        number += 1
+    return spec | {"Name": new, "Labels": {**spec.get("Labels", {}), VERSION_OF_LABEL: name}}
+
+
+def has_content(client: Client, kind: str, stored: Json, spec: Json) -> bool:
+    """Whether a stored secret or config has the data, driver and templating of `spec`.
+
+    Managers never return a secret's data. But they refuse an update with other data before they
+    look at its version, so an update with the impossible version 0 compares and writes nothing.
+    """
+    old = stored["Spec"]
+    if any((old.get(field) or {}) != spec.get(field, {}) for field in ("Driver", "Templating")):
+        return False
+    if kind == "config" or "Data" not in spec:
+        return bool(old.get("Data") == spec.get("Data"))
+    try:
+        client.post(
+            f"/secrets/{stored['ID']}/update", old | {"Data": spec["Data"]}, {"version": "0"}
+        )
+    except ApiError as error:
+        if "only updates to Labels are allowed" in error.message:
+            return False
+        if "update out of sequence" not in error.message:
+            raise
+    return True
+
+
+def references(kind: str, service_spec: Json) -> Iterator[Json]:
+    """Yield a ServiceSpec's references to secrets or configs."""
+    container = service_spec["TaskTemplate"].get("ContainerSpec") or {}
+    yield from container.get(f"{kind.title()}s") or ()
+
+
+def point_to(kind: str, service_spec: Json, name: str, version_name: str, version_id: str) -> None:
+    """Make a ServiceSpec use another version where it uses `name`. The files keep their paths."""
+    for reference in references(kind, service_spec):
+        if reference[f"{kind.title()}Name"] == name:
+            reference |= {f"{kind.title()}Name": version_name, f"{kind.title()}ID": version_id}
+            if "Runtime" in reference:
+                privileges = service_spec["TaskTemplate"]["ContainerSpec"]["Privileges"]
+                privileges["CredentialSpec"] = {"Config": version_id}
+
+
+def unused(kind: str, old_versions: Iterable[Json], services: Iterable[Json]) -> list[Json]:
+    """Return those of `old_versions` that none of the API's `services` needs, even to roll back."""
+    specs = [
+        each[field] for each in services for field in ("Spec", "PreviousSpec") if field in each
+    ]
+    needed = {use[f"{kind.title()}Name"] for spec in specs for use in references(kind, spec)}
+    return [each for each in old_versions if each["Spec"]["Name"] not in needed]

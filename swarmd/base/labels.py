@@ -1,0 +1,163 @@
+"""Settings of services that Docker's objects have no field for, and the labels that hold them.
+
+Stock managers keep labels unchanged. Dependencies are a label of the service, so that changing them
+replaces no task. Privileges are labels of the container spec, so that each task carries its own.
+Clients and the daemon both use this module, which therefore imports nothing of the daemon.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+
+DEPENDS_ON_LABEL = "swarmd.depends-on"
+CONDITIONS = ("started", "healthy", "completed")
+PRIVILEGES = ("devices", "gpus", "ipc", "pid", "privileged", "security-opt")
+ALLOW_LABEL_PREFIX = "swarmd.allow."
+"""With a name of `PRIVILEGES`: the engine label, with the value `true`, of nodes that allow it."""
+ALLOW_FLAG = "--allow-privileges"
+
+_DEPENDENCY = re.compile(rf"([\w-]+)(?::({'|'.join(CONDITIONS)}))?(:optional)?", re.ASCII)
+_CDI_DEVICE = re.compile(r"[\w.-]+/[\w.-]+=[\w.:-]+", re.ASCII)
+_DEVICE = re.compile(r"(/[^:]*)(?::(/[^:]*))?(?::([rwm]{1,3}))?")
+_NO_NEW_PRIVILEGES = re.compile(r"no-new-privileges([:=]true)?")
+_GPU_FIELDS = {
+    "Driver": str,
+    "Count": int,
+    "DeviceIDs": list,
+    "Capabilities": list,
+    "Options": dict,
+}
+
+
+class Dependency(NamedTuple):
+    """A service, by name, that must meet one of `CONDITIONS` before another one's tasks start.
+
+    An `optional` one is not waited for if it does not exist or has failed.
+    """
+
+    service: str
+    condition: str = "started"
+    optional: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.service}:{self.condition}{':optional' if self.optional else ''}"
+
+
+def parse_dependency(text: str) -> Dependency:
+    """Parse `SERVICE[:CONDITION][:optional]`. Raises ValueError."""
+    found = _DEPENDENCY.fullmatch(text.strip())
+    if found is None:
+        raise ValueError(f"invalid dependency {text!r}: expected SERVICE[:{'|'.join(CONDITIONS)}]")
+    return Dependency(found[1], found[2] or "started", bool(found[3]))
+
+
+def dependencies_of(labels: Mapping[str, str]) -> list[Dependency]:
+    """Return the dependencies in a service's labels. Raises ValueError."""
+    text = labels.get(DEPENDS_ON_LABEL, "")
+    return [parse_dependency(entry) for entry in text.split(",")] if text else []
+
+
+def dependency_labels(dependencies: Iterable[Dependency]) -> dict[str, str]:
+    """Return the service labels that say `dependencies`."""
+    text = ",".join(sorted(map(str, dependencies)))
+    return {DEPENDS_ON_LABEL: text} if text else {}
+
+
+def privilege_labels(privileges: Mapping[str, Any]) -> dict[str, str]:
+    """Return the container labels for `privileges`, which has the form of `privileges_of`."""
+    return {
+        f"swarmd.{name}": value if isinstance(value, str) else json.dumps(value, sort_keys=True)
+        for name, value in privileges.items()
+        if value
+    }
+
+
+def privileges_of(labels: Mapping[str, str]) -> dict[str, Any]:
+    """Return the privileges that the labels of a container spec ask for, by name.
+
+    `devices` is a list of `HOST[:CONTAINER][:rwm]` or CDI names, `gpus` a list of the engine's
+    DeviceRequest objects, `security-opt` a list of texts, `pid` and `ipc` are modes, `privileged`
+    is True. Raises ValueError for a label that says anything else.
+    """
+    found = {}
+    for name in PRIVILEGES:
+        if text := labels.get(f"swarmd.{name}"):
+            try:
+                value = text if name in ("pid", "ipc") else json.loads(text)
+                check_privilege(name, value)
+            except (ValueError, RecursionError) as error:
+                raise ValueError(f"invalid label swarmd.{name}: {error}") from None
+            if value:
+                found[name] = value
+    return found
+
+
+def check_privilege(name: str, value: Any) -> None:
+    """Raise ValueError unless `value` is valid for the privilege `name`; see `privileges_of`."""
+    if name == "privileged":
+        valid, expected = isinstance(value, bool), "true or false"
+    elif name == "pid":
+        valid, expected = value == "host", "host"
+    elif name == "ipc":
+        valid, expected = value in ("host", "none", "shareable"), "host, none or shareable"
+    elif name == "gpus":
+        valid = isinstance(value, list) and all(map(_is_device_request, value))
+        expected = "a list of device requests"
+    else:
+        valid = isinstance(value, list) and all(isinstance(each, str) for each in value)
+        expected = "a list of texts"
+    if not valid:
+        raise ValueError(f"expected {expected}")
+    for device in value if name == "devices" else ():
+        if not is_cdi_device(device):
+            parse_device(device)
+
+
+def _is_device_request(value: Any) -> bool:
+    return isinstance(value, dict) and all(
+        type(field) is _GPU_FIELDS.get(name) for name, field in value.items()
+    )
+
+
+def is_cdi_device(text: str) -> bool:
+    """Whether `text` is a name of the Container Device Interface, as `nvidia.com/gpu=all`."""
+    return bool(_CDI_DEVICE.fullmatch(text))
+
+
+def parse_device(text: str) -> tuple[str, str, str]:
+    """Return the path on the host, the path in the container, and the permissions of a device.
+
+    `text` is `HOST[:CONTAINER][:rwm]`, as for `docker run --device`. Raises ValueError.
+    """
+    found = _DEVICE.fullmatch(text)
+    if found is None:
+        raise ValueError(f"invalid device {text!r}: expected /HOST/PATH[:/CONTAINER/PATH][:rwm]")
+    return found[1], found[2] or found[1], found[3] or "rwm"
+
+
+def only_restricts(security_opt: str) -> bool:
+    """Whether a security option only takes rights away, so that no node has to allow it."""
+    return bool(_NO_NEW_PRIVILEGES.fullmatch(security_opt))
+
+
+def permissions_for(privileges: Mapping[str, Any]) -> list[str]:
+    """Return those of `PRIVILEGES` that a node must allow to run a task with `privileges`."""
+    needed = {name for name, value in privileges.items() if value}
+    if all(map(only_restricts, privileges.get("security-opt") or ())):
+        needed.discard("security-opt")
+    if any(request.get("Driver") == "cdi" for request in privileges.get("gpus") or ()):
+        needed.add("devices")  # that driver hands out devices of any kind
+    return sorted(needed)
+
+
+def allow_constraint(name: str) -> str:
+    """Return the placement constraint for nodes that allow a privilege. Stock leaders obey it."""
+    return f"engine.labels.{ALLOW_LABEL_PREFIX}{name}==true"
+
+
+def not_allowed(permissions: Iterable[str], engine_labels: Mapping[str, str]) -> list[str]:
+    """Return those of `permissions` that a node with these engine labels does not give."""
+    return [name for name in permissions if engine_labels.get(ALLOW_LABEL_PREFIX + name) != "true"]
