@@ -37,12 +37,12 @@ from swarmctl.output import Listing, echo, warn
 from swarmctl.paramtypes import CSV, DURATION
 from swarmctl.stack import compose
 from swarmctl.stack import deploy as calls
-from swarmctl.stack.context import NAMESPACE_LABEL
 from swarmctl.stack.convert import convert
 from swarmctl.stack.keys import Report
 from swarmctl.stack.plan import plan, stack_of
 from swarmd.base.go.durations import SECOND
 from swarmd.base.go.template import Struct
+from swarmd.base.labels import NAMESPACE_LABEL
 
 # A network is in use until the manager has marked the tasks of the removed services.
 IN_USE_SECONDS = 10.0

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 
 from swarmctl.stack.compose import Json, Project
 from swarmctl.stack.keys import Report
+from swarmd.base.labels import NAMESPACE_LABEL
 
-NAMESPACE_LABEL = "com.docker.stack.namespace"
 IMAGE_LABEL = "com.docker.stack.image"
 PREDEFINED_NETWORKS = ("bridge", "host")
 

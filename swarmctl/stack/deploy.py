@@ -17,10 +17,11 @@ from swarmctl.options import filter_query
 from swarmctl.output import echo, warn
 from swarmctl.progress import ProgressLines
 from swarmctl.stack.compose import Json
-from swarmctl.stack.context import IMAGE_LABEL, NAMESPACE_LABEL, PREDEFINED_NETWORKS
+from swarmctl.stack.context import IMAGE_LABEL, PREDEFINED_NETWORKS
 from swarmctl.stack.convert import Stack
 from swarmctl.stack.plan import Step, Stored, current_version, stack_of, used_networks
 from swarmctl.stack.readiness import Readiness, State, Status, has_given_up
+from swarmd.base.labels import NAMESPACE_LABEL
 
 POLL_SECONDS = 0.3
 UPDATE_ATTEMPTS = 5

@@ -49,7 +49,7 @@ CONVERTED = frozenset(
         "name",
         *_keys("configs.*", "content environment external file labels name template_driver"),
         *_keys("secrets.*", "driver driver_opts environment external file labels name"),
-        *_keys("secrets.*", "content template_driver"),
+        *_keys("secrets.*", "template_driver"),
         *_keys("networks.*", "attachable driver driver_opts external internal labels name"),
         *_keys("networks.*.ipam", "driver options"),
         *_keys("networks.*.ipam.config.*", "gateway ip_range subnet"),

@@ -15,10 +15,9 @@ from swarmctl import versions
 from swarmctl.commands.service.extensions import limitations
 from swarmctl.stack.checks import check_stack
 from swarmctl.stack.compose import Json
-from swarmctl.stack.context import NAMESPACE_LABEL
 from swarmctl.stack.convert import Stack
 from swarmctl.stack.diff import differences
-from swarmd.base.labels import dependencies_of
+from swarmd.base.labels import NAMESPACE_LABEL, dependencies_of
 
 
 @dataclass

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from swarmctl.stack.compose import Json
 from swarmd.base.go.durations import SECOND
-from swarmd.base.labels import dependencies_of
+from swarmd.base.labels import NAMESPACE_LABEL, dependencies_of
 
 MONITOR_SECONDS = 5.0  # how long tasks must keep running, unless the service says otherwise
 FAILURES_MAX = 3
@@ -99,21 +99,21 @@ class Readiness:
             service["Spec"]["Name"]: self._status(service, _of_this_run(service, tasks), now)
             for service in services
         }
-        for _ in services:  # once for each link that a chain of dependencies can have
-            blocked = {
-                service["Spec"]["Name"]: found[each.service].state
-                for service in services
-                if found[service["Spec"]["Name"]].state is State.STARTING
-                for each in dependencies_of(service["Spec"]["Labels"])
-                if f"waiting for {each.service} " in found[service["Spec"]["Name"]].text
-                and each.service in found
-                and found[each.service].state is not State.STARTING
-            }
-            if not blocked:
-                break
-            for name, state in blocked.items():
-                worst = State.FAILED if state is State.FAILED else State.STUCK
-                found[name] = Status(worst, found[name].text)
+        awaited = {
+            service["Spec"]["Name"]: _awaited(service, found[service["Spec"]["Name"]].text)
+            for service in services
+        }
+        # A service that waits does as well as the end of its chain of dependencies.
+        for name in awaited:
+            chain = [name]
+            while (other := awaited.get(chain[-1])) and other not in chain:
+                chain.append(other)
+            state = found[chain[-1]].state if chain[-1] in found else State.STUCK
+            if len(chain) > 1 and found[name].state is State.STARTING:
+                # One that is ready and still waited for has ended, and will not become healthy.
+                found[name] = Status(
+                    State.STUCK if state is State.READY else state, found[name].text
+                )
         return found
 
     def is_over(self, statuses: Iterable[Status], now: float) -> bool:
@@ -178,3 +178,11 @@ def _waiting(text: str, live: Sequence[Json], wanted: int | None) -> Status:
         return Status(State.STARTING, f"{text}, {_state(slow[0])}" if slow else text)
     waits = len(errors) < len(slow) or errors[0].startswith("waiting for ")
     return Status(State.STARTING if waits else State.STUCK, f"{text}, {errors[0]}")
+
+
+def _awaited(service: Json, text: str) -> str:
+    """Return the name of the dependency that a status text names, or ""."""
+    labels = service["Spec"]["Labels"]
+    prefix = f"{labels.get(NAMESPACE_LABEL)}_"
+    names = (each.service for each in dependencies_of(labels))
+    return next((n for n in names if f"waiting for {n.removeprefix(prefix)} to " in text), "")

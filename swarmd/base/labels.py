@@ -12,6 +12,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+NAMESPACE_LABEL = "com.docker.stack.namespace"  # docker's own: the name of an object's stack
 DEPENDS_ON_LABEL = "swarmd.depends-on"
 CONDITIONS = ("started", "healthy", "completed")
 PRIVILEGES = ("devices", "gpus", "ipc", "pid", "privileged", "security-opt")

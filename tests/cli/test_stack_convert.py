@@ -1,0 +1,203 @@
+"""From the recorded JSON of `docker compose config` to specs, and the keys that are reported."""
+
+from __future__ import annotations
+
+import base64
+import copy
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from swarmctl.errors import CliError
+from swarmctl.stack import compose, keys
+from swarmctl.stack.checks import check_stack
+from swarmctl.stack.compose import Json, Project, Source
+from swarmctl.stack.convert import Stack, convert
+from tests.harness.compose import FIXTURES, require_compose
+
+FOLDER = FIXTURES / "compose"
+MODEL = compose.parse_model((FOLDER / "everything.json").read_text())
+ALL_KEYS = (FOLDER / "keys.txt").read_text().split()
+CONTENTS: dict[tuple[str, str], bytes | str] = dict.fromkeys(
+    [("secret", "token"), ("secret", "word"), ("config", "site"), ("config", "motto")], b"data"
+)
+# The loader reads these, and the specs cannot be made without those.
+READ = {"name", *(f"{k}s.*.{s}" for k in ("config", "secret") for s in ("file", "environment"))}
+REQUIRED = ("source", "target", "type")
+
+
+def converted(model: Json, api_minor: int = 52) -> Stack:
+    return convert(Project("all", model, CONTENTS), (1, api_minor))
+
+
+def with_service(api_minor: int = 52, **service: Any) -> Stack:
+    model = {"name": "all", "services": {"a": {"image": "busybox", **service}}}
+    stack = converted(model | {"networks": {"default": {"name": "all_default"}}}, api_minor)
+    check_stack(stack)
+    return stack
+
+
+def at(value: Any, path: str) -> Any:
+    for step in path.split("/"):
+        value = value[int(step) if isinstance(value, list) else step]
+    return value
+
+
+def holders(value: Any, steps: list[str]) -> Iterator[Json]:
+    """Yield the objects that have the last of `steps` as a key."""
+    if len(steps) == 1:
+        yield from [value] if isinstance(value, dict) and steps[0] in value else []
+    elif steps[0] == "*":
+        for item in value.values() if isinstance(value, dict) else value or ():
+            yield from holders(item, steps[1:])
+    elif isinstance(value, dict):
+        yield from holders(value.get(steps[0]), steps[1:])
+
+
+def is_below(key: str, others: Any) -> bool:
+    return any(f"{key}.".startswith(f"{other}.") for other in others)
+
+
+def test_every_key_of_the_specification_is_decided() -> None:
+    decided = {*keys.RESOLVED, *keys.CONVERTED, *keys.IGNORED, *keys.REFUSED}
+    leaves = [key for key in ALL_KEYS if not any(each.startswith(f"{key}.") for each in ALL_KEYS)]
+    assert [key for key in leaves if not is_below(key, decided)] == []
+    assert decided - set(ALL_KEYS) == set()
+
+
+@pytest.mark.parametrize("key", sorted(keys.CONVERTED - READ))
+def test_a_converted_key_changes_the_result(key: str) -> None:
+    model = copy.deepcopy(MODEL)
+    *_, last = steps = key.split(".")
+    for holder in holders(model, steps):
+        if last in REQUIRED and isinstance(holder[last], str):
+            holder[last] += "x"
+        else:
+            del holder[last]
+    assert converted(model) != converted(MODEL)
+
+
+@pytest.mark.parametrize("key", sorted({*keys.IGNORED, *keys.REFUSED, "services.*.of_tomorrow"}))
+def test_any_other_key_is_reported_by_name(key: str) -> None:
+    value: Any = "x"
+    for step in reversed(key.split(".")):
+        value = {step.replace("*", "a"): value}
+    report = keys.Report()
+    keys.check_keys(value, report)
+    [line] = report.errors if key in keys.REFUSED else report.warnings
+    assert line.startswith(key.replace("*", "a") + ": ")
+
+
+CONTAINER = "TaskTemplate/ContainerSpec"
+
+
+@pytest.mark.parametrize(
+    ("path", "expected"),
+    [
+        (f"web/{CONTAINER}/Args", ["echo $HOME"]),
+        (f"web/{CONTAINER}/Env", ['FORMAT={{"{{"}}.Title}}', "PRICE=5$", "SLOT={{.Task.Slot}}"]),
+        (f"web/{CONTAINER}/Hosts", ["192.0.2.2 old", "::1 six"]),
+        (f"web/{CONTAINER}/StopGracePeriod", 0),
+        (f"web/{CONTAINER}/Mounts/3/BindOptions", {"CreateMountpoint": True}),
+        (f"web/{CONTAINER}/Mounts/6/TmpfsOptions", {"SizeBytes": 128 << 20}),
+        ("web/TaskTemplate/Resources/Limits/NanoCPUs", 290_000_000),
+        ("web/TaskTemplate/Resources/SwapBytes", 32 << 20),
+        ("web/TaskTemplate/RestartPolicy", {"Condition": "on-failure", "MaxAttempts": 3}),
+        ("web/TaskTemplate/Networks/0/Aliases", ["site", "web", "front"]),
+        ("web/Labels/swarmd.depends-on", "all_db:healthy,all_migrate:completed:optional"),
+        ("db/TaskTemplate/Networks/0/Aliases", ["db", "database"]),
+        ("migrate/Mode", {"ReplicatedJob": {"MaxConcurrent": 2, "TotalCompletions": 2}}),
+        ("migrate/TaskTemplate/RestartPolicy", {"Condition": "none"}),
+        ("migrate/TaskTemplate/Resources/Limits", {"NanoCPUs": 500_000_000}),
+        (f"migrate/{CONTAINER}/Mounts/0/ReadOnly", True),
+        ("agent/TaskTemplate/Networks", [{"Target": "host"}]),
+        ("agent/TaskTemplate/Placement/Constraints/0", "engine.labels.swarmd.allow.devices==true"),
+    ],
+)
+def test_values_mean_what_they_mean_to_compose(path: str, expected: Any) -> None:
+    assert at(converted(MODEL).services, path) == expected
+
+
+def test_networks_and_files_of_the_stack() -> None:
+    stack = converted(MODEL)
+    assert stack.report.errors == []
+    assert set(stack.networks) == {"all_back", "all_migrate_none"}
+    assert stack.networks["all_migrate_none"]["Internal"]
+    assert base64.b64decode(stack.files["config", "all_greeting"]["Data"]) == b"5$"
+    assert [p["TargetPort"] for p in at(stack.services, "web/EndpointSpec/Ports")] == [53, 80, 81]
+
+
+def test_a_stack_may_have_a_name_that_compose_refuses() -> None:
+    stack = convert(Project("All", MODEL, CONTENTS), (1, 52))
+    assert at(stack.services, f"web/{CONTAINER}/Mounts/0/Source") == "All_data"
+    assert "All_back" in stack.networks
+
+
+@pytest.mark.parametrize(
+    ("service", "error"),
+    [
+        ({"image": "", "build": {}}, "services.a.build: a swarm builds nothing"),
+        ({"image": "Capital"}, "services.a.image"),
+        ({"network_mode": "service:b"}, "services.a.network_mode: tasks are placed one by one"),
+        ({"pid": "container:b"}, "services.a.pid: tasks are placed one by one"),
+        ({"devices": [{"source": "relative"}]}, "services.a.devices: invalid device"),
+        ({"restart": "sometimes"}, "services.a.restart"),
+        ({"mem_limit": "1024"}, "services.a.deploy.resources.limits.memory"),
+        ({"tmpfs": ["/a", "/a"]}, "services.a.volumes: two mounts"),
+        ({"tmpfs": ["/a:size=much"]}, "services.a: invalid size"),
+        ({"deploy": {"placement": {"constraints": ["a = b"]}}}, "services.a.deploy.placement"),
+        ({"deploy": {"endpoint_mode": "dnsrr"}, "ports": [{"target": 1}]}, "services.a.ports"),
+    ],
+)
+def test_what_cannot_work_is_refused_by_name(service: Json, error: str) -> None:
+    [line] = with_service(**service).report.errors
+    assert line.startswith(error)
+
+
+def test_a_key_that_the_api_version_lacks_is_named() -> None:
+    [line] = with_service(41, oom_score_adj=5).report.warnings
+    assert line.startswith("services.a.oom_score_adj: ignored: it needs API version 1.46")
+
+
+@pytest.mark.parametrize("exists", [True, False])
+def test_a_relative_bind_among_several_hosts_is_explained(exists: bool) -> None:
+    project = replace(Project("all", MODEL, CONTENTS), relative_binds={"/var/www": exists})
+    stack = convert(project, (1, 52))
+    assert any("/var/www is a path of this machine" in line for line in stack.report.warnings)
+    assert ("BindOptions" in at(stack.services, f"web/{CONTAINER}/Mounts/3")) != exists
+
+
+def test_the_recording_is_what_compose_says() -> None:
+    require_compose()
+    arguments = [f"--file={FOLDER}/everything.yaml", "--all-resources"]
+    text = compose.run_config(arguments, b"", "--format=json", "--no-path-resolution")
+    assert converted(compose.parse_model(text)) == converted(MODEL)
+
+
+def test_files_and_variables_are_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    require_compose()
+    (tmp_path / "below").mkdir()
+    monkeypatch.chdir(tmp_path / "below")
+    (tmp_path / ".env").write_text("KEY='first$\nSECOND=line'\n")
+    (tmp_path / "compose.yaml").write_text(
+        "name: here\n"
+        "services: {a: {image: busybox, volumes: ['./below:/a', '../gone:/b', '/etc:/c']}}\n"
+        "secrets: {key: {environment: KEY}, unset: {environment: NOT_SET}, lost: {file: lost}}\n"
+    )
+    project = compose.load(Source(), find_relative_binds=True)
+    assert project.name == "here"
+    assert project.contents == {
+        ("secret", "key"): b"first$\nSECOND=line",
+        ("secret", "unset"): "the variable NOT_SET is not set",
+        ("secret", "lost"): f"cannot read {tmp_path}/lost: No such file or directory",
+    }
+    assert project.relative_binds == {f"{tmp_path}/below": True, f"{tmp_path.parent}/gone": False}
+
+
+def test_without_the_program_the_error_says_what_to_do(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shutil.which", lambda *args, **kwargs: None)
+    with pytest.raises(CliError, match=r'(?s)Install the package.*"docker stack deploy" works'):
+        compose.load(Source())

@@ -1,0 +1,88 @@
+"""When a deploy stops waiting, and what it says then."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from swarmctl.stack.compose import Json
+from swarmctl.stack.readiness import Readiness, State, Status
+
+
+def service(name: str = "web", restart: str = "any", needs: str = "", **more: Any) -> Json:
+    mode = {"ReplicatedJob": {"TotalCompletions": 1}} if "JobStatus" in more else None
+    spec = {
+        "Name": name,
+        "Labels": {"swarmd.depends-on": needs},
+        "Mode": mode or {"Replicated": {"Replicas": 1}},
+        "TaskTemplate": {"RestartPolicy": {"Condition": restart}},
+    }
+    return {"ID": name, "Spec": spec, **more}
+
+
+def task(state: str, err: str = "", number: int = 0, of: str = "web") -> Json:
+    return {
+        "ID": f"t{number}",
+        "ServiceID": of,
+        "Slot": 1,
+        "Version": {"Index": number},
+        "DesiredState": "shutdown" if state in ("failed", "complete") else "running",
+        "Status": {"State": state, "Err": err},
+    }
+
+
+def outcome(services: list[Json], tasks: list[Json], changed: bool = True) -> tuple[int, Status]:
+    """Return the second at which waiting ends (99: never), and the status of `web` then."""
+    readiness = Readiness(["web"] if changed else [])
+    for now in range(100):
+        statuses = readiness.update(services, tasks, now)
+        if readiness.is_over(statuses.values(), now):
+            break
+    return now, statuses["web"]
+
+
+CRASHES = [task("failed", "exit 1", number) for number in range(3)]
+WAITS = task("pending", "waiting for db to be healthy")
+NEXT_RUN = {"JobIteration": {"Index": 1}}
+
+
+@pytest.mark.parametrize(
+    ("services", "tasks", "second", "state", "text"),
+    [
+        ([service()], [task("running")], 5, State.READY, "1/1 running"),
+        ([service()], [task("preparing")], 99, State.STARTING, "preparing"),
+        ([service(restart="none")], [task("complete")], 0, State.READY, "1/1 complete"),
+        ([service(restart="none")], CRASHES[:1], 0, State.FAILED, "exit 1"),
+        ([service()], [*CRASHES, task("ready", number=3)], 15, State.STUCK, "exit 1"),
+        ([service()], [*CRASHES, task("running", number=3)], 5, State.READY, "running"),
+        ([service()], [task("pending", "no suitable node")], 15, State.STUCK, "no suitable node"),
+        ([service(JobStatus={})], [task("complete")], 0, State.READY, "complete"),
+        ([service(JobStatus=NEXT_RUN)], [task("complete")], 99, State.STARTING, "0/1"),
+        (
+            [service(UpdateStatus={"State": "rollback_completed"})],
+            [task("running")],
+            *(0, State.FAILED, "rolled back"),
+        ),
+        (
+            [service(needs="db"), service("db")],
+            [WAITS, task("starting", of="db")],
+            *(99, State.STARTING, "waiting for db"),
+        ),
+        (
+            [service(needs="db"), service("db", restart="none")],
+            [WAITS, task("failed", of="db")],
+            *(0, State.FAILED, "waiting for db"),
+        ),
+    ],
+)
+def test_waiting_ends(
+    services: list[Json], tasks: list[Json], second: int, state: State, text: str
+) -> None:
+    ended, status = outcome(services, tasks)
+    assert (ended, status.state) == (second, state)
+    assert text in status.text
+
+
+def test_an_unchanged_service_that_runs_is_not_waited_for() -> None:
+    assert outcome([service()], [task("running")], changed=False)[0] == 0

@@ -1,0 +1,143 @@
+"""Compose files that `docker stack deploy` cannot run, on two swarmd nodes with real engines."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from subprocess import CompletedProcess
+
+import pytest
+
+from tests.harness.compose import FIXTURES, require_compose
+from tests.harness.engines import require_engine, wait_until
+from tests.harness.overlay import PROGRAMS, Lab
+
+pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
+
+CASES = {
+    "healthy": "depends-on-healthy.yml",
+    "profiles": "name-and-profiles.yml",
+    "dotenv": "dot-env/compose.yml",
+    "shm": "shm-size.yml",
+    "inline": "inline-config.yml",
+}
+ONCE = {"image": "busybox", "restart": "no"}
+ENDED = ("complete", "failed", "rejected")
+
+
+def ctl(lab: Lab, *args: str, env: tuple[str, ...] = ()) -> CompletedProcess[str]:
+    command = [sys.executable, "-m", "swarmctl", "-H", f"unix://{lab.manager.socket}", *args]
+    return lab.manager.run(["env", *env, *command], False, 180)
+
+
+def deploy(lab: Lab, path: Path, *args: str, env: tuple[str, ...] = ()) -> CompletedProcess[str]:
+    return ctl(lab, "stack", "deploy", "--resolve-image=never", "-c", str(path), *args, env=env)
+
+
+def written(folder: Path, **services: object) -> Path:
+    (folder / "compose.yaml").write_text(json.dumps({"services": services}))
+    return folder / "compose.yaml"
+
+
+def output(lab: Lab, stack: str) -> str:
+    return ctl(lab, "stack", "logs", "--raw", stack, "check").stdout
+
+
+@pytest.fixture(scope="module")
+def lab() -> Iterator[Lab]:
+    """Start the swarm and deploy the `CASES`. Only `w` allows privileges."""
+    require_engine(*PROGRAMS)
+    require_compose()
+    with Lab() as made:
+        made.start_engines("m", "w")
+        made.node("m", manager=True)
+        made.node("w", args=("--allow-privileges", "devices,pid,security-opt"))
+        for name, file in CASES.items():
+            done = deploy(made, FIXTURES / "stacks" / file, "-d", name, env=("CASE_WORD=quince",))
+            assert done.returncode == 0, done.stderr
+        yield made
+
+
+def test_a_changed_config_just_deploys(lab: Lab, tmp_path: Path) -> None:
+    path = Path(shutil.copy(FIXTURES / "stacks/changed-config.yml", tmp_path))
+    for edition, flags in (("one", ["--detach"]), ("two", [])):
+        (tmp_path / "edition.txt").write_text(edition)
+        done = deploy(lab, path, *flags, "changed", env=(f"CASE_EDITION={edition}",))
+        assert done.returncode == 0, done.stderr
+        lab.wait_running("changed_check")
+    assert "changed_check: 1/1 running" in done.stdout
+    assert sorted(output(lab, "changed").splitlines()) == ["PASS one", "PASS two"]
+
+
+def test_a_job_runs_first_and_a_device_is_read_where_it_is_allowed(
+    lab: Lab, tmp_path: Path
+) -> None:
+    script = "head -c 3 /dev/source | od -An -tx1; echo $$$$; grep NoNewPrivs /proc/self/status"
+    path = written(
+        tmp_path,
+        prepare=ONCE | {"command": "touch /made/it", "volumes": ["./new/folder:/made"]},
+        check=ONCE
+        | {
+            "depends_on": {"prepare": {"condition": "service_completed_successfully"}},
+            "volumes": ["./new/folder:/made"],
+            "devices": ["/dev/zero:/dev/source:r"],
+            "pid": "host",
+            "security_opt": ["no-new-privileges:true", "seccomp:unconfined"],
+            "command": ["sh", "-ec", f"ls /made/it; {script}"],
+            "scale": 2,
+        },
+    )
+    done = deploy(lab, path, "device")
+    assert done.returncode == 0, done.stderr
+    assert "folder is a path of this machine" in done.stderr
+    assert ctl(
+        lab, "stack", "ps", "device", "-f=name=device_check", "--format={{.Node}}"
+    ).stdout.split() == ["w", "w"]
+    wait_until("all is printed", lambda: output(lab, "device").count("NoNewPrivs:\t1") == 2)
+    lines = output(lab, "device").splitlines()
+    assert lines.count(" 00 00 00") == 2
+    assert "1" not in lines, "the shell is not the first process"
+
+
+def test_a_task_says_which_privilege_is_missing(lab: Lab) -> None:
+    create = ("service", "create", "-d", "--no-resolve-image", "--name=root", "--privileged")
+    assert "no node allows privileged" in ctl(lab, *create, "busybox", "sleep", "999").stderr
+    wait_until(
+        "the task says why",
+        lambda: any(
+            "privileged not allowed" in t["Status"].get("Err", "") for t in lab.tasks("root")
+        ),
+    )
+    assert ctl(lab, "service", "update", "-d", "--privileged=false", "root").returncode == 0
+    lab.wait_running("root")
+
+
+def test_an_images_labels_grant_nothing(lab: Lab) -> None:
+    engine, label = lab.engines["w"], 'LABEL swarmd.pid=host swarmd.privileged="true"'
+    engine.docker("import", "--change", label, str(engine.root / "busybox.tar"), "sly")
+    create = ("service", "create", "-d", "--no-resolve-image", "--constraint=node.hostname==w")
+    ctl(lab, *create, "--name=sly", "sly", "/bin/sleep", "999")
+    lab.wait_running("sly")
+    form = "--format={{.HostConfig.Privileged}} {{.HostConfig.PidMode}}"
+    assert engine.docker("inspect", form, lab.container("w", "sly")).stdout.split() == ["false"]
+
+
+def test_a_service_that_does_not_come_up_ends_the_deploy(lab: Lab, tmp_path: Path) -> None:
+    after = {"depends_on": {"job": {"condition": "service_completed_successfully"}}}
+    path = written(tmp_path, job=ONCE | {"command": "sh -c 'exit 7'"}, check=ONCE | after)
+    done = deploy(lab, path, "broken")
+    assert done.returncode == 1
+    assert "non-zero exit (7)" in done.stderr
+    assert "waiting for job to complete" in done.stderr
+    assert "the job has failed, and runs again" in deploy(lab, path, "--dry-run", "broken").stdout
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_the_check_of_a_case_passes(lab: Lab, name: str) -> None:
+    done = deploy(lab, FIXTURES / "stacks" / CASES[name], name, env=("CASE_WORD=quince",))
+    assert f"Stack {name} is up to date" in done.stdout
+    wait_until("it has ended", lambda: lab.tasks(f"{name}_check")[0]["Status"]["State"] in ENDED)
+    assert output(lab, name) == "PASS\n"
