@@ -3,8 +3,8 @@
     python -m bench.stacks [--rounds 5] [--services 50]
 
 Needs root, a stock dockerd and Docker Compose. The two programs take turns on the same manager,
-which is drained: the time is that of the command with `--detach`, not that of containers. A ratio is
-the median of the pairwise ratios. The exit status is 1 when a ratio is above 1.
+which is drained: the time is that of the command with `--detach`, not that of containers. A ratio
+is the median of the pairwise ratios. The exit status is 1 when a ratio is above 1.
 """
 
 from __future__ import annotations

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import posixpath
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -13,7 +14,7 @@ from swarmctl.stack.compose import Json
 # Lists whose order means nothing, and what names an entry of each.
 _NAMED: dict[str, Callable[[Any], str]] = {
     "Env": lambda entry: entry.partition("=")[0],
-    "Mounts": lambda mount: mount["Target"],
+    "Mounts": lambda mount: posixpath.normpath(mount["Target"]),
     "Networks": lambda network: network["Target"],
     "Ulimits": lambda limit: limit["Name"],
     "Secrets": lambda use: use["File"]["Name"].removeprefix("/run/secrets/"),
@@ -87,6 +88,8 @@ def _fields(path: str, name: str, value: Any) -> Iterator[tuple[str, Any]]:
             key = _NAMED[name](item)
             yield from _fields(f"{path}[{key}]" + "'" * seen[key], "", item)
             seen[key] += 1
+    elif name in ("Source", "Target"):  # Compose drops a slash at the end, and docker keeps it
+        yield path, posixpath.normpath(value)
     elif name in _UNORDERED:
         yield path, sorted(value, key=lambda item: json.dumps(item, sort_keys=True))
     else:

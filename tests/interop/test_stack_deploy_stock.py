@@ -89,7 +89,7 @@ def test_either_program_takes_over_the_others_stack(swarm: Swarm) -> None:
     assert swarm.ctl("stack", "rm", "old").returncode == 0
     assert not any(swarm.stored("old", kind) for kind in KINDS)
     assert swarm.ctl(*DEPLOY, VERSION3, "old").returncode == 0
-    assert swarm.specs("old") == theirs
+    assert json.dumps(swarm.specs("old"), indent=0) == json.dumps(theirs, indent=0)
     swarm.manager.docker(*DEPLOY, VERSION3, "old")
     assert swarm.specs("old") == theirs
 
