@@ -16,8 +16,8 @@ import time
 from statistics import median
 from typing import Any
 
-from tests.harness.engines import Engine
-from tests.harness.overlay import Lab
+from tests.harness.lab.engines import Engine
+from tests.harness.lab.overlay import Lab
 
 STEPS = ("first deploy", "unchanged deploy")
 
@@ -50,7 +50,9 @@ def measure(manager: Engine, program: list[str]) -> list[float]:
     seconds = []
     for _ in STEPS:
         start = time.perf_counter()
-        manager.run([*program, "-H", f"unix://{manager.socket}", *deploy], True, 120)
+        manager.run(
+            ["env", "-C", "/", *program, "-H", f"unix://{manager.socket}", *deploy], True, 120
+        )
         seconds.append(time.perf_counter() - start)
     manager.run(
         [

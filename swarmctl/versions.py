@@ -12,7 +12,7 @@ from typing import Any
 
 from swarmctl.client import Client
 from swarmctl.errors import ApiError
-from swarmd.base.go.times import parse_time
+from swarmd.gocompat.times import parse_time
 
 Json = dict[str, Any]
 KINDS = ("secret", "config")

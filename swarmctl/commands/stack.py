@@ -40,9 +40,9 @@ from swarmctl.stack import deploy as calls
 from swarmctl.stack.convert import convert
 from swarmctl.stack.keys import Report
 from swarmctl.stack.plan import plan, stack_of
-from swarmd.base.go.durations import SECOND
-from swarmd.base.go.template import Struct
 from swarmd.base.labels import NAMESPACE_LABEL
+from swarmd.gocompat.durations import SECOND
+from swarmd.gocompat.template import Struct
 
 # A network is in use until the manager has marked the tasks of the removed services.
 IN_USE_SECONDS = 10.0

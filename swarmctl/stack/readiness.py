@@ -8,8 +8,8 @@ from enum import Enum
 from typing import NamedTuple
 
 from swarmctl.stack.compose import Json
-from swarmd.base.go.durations import SECOND
 from swarmd.base.labels import NAMESPACE_LABEL, dependencies_of
+from swarmd.gocompat.durations import SECOND
 
 MONITOR_SECONDS = 5.0  # how long tasks must keep running, unless the service says otherwise
 FAILURES_MAX = 3

@@ -19,8 +19,8 @@ from swarmctl.stack.compose import Json, seccomp_path
 from swarmctl.stack.context import IMAGE_LABEL, PREDEFINED_NETWORKS, Context
 from swarmctl.stack.mounts import file_mode, mounts
 from swarmd.base import labels
-from swarmd.base.go.durations import parse_duration
-from swarmd.base.go.template import Struct, Template, TemplateError
+from swarmd.gocompat.durations import parse_duration
+from swarmd.gocompat.template import Struct, Template, TemplateError
 
 _COPIED = {
     "Hostname": "hostname",

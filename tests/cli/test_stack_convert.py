@@ -16,7 +16,7 @@ from swarmctl.stack import compose, keys
 from swarmctl.stack.checks import check_stack
 from swarmctl.stack.compose import Json, Project, Source
 from swarmctl.stack.convert import Stack, convert
-from tests.harness.compose import FIXTURES, require_compose
+from tests.harness.lab.compose import FIXTURES, require_compose
 
 FOLDER = FIXTURES / "compose"
 MODEL = compose.parse_model((FOLDER / "everything.json").read_text())

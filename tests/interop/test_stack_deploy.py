@@ -11,9 +11,9 @@ from subprocess import CompletedProcess
 
 import pytest
 
-from tests.harness.compose import FIXTURES, require_compose
-from tests.harness.engines import require_engine, wait_until
-from tests.harness.overlay import PROGRAMS, Lab
+from tests.harness.lab.compose import FIXTURES, require_compose
+from tests.harness.lab.engines import require_engine, wait_until
+from tests.harness.lab.overlay import PROGRAMS, Lab
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 
@@ -30,7 +30,7 @@ ENDED = ("complete", "failed", "rejected")
 
 def ctl(lab: Lab, *args: str, env: tuple[str, ...] = ()) -> CompletedProcess[str]:
     command = [sys.executable, "-m", "swarmctl", "-H", f"unix://{lab.manager.socket}", *args]
-    return lab.manager.run(["env", *env, *command], False, 180)
+    return lab.manager.run(["env", "-C", "/", *env, *command], False, 180)
 
 
 def deploy(lab: Lab, path: Path, *args: str, env: tuple[str, ...] = ()) -> CompletedProcess[str]:

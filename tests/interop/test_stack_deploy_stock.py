@@ -13,10 +13,10 @@ import pytest
 
 from swarmctl import __main__ as program
 from swarmctl.client import Client
-from tests.harness.compose import FIXTURES, require_compose
-from tests.harness.engines import require_engine
-from tests.harness.overlay import Lab
-from tests.harness.rest import Rest
+from tests.harness.lab.compose import FIXTURES, require_compose
+from tests.harness.lab.engines import require_engine
+from tests.harness.lab.overlay import Lab
+from tests.harness.lab.rest import Rest
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(300)]
 
@@ -89,7 +89,7 @@ def test_either_program_takes_over_the_others_stack(swarm: Swarm) -> None:
     assert swarm.ctl("stack", "rm", "old").returncode == 0
     assert not any(swarm.stored("old", kind) for kind in KINDS)
     assert swarm.ctl(*DEPLOY, VERSION3, "old").returncode == 0
-    assert json.dumps(swarm.specs("old"), indent=0) == json.dumps(theirs, indent=0)
+    assert swarm.specs("old") == theirs
     swarm.manager.docker(*DEPLOY, VERSION3, "old")
     assert swarm.specs("old") == theirs
 

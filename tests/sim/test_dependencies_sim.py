@@ -11,9 +11,9 @@ import pytest
 from swarmd import api
 from swarmd.base.errors import InvalidArgument
 from swarmd.base.labels import DEPENDS_ON_LABEL
-from tests.harness import simswarm
-from tests.harness.simservice import Watched, fail_over
-from tests.harness.simswarm import Behaviour, SimSwarm
+from tests.harness.services import simswarm
+from tests.harness.services.simservice import Watched, fail_over
+from tests.harness.services.simswarm import Behaviour, SimSwarm
 from tests.harness.virtual import run_virtual
 
 _Condition = api.RestartPolicy.RestartCondition

@@ -5,9 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from swarmctl.stack.compose import find_program
-from tests.harness.engines import gate
+from tests.harness.lab.engines import gate
 
-FIXTURES = Path(__file__).resolve().parents[1] / "fixtures"
+FIXTURES = Path(__file__).resolve().parents[2] / "fixtures"
 
 
 def require_compose() -> None:
