@@ -96,6 +96,8 @@ def fill(manager: Swarmd) -> None:
     common = ("service", "create", "--detach", "--no-resolve-image", "--name")
     for name, image, *options in SERVICES:
         network = "monitoring" if name.startswith("monitoring") else "shop"
+        stack = name.partition("_")[0] if "_" in name else ""
+        options += [f"--label=com.docker.stack.namespace={stack}"] if stack else []
         manager.ctl(*common, name, "--network", network, *options, image)
     wait_until("shop_web runs", lambda: "16/16" in manager.ctl("service", "ls").stdout)
     update = ("service", "update", "--detach", "--no-resolve-image", "--image")

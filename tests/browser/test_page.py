@@ -270,3 +270,18 @@ def test_a_copied_command_joins_a_node_that_appears(scene: Scene) -> None:
     main.get_by_role("button", name="Make another command").click()
     entry = scene.view("audit").get_by_role("row").filter(has_text="node-join")
     expect(entry.filter(has_text="with token")).to_be_visible(timeout=SOON)
+
+
+def test_services_are_grouped_by_stack_and_can_be_searched(scene: Scene) -> None:
+    member = ("--label", "com.docker.stack.namespace=shop", "--depends-on", "alone:healthy")
+    with scene.service("shop_web", *member) as web, scene.service("alone"):
+        main = scene.view("services")
+        expect(main.locator("h2")).to_have_text(["Stack shop", "Without a stack"], timeout=SOON)
+        search = main.get_by_label("Search by name, stack or image")
+        search.fill("box SHOP")
+        expect(main.locator("tbody th")).to_have_text(["shop_web"])
+        search.fill("nothing")
+        expect(main).to_contain_text("No service has these words.")
+        search.fill("")
+        assert not faults_of(scene.page, "services")
+        expect(scene.view(f"services/{web}").locator(".facts")).to_contain_text("alone is healthy")

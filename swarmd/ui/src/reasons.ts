@@ -183,6 +183,8 @@ const ADVICE: readonly (readonly [RegExp, string])[] = [
     "Check the image's name. If its registry asks for a login, update the service with --with-registry-auth.",
   ],
   [/no container engine/i, "Start a container engine on a node, and let swarmd use its socket."],
+  [/--allow-privileges/, "Only nodes whose swarmd was started with that flag run such tasks."],
+  [/^Waiting for .* to (start|be healthy|complete)/, "It depends on that service, and starts by itself when that is ready."],
   [/constraint/i, "Give a node the label that the service asks for, or change the service's constraint."],
   [/resources|reserved/i, "Reserve less for the service, or add a node."],
   [/port .*already|address already/i, "The port is taken on every node. Publish another one, or run fewer tasks than there are nodes."],

@@ -10,7 +10,7 @@ import { byName } from "./model.js";
 import { type Json, type Service, type Task, items, sub, text } from "./objects.js";
 import { type Column, type Tone, changeList, empty, facts, link, meter, state, table, taskPlace, taskTone } from "./parts.js";
 import { pauseCause, sentence, troubles } from "./reasons.js";
-import { taskSettings } from "./settings.js";
+import { stackOf, stackSettings, taskSettings } from "./settings.js";
 import { ago, clock, count, image } from "./words.js";
 
 const UPDATES: Readonly<Record<string, readonly [Tone, string]>> = {
@@ -24,6 +24,8 @@ const UPDATES: Readonly<Record<string, readonly [Tone, string]>> = {
 let log: Log | null = null;
 /** What was typed to filter the log of each service. */
 const filters = new Map<string, string>();
+/** What was typed to search the list of services. */
+let search = "";
 
 function show(app: App): Child {
   const [id] = app.path;
@@ -46,8 +48,38 @@ function overview(app: App): Child {
     { title: "Image", class: "wide text", cell: (service) => h("code", null, image(service.image)) },
     { title: "Ports", class: "wide", cell: (service) => service.ports.join(", ") || "–" },
   ];
-  const rows = byName(swarm.services);
-  return [h("h1", null, "Services"), table("Services", columns, rows, (service) => service.id)];
+  const typed = (event: Event): void => {
+    search = (event.target as HTMLInputElement).value;
+    app.refresh();
+  };
+  const input = { type: "search", name: "search", value: search, oninput: typed, autocomplete: "off" };
+  const words = search.toLowerCase().split(/\s+/);
+  const rows = byName(swarm.services).filter((service) => {
+    const known = `${service.name} ${stackOf(service.spec)} ${image(service.image)}`.toLowerCase();
+    return words.every((word) => known.includes(word));
+  });
+  // Services without a stack come last.
+  const groups = Map.groupBy(rows, (service) => stackOf(service.spec));
+  const stacks = [...groups].sort(([a], [b]) => Number(!a) - Number(!b) || a.localeCompare(b));
+  return [
+    h("h1", null, "Services"),
+    h(
+      "div.fields",
+      { key: "search", role: "search" },
+      h("label", null, h("span", null, "Search by name, stack or image"), h("input", input)),
+      h("span.quiet", { role: "status" }, rows.length > 0 ? count(rows.length, "service") : "No service has these words."),
+    ),
+    stacks.map(([name, services]) => {
+      const title = name ? `Stack ${name}` : "Without a stack";
+      const isAlone = !name && stacks.length === 1;
+      return h(
+        "section.stack",
+        { key: `stack ${name}` },
+        !isAlone && h("h2", null, h("bdi", null, title)),
+        table(isAlone ? "Services" : title, columns, services, (service) => service.id),
+      );
+    }),
+  ];
 }
 
 function running(app: App, service: Service): Described {
@@ -94,7 +126,6 @@ function one(app: App, service: Service): Child {
 }
 
 function details(app: App, service: Service): Child {
-  const names = service.networks.map(app.swarm.networkName);
   return [
     updateSection(app, service),
     tasks(app, service),
@@ -106,7 +137,7 @@ function details(app: App, service: Service): Child {
         ["Image", h("code", null, image(service.image))],
         ["Mode", service.mode.replace("-", " ")],
         ["Ports", service.ports.join(", ")],
-        ["Networks", [...new Set(names)].join(", ")],
+        ...stackSettings(service.spec, app.swarm.networkName),
         ...taskSettings(service.spec, app.swarm.networkName),
         ["Created", ago(service.created, app.now)],
         ["Changed", ago(service.updated, app.now)],

@@ -62,6 +62,30 @@ function file(name: string, target: Json): string {
   return `${name}${path && path !== name ? ` as ${path}` : ""}${notes.length > 0 ? ` (${notes.join(", ")})` : ""}`;
 }
 
+const GOALS: Readonly<Record<string, string>> = { healthy: "is healthy", completed: "has completed" };
+const PRIVILEGES = ["devices", "gpus", "ipc", "pid", "privileged", "security-opt"];
+
+/** Return the name of a service's stack, or an empty text. */
+export function stackOf(spec: Json): string {
+  return text(sub(spec, "Labels"), "com.docker.stack.namespace");
+}
+
+/** Return title and text of how a service stands to other services and to nodes. The text is empty if it is not set. */
+export function stackSettings(spec: Json, network: NetworkName): [string, string][] {
+  const template = sub(spec, "TaskTemplate");
+  const labels = sub(sub(template, "ContainerSpec"), "Labels");
+  const awaited = text(sub(spec, "Labels"), "swarmd.depends-on").split(",").filter(Boolean);
+  const conditions = awaited.map((one) => one.split(":")).map(([name, goal]) => `${name} ${GOALS[goal ?? ""] ?? "has started"}`);
+  // Old clients name networks outside of the template.
+  const networks = items(items(template, "Networks").length > 0 ? template : spec, "Networks");
+  return [
+    ["Stack", stackOf(spec)],
+    ["Networks", setting("Networks", networks, network)],
+    ["Starts when", conditions.join(" and ")],
+    ["Privileges", PRIVILEGES.filter((name) => text(labels, `swarmd.${name}`)).join(", ")],
+  ];
+}
+
 /** Return title and text of what a service's tasks get. The text is empty if it is not set. */
 export function taskSettings(spec: Json, network: NetworkName): [string, string][] {
   const template = sub(spec, "TaskTemplate");

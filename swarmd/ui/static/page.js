@@ -100,8 +100,8 @@ var Api = class {
     const words2 = Object.entries(query).map(
       ([name, value]) => [name, typeof value === "string" ? value : JSON.stringify(value)]
     );
-    const search2 = new URLSearchParams(words2.map(([name, value]) => [name, value])).toString();
-    return `/api/v${this.#version}${path}${search2 ? `?${search2}` : ""}`;
+    const search3 = new URLSearchParams(words2.map(([name, value]) => [name, value])).toString();
+    return `/api/v${this.#version}${path}${search3 ? `?${search3}` : ""}`;
   }
   /** Make a call. If `limit` is given, the answer must begin within so many milliseconds. */
   async #fetch(address, init, limit) {
@@ -703,6 +703,8 @@ var ADVICE = [
     "Check the image's name. If its registry asks for a login, update the service with --with-registry-auth."
   ],
   [/no container engine/i, "Start a container engine on a node, and let swarmd use its socket."],
+  [/--allow-privileges/, "Only nodes whose swarmd was started with that flag run such tasks."],
+  [/^Waiting for .* to (start|be healthy|complete)/, "It depends on that service, and starts by itself when that is ready."],
   [/constraint/i, "Give a node the label that the service asks for, or change the service's constraint."],
   [/resources|reserved/i, "Reserve less for the service, or add a node."],
   [/port .*already|address already/i, "The port is taken on every node. Publish another one, or run fewer tasks than there are nodes."],
@@ -1506,6 +1508,8 @@ __export(history_exports, {
 var settings_exports = {};
 __export(settings_exports, {
   setting: () => setting,
+  stackOf: () => stackOf,
+  stackSettings: () => stackSettings,
   taskSettings: () => taskSettings
 });
 var DURATIONS = /^(Delay|Interval|Monitor|StartInterval|StartPeriod|StopGracePeriod|Timeout|Window)$/;
@@ -1553,6 +1557,24 @@ function file(name, target) {
   const owner = `${text(target, "UID") || 0}:${text(target, "GID") || 0}`;
   const notes = [owner !== "0:0" && `owner ${owner}`, mode2 !== 0 && mode2 !== 292 && `mode 0${mode2.toString(8)}`].filter(Boolean);
   return `${name}${path && path !== name ? ` as ${path}` : ""}${notes.length > 0 ? ` (${notes.join(", ")})` : ""}`;
+}
+var GOALS = { healthy: "is healthy", completed: "has completed" };
+var PRIVILEGES = ["devices", "gpus", "ipc", "pid", "privileged", "security-opt"];
+function stackOf(spec) {
+  return text(sub(spec, "Labels"), "com.docker.stack.namespace");
+}
+function stackSettings(spec, network2) {
+  const template = sub(spec, "TaskTemplate");
+  const labels = sub(sub(template, "ContainerSpec"), "Labels");
+  const awaited = text(sub(spec, "Labels"), "swarmd.depends-on").split(",").filter(Boolean);
+  const conditions = awaited.map((one2) => one2.split(":")).map(([name, goal]) => `${name} ${GOALS[goal ?? ""] ?? "has started"}`);
+  const networks = items(items(template, "Networks").length > 0 ? template : spec, "Networks");
+  return [
+    ["Stack", stackOf(spec)],
+    ["Networks", setting("Networks", networks, network2)],
+    ["Starts when", conditions.join(" and ")],
+    ["Privileges", PRIVILEGES.filter((name) => text(labels, `swarmd.${name}`)).join(", ")]
+  ];
 }
 function taskSettings(spec, network2) {
   const template = sub(spec, "TaskTemplate");
@@ -2599,6 +2621,7 @@ var UPDATES2 = {
 };
 var log2 = null;
 var filters = /* @__PURE__ */ new Map();
+var search2 = "";
 function show5(app) {
   const [id] = app.path;
   if (!id) return overview(app);
@@ -2619,8 +2642,37 @@ function overview(app) {
     { title: "Image", class: "wide text", cell: (service2) => h("code", null, image(service2.image)) },
     { title: "Ports", class: "wide", cell: (service2) => service2.ports.join(", ") || "\u2013" }
   ];
-  const rows = byName(swarm.services);
-  return [h("h1", null, "Services"), table("Services", columns2, rows, (service2) => service2.id)];
+  const typed = (event) => {
+    search2 = event.target.value;
+    app.refresh();
+  };
+  const input = { type: "search", name: "search", value: search2, oninput: typed, autocomplete: "off" };
+  const words2 = search2.toLowerCase().split(/\s+/);
+  const rows = byName(swarm.services).filter((service2) => {
+    const known2 = `${service2.name} ${stackOf(service2.spec)} ${image(service2.image)}`.toLowerCase();
+    return words2.every((word) => known2.includes(word));
+  });
+  const groups = Map.groupBy(rows, (service2) => stackOf(service2.spec));
+  const stacks = [...groups].sort(([a], [b]) => Number(!a) - Number(!b) || a.localeCompare(b));
+  return [
+    h("h1", null, "Services"),
+    h(
+      "div.fields",
+      { key: "search", role: "search" },
+      h("label", null, h("span", null, "Search by name, stack or image"), h("input", input)),
+      h("span.quiet", { role: "status" }, rows.length > 0 ? count(rows.length, "service") : "No service has these words.")
+    ),
+    stacks.map(([name, services2]) => {
+      const title = name ? `Stack ${name}` : "Without a stack";
+      const isAlone = !name && stacks.length === 1;
+      return h(
+        "section.stack",
+        { key: `stack ${name}` },
+        !isAlone && h("h2", null, h("bdi", null, title)),
+        table(isAlone ? "Services" : title, columns2, services2, (service2) => service2.id)
+      );
+    })
+  ];
 }
 function running(app, service2) {
   const tasks2 = app.swarm.tasksOf(service2.id);
@@ -2661,7 +2713,6 @@ function one(app, service2) {
   ];
 }
 function details(app, service2) {
-  const names2 = service2.networks.map(app.swarm.networkName);
   return [
     updateSection(app, service2),
     tasks(app, service2),
@@ -2673,7 +2724,7 @@ function details(app, service2) {
         ["Image", h("code", null, image(service2.image))],
         ["Mode", service2.mode.replace("-", " ")],
         ["Ports", service2.ports.join(", ")],
-        ["Networks", [...new Set(names2)].join(", ")],
+        ...stackSettings(service2.spec, app.swarm.networkName),
         ...taskSettings(service2.spec, app.swarm.networkName),
         ["Created", ago(service2.created, app.now)],
         ["Changed", ago(service2.updated, app.now)]
