@@ -50,6 +50,7 @@ class DaemonConfig(Struct, frozen=True):
     advertise_addr: str = ""
     gossip_listen: str = "auto"
     network_service: str = "auto"
+    allow_privileges: tuple[str, ...] = ()
     discovery: Discovery | None = None
     ui: UIOptions | None = None
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 from swarmd import api
+from swarmd.base.labels import ALLOW_LABEL_PREFIX
 from swarmd.engineapi import texts
 from swarmd.engineapi.engine import EngineClient
 from swarmd.engineapi.errors import HTTPError
@@ -48,9 +49,12 @@ def find_engine(choice: str) -> str | None:
 class DockerEngine:
     """Describes the engine of this node to managers. Implements `worker.agent.LocalEngine`."""
 
-    def __init__(self, find: Callable[[], str | None]) -> None:
+    def __init__(
+        self, find: Callable[[], str | None], allowed_privileges: Iterable[str] = ()
+    ) -> None:
         """`find` returns the path of the engine's socket, or None while there is no engine."""
         self._find = find
+        self._allow_labels = {ALLOW_LABEL_PREFIX + name: "true" for name in allowed_privileges}
         self._error = ""
         self._in_swarm = False
         self.overlay_obstacle = ""
@@ -67,6 +71,7 @@ class DockerEngine:
         try:
             info = await EngineClient(path).get_object("/info")
             found = description_of(info)
+            found.engine.labels.update(self._allow_labels)
             self.overlay_obstacle = _overlay_obstacle(info)
         except HTTPError as error:
             failure = error.message
@@ -104,7 +109,7 @@ def description_of(info: dict[str, Any]) -> api.NodeDescription:
     for label in info.get("Labels") or []:
         name, _, value = str(label).partition("=")
         room -= len(str(label).encode())
-        if room >= 0:
+        if room >= 0 and not name.lower().startswith(ALLOW_LABEL_PREFIX):  # those are swarmd's
             found.labels[name] = value
     plugins = info.get("Plugins") or {}
     for kind in _TYPES:

@@ -16,7 +16,7 @@ from typing import Any
 import click
 
 from swarmd import COMMIT, VERSION
-from swarmd.base import logs
+from swarmd.base import labels, logs
 from swarmd.base.errors import SwarmError
 from swarmd.classic.discovery.server import parse_listen
 from swarmd.daemon.config import (
@@ -46,7 +46,7 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
         name = {"host": "hosts", "hosts": "hosts"}.get(key, key.replace("-", "_"))
         if name not in known or name == "config":
             raise click.BadParameter(f"{path}: unknown key {key!r}")
-        defaults[name] = [value] if name == "hosts" and isinstance(value, str) else value
+        defaults[name] = [value] if known[name].multiple and isinstance(value, str) else value
     ctx.default_map = {**(ctx.default_map or {}), **defaults}
     return path
 
@@ -92,6 +92,12 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
     default="auto",
     show_default=True,
     help="Whether to start and use the process for overlay networks and published ports.",
+)
+@click.option(
+    labels.ALLOW_FLAG,
+    multiple=True,
+    metavar="NAME,...",
+    help=f"What tasks on this node may ask for: {', '.join(labels.PRIVILEGES)}, or all.",
 )
 @click.option("--log-level", type=click.Choice(logs.LEVELS), default="info", show_default=True)
 @click.option("--log-format", type=click.Choice(["text", "json"]), default="text")
@@ -171,6 +177,7 @@ def resolve(given: dict[str, Any]) -> DaemonConfig:
         advertise_addr=given["advertise_addr"],
         gossip_listen=check_gossip(given["gossip_listen"]),
         network_service=given["network_service"],
+        allow_privileges=check_privileges(given["allow_privileges"]),
         discovery=resolve_discovery(given),
         ui=resolve_page(given, has_tls=all(files)),
     )
@@ -215,6 +222,15 @@ def resolve_discovery(given: dict[str, Any]) -> Discovery | None:
     except SwarmError as error:
         raise click.UsageError(f"--discovery-listen {error.message}") from error
     return found
+
+
+def check_privileges(values: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the names in the values of --allow-privileges. Raises `click.UsageError`."""
+    names = {name.strip() for value in values for name in value.replace("_", "-").split(",")}
+    if unknown := sorted(names - {"", "all", *labels.PRIVILEGES}):
+        known = ", ".join(labels.PRIVILEGES)
+        raise click.UsageError(f"{labels.ALLOW_FLAG}: want {known} or all, not {unknown[0]!r}")
+    return tuple(name for name in labels.PRIVILEGES if name in names or "all" in names)
 
 
 def check_gossip(listen: str) -> str:

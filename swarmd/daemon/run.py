@@ -158,7 +158,7 @@ def build(
     """Create the node, the REST API and the local engine's describer, with all that they need."""
     clock, entropy = SystemClock(), SystemEntropy()
     find = partial(find_engine, config.engine)
-    engine, own_id = DockerEngine(find), daemon_id(config.state_dir)
+    engine, own_id = DockerEngine(find, config.allow_privileges), daemon_id(config.state_dir)
     obstacle = partial(network_obstacle, config, engine)
     process, calls = ServiceProcess(config.run_dir), partial(engine_calls, find)
     network = NodeNetwork(
@@ -171,7 +171,14 @@ def build(
     records = config.state_dir / "tasks"
     host = partial(host_description, config.hostname)
     executor = EngineExecutor(
-        find, host, files, records, clock, networks=network.tasks, api_socket=task_socket
+        find,
+        host,
+        files,
+        records,
+        clock,
+        networks=network.tasks,
+        api_socket=task_socket,
+        allowed_privileges=config.allow_privileges,
     )
     deps = NodeDeps(
         clock,

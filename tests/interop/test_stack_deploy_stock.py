@@ -1,4 +1,4 @@
-"""`swarmctl stack` against a stock manager, and beside `docker stack`. No container is started."""
+"""`swarmctl stack` against a stock manager, and beside `docker stack`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from swarmctl import __main__ as program
 from swarmctl.client import Client
 from tests.harness.lab.compose import FIXTURES, require_compose
-from tests.harness.lab.engines import require_engine
+from tests.harness.lab.engines import require_engine, wait_until
 from tests.harness.lab.overlay import Lab
 from tests.harness.lab.rest import Rest
 
@@ -171,3 +171,20 @@ def test_it_says_what_a_stock_manager_cannot_do(swarm: Swarm, tmp_path: Path) ->
     assert done.returncode == 0
     assert "depends_on has no effect while a stock manager leads" in done.stderr
     assert "no node allows privileged" in done.stderr
+
+
+def test_under_a_stock_leader_only_a_node_that_allows_it_gets_the_task() -> None:
+    require_engine("busybox")
+    with Lab() as own:
+        own.start_engines("m", "w")
+        own.stock("m")
+        worker = own.node("w", args=("--allow-privileges=devices", "--network-service=none"))
+        create = ["-H", f"unix://{own.manager.socket}", "service", "create", "--no-resolve-image"]
+        reader = ["--name=reader", "--replicas=2", "--device=/dev/zero:/dev/source"]
+        assert program.main([*create, "-d", *reader, "busybox", "sleep", "999"]) == 0
+        # Without the constraints that swarmctl adds, only the node itself can refuse.
+        own.service("sly", "--container-label=swarmd.privileged=true", on="w")
+        node_id = worker.docker("info", "-f", "{{.Swarm.NodeID}}").stdout.strip()
+        assert {task["NodeID"] for task in own.wait_running("reader", 2)} == {node_id}
+        assert own.inside("w", "reader", "head -c 2 /dev/source").stdout == "\0\0"
+        wait_until("it is rejected", lambda: "privileged not allowed" in str(own.tasks("sly")))

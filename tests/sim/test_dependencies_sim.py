@@ -71,7 +71,7 @@ def test_a_task_waits_until_its_dependency_is_healthy(
         assert not errors(web)
         assert not change or change.done()
 
-    play(script, {"service": "db", "start": 20})
+    play(script, {"service": "db", "health": 20})
 
 
 def test_started_does_not_wait_for_the_health_check() -> None:
@@ -83,7 +83,7 @@ def test_started_does_not_wait_for_the_health_check() -> None:
         await asyncio.sleep(5)
         assert (len(web.starts), db.starts) == (2, [])
 
-    play(script, {"service": "db", "start": 20})
+    play(script, {"service": "db", "health": 20})
 
 
 @pytest.mark.parametrize("mode", ["replicated_job", "global_job"])

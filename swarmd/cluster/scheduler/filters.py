@@ -11,7 +11,9 @@ from typing import NamedTuple, TypeAlias
 from msgspec import Struct
 
 from swarmd import api
+from swarmd.base.labels import ALLOW_FLAG, not_allowed
 from swarmd.cluster.model import constraints
+from swarmd.cluster.model.extensions import permissions
 from swarmd.cluster.model.networks import is_overlay
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, lacks_engine
 from swarmd.cluster.model.resources import Port
@@ -52,6 +54,7 @@ class Demands(NamedTuple):
     constraints: tuple[str, ...]
     platforms: tuple[tuple[str, str], ...]
     cluster_volumes: tuple[tuple[str, bool], ...]  # source, and whether it is read-only
+    permissions: tuple[str, ...]
 
     @property
     def depends_on_tasks(self) -> bool:
@@ -70,6 +73,7 @@ def demands_of(task: api.Task) -> Demands:
         tuple(placement.constraints),
         tuple((each.architecture, each.os) for each in placement.platforms),
         tuple((mount.source, mount.readonly) for mount in cluster_mounts(task)),
+        permissions(task),
     )
 
 
@@ -81,6 +85,7 @@ def filters_for(task: api.Task, volumes: Volumes) -> list[Filter]:
         _resources,
         _overlay,
         _plugins,
+        _privileges,
         _constraints,
         _platforms,
         _ports,
@@ -180,6 +185,24 @@ def _volume_drivers(task: api.Task) -> list[str]:
         if mount.type == api.Mount.Type.VOLUME
     ]
     return [name for name in names if name not in ("", "local")]
+
+
+def _privileges(task: api.Task) -> Filter | None:
+    """Refuse nodes that do not allow the task's privileges.
+
+    Clients add constraints that say the same to stock leaders. This comes first, to name the flag.
+    """
+    needed = permissions(task)
+    if not needed:
+        return None
+
+    def accepts(info: NodeInfo) -> bool:
+        return not not_allowed(needed, info.node.description.engine.labels)
+
+    text = f"{', '.join(needed)} not allowed"
+    advice = f"(start swarmd with {ALLOW_FLAG} {','.join(needed)})"
+    one, many = f"{text} on 1 node {advice}", f"{text} on {{}} nodes {advice}"
+    return Filter("privileges", accepts, text, one, many)
 
 
 def _constraints(task: api.Task) -> Filter | None:

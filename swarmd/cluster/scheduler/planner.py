@@ -10,6 +10,7 @@ from typing import TypeAlias
 
 from swarmd import api
 from swarmd.base.timestamps import timestamp
+from swarmd.cluster.model.extensions import dependencies
 from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, fits_same_tasks, has_ended, is_wanted
 from swarmd.cluster.planning import (
     CHANGES_PER_PLAN_MAX,
@@ -20,6 +21,7 @@ from swarmd.cluster.planning import (
     Planner,
     Update,
 )
+from swarmd.cluster.scheduler.dependencies import waiting_reason
 from swarmd.cluster.scheduler.filters import (
     Demands,
     Filter,
@@ -70,6 +72,8 @@ class Scheduler(Planner):
         self._stamp: object = None
         self._occupancy: Occupancy | None = None
         self._reasons: Reasons = {}
+        # Lower-case names of the services that waited in the last plan, and of their dependencies.
+        self._awaited: set[str] = set()
 
     def all_keys(self, view: View) -> Iterable[Key]:
         """Return the planner's only key.
@@ -95,11 +99,14 @@ class Scheduler(Planner):
             if isinstance(obj, api.Volume):
                 self._reasons.clear()
                 return [KEY]
-            return []
+            named = isinstance(obj, api.Service) and obj.spec.annotations.name.lower()
+            return [KEY] if named in self._awaited else []
         if event.action is Action.DELETE:
             self._occupancy.drop_task(obj)
         else:
             self._occupancy.set_task(obj)
+        if self._awaited and obj.service_annotations.name.lower() in self._awaited:
+            return [KEY]
         before = old if isinstance(old, api.Task) else None
         return [KEY] if _asks_for_a_look(event, obj, before) else []
 
@@ -114,6 +121,9 @@ class Scheduler(Planner):
             self._reasons.clear()
         work = _Work(view, context, occupancy, self._reasons)
         preassigned, groups = _waiting(view)
+        preassigned = [task for task in preassigned if not work.hold([task])]
+        groups = [group for group in groups if not work.hold(group)]
+        self._awaited = work.awaited
         for task in preassigned:
             work.confirm(task)
         begin = context.memo if isinstance(context.memo, int) else 0
@@ -186,6 +196,8 @@ class _Work:
         self.changes: list[Change] = []
         self.again = False
         self.checks = 0
+        self.awaited: set[str] = set()
+        self._waits: dict[str, str] = {}  # by service id, the result of `waiting_reason`
         self._reasons = reasons
         self._state = object()
         self._filled: Counter[Filter] = Counter()
@@ -202,6 +214,19 @@ class _Work:
         """Stop counting the tasks that this plan has assigned: they are not committed yet."""
         for info, task in self._assigned:
             info.drop(task.id)
+
+    def hold(self, tasks: Sequence[api.Task]) -> bool:
+        """Return True, and write the reason, if these tasks of one service wait for another."""
+        service = self._view.get(api.Service, tasks[0].service_id)
+        if service is None:
+            return False
+        if service.id not in self._waits:
+            self._waits[service.id] = waiting_reason(self._view, service)
+        if reason := self._waits[service.id]:
+            names = (each.service for each in dependencies(service.spec))
+            self.awaited.update(name.lower() for name in (service.spec.annotations.name, *names))
+            self._explain(tasks, reason)
+        return bool(reason)
 
     def confirm(self, task: api.Task) -> None:
         """Assign a task to the node that it already names, or write why it cannot run there."""

@@ -7,8 +7,10 @@ from collections.abc import Iterable
 from msgspec import Struct
 
 from swarmd import api
+from swarmd.base.labels import ALLOW_FLAG, not_allowed
 from swarmd.cluster.model import constraints
-from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, is_stopping
+from swarmd.cluster.model.extensions import permissions
+from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, is_stopping, swarmd_version
 from swarmd.cluster.scheduler.filters import (
     Filter,
     filters_for,
@@ -94,6 +96,13 @@ def _no_overlay(task: api.Task, info: NodeInfo) -> str:
     return info.node.description.engine.labels.get(NO_OVERLAY_LABEL, "")
 
 
+def _not_allowed(task: api.Task, info: NodeInfo) -> str:
+    if not swarmd_version(info.node):
+        return "the node runs a stock engine"
+    missing = not_allowed(permissions(task), info.node.description.engine.labels)
+    return f"swarmd there lacks {ALLOW_FLAG} {','.join(missing)}"
+
+
 def _plugins(task: api.Task, info: NodeInfo) -> str:
     missing = missing_plugins(wanted_plugins(task), info)
     return ", ".join(f"{kind.lower()} {name}" for kind, name in missing)
@@ -115,4 +124,5 @@ _DETAILS = {
     "constraints": _unmet,
     "overlay": _no_overlay,
     "plugins": _plugins,
+    "privileges": _not_allowed,
 }

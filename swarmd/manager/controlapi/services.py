@@ -38,6 +38,7 @@ class ServiceCalls(ObjectCalls):
             validate.check_ports(tx, spec)
             validate.check_ingress_present(tx, spec)
             validate.check_payloads_exist(tx, spec)
+            validate.check_no_cycle(tx, spec)
             wanted.previous_spec_version.index = _committed(tx)  # see `_has_seen_spec`
 
         name = spec.annotations.name
@@ -111,6 +112,7 @@ class ServiceCalls(ObjectCalls):
                 _roll_forward(service, request.spec, last)
             keep_placement(service.spec, stored.spec)
             validate.check_ingress_present(tx, service.spec)
+            validate.check_no_cycle(tx, service.spec)
             if not _has_seen_spec(stored, request.service_version.index):
                 raise Conflict
             return tx.update(service)

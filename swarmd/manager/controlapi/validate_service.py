@@ -11,8 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarmd import api
-from swarmd.base import limits
+from swarmd.base import labels, limits
 from swarmd.base.errors import FailedPrecondition, InvalidArgument, Unimplemented
+from swarmd.cluster.model.extensions import dependencies
 from swarmd.cluster.model.networks import is_ingress, needs_ingress
 from swarmd.cluster.store import View
 from swarmd.gocompat.strconv import quote
@@ -43,6 +44,27 @@ def check_service_spec(spec: api.ServiceSpec) -> None:
         _check_update(spec.update)
     if spec.HasField("endpoint"):
         _check_endpoint(spec.endpoint)
+    try:
+        labels.dependencies_of(spec.annotations.labels)
+        labels.privileges_of(spec.task.container.labels)
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
+
+
+def check_no_cycle(view: View, spec: api.ServiceSpec) -> None:
+    """Refuse a service that would wait for itself, directly or through stored services."""
+    name = spec.annotations.name
+    paths, seen = [([name], spec)], set()
+    while paths:
+        path, last = paths.pop()
+        for dependency in dependencies(last):
+            if dependency.service.lower() == name.lower():
+                cycle = " -> ".join([*path, name])
+                raise InvalidArgument(f"the dependencies would form a cycle: {cycle}")
+            other = view.named(api.Service, dependency.service)
+            if other is not None and other.id not in seen:
+                seen.add(other.id)
+                paths.append(([*path, other.spec.annotations.name], other.spec))
 
 
 def _check_mode(spec: api.ServiceSpec) -> None:

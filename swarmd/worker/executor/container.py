@@ -206,6 +206,25 @@ def mount_request(mount: api.Mount) -> Json:
     return out
 
 
+def with_legacy_binds(host_config: Json) -> Json:
+    """Return a HostConfig in which binds that may create their source are `Binds`.
+
+    Engines before API 1.42 ignore `CreateMountpoint`, but create the sources of `Binds`.
+    """
+    mounts, binds = [], []
+    for mount in host_config["Mounts"]:
+        options, paths = mount.get("BindOptions", {}), mount["Source"] + mount["Target"]
+        plain = options.keys() == {"Propagation", "CreateMountpoint"} and ":" not in paths
+        if plain and mount["Source"].startswith("/"):
+            mode = "ro" if mount["ReadOnly"] else "rw"
+            # Without the word, an engine chooses rslave for a source that contains its own files.
+            mode += "" if options["Propagation"] == "rprivate" else f",{options['Propagation']}"
+            binds.append(f"{mount['Source']}:{mount['Target']}:{mode}")
+        else:
+            mounts.append(mount)
+    return host_config | {"Mounts": mounts, "Binds": binds}
+
+
 def volume_requests(spec: api.ContainerSpec) -> list[Json]:
     """Return the bodies of POST /volumes/create for named volumes with a driver or labels.
 

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import re
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import aclosing, contextmanager, suppress
 from copy import deepcopy
 from functools import partial
@@ -41,6 +41,7 @@ from swarmd.worker.executor.container import (
     task_of,
     unsupported,
     volume_requests,
+    with_legacy_binds,
 )
 from swarmd.worker.executor.endpoints import Endpoints
 from swarmd.worker.executor.fields import discarded, ineffective
@@ -49,6 +50,7 @@ from swarmd.worker.executor.memory import MemoryFiles
 from swarmd.worker.executor.networks import with_networks
 from swarmd.worker.executor.ownership import ContainerRecord, Records, task_by_name
 from swarmd.worker.executor.payloads import files_of, with_host_owners
+from swarmd.worker.executor.privileges import add_privileges, granted
 from swarmd.worker.executor.status import container_of, finished_at, stopped_from_outside
 from swarmd.worker.executor.tasknetworks import TaskNetworks
 
@@ -80,6 +82,7 @@ class EngineExecutor:
         *,
         networks: TaskNetworks | None = None,
         api_socket: ApiSocket | None = None,
+        allowed_privileges: Collection[str] = (),
     ) -> None:
         """`find` returns the path of the engine's socket, or None while there is no engine.
 
@@ -94,6 +97,7 @@ class EngineExecutor:
         self._clock = clock
         self._networks = networks or TaskNetworks(self._calls, Endpoints.without_service())
         self._api_socket = api_socket
+        self._allowed_privileges = allowed_privileges
         # When the events were last asked for again, as after a restart of the engine; at first 0.
         self._followed_at: float | None = None
         self._templates = asyncio.Lock()
@@ -127,12 +131,11 @@ class EngineExecutor:
         if task.spec.HasField("attachment"):
             self._networks.attachments.look(task)
             return
+        granted(task, self._allowed_privileges)
         try:
-            with translated():
-                head, _ = await self._calls().link.call("GET", "/_ping")
+            version = await self._api_version()
         except Unavailable as error:
             raise TaskFailed(f"{NO_EXECUTOR}: {error.message}") from error
-        version = tuple(map(int, re.findall(r"\d+", head.header("Api-Version") or "")))
         if why := unsupported(task) or ineffective(task, version):
             raise TaskFailed(why)
         await self._spec(task)
@@ -176,7 +179,11 @@ class EngineExecutor:
             for source, target in pairs
         ]
         body = create_request(task, spec, mounts)
+        add_privileges(body["HostConfig"], granted(task, self._allowed_privileges))
         self._give_api_socket(body)
+        creates_sources = any(mount.bind_options.createmountpoint for mount in spec.mounts)
+        if creates_sources and await self._api_version() < (1, 42):
+            body["HostConfig"] = with_legacy_binds(body["HostConfig"])
         try:
             with translated():
                 for volume in volume_requests(spec):
@@ -288,6 +295,11 @@ class EngineExecutor:
 
     # Parts
 
+    async def _api_version(self) -> tuple[int, ...]:
+        with translated():
+            head, _ = await self._calls().link.call("GET", "/_ping")
+        return tuple(map(int, re.findall(r"\d+", head.header("Api-Version") or "")))
+
     async def _create(self, task: api.Task, body: Json) -> None:
         with translated():
             made = await self._calls().post("/containers/create", body, name=task_name(task))
@@ -303,6 +315,7 @@ class EngineExecutor:
         for mount in body["HostConfig"]["Mounts"]:
             if socket and mount["Type"] == "bind" and socket.stands_for(mount["Source"]):
                 mount["Source"] = socket.share()
+                mount.get("BindOptions", {}).pop("CreateMountpoint", None)
 
     def _check_api_socket(self, task: api.Task, info: Json) -> None:
         """Fail a task whose socket is dead, so that managers replace it."""

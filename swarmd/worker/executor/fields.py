@@ -33,7 +33,7 @@ def ineffective(task: api.Task, api_version: tuple[int, ...]) -> str:
 
 
 def _newer_fields(spec: api.ContainerSpec) -> Iterator[tuple[str, tuple[int, int]]]:
-    # Not listed: bind-create-src (an older engine refuses a missing source by itself), and
+    # Not listed: bind-create-src (see `with_legacy_binds`), and
     # bind-recursive=writable (older engines do nothing else).
     check = spec.healthcheck
     if nanoseconds(check.start_interval) and check.test[:1] != ["NONE"]:

@@ -247,6 +247,9 @@ class SimWorker:
         if "fail" in rule:
             await self._tell(task.id, _State.FAILED, "starting", rule["fail"])
             return False
+        if "health" in rule:  # seconds from the start of its container until it is healthy
+            await self._tell(task.id, _State.STARTING, "starting")
+            await self._until(task.id, _State.SHUTDOWN, rule["health"])
         await self._tell(task.id, _State.RUNNING, "started")
         return True
 

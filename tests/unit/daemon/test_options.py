@@ -169,3 +169,16 @@ sys.argv = ["swarmd"]
 main()
 """
     assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 0
+
+
+def test_privileges_are_allowed_by_name(tmp_path: Path) -> None:
+    (tmp_path / "swarmd.toml").write_text('allow-privileges = "pid, security_opt"')
+    for args, expected in (
+        ([], ()),
+        (["--allow-privileges=gpus", "--allow-privileges=devices"], ("devices", "gpus")),
+        (["--config", str(tmp_path / "swarmd.toml")], ("pid", "security-opt")),
+    ):
+        settings = resolved(args)
+        assert isinstance(settings, DaemonConfig)
+        assert settings.allow_privileges == expected
+    assert "or all, not 'root'" in str(resolved(["--allow-privileges=root"]))

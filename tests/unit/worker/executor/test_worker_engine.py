@@ -7,7 +7,7 @@ import shutil
 import stat
 import struct
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -17,6 +17,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SeededEntropy
+from swarmd.base.labels import PRIVILEGES
 from swarmd.worker.agent import worker as worker_module
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
@@ -32,7 +33,7 @@ NAME = "web.1.t1"
 class Place:
     """A worker with its engine and the reports it sent."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, allowed: Sequence[str] = ()) -> None:
         self.engine = TaskEngine("e", socket=str(root / "e.sock"))
         self.engine.images.append({"RepoTags": ["box:latest"]})
         self.memory = Path(tempfile.mkdtemp(dir="/dev/shm"))
@@ -41,7 +42,12 @@ class Place:
         self.states: list[int] = []
         files = MemoryFiles([self.memory])
         self.executor = EngineExecutor(
-            lambda: self.found, lambda: NODE, files, root / "records", SystemClock()
+            lambda: self.found,
+            lambda: NODE,
+            files,
+            root / "records",
+            SystemClock(),
+            allowed_privileges=allowed,
         )
         self.worker = Worker(
             self.book, self.executor, SystemClock(), SeededEntropy(1), self._on_status
@@ -69,8 +75,8 @@ class Place:
 
 
 @asynccontextmanager
-async def a_place(tmp_path: Path) -> AsyncIterator[Place]:
-    place = Place(tmp_path)
+async def a_place(tmp_path: Path, allowed: Sequence[str] = ()) -> AsyncIterator[Place]:
+    place = Place(tmp_path, allowed)
     await place.engine.start()
     try:
         async with Tasks() as tasks:
@@ -451,3 +457,46 @@ async def test_a_bridge_network_of_the_swarm_comes_and_goes_with_its_tasks(tmp_p
         assert place.engine.networks == [own, copy]
         place.remove(waiting)
         await eventually(lambda: place.engine.networks == [own])
+
+
+PRIVILEGED = {
+    "swarmd.devices": '["/dev/zero:/dev/a:r", "vendor.example/card=0"]',
+    "swarmd.gpus": '[{"Count": -1, "Capabilities": [["gpu"]]}]',
+    "swarmd.ipc": "host",
+    "swarmd.pid": "host",
+    "swarmd.privileged": "true",
+    "swarmd.security-opt": '["apparmor:unconfined", "systempaths=unconfined"]',
+}
+
+
+@pytest.mark.parametrize(("label", "value"), [*PRIVILEGED.items(), ("swarmd.pid", "container:a")])
+async def test_a_node_rejects_a_privilege_that_it_does_not_allow(
+    tmp_path: Path, label: str, value: str
+) -> None:
+    async with a_place(tmp_path) as place:
+        place.assign(a_task(labels={label: value}))
+        status = await place.reaches(S.REJECTED)
+        assert label.removeprefix("swarmd.") in status.err
+        assert not place.engine.containers
+
+
+async def test_allowed_privileges_arrive_at_the_engine(tmp_path: Path) -> None:
+    async with a_place(tmp_path, allowed=PRIVILEGES) as place:
+        place.assign(a_task(labels=PRIVILEGED))
+        await place.reaches(S.RUNNING)
+        expected = {
+            "Devices": [
+                {"PathOnHost": "/dev/zero", "PathInContainer": "/dev/a", "CgroupPermissions": "r"}
+            ],
+            "DeviceRequests": [
+                {"Count": -1, "Capabilities": [["gpu"]]},
+                {"Driver": "cdi", "DeviceIDs": ["vendor.example/card=0"]},
+            ],
+            "IpcMode": "host",
+            "PidMode": "host",
+            "Privileged": True,
+            "SecurityOpt": ["apparmor=unconfined"],
+            "MaskedPaths": [],
+        }
+        made = place.engine.container(NAME)["HostConfig"]
+        assert {name: made[name] for name in expected} == expected

@@ -1,0 +1,62 @@
+"""Whether the services that a service depends on are ready for its tasks to be placed.
+
+Only tasks without a node's confirmation wait, so a dependency that fails later stops nothing. All
+follows from stored services and tasks, and so holds across a change of leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarmd import api
+from swarmd.base.labels import NAMESPACE_LABEL, Dependency
+from swarmd.cluster.model.extensions import dependencies
+from swarmd.cluster.model.states import is_wanted
+from swarmd.cluster.store import View
+
+_State = api.TaskState
+_GOALS = {"started": "to start", "healthy": "to be healthy", "completed": "to complete"}
+_FAILED = (_State.FAILED, _State.REJECTED)
+
+
+def waiting_reason(view: View, service: api.Service) -> str:
+    """Return a text like "waiting for db to be healthy", or "" if all dependencies are met.
+
+    Services of the same stack are named as in its file.
+    """
+    stack = service.spec.annotations.labels.get(NAMESPACE_LABEL)
+    for dependency in dependencies(service.spec):
+        other = view.named(api.Service, dependency.service)
+        if dependency.optional if other is None else _is_met(view, dependency, other):
+            continue
+        name = dependency.service.removeprefix(f"{stack}_") if stack else dependency.service
+        text = f"waiting for {name} {_GOALS[dependency.condition]}"
+        return f"{text} (there is no such service)" if other is None else text
+    return ""
+
+
+def _is_met(view: View, dependency: Dependency, service: api.Service) -> bool:
+    if service.spec.HasField("replicated") and not service.spec.replicated.replicas:
+        return True  # as in Compose, nobody waits for a service that is scaled to 0
+    run = service.job_status.job_iteration.index
+    tasks = [t for t in view.by(api.Task, "service", service.id) if t.job_iteration.index == run]
+    if dependency.optional and any(task.status.state in _FAILED for task in tasks):
+        return True
+    if dependency.condition == "completed":
+        return _is_complete(service, tasks)
+    # A task is STARTING from the start of its container until its health check has passed.
+    least = _State.RUNNING if dependency.condition == "healthy" else _State.STARTING
+    return any(
+        (least <= task.status.state <= _State.RUNNING and is_wanted(task))
+        or (least == _State.STARTING and task.status.state in (_State.COMPLETE, _State.FAILED))
+        for task in tasks
+    )
+
+
+def _is_complete(service: api.Service, tasks: Sequence[api.Task]) -> bool:
+    complete = [task for task in tasks if task.status.state == _State.COMPLETE]
+    if service.spec.HasField("replicated_job"):
+        return len(complete) >= service.spec.replicated_job.total_completions
+    done = {task.slot or task.node_id for task in complete}
+    due = (task for task in tasks if is_wanted(task) or task.status.state in _FAILED)
+    return bool(done) and all((task.slot or task.node_id) in done for task in due)
