@@ -22,7 +22,6 @@ from swarmctl.commands import (
     preflight,
     recover,
     secret_config,
-    stack,
     swarm,
     system,
     task,
@@ -34,6 +33,7 @@ from swarmctl.commands import (
 from swarmctl.commands.service.group import service
 from swarmctl.errors import CliError
 from swarmctl.output import echo, warn
+from swarmctl.stack.commands import stack
 
 PROGRAM = "swarmctl"
 DOCKER_HINT = 'Type "swarmctl" in place of "docker", which may talk to another daemon.'
@@ -118,7 +118,7 @@ for _command in (
     secret_config.config,
     secret_config.secret,
     service,
-    stack.stack,
+    stack,
     system.system,
     task.task,
     token.token,

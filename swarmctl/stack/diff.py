@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from swarmctl.stack.compose import Json
+from swarmd.gocompat.durations import show_duration
 
 # Lists whose order means nothing, and what names an entry of each.
 _NAMED: dict[str, Callable[[Any], str]] = {
@@ -35,6 +36,7 @@ _DEFAULTS = {"Isolation": "default", "Runtime": "container", "Propagation": "rpr
 # replacing a running task for.
 _SKIPPED = ("SecretID", "ConfigID", "CreateMountpoint")
 _HIDDEN = re.compile(r"\.Env\[|\.Options\.|\.DriverOpts\.")
+_DURATION = re.compile(r"(Delay|Interval|Monitor|Period|Timeout|Window)$")
 _VALUE_CHARS_MAX = 200
 
 
@@ -56,6 +58,10 @@ class Difference(NamedTuple):
             return "(none)"
         if _HIDDEN.search(f".{self.path}"):
             return "(hidden)"
+        if isinstance(value, int) and _DURATION.search(self.path):
+            return show_duration(value)
+        if self.path.endswith(".File.Mode"):
+            return f"0{value:o}"
         text = json.dumps(value, ensure_ascii=False)
         return text if len(text) <= _VALUE_CHARS_MAX else f"{text[:_VALUE_CHARS_MAX]}..."
 
