@@ -4,7 +4,7 @@ VENV   ?= .venv
 BIN    := $(VENV)/bin
 PROTOS := $(sort $(wildcard proto/swarmd/api/pb/*.proto))
 
-.PHONY: help setup lock up down cluster cluster-down check test test-fast check-lowest check-newest nightly proto man page screenshots bench clean
+.PHONY: help setup lock up down cluster cluster-down check test test-fast check-lowest check-newest nightly proto man ui screenshots bench clean
 .DEFAULT_GOAL := help
 
 help: ## List the targets
@@ -112,10 +112,10 @@ nightly: setup ## Long tests: other draws, 12000 simulated Raft groups; historie
 man: setup ## Write the manual pages from the programs' help
 	$(BIN)/python scripts/manpages.py docs/man </dev/null
 
-screenshots: setup ## Write the pictures of the page into the guide (root, chromium)
+screenshots: setup ## Write the pictures of the web UI into the guide (root, chromium)
 	PYTHONPATH=. $(BIN)/python scripts/screenshots.py docs/guide/images
 
-page: ## Build the page of `swarmctl ui` from its TypeScript (node, npm)
+ui: ## Build the web UI from its TypeScript (node, npm)
 	cd swarmd/ui && npm ci --silent && node_modules/.bin/tsc
 	cd swarmd/ui && node_modules/.bin/esbuild src/page.ts src/page.css --bundle --format=esm --target=es2022 --outdir=static --log-level=warning
 	cd swarmd/ui && sha256sum src/*.ts src/*.css static/page.* > built.sha256

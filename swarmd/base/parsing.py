@@ -48,7 +48,7 @@ def mend(kind: type[Message], raw: bytes, fields_max: int | None = None) -> byte
     It is returned unchanged if it is broken in another way, or has more than `fields_max` fields.
     """
     try:
-        return _Mender(fields_max).message(kind.DESCRIPTOR, raw, 0)
+        return _Utf8Repairer(fields_max).message(kind.DESCRIPTOR, raw, 0)
     except ValueError:
         return raw
 
@@ -72,7 +72,7 @@ def demand_few_fields(raw: bytes, fields_max: int) -> None:
         raise DecodeError(f"more than {fields_max} fields")
 
 
-class _Mender:
+class _Utf8Repairer:
     """Copies the encoded form of one message and makes every string valid UTF-8."""
 
     def __init__(self, fields_max: int | None) -> None:

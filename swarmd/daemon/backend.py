@@ -15,17 +15,16 @@ from swarmd import api
 from swarmd.base.aio import ChannelClosed
 from swarmd.base.errors import InvalidArgument, PermissionDenied, SwarmError, Unavailable
 from swarmd.cluster.allocator.ledger import Ledger
-from swarmd.cluster.audit import Kept
+from swarmd.cluster.audit import StoredLog
 from swarmd.cluster.ca.errors import CAError
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.recovery import RecoveryPreview
 from swarmd.cluster.scheduler.why import verdicts
 from swarmd.cluster.store import Event, Store
 from swarmd.engineapi import texts
-from swarmd.engineapi.addresses import HostNetwork, Resolved, resolve_update
+from swarmd.engineapi.addresses import HostNetwork, ResolvedAddresses, resolve_update
 from swarmd.engineapi.backend import (
     Changes,
-    Explained,
     GossipNode,
     HTTPError,
     InitRequest,
@@ -35,8 +34,9 @@ from swarmd.engineapi.backend import (
     NetworkFinding,
     RestoreRequest,
     TaskChange,
+    TaskExplanation,
 )
-from swarmd.engineapi.errors import answer
+from swarmd.engineapi.errors import status_and_message
 from swarmd.engineapi.interfaces import Interfaces
 from swarmd.manager.manager import Manager
 from swarmd.manager.services.watchapi import message
@@ -100,7 +100,7 @@ class NodeBackend:
             subnet_size=request.subnet_size,
             data_path_port=request.data_path_port,
         )
-        if request.force_new_cluster and self._node.place is not LocalNodeState.INACTIVE:
+        if request.force_new_cluster and self._node.local_state is not LocalNodeState.INACTIVE:
             return await self._node.go_on_alone(settings)
         return await self._node.init(options, settings)
 
@@ -114,17 +114,17 @@ class NodeBackend:
             data_path_addr=request.data_path_addr,
         )
         has_engine = self._engine is not None and await self._engine.describe() is not None
-        wish = JoinOptions(
+        options = JoinOptions(
             request.join_token, settings, _availability(request.availability), has_engine
         )
         try:
-            await self._node.join(wish)
+            await self._node.join(options)
         except JoinInProgress:
             raise HTTPError(503, texts.JOIN_TIMEOUT) from None
         except (InvalidArgument, PermissionDenied) as error:
             if not error.message.startswith("join token "):
                 raise  # a stock text, which scripts know with its gRPC prefix
-            raise HTTPError(answer(error)[0], error.message) from error
+            raise HTTPError(status_and_message(error)[0], error.message) from error
         except WrongNodeState as error:
             raise HTTPError(503, error.message) from error
         except (CAError, CannotStart, StateError) as error:  # errors of this node, not of a manager
@@ -170,13 +170,13 @@ class NodeBackend:
         )
         return await self._node.restore(request.data, settings)
 
-    def addresses(self) -> Resolved:
+    def addresses(self) -> ResolvedAddresses:
         """Return where this node's manager listens, and the address that other managers know."""
         membership, settings = self._node.membership, self._node.settings
         if membership is None or membership.manager is None:
             raise Unavailable(texts.MANAGER_PREPARING)
         known = membership.manager.address.known or settings.advertise_addr
-        return Resolved(settings.listen_addr, known, settings.local_addr)
+        return ResolvedAddresses(settings.listen_addr, known, settings.local_addr)
 
     async def move(self, request: MoveRequest) -> None:
         """Change the address under which the other managers know this one."""
@@ -187,7 +187,7 @@ class NodeBackend:
         """Return what `swarm init --force-new-cluster` would do on this node. Changes nothing."""
         return await self._node.outlook()
 
-    async def audit(self, look: Callable[[Kept], T], after: int = 0) -> T | None:
+    async def audit(self, look: Callable[[StoredLog], T], after: int = 0) -> T | None:
         """Call `look` with this manager's audit log; return its result.
 
         Returns None, without a call, if the log has no entry after number `after`.
@@ -205,7 +205,7 @@ class NodeBackend:
             log.debug("the leader was not asked for %s: %s", service, error)
             return ""
 
-    def explain(self, reference: str) -> Explained:
+    def explain(self, reference: str) -> TaskExplanation:
         """Return a task and the reasons why it waits, from this manager's own copy of the store."""
         view = self._manager().store.view()
         task = view.get(api.Task, reference)
@@ -217,7 +217,7 @@ class NodeBackend:
                 text = f"task {reference} is ambiguous ({len(found)} matches found)"
                 raise HTTPError(400, text)
             task = found[0]
-        return Explained(task, verdicts(view, task))
+        return TaskExplanation(task, verdicts(view, task))
 
     def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
         """Count the addresses of a network, in this manager's own copy of the store."""
@@ -246,18 +246,18 @@ class NodeBackend:
     def local(self) -> LocalState:
         """Return the current state of this node, without waiting or calls."""
         node = self._node
-        if node.place is LocalNodeState.INACTIVE:
+        if node.local_state is LocalNodeState.INACTIVE:
             return LocalState()
         settings = node.settings
         addr = settings.advertise_addr or settings.local_addr
-        error = texts.LOCKED if node.place is LocalNodeState.LOCKED else node.error
+        error = texts.LOCKED if node.local_state is LocalNodeState.LOCKED else node.error
         membership = node.membership
         if membership is None:
             remotes = (Remote("", settings.remote_addr),) if settings.remote_addr else ()
             return LocalState(
-                node.place.value,
+                node.local_state.value,
                 node_addr=_host(addr),
-                is_manager=node.place in (LocalNodeState.PENDING, LocalNodeState.ERROR)
+                is_manager=node.local_state in (LocalNodeState.PENDING, LocalNodeState.ERROR)
                 and node.is_manager,
                 error=error,
                 remotes=remotes,
@@ -268,22 +268,25 @@ class NodeBackend:
             error,
             manager.address.error if manager is not None else "",
             texts.CERTIFICATE_EARLY if membership.early else "",
-            membership.refusal,
+            membership.rejection,
         )
         # The certificate expired while the node was off, so no manager will accept it.
-        expired = membership.expired and node.place is LocalNodeState.PENDING and manager is None
+        expired = (
+            membership.expired and node.local_state is LocalNodeState.PENDING and manager is None
+        )
         return LocalState(
-            state=LocalNodeState.ERROR.value if expired else node.place.value,
+            state=LocalNodeState.ERROR.value if expired else node.local_state.value,
             node_id=membership.identity.node_id,
             node_addr=_host(addr),
             # Also true while this node's manager starts or restarts.
             is_manager=(
-                manager is not None or (node.place is not LocalNodeState.ACTIVE and node.is_manager)
+                manager is not None
+                or (node.local_state is not LocalNodeState.ACTIVE and node.is_manager)
             ),
             control_available=(
                 manager is not None
                 and manager.ready.is_set()
-                and node.place is LocalNodeState.ACTIVE
+                and node.local_state is LocalNodeState.ACTIVE
             ),
             error=texts.CERTIFICATES_EXPIRED if expired else next(filter(None, errors), ""),
             certificates_expired=expired,
@@ -294,7 +297,7 @@ class NodeBackend:
 
     def control(self) -> RpcClient:
         """Return the object that makes calls to this node's manager. Raises `Unavailable`."""
-        return self._manager().caller
+        return self._manager().client
 
     def _manager(self) -> Manager:
         membership = self._node.membership
@@ -302,7 +305,7 @@ class NodeBackend:
             membership is None
             or membership.manager is None
             or not membership.manager.ready.is_set()
-            or self._node.place is not LocalNodeState.ACTIVE
+            or self._node.local_state is not LocalNodeState.ACTIVE
         ):
             raise Unavailable(texts.MANAGER_PREPARING)
         return membership.manager
@@ -374,7 +377,7 @@ def _makes_events(event: Event) -> bool:
     return isinstance(event.object, _EVENTFUL)
 
 
-def readdressed(settings: NodeSettings, now: Resolved) -> NodeSettings:
+def readdressed(settings: NodeSettings, now: ResolvedAddresses) -> NodeSettings:
     """Return a copy of `settings` with the addresses in `now`."""
     return replace(
         settings, listen_addr=now.listen, advertise_addr=now.advertise, local_addr=now.local
@@ -389,7 +392,7 @@ def at_start(option: str, interfaces: Interfaces, settings: NodeSettings) -> Nod
     """
     if not option:
         return settings
-    known = Resolved(settings.listen_addr, settings.advertise_addr, settings.local_addr)
+    known = ResolvedAddresses(settings.listen_addr, settings.advertise_addr, settings.local_addr)
     try:
         wanted = resolve_update(option, "", known, HostNetwork(interfaces()))
     except (HTTPError, OSError) as error:

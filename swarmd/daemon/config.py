@@ -66,8 +66,8 @@ def default_state_dir() -> Path:
     It is systemd's StateDirectory=; else /var/lib/swarmd for root, $XDG_STATE_HOME/swarmd for a
     user. Raises `SwarmError` for a user without a home directory.
     """
-    if given := _from_systemd("STATE_DIRECTORY"):
-        return given
+    if value := _from_systemd("STATE_DIRECTORY"):
+        return value
     if is_root():
         return Path("/var/lib/swarmd")
     if state := os.environ.get("XDG_STATE_HOME"):
@@ -84,8 +84,8 @@ def default_run_dir(state_dir: Path) -> Path:
     It is systemd's RuntimeDirectory=; else /run/swarmd for root, $XDG_RUNTIME_DIR/swarmd for a
     user. Without XDG_RUNTIME_DIR it is a subdirectory of a user's state directory.
     """
-    if given := _from_systemd("RUNTIME_DIRECTORY"):
-        return given
+    if value := _from_systemd("RUNTIME_DIRECTORY"):
+        return value
     if is_root():
         return Path("/run/swarmd")
     runtime = os.environ.get("XDG_RUNTIME_DIR")

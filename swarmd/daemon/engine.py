@@ -105,11 +105,11 @@ def description_of(info: dict[str, Any]) -> api.NodeDescription:
     description = api.NodeDescription()
     found = description.engine
     found.engine_version = str(info.get("ServerVersion", ""))
-    room = LABELS_BYTES_MAX
+    capacity = LABELS_BYTES_MAX
     for label in info.get("Labels") or []:
         name, _, value = str(label).partition("=")
-        room -= len(str(label).encode())
-        if room >= 0 and not name.lower().startswith(ALLOW_LABEL_PREFIX):  # those are swarmd's
+        capacity -= len(str(label).encode())
+        if capacity >= 0 and not name.lower().startswith(ALLOW_LABEL_PREFIX):  # those are swarmd's
             found.labels[name] = value
     plugins = info.get("Plugins") or {}
     for kind in _TYPES:

@@ -23,9 +23,9 @@ class MetricsServer:
     def __init__(self, metrics: Callable[[], Awaitable[bytes]]) -> None:
         """`metrics` returns the page's text. It is called at each request."""
         self._metrics = metrics
-        self._server = RawServer(self._page)
+        self._server = RawServer(self._serve_metrics)
         self._listener: asyncio.Server | None = None
-        self._guard = OriginCheck(None)
+        self._origin_check = OriginCheck(None)
 
     async def listen(self, addr: str) -> None:
         """Serve on "host:port" instead of the address before; "" stops serving.
@@ -41,7 +41,9 @@ class MetricsServer:
             # counted.
             opened = await loop.create_server(factory, host or None, port, backlog=READERS_MAX)
             # On a network address, Prometheus may use any name of this host.
-            self._guard = OriginCheck(frozenset({host.lower()}) if is_loopback(host) else None)
+            self._origin_check = OriginCheck(
+                frozenset({host.lower()}) if is_loopback(host) else None
+            )
         if self._listener is not None:
             self._listener.close()
         self._listener = opened
@@ -56,9 +58,9 @@ class MetricsServer:
         await self.listen("")
         await self._server.shut_down()
 
-    async def _page(self, request: web.BaseRequest) -> web.Response:
+    async def _serve_metrics(self, request: web.BaseRequest) -> web.Response:
         try:
-            self._guard.check(request)
+            self._origin_check.check(request)
         except HTTPError as error:
             return web.Response(status=error.status, text=f"{error.message}\n")
         if request.path != "/metrics":

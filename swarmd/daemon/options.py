@@ -121,9 +121,9 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
 @click.version_option(
     VERSION, "-v", "--version", message=f"swarmd version %(version)s, build {COMMIT}"
 )
-def command(config: str | None, **given: Any) -> None:
+def command(config: str | None, **options: Any) -> None:
     """Swarm manager and worker daemon."""
-    settings = resolve(given)
+    settings = resolve(options)
     logs.setup(settings.log_level, settings.log_format)
     try:
         main(settings, read_again)
@@ -144,23 +144,23 @@ def read_again() -> DaemonConfig:
         return resolve(context.params)
 
 
-def resolve(given: dict[str, Any]) -> DaemonConfig:
+def resolve(options: dict[str, Any]) -> DaemonConfig:
     """Convert option values to a DaemonConfig.
 
     Raises `click.UsageError` if they contradict each other.
     """
     try:
-        state_dir = given["state_dir"] or default_state_dir()
+        state_dir = options["state_dir"] or default_state_dir()
     except SwarmError as error:
         raise click.UsageError(error.message) from error
-    run_dir = given["run_dir"] or default_run_dir(state_dir)
-    hosts = tuple(given["hosts"]) or (f"unix://{run_dir}/swarmd.sock",)
-    files = [given[name] for name in ("tlscacert", "tlscert", "tlskey")]
+    run_dir = options["run_dir"] or default_run_dir(state_dir)
+    hosts = tuple(options["hosts"]) or (f"unix://{run_dir}/swarmd.sock",)
+    files = [options[name] for name in ("tlscacert", "tlscert", "tlskey")]
     if any(files) and not all(files):
         raise click.UsageError("--tlscacert, --tlscert and --tlskey go together")
     for host in hosts:
         check_host(host, has_tls=all(files))
-    engine = given["engine"]
+    engine = options["engine"]
     if engine not in ("auto", "none") and not engine.startswith("unix://"):
         raise click.UsageError(f"--engine: want auto, none or unix://PATH, not {engine!r}")
     return DaemonConfig(
@@ -168,27 +168,27 @@ def resolve(given: dict[str, Any]) -> DaemonConfig:
         state_dir=state_dir,
         run_dir=run_dir,
         engine=engine,
-        hostname=given["hostname"],
-        log_level=given["log_level"],
-        log_format=given["log_format"],
-        pidfile=given["pidfile"],
-        metrics_addr=given["metrics_addr"],
+        hostname=options["hostname"],
+        log_level=options["log_level"],
+        log_format=options["log_format"],
+        pidfile=options["pidfile"],
+        metrics_addr=options["metrics_addr"],
         tls=TLSFiles(*files) if all(files) else None,
-        advertise_addr=given["advertise_addr"],
-        gossip_listen=check_gossip(given["gossip_listen"]),
-        network_service=given["network_service"],
-        allow_privileges=check_privileges(given["allow_privileges"]),
-        discovery=resolve_discovery(given),
-        ui=resolve_page(given, has_tls=all(files)),
+        advertise_addr=options["advertise_addr"],
+        gossip_listen=check_gossip(options["gossip_listen"]),
+        network_service=options["network_service"],
+        allow_privileges=check_privileges(options["allow_privileges"]),
+        discovery=resolve_discovery(options),
+        ui=resolve_ui(options, has_tls=all(files)),
     )
 
 
-def resolve_page(given: dict[str, Any], *, has_tls: bool) -> UIOptions | None:
+def resolve_ui(options: dict[str, Any], *, has_tls: bool) -> UIOptions | None:
     """Return the settings of the web page, or None if it is not served.
 
     Raises `click.UsageError` if they are unsafe.
     """
-    listen, changes = given["ui_listen"], given["ui_allow_changes"]
+    listen, changes = options["ui_listen"], options["ui_allow_changes"]
     if not listen:
         if changes:
             raise click.UsageError("--ui-allow-changes needs --ui-listen")
@@ -205,18 +205,18 @@ def resolve_page(given: dict[str, Any], *, has_tls: bool) -> UIOptions | None:
     return UIOptions(listen, changes)
 
 
-def resolve_discovery(given: dict[str, Any]) -> Discovery | None:
+def resolve_discovery(options: dict[str, Any]) -> Discovery | None:
     """Return the settings of Swarm v1's discovery service, or None if it is not used.
 
     Raises `click.UsageError` if they are unsafe.
     """
-    listen = given["discovery_listen"]
-    cert, key = given["discovery_tlscert"], given["discovery_tlskey"]
+    listen = options["discovery_listen"]
+    cert, key = options["discovery_tlscert"], options["discovery_tlskey"]
     if not listen:
         if cert or key:
             raise click.UsageError("--discovery-tlscert and -tlskey need --discovery-listen")
         return None
-    found = Discovery(listen, cert, key, given["discovery_insecure"])
+    found = Discovery(listen, cert, key, options["discovery_insecure"])
     try:
         parse_listen(listen, str(cert or ""), str(key or ""), insecure=found.insecure)
     except SwarmError as error:

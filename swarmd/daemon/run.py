@@ -33,7 +33,7 @@ from swarmd.daemon.notify import is_host_stopping, notify
 from swarmd.daemon.reload import Reloader
 from swarmd.daemon.stackdump import write_stacks
 from swarmd.daemon.tasksocket import TaskSocket
-from swarmd.daemon.ui import serve_page
+from swarmd.daemon.ui import serve_ui
 from swarmd.engineapi.app import EngineAPI
 from swarmd.engineapi.host import read_host_facts
 from swarmd.engineapi.interfaces import system_interfaces
@@ -84,8 +84,8 @@ async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) ->
     )
     if config.engine != "none":
         task_socket.open()
-    node, face, engine = build(config, task_socket)
-    node_ready, face_ready, hub_ready, page_ready = (asyncio.Event() for _ in range(4))
+    node, rest_api, engine = build(config, task_socket)
+    node_ready, api_ready, hub_ready, ui_ready = (asyncio.Event() for _ in range(4))
     metrics = MetricsServer(partial(all_metrics, node))
     # Nested, so that requests in progress are answered before the node stops.
     async with Tasks() as below, contextlib.aclosing(metrics), Tasks() as above:
@@ -98,17 +98,17 @@ async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) ->
             above.spawn(serve_discovery(config, config.discovery, hub_ready), "discovery")
             await hub_ready.wait()
         if config.ui is not None and config.tls is not None:
-            above.spawn(serve_page(config.ui, config.tls, face.api, page_ready), "page")
-            await page_ready.wait()
+            above.spawn(serve_ui(config.ui, config.tls, rest_api.api, ui_ready), "page")
+            await ui_ready.wait()
         # The REST API starts last: scripts take its first answer as a sign that the whole daemon is
         # ready.
-        above.spawn(face.run(face_ready), "rest-api")
-        await face_ready.wait()
+        above.spawn(rest_api.run(api_ready), "rest-api")
+        await api_ready.wait()
         log.info("swarmd %s is ready on %s", VERSION, ", ".join(config.hosts))
         notify("READY=1")
-        if node.place is LocalNodeState.LOCKED:
+        if node.local_state is LocalNodeState.LOCKED:
             log.warning("this manager is locked and does not serve: run `swarmctl unlock`")
-        if node.place is not LocalNodeState.INACTIVE:
+        if node.local_state is not LocalNodeState.INACTIVE:
             # Warns of an engine that is in a swarm too. The agent would do so, but it does not
             # start if that engine has taken the manager's port.
             above.spawn(engine.describe(), "engine-check")
@@ -164,10 +164,10 @@ def build(
     network = NodeNetwork(
         process, calls, obstacle, config.gossip_listen, on_leave=task_socket.release
     )
-    file_places = [config.run_dir / "tasks"]
+    payload_dirs = [config.run_dir / "tasks"]
     if os.geteuid() != 0 and (private := os.environ.get("XDG_RUNTIME_DIR")):
-        file_places.append(Path(private, f"swarmd-{own_id}"))
-    files = MemoryFiles(file_places, mount_point=config.run_dir / "secrets")
+        payload_dirs.append(Path(private, f"swarmd-{own_id}"))
+    files = MemoryFiles(payload_dirs, mount_point=config.run_dir / "secrets")
     records = config.state_dir / "tasks"
     host = partial(host_description, config.hostname)
     executor = EngineExecutor(
@@ -226,10 +226,10 @@ def unix_paths(config: DaemonConfig) -> list[str]:
     return [host.removeprefix("unix://") for host in config.hosts if host.startswith("unix://")]
 
 
-async def serve_discovery(config: DaemonConfig, wish: Discovery, ready: asyncio.Event) -> None:
+async def serve_discovery(config: DaemonConfig, options: Discovery, ready: asyncio.Event) -> None:
     """Run Swarm v1's discovery service, with its file in the state directory."""
     listen = parse_listen(
-        wish.listen, str(wish.cert or ""), str(wish.key or ""), insecure=wish.insecure
+        options.listen, str(options.cert or ""), str(options.key or ""), insecure=options.insecure
     )
     path = config.state_dir / "discovery.db"
     await DiscoveryServer(listen, path, SystemClock(), SystemEntropy()).run(ready)

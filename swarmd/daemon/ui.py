@@ -45,24 +45,24 @@ class InProcessDialer(Dialer):
         return await asyncio.open_unix_connection(sock=ours, limit=HEAD_BYTES_MAX)
 
 
-async def serve_page(
-    wish: UIOptions, files: TLSFiles, api: EngineAPI, ready: asyncio.Event
+async def serve_ui(
+    options: UIOptions, files: TLSFiles, api: EngineAPI, ready: asyncio.Event
 ) -> None:
     """Serve the page until cancelled. Raises `SwarmError` if it cannot listen.
 
     Raises `OSError` if a TLS file cannot be used.
     """
-    host, port = split(wish.listen)
+    host, port = split(options.listen)
     listen = TcpListen(host, port, str(files.ca_cert), str(files.cert), str(files.key))
-    facts = UIInfo(f"swarmd on {os.uname().nodename}", VERSION, wish.changes)
-    place = UIAddress(host, port, tls_context(listen))
+    facts = UIInfo(f"swarmd on {os.uname().nodename}", VERSION, options.changes)
+    address = UIAddress(host, port, tls_context(listen))
     async with AsyncExitStack() as stack:
         try:
-            page = await stack.enter_async_context(serving(InProcessDialer(api), facts, place))
+            ui = await stack.enter_async_context(serving(InProcessDialer(api), facts, address))
         except OSError as error:
-            text = f"--ui-listen {wish.listen}: {error.strerror or error}"
+            text = f"--ui-listen {options.listen}: {error.strerror or error}"
             raise SwarmError(text) from error
         name = f"[{host}]" if ":" in host else host
-        log.info("the page is at https://%s:%d", name, page.port)
+        log.info("the page is at https://%s:%d", name, ui.port)
         ready.set()
         await asyncio.Event().wait()

@@ -57,7 +57,7 @@ class HostNetwork(Struct, frozen=True):
     default_advertise: str = ""
 
 
-class Resolved(Struct, frozen=True):
+class ResolvedAddresses(Struct, frozen=True):
     """The addresses of a node.
 
     `listen` and `advertise` have the form "host:port". `local` is an address of this machine,
@@ -130,14 +130,14 @@ def resolve_data_path(text: str, interfaces: Sequence[Interface]) -> str:
     return str(_certain(text, interfaces, BAD_DATA_PATH)) if text else ""
 
 
-def resolve_init(listen: str, advertise: str, around: HostNetwork) -> Resolved:
+def resolve_init(listen: str, advertise: str, around: HostNetwork) -> ResolvedAddresses:
     """Return all addresses of a node that creates a swarm.
 
     `listen` must have its default host and port already.
     """
     listen_host, listen_port = resolve_listen(listen, around.interfaces)
     host, port = resolve_advertise(advertise, listen_port, around)
-    return Resolved(
+    return ResolvedAddresses(
         listen=join_host_port(listen_host, listen_port),
         advertise=join_host_port(host, port),
         local=_local_address(listen_host, host, around),
@@ -156,7 +156,9 @@ def _local_address(listen_host: str, advertise_host: str, around: HostNetwork) -
         raise bad_request(MUST_SAY_LISTEN) from None
 
 
-def resolve_update(text: str, listen_text: str, known: Resolved, around: HostNetwork) -> Resolved:
+def resolve_update(
+    text: str, listen_text: str, known: ResolvedAddresses, around: HostNetwork
+) -> ResolvedAddresses:
     """Return all addresses of a manager after a change of its advertised address.
 
     `known`: the addresses before the change. Without a port in `text`, the advertised port stays.
@@ -181,7 +183,7 @@ def resolve_update(text: str, listen_text: str, known: Resolved, around: HostNet
         local = _local_address(listen_host, host, around)
     except HTTPError:
         local = known.local
-    return Resolved(
+    return ResolvedAddresses(
         listen=join_host_port(listen_host, listen_port),
         advertise=join_host_port(host, port),
         local=local,
@@ -207,7 +209,7 @@ def check_pool(pool: Sequence[str] | None, subnet_bits: int) -> None:
             )
 
 
-def check_pool_hosts(pool: Sequence[str] | None, own: Resolved, data_path: str) -> None:
+def check_pool_hosts(pool: Sequence[str] | None, own: ResolvedAddresses, data_path: str) -> None:
     """Refuse pools that contain an address of this node.
 
     The default pool, 10.0.0.0/8, is accepted all the same: the allocator never chooses a subnet

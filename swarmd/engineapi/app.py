@@ -20,7 +20,7 @@ from swarmd.engineapi.backend import Backend, HostFacts
 from swarmd.engineapi.call import BODY_BYTES_MAX, Replies, RestCall
 from swarmd.engineapi.context import NEWEST, OLDEST, Context, DescribeImage
 from swarmd.engineapi.engine import EngineFacts, parse_version
-from swarmd.engineapi.errors import HTTPError, answer, bad_request
+from swarmd.engineapi.errors import HTTPError, bad_request, status_and_message
 from swarmd.engineapi.eventlog import EventLog
 from swarmd.engineapi.interfaces import Interfaces, system_interfaces
 from swarmd.engineapi.routes import (
@@ -147,7 +147,7 @@ class EngineAPI:
         try:
             return await handler(request)
         except (HTTPError, SwarmError) as error:
-            status, message = answer(error)
+            status, message = status_and_message(error)
             return self._replies.error(status, message)
         except (ConnectionError, asyncio.CancelledError):
             raise

@@ -10,11 +10,11 @@ from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.confidential import Confidential
-from swarmd.cluster.audit import Kept
+from swarmd.cluster.audit import StoredLog
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.recovery import RecoveryPreview
 from swarmd.cluster.scheduler.why import Verdict
-from swarmd.engineapi.addresses import Resolved
+from swarmd.engineapi.addresses import ResolvedAddresses
 from swarmd.engineapi.errors import HTTPError
 from swarmd.rpc.peer import RpcClient
 
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 __all__ = [
     "Backend",
-    "Explained",
+    "TaskExplanation",
     "GossipNode",
     "HostFacts",
     "InitRequest",
@@ -74,11 +74,11 @@ class RestoreRequest(Struct, frozen=True):
 class MoveRequest(Struct, frozen=True):
     """A validated change of this manager's address; `addresses` has the new ones."""
 
-    addresses: Resolved
+    addresses: ResolvedAddresses
     force: bool = False
 
 
-class Explained(Struct, frozen=True):
+class TaskExplanation(Struct, frozen=True):
     """A task, and for each node the reason why the task cannot run there.
 
     `nodes` is empty if the task has been assigned to a node.
@@ -229,7 +229,7 @@ class Backend(Protocol):
         """
         ...
 
-    def addresses(self) -> Resolved:
+    def addresses(self) -> ResolvedAddresses:
         """Return the addresses at which the local manager listens and is known to the others."""
         ...
 
@@ -241,7 +241,7 @@ class Backend(Protocol):
         """Return what a forced new cluster would cause on this node, without changing anything."""
         ...
 
-    async def audit(self, look: Callable[[Kept], T], after: int = 0) -> T | None:
+    async def audit(self, look: Callable[[StoredLog], T], after: int = 0) -> T | None:
         """Run `look` on this manager's audit log in a thread, and return its result.
 
         Returns None if the log has no entry after number `after`. Raises `Unavailable`.
@@ -256,7 +256,7 @@ class Backend(Protocol):
         """
         ...
 
-    def explain(self, reference: str) -> Explained:
+    def explain(self, reference: str) -> TaskExplanation:
         """Return a task and why it waits, from the local manager's state; needs no leader.
 
         `reference` is the task's id or its beginning. Raises `HTTPError` if it matches no task or

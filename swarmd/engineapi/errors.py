@@ -12,7 +12,7 @@ from swarmd.http.errors import HTTPError, bad_request, not_found, unavailable
 
 __all__ = [
     "HTTPError",
-    "answer",
+    "status_and_message",
     "bad_request",
     "not_found",
     "plain",
@@ -47,7 +47,7 @@ def plain(error: SwarmError) -> HTTPError:
     return HTTPError(status_of(error.code), error.message)
 
 
-def answer(error: HTTPError | SwarmError) -> tuple[int, str]:
+def status_and_message(error: HTTPError | SwarmError) -> tuple[int, str]:
     """Return the status and message that a REST client gets for `error`."""
     if isinstance(error, HTTPError):
         return error.status, error.message

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from swarmd.engineapi.errors import bad_request
-from swarmd.gocompat.jsontext import TRUNCATED, decode, decoding_trouble
+from swarmd.gocompat.jsontext import TRUNCATED, decode, decoding_error
 
 
 def media_type(content_type: str) -> str:
@@ -29,11 +29,11 @@ def decode_json(body: bytes, *, strict: bool) -> Any:
     except UnicodeDecodeError:
         raise bad_request("invalid JSON: invalid UTF-8 in request body") from None
     except json.JSONDecodeError as error:
-        raise bad_request(f"{begin}{_body_trouble(error)}") from None
+        raise bad_request(f"{begin}{_body_error(error)}") from None
 
 
-def _body_trouble(error: json.JSONDecodeError) -> str:
-    text = decoding_trouble(error)
+def _body_error(error: json.JSONDecodeError) -> str:
+    text = decoding_error(error)
     if text == TRUNCATED:
         return "unexpected EOF"
     return "unexpected content after JSON" if error.msg == "Extra data" else text

@@ -28,7 +28,7 @@ from swarmd.http.origin import is_loopback
 Json = dict[str, Any]
 
 # Maximum bytes of a manifest or image config. A larger answer is an error.
-ANSWER_BYTES_MAX = 1 << 20
+RESPONSE_BYTES_MAX = 1 << 20
 REDIRECTS_MAX = 3
 _HUB_HOST = "registry-1.docker.io"
 _LISTS = (
@@ -68,13 +68,13 @@ async def describe_apart(image: ImageReference, auth: Mapping[str, str]) -> Json
         stderr=subprocess.DEVNULL,
     )
     try:
-        answer, _ = await process.communicate(json.dumps([image, dict(auth)]).encode())
+        response, _ = await process.communicate(json.dumps([image, dict(auth)]).encode())
     finally:
         if process.returncode is None:
             process.kill()
             await process.wait()
     try:
-        status, found = json.loads(answer)
+        status, found = json.loads(response)
     except ValueError:
         raise unavailable(f"registry {image.domain} cannot be used") from None
     if status != 200:
@@ -211,7 +211,7 @@ async def _body(response: aiohttp.ClientResponse) -> bytes:
     data = bytearray()
     async for piece in response.content.iter_any():
         data += piece
-        if len(data) > ANSWER_BYTES_MAX:
+        if len(data) > RESPONSE_BYTES_MAX:
             raise ValueError("the answer is too large")
     return bytes(data)
 
@@ -238,10 +238,10 @@ def main() -> None:
     """
     image, auth = json.load(sys.stdin)
     try:
-        answer: tuple[int, Any] = (200, asyncio.run(describe(ImageReference(*image), auth)))
+        response: tuple[int, Any] = (200, asyncio.run(describe(ImageReference(*image), auth)))
     except HTTPError as error:
-        answer = (error.status, error.message)
-    json.dump(answer, sys.stdout)
+        response = (error.status, error.message)
+    json.dump(response, sys.stdout)
 
 
 if __name__ == "__main__":

@@ -21,7 +21,7 @@ from swarmd.engineapi.convert.task import task_json, task_spec_json
 TEXTS_MAX = 20_000
 
 # Tasks that are converted before other work of the manager has its turn: some 10 ms.
-TASKS_PER_TURN = 200
+TASKS_PER_ITERATION = 200
 
 _State: TypeAlias = tuple[str, int, int, int, tuple[int, int]]
 
@@ -38,7 +38,7 @@ class TaskJsonCache:
         specs: dict[bytes, Json] = {}
         pieces = [b"["]
         for number, task in enumerate(tasks, 1):
-            if number % TASKS_PER_TURN == 0:
+            if number % TASKS_PER_ITERATION == 0:
                 await asyncio.sleep(0)
             pieces += (self.each(task, version, specs), b",")
         if len(pieces) > 1:

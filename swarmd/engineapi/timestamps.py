@@ -28,7 +28,7 @@ def go_unix_nanos(text: str) -> int:
     return whole + parse_int(fraction) * 10**9 // 10 ** len(fraction) if dot else whole
 
 
-def moment_nanos(text: str, now: float) -> int:
+def time_nanos(text: str, now: float) -> int:
     """Return the time that `text` means, in nanoseconds since 1970.
 
     It is an RFC 3339 time, Unix seconds, or a duration: the time that long before `now`. Raises
@@ -38,8 +38,8 @@ def moment_nanos(text: str, now: float) -> int:
         with contextlib.suppress(ValueError):
             return int(now * 1e9) - parse_duration(text)
     if "-" in text:
-        moment = datetime.fromisoformat(text)
-        if moment.tzinfo is None:
-            moment = moment.replace(tzinfo=UTC)
-        return int(moment.timestamp() * 1e9)
+        instant = datetime.fromisoformat(text)
+        if instant.tzinfo is None:
+            instant = instant.replace(tzinfo=UTC)
+        return int(instant.timestamp() * 1e9)
     return unix_nanos(text)

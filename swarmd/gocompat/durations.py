@@ -17,9 +17,9 @@ def parse_duration(text: str) -> int:
     body = text[1:] if text[:1] in ("+", "-") else text
     if body == "0":
         return 0
-    total, place = 0, 0
-    while place < len(body) or not body:
-        found = _PART.match(body, place)
+    total, position = 0, 0
+    while position < len(body) or not body:
+        found = _PART.match(body, position)
         if found is None or not (found[1] or found[2]):
             raise ValueError(f"time: invalid duration {quote(text)}")
         whole, fraction, unit = found[1] or "0", found[2] or "", found[3]
@@ -31,7 +31,7 @@ def parse_duration(text: str) -> int:
             raise ValueError(f"time: invalid duration {quote(text)}")
         total += int(whole) * _UNITS[unit]
         total += int(fraction[:20] or "0") * _UNITS[unit] // 10 ** len(fraction[:20])
-        place = found.end()
+        position = found.end()
     if total > INT64_MAX:
         raise ValueError(f"time: invalid duration {quote(text)}")
     return -total if text.startswith("-") else total

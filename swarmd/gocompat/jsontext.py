@@ -92,7 +92,7 @@ def kind_of(value: object) -> str:
     return next((word for kind, word in kinds if isinstance(value, kind)), "object")
 
 
-def decoding_trouble(error: JSONDecodeError) -> str:
+def decoding_error(error: JSONDecodeError) -> str:
     """Return the error text of Go's decoder for a text that is not valid JSON."""
     if error.pos >= len(error.doc.rstrip()):
         return TRUNCATED

@@ -46,7 +46,7 @@ def parse_bool(text: str) -> bool:
         return True
     if text in ("0", "f", "F", "FALSE", "false", "False"):
         return False
-    raise _refusal("ParseBool", text, "invalid syntax")
+    raise _syntax_error("ParseBool", text, "invalid syntax")
 
 
 def parse_int(
@@ -63,21 +63,21 @@ def parse_int(
     body = text.replace("_", "") if literal and re.match(_PREFIXED, text) else text
     signed = body[:1] in ("+", "-")
     if not re.fullmatch(_LITERAL if literal else _DECIMAL, body) or (signed and low >= 0):
-        raise _refusal(function, text, "invalid syntax")
+        raise _syntax_error(function, text, "invalid syntax")
     digits = body.lstrip("+-")
     base = 10 if not literal or digits == "0" else 8 if digits.isdigit() and digits[0] == "0" else 0
     number = int(body, base) if len(body) <= _DIGITS_MAX else high + 1
     if not low <= number <= high:
-        raise _refusal(function, text, "value out of range")
+        raise _syntax_error(function, text, "value out of range")
     return number
 
 
 def parse_float(text: str) -> float:
     """Read a decimal number, optionally with an exponent."""
     if not re.fullmatch(_FLOAT, text):
-        raise _refusal("ParseFloat", text, "invalid syntax")
+        raise _syntax_error("ParseFloat", text, "invalid syntax")
     return float(text)
 
 
-def _refusal(function: str, text: str, why: str) -> ValueError:
+def _syntax_error(function: str, text: str, why: str) -> ValueError:
     return ValueError(f"strconv.{function}: parsing {quote(text)}: {why}")

@@ -23,10 +23,10 @@ def parse_time(text: str) -> int | None:
     if found is None:
         return None
     try:
-        moment = datetime.fromisoformat(found[1] + found[3])
+        instant = datetime.fromisoformat(found[1] + found[3])
     except ValueError:
         return None
-    return (moment - _EPOCH) // timedelta(seconds=1) * SECOND + int((found[2] or "").ljust(9, "0"))
+    return (instant - _EPOCH) // timedelta(seconds=1) * SECOND + int((found[2] or "").ljust(9, "0"))
 
 
 @lru_cache(maxsize=4096)
@@ -48,10 +48,10 @@ def show_time(seconds: int, nanos: int = 0) -> str:
 def show_local_time(nanos: int) -> str:
     """Write nanoseconds since the epoch in the local time zone, with all nine digits."""
     seconds, rest = divmod(nanos, SECOND)
-    moment = datetime.fromtimestamp(seconds, UTC).astimezone()
-    zone = moment.strftime("%z")
+    instant = datetime.fromtimestamp(seconds, UTC).astimezone()
+    zone = instant.strftime("%z")
     shown = "Z" if zone == "+0000" else f"{zone[:3]}:{zone[3:]}"
-    return f"{moment:%Y-%m-%dT%H:%M:%S}.{rest:09d}{shown}"
+    return f"{instant:%Y-%m-%dT%H:%M:%S}.{rest:09d}{shown}"
 
 
 def show_time_string(text: str) -> str:

@@ -83,7 +83,7 @@ class Streams:
 
     def __init__(self, serve: Callable[[Incoming, bytearray], None]) -> None:
         self.serve = serve
-        self.places = ConnectionLimiter[Incoming](limits.STREAMS_MAX, limits.STREAMS_MAX // 2)
+        self.limiter = ConnectionLimiter[Incoming](limits.STREAMS_MAX, limits.STREAMS_MAX // 2)
         self.unfinished = 0
         """Bytes of messages that are incomplete or not yet handled."""
 
@@ -96,7 +96,7 @@ class Streams:
         self.unfinished += size
         if self.unfinished > limits.UNFINISHED_MAX_BYTES:
             log.warning("too many bytes of unfinished gossip messages: the longest is dropped")
-            max(self.places, key=lambda stream: stream.size).drop()
+            max(self.limiter, key=lambda stream: stream.size).drop()
 
 
 class Incoming(asyncio.Protocol):
@@ -122,9 +122,9 @@ class Incoming(asyncio.Protocol):
         """Register the connection; at the limit another is closed (called by the event loop)."""
         self._transport = cast(asyncio.Transport, transport)
         self.ip, _ = peer_of(transport) or ("", 0)
-        dropped = self._streams.places.enter(self, network_of(self.ip))
+        dropped = self._streams.limiter.enter(self, network_of(self.ip))
         if dropped is not None:
-            log.warning("%d gossip connections are open: one is closed", len(self._streams.places))
+            log.warning("%d gossip connections are open: one is closed", len(self._streams.limiter))
             dropped.drop()
         loop = asyncio.get_running_loop()
         self._timer = loop.call_later(limits.STREAM_SECONDS, self.drop)
@@ -177,6 +177,6 @@ class Incoming(asyncio.Protocol):
         self._streams.unfinished -= len(self._data)
         self._data.clear()
         if self._is_lost:
-            self._streams.places.leave(self)
+            self._streams.limiter.leave(self)
             if self._timer is not None:
                 self._timer.cancel()

@@ -31,7 +31,7 @@ _PIECE_BYTES_MAX = 1 << 16
 # objects sends far less. A larger body is an error.
 _BODY_BYTES_MAX = 1 << 26
 # Maximum size in bytes of the body of an error answer, which holds one message.
-_REFUSAL_BYTES_MAX = 1 << 20
+_ERROR_BODY_BYTES_MAX = 1 << 20
 _STATUS = re.compile(r"[1-9][0-9]{2}")
 _PORT = re.compile(r"[0-9]{1,5}")
 _LENGTH = re.compile(r"[0-9]{1,18}")
@@ -89,7 +89,7 @@ def parse_head(raw: bytes, noun: str = "the container engine of this node") -> H
 
 
 async def _joined(pieces: AsyncIterator[bytes], head: Head, noun: str) -> bytes:
-    most = _BODY_BYTES_MAX if head.status < 400 else _REFUSAL_BYTES_MAX
+    most = _BODY_BYTES_MAX if head.status < 400 else _ERROR_BODY_BYTES_MAX
     data = bytearray()
     async for piece in pieces:
         data += piece

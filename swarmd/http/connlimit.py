@@ -32,10 +32,10 @@ def limited(
     At most `clients_max` are open in all, and `per_address_max` from one address. For a further
     connection, another one is closed.
     """
-    places = ConnectionLimiter[LimitedConnection](
-        clients_max, per_address_max, lambda guest: guest.is_idle
+    limiter = ConnectionLimiter[LimitedConnection](
+        clients_max, per_address_max, lambda connection: connection.is_idle
     )
-    return lambda: LimitedConnection(places, factory())
+    return lambda: LimitedConnection(limiter, factory())
 
 
 async def listen_mutual(
@@ -61,9 +61,9 @@ class LimitedConnection(asyncio.Protocol):
     """A client connection that counts towards the limit; the protocol `inner` serves it."""
 
     def __init__(
-        self, places: ConnectionLimiter[LimitedConnection], inner: asyncio.Protocol
+        self, limiter: ConnectionLimiter[LimitedConnection], inner: asyncio.Protocol
     ) -> None:
-        self._places = places
+        self._limiter = limiter
         self._inner = inner
         self._transport: asyncio.Transport | None = None
 
@@ -86,9 +86,9 @@ class LimitedConnection(asyncio.Protocol):
         """Count the connection, and close another one at the limit (called by the event loop)."""
         self._transport = cast(asyncio.Transport, transport)
         ip, _ = peer_of(transport) or ("", 0)
-        dropped = self._places.enter(self, network_of(ip))
+        dropped = self._limiter.enter(self, network_of(ip))
         if dropped is not None:
-            log.warning("%d connections are open: the oldest is closed", len(self._places))
+            log.warning("%d connections are open: the oldest is closed", len(self._limiter))
             dropped.drop()
         self._inner.connection_made(transport)
 
@@ -99,7 +99,7 @@ class LimitedConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Stop counting the connection (called by the event loop)."""
-        self._places.leave(self)
+        self._limiter.leave(self)
         self._inner.connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:

@@ -10,7 +10,7 @@ import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
 
-from swarmd.gocompat.jsontext import decode, decoding_trouble, kind_of
+from swarmd.gocompat.jsontext import decode, decoding_error, kind_of
 from swarmd.http.errors import bad_request
 
 
@@ -94,7 +94,7 @@ def _read(text: str) -> dict[str, list[str]]:
     try:
         raw = decode(text)
     except json.JSONDecodeError as error:
-        raise ValueError(decoding_trouble(error)) from None
+        raise ValueError(decoding_error(error)) from None
     except RecursionError:
         raise ValueError("exceeded max depth") from None
     if raw is None:

@@ -44,9 +44,9 @@ class Handler(web.RequestHandler):
     __slots__ = (
         "_body_left",
         "_half_closed",
-        "_heard_at",
         "_held",
         "_holding_paused",
+        "_received_at",
         "asked",
         "lost_callbacks",
         "raw",
@@ -63,7 +63,7 @@ class Handler(web.RequestHandler):
         self.lost_callbacks: list[Callable[[], None]] = []
         self._held: bytes | None = None
         self._body_left = 0
-        self._heard_at = float("-inf")
+        self._received_at = float("-inf")
         self._half_closed: asyncio.TimerHandle | None = None  # ends the connection
         self._holding_paused = False
 
@@ -72,7 +72,7 @@ class Handler(web.RequestHandler):
         if self.raw is not None:
             self.raw.feed_data(data)
             return
-        self._heard_at = self._loop.time()
+        self._received_at = self._loop.time()
         if self._held is None:
             end = _upgrade_end(data) if b"pgrade:" in data else None
             if end is None:
@@ -90,7 +90,7 @@ class Handler(web.RequestHandler):
                 self._holding_paused = True
                 self._pause()
 
-    def turn_raw(self, source: RawInput) -> None:
+    def switch_to_raw(self, source: RawInput) -> None:
         """Make this connection a raw stream: pass all further input to `source`, not to aiohttp.
 
         `source` first gets the bytes that the client has already sent after its upgrade request.
@@ -134,7 +134,7 @@ class Handler(web.RequestHandler):
         if self.raw is not None:
             self.raw.feed_eof()
             return True
-        left = self._heard_at + HALF_CLOSED_SECONDS - self._loop.time()
+        left = self._received_at + HALF_CLOSED_SECONDS - self._loop.time()
         is_idle = self._waiter is not None and not self._waiter.done()
         is_streaming = self.request is not None and self.request.writer.output_size > 0
         if is_idle or is_streaming or left <= 0 or self.transport is None:
@@ -258,7 +258,7 @@ async def join(request: web.BaseRequest, engine: Connection, head: Head) -> web.
         engine.abort()
         return Hijacked()
     source = RawInput(transport)
-    handler.turn_raw(source)
+    handler.switch_to_raw(source)
     transport.write(head.raw)
     try:
         with when_lost(request, engine.abort):

@@ -23,8 +23,8 @@ class JsonClient:
     An error answer is raised as `HTTPError`; a request without an answer raises `Unreachable`.
     """
 
-    def __init__(self, link: UnixClient) -> None:
-        self.link = link
+    def __init__(self, client: UnixClient) -> None:
+        self.client = client
 
     def target(self, path: str, **query: Any) -> str:
         """Return `path` with `query` as its query string. Parameters that are None are left out."""
@@ -33,7 +33,7 @@ class JsonClient:
 
     async def get(self, path: str, **query: Any) -> Any:
         """Send a GET request; return the decoded JSON of the answer."""
-        return self.link.decode(*await self.link.call("GET", self.target(path, **query)))
+        return self.client.decode(*await self.client.call("GET", self.target(path, **query)))
 
     async def post(
         self, path: str, body: Any = None, headers: dict[str, str] | None = None, **query: Any
@@ -41,14 +41,14 @@ class JsonClient:
         """Send a POST request with `body` as JSON; return the decoded JSON of the answer."""
         data = b"" if body is None else json.dumps(body).encode()
         kind = "" if body is None else "application/json"
-        head, answer = await self.link.call(
+        head, response = await self.client.call(
             "POST", self.target(path, **query), data, kind, headers=headers
         )
-        return self.link.decode(head, answer)
+        return self.client.decode(head, response)
 
     async def delete(self, path: str, **query: Any) -> Any:
         """Send a DELETE request; return the decoded JSON of the answer."""
-        return self.link.decode(*await self.link.call("DELETE", self.target(path, **query)))
+        return self.client.decode(*await self.client.call("DELETE", self.target(path, **query)))
 
     async def lines(
         self, method: str, target: str, headers: dict[str, str] | None = None
@@ -69,30 +69,30 @@ class JsonClient:
 
         Raises `Unreachable` if the engine does not answer or the connection breaks.
         """
-        async with self.link.request(method, target, headers=headers) as response:
+        async with self.client.request(method, target, headers=headers) as response:
             if response.status >= 400:
-                self.link.decode(*await self.link.read(response))
+                self.client.decode(*await self.client.read(response))
             async for piece in response.content.iter_any():
                 yield piece
 
-    async def answer_lines(self, connection: Connection) -> AsyncGenerator[dict[str, Any], None]:
+    async def response_lines(self, connection: Connection) -> AsyncGenerator[dict[str, Any], None]:
         """Iterate over the JSON objects of an answer; its request was already sent on `connection`.
 
         Raises `HTTPError` for an error answer, and `Unreachable` when the connection breaks.
         """
-        async for line in _split(self._answer(connection)):
+        async for line in _split(self._response(connection)):
             yield line
 
-    async def _answer(self, connection: Connection) -> AsyncGenerator[bytes, None]:
+    async def _response(self, connection: Connection) -> AsyncGenerator[bytes, None]:
         try:
             head = await connection.head()
             if head.status >= 400:
                 data = await connection.whole(head)
-                self.link.decode(head, data)
+                self.client.decode(head, data)
             async for piece in connection.body(head):
                 yield piece
         except (OSError, EOFError) as error:
-            raise self.link.gone(str(error)) from error
+            raise self.client.gone(str(error)) from error
 
 
 async def _split(pieces: AsyncIterator[bytes]) -> AsyncIterator[dict[str, Any]]:

@@ -39,10 +39,10 @@ class OriginCheck(Struct, frozen=True):
 
     def check_json(self, request: web.BaseRequest) -> None:
         """Raise a 400 `HTTPError`, with the engine's text, if the body is not labelled as JSON."""
-        given = request.headers.get("Content-Type", "")
-        kind = given.partition(";")[0].strip().lower()
+        value = request.headers.get("Content-Type", "")
+        kind = value.partition(";")[0].strip().lower()
         if kind != "application/json" and not is_local(request):
-            raise bad_request(f"Content-Type specified ({given}) must be 'application/json'")
+            raise bad_request(f"Content-Type specified ({value}) must be 'application/json'")
 
 
 def is_loopback(host: str) -> bool:

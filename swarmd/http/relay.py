@@ -29,22 +29,23 @@ OnHead = Callable[[Head], Awaitable[None]]
 
 async def relay(
     request: web.BaseRequest,
-    link: UnixClient,
+    client: UnixClient,
     body: bytes | None = None,
     target: str = "",
     on_head: OnHead | None = None,
 ) -> web.StreamResponse:
-    """Send a client's `request` to the engine behind `link`, and the engine's answer to the client.
+    """Send a client's `request` to the engine behind `client`, and the engine's answer to the
+    client.
 
     `body` is the request's body, if it was read already. `target` replaces the path and query of
     the request. `on_head` is awaited with the head of the engine's answer, before the client gets
     anything. Raises a `HTTPError` when the engine cannot be reached.
     """
-    engine = await link.open()
+    engine = await client.open()
     joined = False
     try:
         with hijack.when_lost(request, engine.abort):
-            raw = _may_turn_raw(request)
+            raw = _may_switch_to_raw(request)
             if raw and body is None:
                 body = await request.read()
             _send_head(request, engine, None if body is None else len(body), target)
@@ -84,7 +85,7 @@ async def _exchange(
                 return head
             if on_head is not None:
                 await on_head(head)
-            return await send_answer(request, engine, head, _kept_headers(head))
+            return await send_response(request, engine, head, _kept_headers(head))
         except HTTPError as error:
             failure = error
         except OSError as error:
@@ -92,7 +93,7 @@ async def _exchange(
     raise failure
 
 
-def _may_turn_raw(request: web.BaseRequest) -> bool:
+def _may_switch_to_raw(request: web.BaseRequest) -> bool:
     if "Upgrade" in request.headers:
         return True
     # Old clients attach without asking for an upgrade.
@@ -156,7 +157,7 @@ async def _send_body(request: web.BaseRequest, engine: Connection) -> None:
         engine.abort()
 
 
-class _Relayed(web.StreamResponse):
+class _RelayedResponse(web.StreamResponse):
     """An answer to the client. It has a `Server` header only if the engine's answer had one."""
 
     async def _prepare_headers(self) -> None:
@@ -166,11 +167,11 @@ class _Relayed(web.StreamResponse):
             del self.headers["Server"]
 
 
-async def send_answer(
+async def send_response(
     request: web.BaseRequest, engine: Connection, head: Head, headers: CIMultiDict[str]
 ) -> web.StreamResponse:
     """Send the engine's answer to the client as it arrives, with `headers` instead of its own."""
-    response = _Relayed(status=head.status, reason=head.reason, headers=headers)
+    response = _RelayedResponse(status=head.status, reason=head.reason, headers=headers)
     empty = request.method == "HEAD" or head.status in (204, 304)
     if head.length is None and not empty and request.version >= (1, 1):
         response.enable_chunked_encoding()

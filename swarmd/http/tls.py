@@ -53,9 +53,9 @@ class TLSLayer(TlsConnection):
 
     def eof_received(self) -> bool:
         """End the input. A peer may close its direction without a close_notify."""
-        if self.shaken:
+        if self.handshake_done:
             self.ended()
-        return self.shaken
+        return self.handshake_done
 
     def ended(self) -> None:
         """Tell the app that the input has ended. The output stays open if the app wants that."""
@@ -68,7 +68,7 @@ class TLSLayer(TlsConnection):
     def connection_lost(self, exc: Exception | None) -> None:
         """Tell the app that the connection has ended (called by the event loop)."""
         super().connection_lost(exc)
-        if self.shaken:
+        if self.handshake_done:
             self.app.connection_lost(exc)
 
     def closed(self, error: Exception | None) -> None:
@@ -196,7 +196,7 @@ class _ServerLayer(TLSLayer):
 
     def data_received(self, data: bytes) -> None:
         """Process received bytes now, or when the throttle allows it (called by the event loop)."""
-        if self.shaken:
+        if self.handshake_done:
             super().data_received(data)
             return
         ip, _ = peer_of(cast(asyncio.Transport, self._transport)) or ("", 0)

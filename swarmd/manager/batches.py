@@ -11,20 +11,20 @@ T = TypeVar("T")
 
 # Maximum bytes and objects of one portion: half an entry, the other half is for other writers.
 # An item that is larger gets a portion of its own.
-PORTION_BYTES_MAX = BATCH_BYTES_MAX // 2
-PORTION_OBJECTS_MAX = CHANGES_PER_ENTRY_MAX // 2
+BATCH_BYTES_MAX = BATCH_BYTES_MAX // 2
+BATCH_OBJECTS_MAX = CHANGES_PER_ENTRY_MAX // 2
 
 
-def portions(sized: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
+def batched(sized: Iterable[tuple[T, int]]) -> Iterator[list[T]]:
     """Split (item, bytes) pairs into lists that each fit into one transaction, in their order."""
-    portion: list[T] = []
+    batch: list[T] = []
     total = 0
     for item, size in sized:
-        full = len(portion) >= PORTION_OBJECTS_MAX or total + size > PORTION_BYTES_MAX
-        if portion and full:
-            yield portion
-            portion, total = [], 0
-        portion.append(item)
+        full = len(batch) >= BATCH_OBJECTS_MAX or total + size > BATCH_BYTES_MAX
+        if batch and full:
+            yield batch
+            batch, total = [], 0
+        batch.append(item)
         total += size
-    if portion:
-        yield portion
+    if batch:
+        yield batch

@@ -64,24 +64,24 @@ class _Call(Struct):
     """One caller's change, and its result or error."""
 
     change: Callable[[Transaction], Any]
-    answer: asyncio.Future[Any]
+    response: asyncio.Future[Any]
     of_loop: bool
     result: Any = None
     error: Exception | None = None
 
     def settle(self) -> None:
         """Give the caller its result or error, unless the caller was cancelled."""
-        if self.answer.done():
+        if self.response.done():
             return
         if self.error is not None:
-            self.answer.set_exception(self.error)
+            self.response.set_exception(self.error)
         else:
-            self.answer.set_result(self.result)
+            self.response.set_result(self.result)
 
     def fail(self, error: Exception) -> None:
         """Give the caller `error`, because the entry was not committed."""
-        if not self.answer.done():
-            self.answer.set_exception(error)
+        if not self.response.done():
+            self.response.set_exception(error)
 
 
 class _Batch(Struct):
@@ -161,11 +161,11 @@ class Committer:
         if not self._log.is_leader():
             raise NotLeader
         loop = asyncio.get_running_loop()
-        answer: asyncio.Future[Any] = loop.create_future()
+        response: asyncio.Future[Any] = loop.create_future()
         queue = self._loop_queue if of_loop else self._queue
-        queue.append(_Call(change, answer, of_loop))
+        queue.append(_Call(change, response, of_loop))
         self._schedule(loop)
-        return answer
+        return response
 
     def _schedule(self, loop: asyncio.AbstractEventLoop) -> None:
         """Let the next batch begin soon, unless one is being committed.
@@ -223,17 +223,17 @@ class Committer:
                 if batch.calls and monotonic() - begun > share * TRANSACTION_SECONDS_MAX:
                     break
                 call = queue.popleft()
-                if not call.answer.done():  # a cancelled caller changes nothing
+                if not call.response.done():  # a cancelled caller changes nothing
                     _run(batch, call)
         self._batch, self._begun = batch, self._clock.monotonic()
         if batch.tx.actions:
             self._propose(batch.encoded[: batch.split], self._committed)
         else:
             self._batch = None
-            self._answer_unwritten(batch.calls)
+            self._respond_to_unwritten(batch.calls)
             self._go_on()
 
-    def _answer_unwritten(self, calls: Sequence[_Call]) -> None:
+    def _respond_to_unwritten(self, calls: Sequence[_Call]) -> None:
         """Answer calls that wrote nothing, once a quorum confirms that this member leads.
 
         Without the confirmation, a leader that was replaced would answer from old state. Where an

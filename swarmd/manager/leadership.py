@@ -30,7 +30,7 @@ LEAVE_SECONDS = 0.5
 # know it, and would answer reads from its own store.
 RELAY = "swarmd.relay"
 RELAY_LOOK_SECONDS = 1.0  # interval for seeking a relay, and for checking the one in use
-RELAY_ANSWER_SECONDS = 5.0  # a relay that takes longer for a check is given up
+RELAY_RESPONSE_SECONDS = 5.0  # a relay that takes longer for a check is given up
 MANAGER_STOPPED = "the manager on this node has stopped"
 
 
@@ -40,7 +40,7 @@ class RaftLeadership:
     def __init__(self, raft: RaftNode, dial: Dial) -> None:
         self._raft = raft
         self._dial = dial
-        self._caller: RpcClient | None = None
+        self._client: RpcClient | None = None
         self._addr = ""
         self._left: list[RpcClient] = []  # to earlier leaders, with calls in progress
         self._relay: RpcClient | None = None
@@ -58,14 +58,14 @@ class RaftLeadership:
 
     async def confirm(self) -> None:
         """Return once a quorum has confirmed that this manager leads. Raises `NotLeader`."""
-        answer: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        response: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         try:
-            self._raft.confirm(Confirmation.awaited(answer))
+            self._raft.confirm(Confirmation.awaited(response))
         except NodeStopped as error:
             raise NotLeader from error
-        await answer
+        await response
 
-    async def leader_caller(self) -> RpcClient:
+    async def leader_client(self) -> RpcClient:
         """Return the connection to the leader; wait while it is being made. Do not close it.
 
         Raises `NotLeader` with the no-leader text when there has been no leader for too long,
@@ -73,16 +73,16 @@ class RaftLeadership:
         instead, `SwarmError` when this member leads now.
         """
         leader = self._raft.leader()
-        if self._caller is not None and leader is not None and leader.addr == self._addr:
-            return self._caller
+        if self._client is not None and leader is not None and leader.addr == self._addr:
+            return self._client
         loop = asyncio.get_running_loop()
         end = loop.time() + WAIT_SECONDS
         with changes(self._raft.subscribe) as changed:
             while True:
                 changed.clear()
-                caller, error = await self._try()
-                if caller is not None:
-                    return caller
+                client, error = await self._try()
+                if client is not None:
+                    return client
                 if loop.time() >= end or self.relay() is not None:
                     raise error
                 await until(changed, LOOK_SECONDS)
@@ -115,15 +115,15 @@ class RaftLeadership:
 
         Raises `SwarmError` as soon as it fails a check. Calls in progress there fail then, too.
         """
-        caller = await self._dial(addr)
+        client = await self._dial(addr)
         try:
             while self._is_cut_off():
-                await self._check_relay(caller)
+                await self._check_relay(client)
                 if not self._is_cut_off():
                     break
                 if self._relay is None:
                     log.warning("the leader cannot be reached: commands go through %s", addr)
-                self._relay = caller
+                self._relay = client
                 # End the calls from before the cut, so that nodes move their sessions before the
                 # leader misses their heartbeats.
                 self._leave()
@@ -131,25 +131,25 @@ class RaftLeadership:
                 await asyncio.sleep(RELAY_LOOK_SECONDS)
         except BaseException:
             self._relay = None
-            await caller.close()
+            await client.close()
             raise
         self._relay = None
-        await caller.retire()
+        await client.retire()
 
-    async def _check_relay(self, caller: RpcClient) -> None:
+    async def _check_relay(self, client: RpcClient) -> None:
         """Raise `SwarmError` unless the manager forwards control calls to the leader of our group.
 
         A former member may lead a forced new cluster, with the same certificates but other data.
         """
         question = api.HealthCheckRequest(service=RELAY)
-        await caller.unary("Health/Check", question, timeout=RELAY_ANSWER_SECONDS)
+        await client.unary("Health/Check", question, timeout=RELAY_RESPONSE_SECONDS)
         own = next((m.node_id for m in self._raft.members() if m.raft_id == self._raft.id), "")
         read = api.GetNodeRequest(node_id=own)
-        answer = await caller.unary("Control/GetNode", read, timeout=RELAY_ANSWER_SECONDS)
-        if answer.node.manager_status.raft_id != self._raft.id:
+        response = await client.unary("Control/GetNode", read, timeout=RELAY_RESPONSE_SECONDS)
+        if response.node.manager_status.raft_id != self._raft.id:
             raise Unavailable("its leader does not list this manager as a member")
 
-    async def news(self, seconds: float) -> None:
+    async def wait_for_change(self, seconds: float) -> None:
         """Wait until the leader changes, but at most for `seconds`."""
         with changes(self._raft.subscribe) as changed:
             await until(changed, seconds)
@@ -163,10 +163,10 @@ class RaftLeadership:
         leader = self._raft.leader()
         if leader is None or self._raft.is_leader():
             return ""
-        caller = await self.leader_caller()
+        client = await self.leader_client()
         try:
             request = api.HealthCheckRequest(service=service)
-            await caller.unary("Health/Check", request, timeout=WAIT_SECONDS)
+            await client.unary("Health/Check", request, timeout=WAIT_SECONDS)
         except NotFound:
             return leader.node_id
         return ""
@@ -187,14 +187,14 @@ class RaftLeadership:
             return None, Unavailable("this manager is taking over")
         try:
             async with self._dialling:
-                if self._caller is None or self._addr != leader.addr:
+                if self._client is None or self._addr != leader.addr:
                     # Each call before this one may have held the lock until its time limit.
                     if self._raft.leader() != leader or self.relay() is not None:
                         return None, Unavailable("the leader cannot be reached")
                     self._leave()
-                    self._caller = await self._dial(leader.addr)
+                    self._client = await self._dial(leader.addr)
                     self._addr = leader.addr
-                return self._caller, Unavailable()
+                return self._client, Unavailable()
         except Unavailable as error:
             return None, error
 
@@ -204,9 +204,9 @@ class RaftLeadership:
         Calls in progress continue on the old one: an operator's request must not fail because a
         certificate was renewed.
         """
-        caller, self._caller = self._caller, None
-        if caller is not None:
-            await caller.retire()
+        client, self._client = self._client, None
+        if client is not None:
+            await client.retire()
 
     async def run(self) -> None:
         """Close the connections to earlier leaders, until cancelled.
@@ -228,9 +228,9 @@ class RaftLeadership:
 
     def _leave(self) -> None:
         """Make the next call open a new connection. `run` closes the current one later."""
-        if self._caller is not None:
-            self._left.append(self._caller)
-            self._caller = None
+        if self._client is not None:
+            self._left.append(self._client)
+            self._client = None
 
     async def _close_left(self) -> None:
         while self._left:

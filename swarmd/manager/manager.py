@@ -31,7 +31,7 @@ from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer, NodeCA, StoreAuthorizer
 from swarmd.manager.caserver.external import CfsslClient, ExternalSigner
 from swarmd.manager.commit import Committer
-from swarmd.manager.controlapi import Control, Needs
+from swarmd.manager.controlapi import Control, ControlDeps
 from swarmd.manager.dispatcher import Dispatcher
 from swarmd.manager.leader.group import LeaderGroup
 from swarmd.manager.leader.loops import control_loops
@@ -107,7 +107,9 @@ class Manager:
         self.store = Store()
         self._raft_open = asyncio.Event()
         self._check_connections = asyncio.Event()
-        self._peers = Peers(self._dial_manager, entropy, lambda peer: self._own_removal.hear(peer))
+        self._peers = Peers(
+            self._dial_manager, entropy, lambda peer: self._own_removal.observe(peer)
+        )
         self.raft = RaftNode(
             config.member_files,
             self.store,
@@ -140,7 +142,7 @@ class Manager:
             clock,
             entropy,
             config.member_files.node_id,
-            self._ca.refusals.note_host_name,
+            self._ca.rejections.note_host_name,
         )
         self._broker = Broker(self.store, entropy)
         self._joining = self._make_joining()
@@ -149,9 +151,9 @@ class Manager:
         self._services = self._make_services()
         self.address = self._make_address()
         """The address in the member list, and the way to change it."""
-        self._caller = self._own_caller("")
+        self._client = self._own_client("")
         self._watched: dict[int, StoreWatch] = {}
-        self._caller_addr = ""
+        self._client_addr = ""
         self._server = self._make_server()
         self._stream_ender = Removals(self.store, self._server)
 
@@ -210,7 +212,7 @@ class Manager:
         return OwnAddress(self.raft, requests, self._entropy, self._config.wanted_addr)
 
     def _make_services(self) -> list[object]:
-        needs = Needs(
+        needs = ControlDeps(
             store=self.store,
             committer=self.committer,
             members=self.raft.members,
@@ -243,15 +245,15 @@ class Manager:
         return self._server.port
 
     @property
-    def caller(self) -> InProcess:
+    def client(self) -> InProcess:
         """The object that sends this node's own requests to its manager.
 
         The manager forwards them if another one leads.
         """
         # The address may be determined by the leader, and may change.
-        if (addr := self.address.known) != self._caller_addr:
-            self._caller, self._caller_addr = self._own_caller(addr), addr
-        return self._caller
+        if (addr := self.address.known) != self._client_addr:
+            self._client, self._client_addr = self._own_client(addr), addr
+        return self._client
 
     @contextmanager
     def changes(self, wanted: Callable[[Event], bool]) -> Iterator[StoreWatch]:
@@ -267,7 +269,7 @@ class Manager:
             finally:
                 del self._watched[id(changes)]
 
-    def _own_caller(self, addr: str) -> InProcess:
+    def _own_client(self, addr: str) -> InProcess:
         return InProcess(self._services, self._own_peer(addr), self.leadership)
 
     def _own_peer(self, addr: str) -> Peer:
@@ -306,11 +308,11 @@ class Manager:
     async def _check_address(self, addr: str, seconds: float, node_id: str) -> None:
         try:
             async with asyncio.timeout(seconds):
-                caller = await self._dial_manager(addr, node_id)
+                client = await self._dial_manager(addr, node_id)
                 try:
-                    await check_health(caller, seconds)
+                    await check_health(client, seconds)
                 finally:
-                    await caller.close()
+                    await client.close()
         except TimeoutError:
             raise DeadlineExceeded("context deadline exceeded") from None
 
@@ -340,7 +342,7 @@ class Manager:
                 tasks.spawn(self._refresh_connections(), "manager-connections")
                 tasks.spawn(self.address.run(), "manager-address")
                 tasks.spawn(
-                    remove_demoted(self.raft, self.leadership.leader_caller), "demoted-members"
+                    remove_demoted(self.raft, self.leadership.leader_client), "demoted-members"
                 )
                 self.ready.set()
                 ready.set()
@@ -372,14 +374,14 @@ class Manager:
         unsure = not new or await joiner.has_asked()
         lost = await joiner.prepare() if new else ()
         addr = self._config.member_files.addr
-        answer = await join_group(
+        response = await join_group(
             self._dial_manager, joiner.managers, addr, lost, unsure=unsure, stored=joiner
         )
-        if not new and answer.raft_id != self.raft.id:
+        if not new and response.raft_id != self.raft.id:
             raise NotMember  # the others removed the member with this empty log
-        self.raft.joined(answer)
+        self.raft.joined(response)
         if new:
-            await joiner.accept(answer.raft_id)
+            await joiner.accept(response.raft_id)
             await self._run_raft(tasks)
         await self._first_leader()
 

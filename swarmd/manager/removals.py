@@ -39,7 +39,7 @@ class Removals:
     def follow(self) -> Callable[[], None]:
         """Start to watch for removed and demoted nodes; return a function that ends this."""
         self._removed, self._managers = self._listed(), self._stored_managers()
-        return self._store.subscribe(self._hear)
+        return self._store.subscribe(self._on_events)
 
     def _listed(self) -> frozenset[str]:
         cluster = self._store.view().cluster()
@@ -49,7 +49,7 @@ class Removals:
         found = self._store.view().by(api.Node, "role", number(api.NodeRole.MANAGER))
         return frozenset(node.id for node in found)
 
-    def _hear(self, batch: Batch) -> None:
+    def _on_events(self, batch: Batch) -> None:
         of_cluster = batch.events if api.Cluster in batch.kinds else ()
         if batch.restored or any(map(_changes_trust, of_cluster)):
             self._server.check_roots()

@@ -85,7 +85,7 @@ class ChainCheck:
         data = self._records + data
         while data and not self._over:
             if data[0] & 0x80:  # OpenSSL would find the records elsewhere than we do
-                raise _refusal("a greeting in the format of SSL 2")
+                raise _rejection("a greeting in the format of SSL 2")
             end = record_size(data)
             if len(data) < end:
                 break
@@ -98,11 +98,11 @@ class ChainCheck:
         key = self._key
         if head[0] == _HANDSHAKE:
             if key is not None:
-                raise _refusal("a message of the handshake without encryption")
+                raise _rejection("a message of the handshake without encryption")
             self._read_messages(body)
         elif head[0] == _ENCRYPTED:
             if key is None:
-                raise _refusal("data before the end of the handshake")
+                raise _rejection("data before the end of the handshake")
             self._sealed.append((head, body))
             if key.count or sum(len(one) for _, one in self._sealed) > _HARMLESS_BYTES:
                 self._read_sealed(key)
@@ -120,9 +120,9 @@ class ChainCheck:
             if data[0] == _CERTIFICATE:
                 _check_chain(data[4:end], is_tls13=self._key is not None)
             elif data[0] == _HELLO and end > HELLO_BYTES_MAX:
-                raise _refusal(f"a first message of more than {HELLO_BYTES_MAX} bytes")
+                raise _rejection(f"a first message of more than {HELLO_BYTES_MAX} bytes")
             elif data[0] == _COMPRESSED_CERTIFICATE:
-                raise _refusal("compressed certificates")
+                raise _rejection("compressed certificates")
             self._over = data[0] in (_KEY_EXCHANGE, _FINISHED)
             data = data[end:]
         self._messages = data
@@ -130,7 +130,7 @@ class ChainCheck:
     def _count_part(self) -> None:
         self._parts += 1
         if self._parts > PARTS_MAX:
-            raise _refusal(f"a handshake of more than {PARTS_MAX} records and messages")
+            raise _rejection(f"a handshake of more than {PARTS_MAX} records and messages")
 
 
 class _RecordKey:
@@ -157,7 +157,7 @@ class _RecordKey:
         try:
             return cipher.decrypt(nonce, body, head)
         except InvalidTag:
-            raise _refusal("a record that cannot be decrypted") from None
+            raise _rejection("a record that cannot be decrypted") from None
 
     def _derive(self, name: bytes, size: int) -> bytes:
         """HKDF-Expand-Label of RFC 8446, for no more than one block."""
@@ -169,11 +169,11 @@ class _RecordKey:
 
 def _check_chain(message: bytes, *, is_tls13: bool) -> None:
     if len(message) > CHAIN_BYTES_MAX:
-        raise _refusal(f"certificates of more than {CHAIN_BYTES_MAX} bytes")
+        raise _rejection(f"certificates of more than {CHAIN_BYTES_MAX} bytes")
     if _FIELD_TYPE in message:
-        raise _refusal("a certificate that describes its own curve")
+        raise _rejection("a certificate that describes its own curve")
     if sum(1 for _ in _offsets(message, is_tls13)) > CERTIFICATES_MAX:
-        raise _refusal(f"more than {CERTIFICATES_MAX} certificates")
+        raise _rejection(f"more than {CERTIFICATES_MAX} certificates")
 
 
 def _offsets(message: bytes, is_tls13: bool) -> Iterator[int]:
@@ -198,5 +198,5 @@ def _key_log(context: ssl.SSLContext) -> int:
     return fd
 
 
-def _refusal(what: str) -> ssl.SSLError:
+def _rejection(what: str) -> ssl.SSLError:
     return ssl.SSLError(1, what)

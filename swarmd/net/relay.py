@@ -57,7 +57,7 @@ class Relay(TransportConnection):
     def __init__(self, tls: TlsConnection) -> None:
         super().__init__()
         # Already now: uvloop may deliver data before it calls `connection_made`.
-        self.partner = self._tls = tls
+        self.handler = self._tls = tls
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start to read from the TLS connection (called by the event loop)."""

@@ -1,6 +1,6 @@
 """TLS connections, and the interface to the objects that process their decrypted bytes.
 
-Such an object is the `partner` of a connection: a `Relay` to gRPC, or the protocol of aiohttp.
+Such an object is the `handler` of a connection: a `Relay` to gRPC, or the protocol of aiohttp.
 Both sides stop reading while the other cannot write. TLS runs on memory buffers here, not in the
 event loop: the loop's own TLS keeps 256 KiB per connection, cannot end one direction alone, and
 gives no chance to check a connection between its handshake and its first byte.
@@ -37,7 +37,7 @@ _KEEPALIVE_SECONDS = 15
 # Seconds after which a connection ends if the peer acknowledges nothing. Without this the kernel
 # tries for a quarter of an hour, even if the host is gone or our own address has changed, and calls
 # would wait on such a connection.
-UNANSWERED_SECONDS = 20
+UNACKNOWLEDGED_SECONDS = 20
 
 
 class TlsHandler(Protocol):
@@ -66,32 +66,32 @@ class TlsHandler(Protocol):
         ...
 
 
-def keep_alive(sock: socket.socket, unanswered_seconds: int = 0) -> None:
+def keep_alive(sock: socket.socket, unacknowledged_seconds: int = 0) -> None:
     """Let the kernel probe an idle TCP peer, as Go does on all its connections.
 
-    A listening socket passes this on to the connections that it accepts. `unanswered_seconds`: end
-    the connection if the peer acknowledges nothing for this time (0: the kernel's default).
+    A listening socket passes this on to the connections that it accepts. `unacknowledged_seconds`:
+    end the connection if the peer acknowledges nothing for this time (0: the kernel's default).
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _KEEPALIVE_SECONDS)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _KEEPALIVE_SECONDS)
-    if unanswered_seconds:
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unanswered_seconds * 1000)
+    if unacknowledged_seconds:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unacknowledged_seconds * 1000)
 
 
 class TransportConnection(asyncio.Protocol):
-    """A connection whose data is processed by another object, its `partner`.
+    """A connection whose data is processed by another object, its `handler`.
 
     The common part of `TlsConnection` and of `Relay`: flow control and closing.
     """
 
-    __slots__ = ("_linger", "_transport", "partner")
+    __slots__ = ("_linger", "_transport", "handler")
 
     def __init__(self) -> None:
         self._transport: asyncio.Transport | None = None
         self._linger: asyncio.TimerHandle | None = None
-        self.partner: TlsHandler | None = None
+        self.handler: TlsHandler | None = None
 
     @property
     def closing(self) -> bool:
@@ -103,40 +103,40 @@ class TransportConnection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell `partner`, which processes the data, that the connection has ended.
+        """Tell `handler`, which processes the data, that the connection has ended.
 
         Called by the event loop.
         """
         if self._linger is not None:
             self._linger.cancel()
         self._transport = None
-        partner, self.partner = self.partner, None
-        if partner is not None:
-            partner.finish()
+        handler, self.handler = self.handler, None
+        if handler is not None:
+            handler.finish()
 
     def pause_writing(self) -> None:
-        """Tell `partner`, which produces the data, to pause: the peer reads slowly.
+        """Tell `handler`, which produces the data, to pause: the peer reads slowly.
 
         Called by the event loop.
         """
-        if self.partner is not None:
-            self.partner.hold()
+        if self.handler is not None:
+            self.handler.hold()
 
     def resume_writing(self) -> None:
-        """Tell `partner`, which produces the data, to continue: the peer reads again.
+        """Tell `handler`, which produces the data, to continue: the peer reads again.
 
         Called by the event loop.
         """
-        if self.partner is not None:
-            self.partner.release()
+        if self.handler is not None:
+            self.handler.release()
 
     def hold(self) -> None:
-        """Stop reading from the socket, because `partner` cannot take more data for now."""
+        """Stop reading from the socket, because `handler` cannot take more data for now."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.pause_reading()
 
     def release(self) -> None:
-        """Read from the socket again, because `partner` can take more data."""
+        """Read from the socket again, because `handler` can take more data."""
         if self._transport is not None and not self._transport.is_closing():
             self._transport.resume_reading()
 
@@ -168,7 +168,7 @@ class HandshakeEnded(ConnectionError):
 
 
 class TlsConnection(TransportConnection, abc.ABC):
-    """A TLS connection, as server or client. `partner` processes the decrypted bytes.
+    """A TLS connection, as server or client. `handler` processes the decrypted bytes.
 
     Subclasses call `use` before the first data, and define what happens next. `opened` is called
     once after the handshake, when no application data was sent or read yet; `attach` then starts
@@ -178,9 +178,9 @@ class TlsConnection(TransportConnection, abc.ABC):
     __slots__ = (
         "_check",
         "_error",
+        "_handshake_done",
         "_in",
         "_out",
-        "_shaken",
         "_taken",
         "_timer",
         "_unread",
@@ -191,7 +191,7 @@ class TlsConnection(TransportConnection, abc.ABC):
         super().__init__()
         self._in, self._out = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._check: ChainCheck | None = None  # during a handshake that asks for certificates
-        self._shaken = False
+        self._handshake_done = False
         self._taken = 0  # bytes received during the handshake
         self._unread = 0  # bytes that OpenSSL sent by itself since the peer last read everything
         self._error: Exception | None = None
@@ -213,9 +213,9 @@ class TlsConnection(TransportConnection, abc.ABC):
         """Called when the peer's first TLS message was answered; the handshake continues."""
 
     @property
-    def shaken(self) -> bool:
+    def handshake_done(self) -> bool:
         """True once the handshake succeeded."""
-        return self._shaken
+        return self._handshake_done
 
     def use(
         self, context: ssl.SSLContext, *, server_side: bool, server_name: str | None = None
@@ -237,15 +237,15 @@ class TlsConnection(TransportConnection, abc.ABC):
         if not self.tls.server_side:
             self._shake()
 
-    def attach(self, partner: TlsHandler) -> None:
-        """Start to read, and pass decrypted data to `partner`.
+    def attach(self, handler: TlsHandler) -> None:
+        """Start to read, and pass decrypted data to `handler`.
 
         Data that came since the handshake is delivered first.
         """
         if self.closing:
-            partner.finish()
+            handler.finish()
             return
-        self.partner = partner
+        self.handler = handler
         self.release()
         if self._in.pending:
             self._drain()
@@ -268,7 +268,7 @@ class TlsConnection(TransportConnection, abc.ABC):
         """Pass at most `RECORD_BYTES_MAX` received bytes to TLS."""
         if self._error is not None:
             return
-        if self._shaken:
+        if self._handshake_done:
             self._in.write(piece)
             self._drain()
             return
@@ -286,7 +286,7 @@ class TlsConnection(TransportConnection, abc.ABC):
         """Call `closed`, because the connection has ended (called by the event loop)."""
         self._stop_timer()
         super().connection_lost(exc)
-        if not self._shaken and self._error is None:
+        if not self._handshake_done and self._error is None:
             self._error = exc or HandshakeEnded("connection ended during the handshake")
         self.closed(self._error)
 
@@ -312,7 +312,7 @@ class TlsConnection(TransportConnection, abc.ABC):
 
     def finish(self) -> None:
         """End the TLS session and close the connection."""
-        if self._shaken and not self.closing:
+        if self._handshake_done and not self.closing:
             try:
                 self.tls.unwrap()
             except (ssl.SSLError, OSError):
@@ -332,10 +332,10 @@ class TlsConnection(TransportConnection, abc.ABC):
             self.fail(error)
             return
         self._stop_timer()
-        self._shaken, self._check = True, None
+        self._handshake_done, self._check = True, None
         self._flush()
         self.opened()
-        if self.partner is None:
+        if self.handler is None:
             self.hold()
 
     def _step(self, received: bytes) -> None:
@@ -351,8 +351,8 @@ class TlsConnection(TransportConnection, abc.ABC):
                 check.note_step(self.tls)
 
     def _drain(self) -> None:
-        """Decrypt all received data and pass it to `partner`. Without a partner, keep it."""
-        if self.partner is None:
+        """Decrypt all received data and pass it to `handler`. Without a partner, keep it."""
+        if self.handler is None:
             return
         pieces = []
         ended = False
@@ -373,13 +373,13 @@ class TlsConnection(TransportConnection, abc.ABC):
             self.fail(error)
             return
         if pieces:
-            self.partner.send(pieces[0] if len(pieces) == 1 else b"".join(pieces))
+            self.handler.send(pieces[0] if len(pieces) == 1 else b"".join(pieces))
         if self._out.pending:
-            self._answer()
+            self._send_tls_output()
         if ended:
             self.ended()
 
-    def _answer(self) -> None:
+    def _send_tls_output(self) -> None:
         """Send data that OpenSSL produced itself, such as replies to key updates.
 
         Ends the connection if the peer does not read them.

@@ -67,14 +67,14 @@ class AutolockKeeper:
 
     async def run(self) -> None:
         """Encrypt the key file again whenever the cluster's unlock key changes, until cancelled."""
-        with subscribed(self._store.subscribe, self._hear):
+        with subscribed(self._store.subscribe, self._on_events):
             await self._rotate_if_pending()  # a change of key that a crash interrupted
             while True:
                 await self._follow()
                 await self._stir.wait()
                 self._stir.clear()
 
-    def _hear(self, batch: Batch) -> None:
+    def _on_events(self, batch: Batch) -> None:
         if batch.restored or api.Cluster in batch.kinds:
             self._stir.set()
 

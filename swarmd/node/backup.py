@@ -88,7 +88,7 @@ def take_away(source: Source, taken: Checkpoint, clock: Clock, entropy: Entropy)
     return archive.pack(facts, files)
 
 
-class Found(Struct, frozen=True):
+class BackupContents(Struct, frozen=True):
     """The contents of a valid backup."""
 
     raft_id: int
@@ -100,7 +100,7 @@ class Found(Struct, frozen=True):
     restored: Restored
 
 
-def read(data: bytes, clock: Clock) -> Found:
+def read(data: bytes, clock: Clock) -> BackupContents:
     """Decode a backup and check all of it. Raises `InvalidArgument`; nothing is written."""
     try:
         bundle = archive.unpack(data)
@@ -114,7 +114,7 @@ def read(data: bytes, clock: Clock) -> Found:
         raise InvalidArgument(f"the backup cannot be used: {error.message}") from error
 
 
-def _found(manifest: Mapping[str, Any], files: Mapping[str, bytes], clock: Clock) -> Found:
+def _found(manifest: Mapping[str, Any], files: Mapping[str, bytes], clock: Clock) -> BackupContents:
     restored = decode(files[SNAPSHOT])
     cluster = restored.cluster
     if cluster is None:
@@ -130,11 +130,11 @@ def _found(manifest: Mapping[str, Any], files: Mapping[str, bytes], clock: Clock
         raise Damaged("it names no raft member") from None
     settings = NodeSettings.from_json(files[SETTINGS], SETTINGS)
     kek = unlock_key_of(cluster)
-    return Found(raft_id, pair, who.node_id, files[ROOT], kek, settings, restored)
+    return BackupContents(raft_id, pair, who.node_id, files[ROOT], kek, settings, restored)
 
 
 def put_back(
-    state: StateDir, found: Found, settings: NodeSettings, entropy: Entropy
+    state: StateDir, found: BackupContents, settings: NodeSettings, entropy: Entropy
 ) -> tuple[KeyStore, NodeSettings]:
     """Restore the files in a backup, so that this node continues as the manager that made it.
 

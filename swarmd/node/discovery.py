@@ -45,15 +45,15 @@ async def meet_managers(
 async def _first_message(connect: Connect, describe: Describe) -> api.SessionMessage:
     try:
         async with asyncio.timeout(CALL_SECONDS):
-            caller = await connect()
+            client = await connect()
             try:
                 request = api.SessionRequest(description=await describe())
-                sessions = as_generator(caller.server_stream("Dispatcher/Session", request))
+                sessions = as_generator(client.server_stream("Dispatcher/Session", request))
                 async with aclosing(sessions):
                     message: api.SessionMessage = await anext(sessions)
                     return message
             finally:
-                await caller.close()
+                await client.close()
     except TimeoutError:
         raise DeadlineExceeded(INITIATION_TIMED_OUT) from None
     except StopAsyncIteration:

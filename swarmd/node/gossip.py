@@ -51,7 +51,7 @@ class GossipNode(Struct, frozen=True):
     networks: tuple[str, ...]
 
 
-class Ring:
+class ManagerGossip:
     """Takes part in the gossip under this manager's address, with the gossip keys in the store."""
 
     def __init__(
@@ -69,7 +69,7 @@ class Ring:
         """The node in the ring, while there is one."""
         self.error = OFF if listen == "none" else ""
         """Why this manager takes no part; empty when it takes part or is about to."""
-        self._others_answer = True
+        self._others_respond = True
         """False once it is certain that no manager gossips."""
 
     async def run(self) -> None:
@@ -105,8 +105,8 @@ class Ring:
             pause = RETRY_SECONDS
             if self.error and self._keys:
                 own = self._own()
-                places = [*self._others(), *([own] if own is not None else [])]
-                self._others_answer = await is_reachable(places, self._keys)
+                addresses = [*self._others(), *([own] if own is not None else [])]
+                self._others_respond = await is_reachable(addresses, self._keys)
                 pause = LOOK_SECONDS
             await asyncio.sleep(pause)
 
@@ -116,7 +116,7 @@ class Ring:
         """Return a warning for the operator; empty if all is well or no overlay network is used."""
         if not self.error or not _uses_overlay(self._store.view()):
             return ""
-        if not self._others_answer:
+        if not self._others_respond:
             return NO_MANAGER_GOSSIPS.format(self.error)
         return "" if self.error == OFF else OTHERS_GOSSIP.format(self.error)
 
@@ -143,9 +143,9 @@ class Ring:
 
     def _follow(self) -> list[Callable[[], None]]:
         self._take_keys()
-        return [self._store.subscribe(self._hear), self._raft.subscribe(self._changed.set)]
+        return [self._store.subscribe(self._on_events), self._raft.subscribe(self._changed.set)]
 
-    def _hear(self, batch: Batch) -> None:
+    def _on_events(self, batch: Batch) -> None:
         """Use new gossip keys from the time when the dispatcher sends them to the nodes."""
         if batch.restored or (api.Cluster in batch.kinds and any(map(_changes_keys, batch.events))):
             self._take_keys()

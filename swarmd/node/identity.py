@@ -83,7 +83,7 @@ class Request(Confidential, frozen=True):
         return JOIN_PAUSE_SECONDS if self.current is None else 0.0
 
 
-class Granted(Struct, frozen=True):
+class IssuedCertificate(Struct, frozen=True):
     """A new certificate with its key, its issuer, and the unlock key (`kek`) for the key file.
 
     `root_pem`: the roots against which the certificate was checked. If the cluster has a new root,
@@ -146,11 +146,11 @@ class IdentityClient:
         )
 
     async def _download_root_once(self, digest: str) -> bytes:
-        async with self._connection(Credentials(roots_pem=None), "swarm-manager") as caller:
-            answer = await caller.unary(
+        async with self._connection(Credentials(roots_pem=None), "swarm-manager") as client:
+            response = await client.unary(
                 "CA/GetRootCACertificate", api.GetRootCACertificateRequest(), timeout=CALL_SECONDS
             )
-        root_pem = bytes(answer.certificate)
+        root_pem = bytes(response.certificate)
         if digest and tokens.root_hash(root_pem) != digest:
             raise WrongRoot(digest)
         load_root(root_pem, self._clock.now())
@@ -161,9 +161,9 @@ class IdentityClient:
 
         async def ask(_: int) -> bool:
             request = api.NodeCertificateStatusRequest(node_id=PROBE_NODE_ID)
-            async with self._connection(Credentials(root_pem), CA_ROLE) as caller:
+            async with self._connection(Credentials(root_pem), CA_ROLE) as client:
                 try:
-                    await caller.unary(
+                    await client.unary(
                         "NodeCA/NodeCertificateStatus", request, timeout=CALL_SECONDS
                     )
                 except NotFound:
@@ -172,7 +172,7 @@ class IdentityClient:
 
         return await self._tries(ask, JOIN_PAUSE_SECONDS, "kind of the leader")
 
-    async def obtain(self, root_pem: bytes, request: Request) -> Granted:
+    async def obtain(self, root_pem: bytes, request: Request) -> IssuedCertificate:
         """Get a certificate under `root_pem`, and the unlock key that goes with it.
 
         If a worker's new certificate has an unknown issuer, the roots are fetched again, once: the
@@ -198,7 +198,7 @@ class IdentityClient:
             raise UnknownAuthority from failure
         return chains.to_pem(verified.path[-1])
 
-    async def _obtain_under(self, root_pem: bytes, request: Request) -> Granted:
+    async def _obtain_under(self, root_pem: bytes, request: Request) -> IssuedCertificate:
         key_pem, csr = new_key_and_csr()
         chain = await self._tries(
             lambda attempt: self._issue(root_pem, csr, request, local=attempt == 0),
@@ -217,7 +217,7 @@ class IdentityClient:
                 request.pause_seconds,
                 "unlock key",
             )
-        return Granted(new, verified.issuer, kek, root_pem)
+        return IssuedCertificate(new, verified.issuer, kek, root_pem)
 
     async def _issue(self, root_pem: bytes, csr: bytes, request: Request, *, local: bool) -> bytes:
         """Request a certificate from a manager, and wait without a time limit until it is issued.
@@ -241,10 +241,10 @@ class IdentityClient:
         good = False
         try:
             while True:
-                answer = await connection.caller.unary(
+                response = await connection.client.unary(
                     "NodeCA/IssueNodeCertificate", question, timeout=CALL_SECONDS
                 )
-                chain = await self._poll(connection, answer.node_id, csr, patience)
+                chain = await self._poll(connection, response.node_id, csr, patience)
                 if chain is not None:
                     good = True
                     return chain
@@ -260,7 +260,7 @@ class IdentityClient:
         attempt = 0
         while self._clock.monotonic() < end:
             try:
-                chain = await self._status(connection.caller, node_id, csr)
+                chain = await self._status(connection.client, node_id, csr)
             except DeadlineExceeded:
                 chain = None
                 if connection.remote is None:  # our own manager may have been removed
@@ -277,31 +277,31 @@ class IdentityClient:
             attempt += 1
         return None
 
-    async def _status(self, caller: RpcClient, node_id: str, csr: bytes) -> bytes | None:
-        answer = await caller.unary(
+    async def _status(self, client: RpcClient, node_id: str, csr: bytes) -> bytes | None:
+        response = await client.unary(
             "NodeCA/NodeCertificateStatus",
             api.NodeCertificateStatusRequest(node_id=node_id),
             timeout=CALL_SECONDS,
         )
-        certificate = answer.certificate
+        certificate = response.certificate
         if certificate.csr != csr:
             return None  # the answer to an earlier request
-        if answer.status.state == api.IssuanceStatus.State.FAILED:
-            log.warning("the certificate is refused: %s", answer.status.err)
-        if answer.status.state not in _FINAL:
+        if response.status.state == api.IssuanceStatus.State.FAILED:
+            log.warning("the certificate is refused: %s", response.status.err)
+        if response.status.state not in _FINAL:
             return None
         return bytes(certificate.certificate)
 
     async def _unlock_key(self, root_pem: bytes, pair: KeyPair, *, local: bool) -> KEK:
         credentials = Credentials(root_pem, pair.cert_pem, pair.key_pem)
-        async with self._connection(credentials, CA_ROLE, local=local) as caller:
+        async with self._connection(credentials, CA_ROLE, local=local) as client:
             try:
-                answer = await caller.unary(
+                response = await client.unary(
                     "CA/GetUnlockKey", api.GetUnlockKeyRequest(), timeout=CALL_SECONDS
                 )
             except Unimplemented:  # a manager that knows no autolock
                 return KEK()
-        return KEK(bytes(answer.unlock_key), answer.version.index)
+        return KEK(bytes(response.unlock_key), response.version.index)
 
     @contextlib.asynccontextmanager
     async def _connection(
@@ -310,7 +310,7 @@ class IdentityClient:
         connection = await self._open(credentials, name, local=local)
         good = False
         try:
-            yield connection.caller
+            yield connection.client
             good = True
         finally:
             await self._close(connection, good=good)
@@ -327,25 +327,25 @@ class IdentityClient:
             return _Connection(own, None, credentials, name)
         remote = self._remotes.select(self._entropy)
         try:
-            caller = await self._dial(
+            client = await self._dial(
                 remote.addr, credentials, server_name=name, timeout=CALL_SECONDS
             )
         except SwarmError:
             self._remotes.observe_if_known(remote, -OBSERVATION)
             raise
-        return _Connection(caller, remote, credentials, name)
+        return _Connection(client, remote, credentials, name)
 
     async def _reopen(self, connection: _Connection) -> None:
         """Connect to another manager, and store the new connection in `connection`."""
         await self._close(connection, good=False)
         other = await self._open(connection.credentials, connection.name)
-        connection.caller, connection.remote, connection.closed = other.caller, other.remote, False
+        connection.client, connection.remote, connection.closed = other.client, other.remote, False
 
     async def _close(self, connection: _Connection, *, good: bool) -> None:
         if connection.remote is not None and not connection.closed:
             connection.closed = True
             self._remotes.observe_if_known(connection.remote, OBSERVATION if good else -OBSERVATION)
-            await connection.caller.close()
+            await connection.client.close()
 
     async def _tries(
         self, work: Callable[[int], Awaitable[T]], pause_seconds: float, what: str
@@ -376,7 +376,7 @@ class _Connection(Struct):
     `remote` is None for the local manager, which stays open.
     """
 
-    caller: RpcClient
+    client: RpcClient
     remote: Remote | None
     credentials: Credentials
     name: str

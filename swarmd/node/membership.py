@@ -29,14 +29,14 @@ from swarmd.node.autolock import AutolockKeeper
 from swarmd.node.bootstrap import ensure_log_key
 from swarmd.node.dependencies import NodeDeps
 from swarmd.node.discovery import meet_managers
-from swarmd.node.identity import Granted, IdentityClient, Request
+from swarmd.node.identity import IdentityClient, IssuedCertificate, Request
 from swarmd.node.keystore import KeyStore
 from swarmd.node.lifecycle import VOTING, RoleAction, RoleEvent, RoleState, step
 from swarmd.node.memberlog import MemberLog
 from swarmd.node.picker import ManagerPicker
 from swarmd.node.previouscert import PreviousCertificate
 from swarmd.node.remotes import NoRemotes, Remotes
-from swarmd.node.renewer import Renewed, Renewer
+from swarmd.node.renewer import RenewalResult, Renewer
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.rpc.auth import BAD_FORWARDER, REMOVED
 from swarmd.rpc.peer import RpcClient
@@ -92,7 +92,7 @@ class Membership:
         self._told = False  # this session has delivered the node object
         self.registered = asyncio.Event()
         """Set when the first session with a manager begins."""
-        self.refusal = ""
+        self.rejection = ""
         """Why managers refuse this worker, which has not registered yet."""
         self.removed = False
         """True if, since the last session, a manager has said that this node was removed."""
@@ -113,7 +113,7 @@ class Membership:
             deps.executor() if deps.executor is not None else None,
         )
         self._log = MemberLog(state, keys, executor, self._other_managers, self.remotes)
-        self._granted: Granted | None = None
+        self._granted: IssuedCertificate | None = None
         self._renewer = Renewer(
             lambda: self._identity, self._renew, self._on_renewed, deps.clock, deps.entropy
         )
@@ -185,7 +185,7 @@ class Membership:
     async def end_if_refused(self) -> None:
         """Wait until managers refuse this new worker, then raise `PermissionDenied`."""
         await self._refused.wait()
-        raise PermissionDenied(self.refusal)
+        raise PermissionDenied(self.rejection)
 
     async def _meet_managers(self) -> None:
         """Learn the managers before the first join request; required if their ids are unknown."""
@@ -402,7 +402,7 @@ class Membership:
         manager = self.manager
         if manager is None or manager.raft.leaving:
             return None
-        return manager.caller if manager.ready.is_set() else None
+        return manager.client if manager.ready.is_set() else None
 
     # Used by the agent
 
@@ -484,16 +484,16 @@ class Membership:
         """
         if error is not None:
             self._told = False
-            self._note_refusal(error)
+            self._note_rejection(error)
         else:
-            self.refusal, self.removed = "", False
+            self.rejection, self.removed = "", False
             # `on_node` is not called if the node is the same as in the last session.
             raft = self.manager.raft if self.manager else None
             if raft and raft.membership.is_removed(raft.id) and _is_promoted(self._node):
                 self._handle(RoleEvent.PROMOTED)
         self._picker.observe(in_session=error is None)
 
-    def _note_refusal(self, error: SwarmError) -> None:
+    def _note_rejection(self, error: SwarmError) -> None:
         if not isinstance(error, PermissionDenied):
             return
         if f"node {self._identity.node_id} {REMOVED}" in error.message:
@@ -503,7 +503,7 @@ class Membership:
         # A certificate that is not valid now is refused, too, but that may change by itself.
         lasts = not (self.registered.is_set() or self.early or self.expired)
         if lasts and not self._identity.is_manager and BAD_FORWARDER not in error.message:
-            self.refusal = error.message.removesuffix(GIVE_UP)
+            self.rejection = error.message.removesuffix(GIVE_UP)
             self._refused.set()
 
     async def _save_remotes(self) -> None:
@@ -540,7 +540,7 @@ class Membership:
         raft = self.manager.raft if self.manager is not None else None
         return raft is not None and raft.id in raft.membership and not raft.leaving
 
-    def _write(self, granted: Granted) -> None:
+    def _write(self, granted: IssuedCertificate) -> None:
         # Write the root first. A newer root was accepted because it verifies the current
         # certificate. The old root does not verify the new certificate, so a node that starts with
         # those two is lost.
@@ -554,7 +554,7 @@ class Membership:
         else:
             self._former.keep(old, granted.identity)
 
-    def _on_renewed(self, outcome: Renewed) -> None:
+    def _on_renewed(self, outcome: RenewalResult) -> None:
         """Use a new certificate for connections; start or stop the manager if the role changed."""
         if outcome.identity is None or self._granted is None:
             return

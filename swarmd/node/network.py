@@ -21,7 +21,7 @@ from swarmd.cluster.store import Store, View
 from swarmd.http.errors import HTTPError
 from swarmd.http.jsonclient import JsonClient
 from swarmd.manager.manager import Manager
-from swarmd.node.gossip import GossipNode, Ring
+from swarmd.node.gossip import GossipNode, ManagerGossip
 from swarmd.node.netcheck import check_request
 from swarmd.node.netservice import OTHER_VERSION, ServiceProcess
 from swarmd.node.statedir import NodeSettings
@@ -76,7 +76,7 @@ class NodeNetwork:
         self.endpoints = Endpoints(self.client, self.why_unusable)
         self.tasks = TaskNetworks(calls, self.endpoints)
         self._store: Store | None = None  # of this node's manager
-        self.relay: Ring | None = None
+        self.relay: ManagerGossip | None = None
         """This manager's part in the gossip, while the service does not have the port."""
         self._reset()
 
@@ -292,7 +292,9 @@ class NodeNetwork:
         while True:
             await self._until(lambda: self._has_engine is not None and not self.uses_service)
             listen = self._listen_host()
-            self.relay = Ring(manager.store, manager.raft, manager.address, entropy, listen)
+            self.relay = ManagerGossip(
+                manager.store, manager.raft, manager.address, entropy, listen
+            )
             try:
                 async with Tasks() as tasks:
                     tasks.spawn(self.relay.run(), "gossip")

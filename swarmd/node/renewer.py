@@ -54,7 +54,7 @@ def renewal_time(not_before: float, not_after: float, entropy: Entropy) -> float
     return not_before + chosen * 60.0
 
 
-class Renewed(Struct, frozen=True):
+class RenewalResult(Struct, frozen=True):
     """The result of an attempt to renew the certificate: the new identity, or the error."""
 
     identity: Identity | None
@@ -72,7 +72,7 @@ class Renewer:
         self,
         current: Callable[[], Identity | None],
         renew: Callable[[], Awaitable[Identity]],
-        report: Callable[[Renewed], None],
+        report: Callable[[RenewalResult], None],
         clock: Clock,
         entropy: Entropy,
     ) -> None:
@@ -126,7 +126,7 @@ class Renewer:
         now = self._clock.now()
         identity = self._current()
         if identity is None:
-            self._report(Renewed(None, SwarmError("failed to read certificate expiration")))
+            self._report(RenewalResult(None, SwarmError("failed to read certificate expiration")))
             return now + UNREADABLE_SECONDS
         # After the clock was set back, `_earliest` is in the far future.
         earliest = min(self._earliest, now + APART_SECONDS)
@@ -147,7 +147,7 @@ class Renewer:
         except SwarmError as error:
             self._failures += 1
             log.warning("could not renew the certificate: %s", error)
-            self._report(Renewed(None, error))
+            self._report(RenewalResult(None, error))
             return
         if self._expected_role and identity.role != self._expected_role:
             self._failures += 1
@@ -156,8 +156,8 @@ class Renewer:
             )
             # A demotion can wait for a quorum for longer than the old certificate is valid.
             if (current := self._current()) is not None and current.role == identity.role:
-                self._report(Renewed(identity))
+                self._report(RenewalResult(identity))
             return
         self._forced, self._failures = False, 0
         self._earliest = self._clock.now() + APART_SECONDS
-        self._report(Renewed(identity))
+        self._report(RenewalResult(identity))

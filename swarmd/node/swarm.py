@@ -35,7 +35,7 @@ from swarmd.node.addresschange import demand_found
 from swarmd.node.backup import Source, put_back, read, take_away
 from swarmd.node.bootstrap import found
 from swarmd.node.dependencies import NodeDeps
-from swarmd.node.identity import Granted, IdentityClient, Request
+from swarmd.node.identity import IdentityClient, IssuedCertificate, Request
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
 from swarmd.node.options import JoinOptions, NodeOptions
@@ -117,7 +117,7 @@ class SwarmNode:
         self._life: asyncio.Task[Any] | None = None
         # Only one command runs at a time. Each has a time limit, so this lock is always released.
         self._command = asyncio.Lock()
-        self.place = LocalNodeState.INACTIVE
+        self.local_state = LocalNodeState.INACTIVE
         self.error = ""
         self.warning = ""
         """Why the address options had no effect at the start.
@@ -142,7 +142,7 @@ class SwarmNode:
                 if self._deps.executor is not None:
                     self._spawn(self._remove_abandoned(self._deps.executor()), "abandoned-tasks")
                 await self._resume()
-                if self.place is LocalNodeState.INACTIVE:  # a leave may have been interrupted
+                if self.local_state is LocalNodeState.INACTIVE:  # a leave may have been interrupted
                     await self._leave_networks()
                 ready.set()
                 await asyncio.Event().wait()
@@ -156,7 +156,7 @@ class SwarmNode:
         except SwarmError as error:
             # The REST API must start all the same, so that the operator can look at the state or
             # leave.
-            self.place, self.error = LocalNodeState.ERROR, str(error)
+            self.local_state, self.error = LocalNodeState.ERROR, str(error)
             log.error("the state of this node cannot be used: %s", error)
 
     async def _take_up(self) -> None:
@@ -180,7 +180,7 @@ class SwarmNode:
             # A manager writes these settings when the other managers know its new address.
             await self._blocking(partial(self._state.save_settings, self.settings))
         if await self._blocking(self._new_keys().is_locked):
-            self.place = LocalNodeState.LOCKED
+            self.local_state = LocalNodeState.LOCKED
         else:
             keys = await self._open_keys(b"")
             has_log = self.is_manager  # without one, a manager has to join the others first
@@ -232,7 +232,7 @@ class SwarmNode:
         """
         async with self._command:
             self._demand(LocalNodeState.INACTIVE)
-            self.settings, self.place = settings, LocalNodeState.PENDING
+            self.settings, self.local_state = settings, LocalNodeState.PENDING
             try:
                 return await self._found(options)
             except BaseException as error:
@@ -254,7 +254,7 @@ class SwarmNode:
 
     async def _registered(self) -> None:
         membership = self.membership
-        if self.place is LocalNodeState.ACTIVE and membership is not None:
+        if self.local_state is LocalNodeState.ACTIVE and membership is not None:
             async with asyncio.timeout(READY_SECONDS_MAX):
                 await membership.registered.wait()
 
@@ -265,7 +265,7 @@ class SwarmNode:
         fails, the node continues as before.
         """
         async with self._command:
-            if not self.is_manager or self.place is LocalNodeState.LOCKED:
+            if not self.is_manager or self.local_state is LocalNodeState.LOCKED:
                 raise WrongNodeState("this node is not a manager")
             keys = self._keys or await self._open_keys(b"")
             before, remotes = self.settings, await self._blocking(self._state.remotes)
@@ -311,7 +311,7 @@ class SwarmNode:
         async with self._command:
             self._demand(LocalNodeState.INACTIVE)
             found = await self._blocking(partial(read, data, self._deps.clock))
-            self.settings, self.place = settings, LocalNodeState.PENDING
+            self.settings, self.local_state = settings, LocalNodeState.PENDING
             try:
                 work = partial(put_back, self._state, found, settings, self._deps.entropy)
                 keys, self.settings = await self._blocking(work)
@@ -371,15 +371,15 @@ class SwarmNode:
             raise Unavailable(NO_MANAGER)
         return membership.manager, self._keys
 
-    async def join(self, wish: JoinOptions) -> None:
+    async def join(self, options: JoinOptions) -> None:
         """Join a cluster; return when this node is registered.
 
         Raises `JoinInProgress` after 20 seconds.
         """
         async with self._command:
             self._demand(LocalNodeState.INACTIVE)
-            self.settings, self.place = wish.settings, LocalNodeState.PENDING
-            task = self._spawn(self._join(wish), "node-join")
+            self.settings, self.local_state = options.settings, LocalNodeState.PENDING
+            task = self._spawn(self._join(options), "node-join")
             self._life = task
         done, _ = await asyncio.wait({task}, timeout=READY_SECONDS_MAX)
         if not done:
@@ -390,35 +390,35 @@ class SwarmNode:
         if error is not None:
             raise error
 
-    async def _join(self, wish: JoinOptions) -> SwarmError | None:
+    async def _join(self, options: JoinOptions) -> SwarmError | None:
         """Do the whole join. If it fails, undo it and return the error."""
         try:
-            keys = await self._certify(wish)
-            await self._settled(self._begin(keys, Start(wish.settings, fresh=True)))
+            keys = await self._certify(options)
+            await self._settled(self._begin(keys, Start(options.settings, fresh=True)))
         except SwarmError as error:
             self._life = None  # that is the current task
             await self._undo(error)
             return error
         return None
 
-    async def _certify(self, wish: JoinOptions) -> KeyStore:
-        remotes = Remotes([Remote("", wish.settings.remote_addr)])
+    async def _certify(self, options: JoinOptions) -> KeyStore:
+        remotes = Remotes([Remote("", options.settings.remote_addr)])
         deps = self._deps
         client = IdentityClient(deps.dial, remotes, deps.clock, deps.entropy)
-        root_pem = await client.download_root(wish.token)
-        availability = wish.availability
+        root_pem = await client.download_root(options.token)
+        availability = options.availability
         self.joined_drained = (
             availability == api.NodeSpec.Availability.ACTIVE
-            and not wish.has_engine
+            and not options.has_engine
             and not await client.is_led_by_swarmd(root_pem)
         )
         if self.joined_drained:
             # Only this keeps a stock scheduler from assigning tasks that the node must reject.
             availability = api.NodeSpec.Availability.DRAIN
             log.warning("no container engine, and a stock manager leads: joining as drained")
-        granted = await client.obtain(root_pem, Request(wish.token, availability))
+        granted = await client.obtain(root_pem, Request(options.token, availability))
         keys = self._new_keys()
-        write = partial(write_joined, self._state, keys, wish.settings, remotes.all(), granted)
+        write = partial(write_joined, self._state, keys, options.settings, remotes.all(), granted)
         await self._blocking(write)
         return keys
 
@@ -469,9 +469,9 @@ class SwarmNode:
 
     # The membership
 
-    def _demand(self, place: LocalNodeState) -> None:
-        if self.place is not place:
-            raise WrongNodeState(f"this node is {self.place.value}, not {place.value}")
+    def _demand(self, local_state: LocalNodeState) -> None:
+        if self.local_state is not local_state:
+            raise WrongNodeState(f"this node is {self.local_state.value}, not {local_state.value}")
 
     def _spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         if self._tasks is None:
@@ -495,7 +495,7 @@ class SwarmNode:
 
     def _begin(self, keys: KeyStore, start: Start) -> asyncio.Event:
         """Start to take part in a cluster; return an event that is set on success or failure."""
-        self.place, self._keys = LocalNodeState.PENDING, keys
+        self.local_state, self._keys = LocalNodeState.PENDING, keys
         settled = asyncio.Event()
         self._life = self._spawn(self._live(keys, start, settled), "node-life")
         return settled
@@ -503,7 +503,7 @@ class SwarmNode:
     async def _settled(self, settled: asyncio.Event) -> None:
         """Wait until this node takes part in the cluster; raise an error if that has failed."""
         await settled.wait()
-        if self.place is LocalNodeState.ERROR:
+        if self.local_state is LocalNodeState.ERROR:
             raise CannotStart(self.error)
 
     async def _live(self, keys: KeyStore, start: Start, settled: asyncio.Event) -> None:
@@ -518,9 +518,9 @@ class SwarmNode:
             except* (SwarmError, OSError) as group:
                 self.error = describe_failure(first_of(group), self.settings.listen_addr)
                 log.error("this node's part in the swarm ended: %s", self.error)
-            if self.place is LocalNodeState.ACTIVE:  # it was running well: short pauses again
+            if self.local_state is LocalNodeState.ACTIVE:  # it was running well: short pauses again
                 attempt = 0
-            self.place = LocalNodeState.ERROR
+            self.local_state = LocalNodeState.ERROR
             first = start.fresh and not settled.is_set()
             # If this node has asked to join as a manager, the others may count on its vote. So it
             # continues, and nothing is undone.
@@ -551,7 +551,7 @@ class SwarmNode:
                 if start.joins:
                     tasks.spawn(membership.end_if_refused(), "join-refusal")
                 await ready.wait()
-                self.place, self.error = LocalNodeState.ACTIVE, ""
+                self.local_state, self.error = LocalNodeState.ACTIVE, ""
                 settled.set()
                 await asyncio.Event().wait()
         finally:
@@ -580,7 +580,7 @@ class SwarmNode:
             await cancel_and_wait(life)
 
     def _reset(self) -> None:
-        self.place, self.error, self.settings = LocalNodeState.INACTIVE, "", NodeSettings()
+        self.local_state, self.error, self.settings = LocalNodeState.INACTIVE, "", NodeSettings()
         self.warning, self._keys = "", None
 
 
@@ -589,7 +589,7 @@ def write_joined(
     keys: KeyStore,
     settings: NodeSettings,
     remotes: Sequence[Remote],
-    granted: Granted,
+    granted: IssuedCertificate,
 ) -> None:
     """Write the state of a node that has joined a swarm.
 

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 
 from swarmd.base.errors import PermissionDenied
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
-from swarmd.rpc.identity import Forwarded, ShownSubject
+from swarmd.rpc.identity import CertificateSubject, Forwarded
 from swarmd.rpc.methods import Method
 from swarmd.rpc.peer import Authorizer, Peer
 
@@ -28,7 +28,7 @@ BAD_FORWARDER = "unauthorized forwarder role"
 
 def authorize(
     method: Method,
-    subject: ShownSubject | None,
+    subject: CertificateSubject | None,
     claims: Forwarded | None,
     remote_addr: str,
     authorizer: Authorizer,
@@ -43,7 +43,7 @@ def authorize(
     """
     if method.insecure and subject is None:
         return Peer(remote_addr=remote_addr)
-    gate = _Gate(method, authorizer, now)
+    gate = _RoleCheck(method, authorizer, now)
     if not method.insecure:
         return gate.admit(subject, claims, remote_addr, method.roles)
     try:
@@ -52,7 +52,7 @@ def authorize(
         return gate.anonymous(subject, claims, remote_addr)
 
 
-class _Gate:
+class _RoleCheck:
     """Checks the caller of one call against the roles that may call the method."""
 
     def __init__(self, method: Method, authorizer: Authorizer, now: float) -> None:
@@ -62,7 +62,7 @@ class _Gate:
 
     def admit(
         self,
-        subject: ShownSubject | None,
+        subject: CertificateSubject | None,
         claims: Forwarded | None,
         remote_addr: str,
         roles: Sequence[str],
@@ -81,7 +81,7 @@ class _Gate:
         return Peer(proven.node_id, proven.organization, proven.roles, remote_addr)
 
     def anonymous(
-        self, subject: ShownSubject | None, claims: Forwarded | None, remote_addr: str
+        self, subject: CertificateSubject | None, claims: Forwarded | None, remote_addr: str
     ) -> Peer:
         """Return a `Peer` for a caller that has proven nothing: only its address is known.
 
@@ -96,7 +96,7 @@ class _Gate:
         return Peer(remote_addr=remote_addr)
 
     def _admit_forwarded(
-        self, subject: ShownSubject | None, claims: Forwarded, roles: Sequence[str]
+        self, subject: CertificateSubject | None, claims: Forwarded, roles: Sequence[str]
     ) -> Peer:
         try:
             forwarder = self._certificate(subject, (MANAGER_ROLE,))
@@ -120,7 +120,9 @@ class _Gate:
             forwarder.node_id,
         )
 
-    def _certificate(self, subject: ShownSubject | None, roles: Sequence[str]) -> ShownSubject:
+    def _certificate(
+        self, subject: CertificateSubject | None, roles: Sequence[str]
+    ) -> CertificateSubject:
         """Return `subject`, from the client's certificate, if that proves one of `roles`.
 
         Raises `PermissionDenied` if it does not, or if `subject` is None: there is no certificate.

@@ -24,7 +24,7 @@ from swarmd.base.ratelimit import LogThrottle
 from swarmd.net.relay import PrivateSocket, Relay
 from swarmd.net.tlsconnection import TlsConnection
 from swarmd.rpc.handlers import Handlers
-from swarmd.rpc.identity import ShownSubject
+from swarmd.rpc.identity import CertificateSubject
 from swarmd.rpc.leaderproxy import told
 from swarmd.rpc.limits import RoleLimits
 from swarmd.rpc.methods import Bound
@@ -46,7 +46,7 @@ _FOREVER_SECONDS = 3600.0
 class ClientInfo(Struct, eq=False):
     """What the listener knows of the other end of a connection."""
 
-    subject: ShownSubject | None
+    subject: CertificateSubject | None
     """From the verified certificate; None without one."""
     remote_addr: str
     calls: int = 0
@@ -89,8 +89,10 @@ class GrpcBackend:
         if self._tasks:
             await asyncio.wait(self._tasks)
 
-    async def serve(self, link: TlsConnection, client: ClientInfo, closed: asyncio.Event) -> None:
-        """Relay the connection `link` to gRPC until `closed` is set. Raises `OSError`."""
+    async def serve(
+        self, connection: TlsConnection, client: ClientInfo, closed: asyncio.Event
+    ) -> None:
+        """Relay the connection `connection` to gRPC until `closed` is set. Raises `OSError`."""
         name = f"swarmd-{new_id(SystemEntropy())}"
         peer = f"unix-abstract:{name}"
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
@@ -103,7 +105,7 @@ class GrpcBackend:
                 sock.close()
                 raise
             loop = asyncio.get_running_loop()
-            transport, _ = await loop.create_unix_connection(lambda: Relay(link), sock=sock)
+            transport, _ = await loop.create_unix_connection(lambda: Relay(connection), sock=sock)
             try:
                 await closed.wait()
             finally:

@@ -15,11 +15,11 @@ from swarmd.base.errors import Code, SwarmError, Unavailable, error_for
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.rpc import methods
 from swarmd.rpc.methods import Method
-from swarmd.rpc.peer import ClosedHere, Disconnected, Metadata, RpcClient
+from swarmd.rpc.peer import ClosedLocally, Disconnected, Metadata, RpcClient
 from swarmd.rpc.reconnect import CLOSING, Reconnecting
 from swarmd.rpc.streams import being_cancelled
 from swarmd.rpc.tls import Credentials
-from swarmd.rpc.tunnel import Tunnel, open_link, unreachable
+from swarmd.rpc.tunnel import Tunnel, open_tls_connection, unreachable
 
 __all__ = ["RpcClient", "GrpcClient", "Metadata", "dial"]
 
@@ -45,9 +45,9 @@ async def dial(
     every later reconnection. `clock` gives the time at which certificates must be valid, by default
     the system's. Raises `Disconnected`.
     """
-    caller = GrpcClient(addr, credentials, server_name, timeout, clock or SystemClock())
-    await caller.connect()
-    return caller
+    client = GrpcClient(addr, credentials, server_name, timeout, clock or SystemClock())
+    await client.connect()
+    return client
 
 
 class GrpcClient(Reconnecting["_Connection"]):
@@ -65,7 +65,7 @@ class GrpcClient(Reconnecting["_Connection"]):
         found = methods.find(method)
         async with self._under_way():
             connection, call = await self._start(found, timeout, metadata, request)
-            with _Translated(connection):
+            with _GrpcErrors(connection):
                 return found.parse(await call)
 
     async def server_stream(
@@ -82,12 +82,12 @@ class GrpcClient(Reconnecting["_Connection"]):
             connection, call = await self._start(found, timeout, metadata, request)
             try:
                 while True:
-                    with _Translated(connection):
+                    with _GrpcErrors(connection):
                         raw = await call.read()
                     if raw is grpc.aio.EOF:
                         break
                     yield found.parse(raw)
-                with _Translated(connection):
+                with _GrpcErrors(connection):
                     await _finished(call)
             finally:
                 call.cancel()
@@ -109,12 +109,12 @@ class GrpcClient(Reconnecting["_Connection"]):
             connection, call = await self._start(found, timeout, metadata)
             try:
                 async for request in requests:
-                    with _Translated(connection):
+                    with _GrpcErrors(connection):
                         more = await _written(call, request.SerializeToString())
                     if not more:
                         break
                     del request  # the next one may take hours
-                with _Translated(connection):
+                with _GrpcErrors(connection):
                     if not call.done():
                         await call.done_writing()
                     return found.parse(await call)
@@ -130,14 +130,16 @@ class GrpcClient(Reconnecting["_Connection"]):
         if timeout is not None:
             timeout -= self._clock.monotonic() - begun
         raw = [message.SerializeToString() for message in request]
-        with _Translated(connection):
+        with _GrpcErrors(connection):
             start = connection.callable(method)
             return connection, start(*raw, timeout=timeout, metadata=tuple(metadata))
 
     async def _open(self) -> _Connection:
-        link = await open_link(self.addr, self.credentials, self._server_name, self._clock)
+        connection = await open_tls_connection(
+            self.addr, self.credentials, self._server_name, self._clock
+        )
         try:
-            tunnel = await Tunnel.open(link)
+            tunnel = await Tunnel.open(connection)
         except OSError as error:
             raise Disconnected(unreachable(self.addr, f"no private socket: {error}")) from error
         verified = self.credentials.roots_pem is not None
@@ -179,14 +181,14 @@ class _Connection:
         gRPC would then connect again, which is not possible here: a `Tunnel` is a single
         connection.
         """
-        if self.tunnel.link.closing:
+        if self.tunnel.connection.closing:
             return False
         return not self.tunnel.taken or self._channel.get_state() in _UP
 
     @property
     def lost(self) -> bool:
         """True once the connection has ended."""
-        return self.tunnel.link.closing
+        return self.tunnel.connection.closing
 
     def callable(self, method: Method) -> Callable[..., Any]:
         """Return gRPC's function that starts calls of `method`; messages are passed as bytes."""
@@ -206,7 +208,7 @@ class _Connection:
             self.tunnel.close()
 
 
-class _Translated:
+class _GrpcErrors:
     """Converts errors of the gRPC library, raised in its `with` block, into ours."""
 
     def __init__(self, connection: _Connection) -> None:
@@ -219,14 +221,14 @@ class _Translated:
         if isinstance(error, grpc.aio.AioRpcError):
             meant = error_of(error)
             if isinstance(meant, Unavailable) and not self._connection.usable:
-                reason = self._connection.tunnel.link.reason
+                reason = self._connection.tunnel.connection.reason
                 meant = Disconnected(f'connection error: desc = "{reason}"')
             raise meant from error
         if isinstance(error, grpc.aio.UsageError | asyncio.InvalidStateError):
             raise Disconnected(CLOSING) from error
         if isinstance(error, asyncio.CancelledError) and not being_cancelled():
             # Another task has called `close()`: that cancelled the call, not this task.
-            raise ClosedHere(CLOSING) from error
+            raise ClosedLocally(CLOSING) from error
 
 
 def error_of(failure: grpc.aio.AioRpcError) -> SwarmError:

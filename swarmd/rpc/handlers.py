@@ -20,7 +20,7 @@ from swarmd.base.clock import Clock
 from swarmd.base.errors import Code, Internal, InvariantViolation, SwarmError, error_for
 from swarmd.rpc import identity, methods
 from swarmd.rpc.auth import authorize
-from swarmd.rpc.identity import ShownSubject
+from swarmd.rpc.identity import CertificateSubject
 from swarmd.rpc.leaderproxy import LeaderProxy, Origin
 from swarmd.rpc.methods import Bound, Method
 from swarmd.rpc.peer import Authorizer, Leadership, Metadata, Peer
@@ -41,7 +41,7 @@ ANONYMOUS_FORWARDS_MAX = 32
 class ServerCall(Protocol):
     """One call, as the transport presents it. If it breaks, its task is cancelled."""
 
-    subject: ShownSubject | None
+    subject: CertificateSubject | None
     """From the verified certificate of the connection; None without one."""
     remote_addr: str
     """ "ip:port" of the TCP peer."""
@@ -163,7 +163,7 @@ class Handlers:
         is_for_leader = method.proxied or (
             method.proxied_in_process and all(key != identity.REDIRECT for key, _ in call.metadata)
         )
-        return is_for_leader and not self._proxy.answers_at_once(method)
+        return is_for_leader and not self._proxy.responds_at_once(method)
 
     def _admit(self, method: Method, call: ServerCall) -> Peer:
         """Check identity and role, and return the caller. Raises `PermissionDenied`.

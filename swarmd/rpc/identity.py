@@ -23,19 +23,19 @@ REDIRECT = "redirect"
 KNOWN_MANAGERS = "swarmd-known-managers"
 
 
-class ShownSubject(Subject, frozen=True):
+class CertificateSubject(Subject, frozen=True):
     """The node id, cluster id and roles in the verified certificate of a connection."""
 
     not_after: float
     """Unix time in seconds. Calls are refused from then on, also on existing connections."""
 
 
-def subject_of(der: bytes) -> ShownSubject:
+def subject_of(der: bytes) -> CertificateSubject:
     """Read the subject of a certificate. Raises `ValueError` if that is not possible."""
     certificate = x509.load_der_x509_certificate(der)
     found = chains.subject_of(certificate)
     until = certificate.not_valid_after_utc.timestamp()
-    return ShownSubject(found.node_id, found.organization, found.roles, until)
+    return CertificateSubject(found.node_id, found.organization, found.roles, until)
 
 
 class Forwarded(Struct, frozen=True):

@@ -31,7 +31,7 @@ from swarmd.base.errors import (
 )
 from swarmd.rpc import methods
 from swarmd.rpc.auth import authorize
-from swarmd.rpc.identity import ShownSubject
+from swarmd.rpc.identity import CertificateSubject
 from swarmd.rpc.leaderproxy import LeaderProxy, Origin
 from swarmd.rpc.methods import Bound, Method
 from swarmd.rpc.peer import Leadership, Metadata, Peer
@@ -72,7 +72,7 @@ class InProcess:
         """Send one message and return the answer."""
         bound = self._find(method)
         local = bound.handler
-        if not bound.method.proxied_in_process or self._proxy.answers_at_once(bound.method):
+        if not bound.method.proxied_in_process or self._proxy.responds_at_once(bound.method):
             return await self._limited(method, local(request, self._peer), timeout)
         work = self._proxy.unary(
             bound.method,
@@ -100,13 +100,13 @@ class InProcess:
         else:
             stream = local(request, self._peer)
         remaining = origin.remaining
-        async with aclosing(as_generator(stream)) as answers:
+        async with aclosing(as_generator(stream)) as responses:
             while True:
                 try:
-                    answer = await self._limited(method, anext(answers), remaining())
+                    response = await self._limited(method, anext(responses), remaining())
                 except StopAsyncIteration:
                     return
-                yield answer
+                yield response
 
     async def client_stream(
         self,
@@ -185,11 +185,11 @@ def _origin(timeout: float | None, metadata: Metadata) -> Origin:
 def _check(bound: Bound, peer: Peer) -> None:
     subject = None
     if peer.node_id or peer.roles:
-        subject = ShownSubject(peer.node_id, peer.organization, peer.roles, float("inf"))
-    authorize(bound.method, subject, None, peer.remote_addr, _Trusting(peer.organization), 0.0)
+        subject = CertificateSubject(peer.node_id, peer.organization, peer.roles, float("inf"))
+    authorize(bound.method, subject, None, peer.remote_addr, _AllowAll(peer.organization), 0.0)
 
 
-class _Trusting:
+class _AllowAll:
     """An `Authorizer` that refuses nobody: an in-process peer has exactly the roles it is given."""
 
     def __init__(self, organization: str) -> None:

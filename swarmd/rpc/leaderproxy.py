@@ -32,9 +32,9 @@ from swarmd.base.errors import (
     Unavailable,
 )
 from swarmd.rpc import identity
-from swarmd.rpc.identity import ShownSubject
+from swarmd.rpc.identity import CertificateSubject
 from swarmd.rpc.methods import Method
-from swarmd.rpc.peer import ClosedHere, Disconnected, Leadership, Metadata, RpcClient
+from swarmd.rpc.peer import ClosedLocally, Disconnected, Leadership, Metadata, RpcClient
 from swarmd.rpc.streams import as_generator
 
 CONNECTION_POLL_SECONDS = 1.0
@@ -65,7 +65,7 @@ class Origin(Struct, frozen=True):
     """Where a call came from: the caller's certificate, address and metadata, all unchecked."""
 
     metadata: Metadata
-    subject: ShownSubject | None
+    subject: CertificateSubject | None
     """The TLS peer's certificate."""
     remote_addr: str
     """ "ip:port" of the TLS peer; "@" (a nameless socket) for this manager's own calls."""
@@ -86,7 +86,7 @@ class Origin(Struct, frozen=True):
         out.append((identity.REDIRECT, self.remote_addr))
         if self.own:
             return out
-        subject = self.subject or ShownSubject("", "", (), 0.0)
+        subject = self.subject or CertificateSubject("", "", (), 0.0)
         out += [
             (identity.FORWARDED, "true"),
             (identity.FORWARDED_ID, subject.node_id),
@@ -99,7 +99,7 @@ class Origin(Struct, frozen=True):
 class _Hop(Struct, frozen=True):
     """The connection on which a call is sent on: to the leader, or to a relay."""
 
-    caller: RpcClient
+    client: RpcClient
     to_relay: bool = False
 
     def metadata(self, origin: Origin) -> Metadata:
@@ -116,7 +116,7 @@ class LeaderProxy:
     def __init__(self, leadership: Leadership | None) -> None:
         self._leadership = leadership
 
-    def answers_at_once(self, method: Method) -> bool:
+    def responds_at_once(self, method: Method) -> bool:
         """True when calls of `method` can be answered without asking other managers first."""
         if self._leadership is None or self._leadership.is_certain():
             return True
@@ -144,10 +144,13 @@ class LeaderProxy:
         If the connection to the leader breaks, the call is repeated once, on the next leader.
         """
         try:
-            hop = await self._answerer(method, origin)
+            hop = await self._responder(method, origin)
             return await self._once(method, request, origin, local, hop)
         except SwarmError as error:
-            if not isinstance(error, Disconnected | ClosedHere) and IS_CLOSING not in error.message:
+            if (
+                not isinstance(error, Disconnected | ClosedLocally)
+                and IS_CLOSING not in error.message
+            ):
                 raise
             lost = error
         following = await self._next_leader(origin)
@@ -177,7 +180,7 @@ class LeaderProxy:
         if hop is None:
             await self.be_certain(method)
             return await local()
-        return await hop.caller.unary(
+        return await hop.client.unary(
             method.short, request, timeout=origin.remaining(), metadata=hop.metadata(origin)
         )
 
@@ -196,12 +199,12 @@ class LeaderProxy:
         if hop is None:
             stream = local()
         else:
-            stream = hop.caller.server_stream(
+            stream = hop.client.server_stream(
                 method.short, request, timeout=origin.remaining(), metadata=hop.metadata(origin)
             )
-        async with aclosing(as_generator(stream)) as answers:
-            async for answer in answers:
-                yield answer
+        async with aclosing(as_generator(stream)) as responses:
+            async for response in responses:
+                yield response
 
     async def client_stream(
         self,
@@ -217,7 +220,7 @@ class LeaderProxy:
         hop = await self._leader(origin)
         if hop is None:
             return await local()
-        return await hop.caller.client_stream(
+        return await hop.client.client_stream(
             method.short, requests, timeout=origin.remaining(), metadata=hop.metadata(origin)
         )
 
@@ -235,7 +238,7 @@ class LeaderProxy:
                     raise NotLeader(NO_LEADER)
                 return _Hop(relay, to_relay=True)
             try:
-                return _Hop(await leadership.leader_caller())
+                return _Hop(await leadership.leader_client())
             except Unavailable:
                 await asyncio.sleep(CONNECTION_POLL_SECONDS)
             except SwarmError:
@@ -243,7 +246,7 @@ class LeaderProxy:
                     return None
                 raise
 
-    async def _answerer(self, method: Method, origin: Origin) -> _Hop | None:
+    async def _responder(self, method: Method, origin: Origin) -> _Hop | None:
         """Return the connection to the manager that answers a call; None if this manager does.
 
         Some methods are answered here while there is no leader.
@@ -264,16 +267,16 @@ class LeaderProxy:
         pause = NEW_LEADER_FIRST_SECONDS
         while True:
             if self._leadership is not None:
-                await self._leadership.news(pause)
+                await self._leadership.wait_for_change(pause)
             pause = min(2 * pause, NEW_LEADER_POLL_SECONDS)
             hop = await self._leader(origin)
             if hop is None:
                 return None
             try:
-                answer = await hop.caller.unary("Health/Check", check, timeout=origin.remaining())
+                response = await hop.client.unary("Health/Check", check, timeout=origin.remaining())
             except SwarmError:
                 continue
-            if answer.status == api.HealthCheckResponse.ServingStatus.SERVING:
+            if response.status == api.HealthCheckResponse.ServingStatus.SERVING:
                 return hop
 
 

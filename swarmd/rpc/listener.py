@@ -4,7 +4,7 @@ grpcio can only forbid certificates or require them, but nodes join without one.
 and the plain bytes are relayed to the gRPC server of the client's role. Each new connection uses
 the current credentials. A connection ends when its root is no longer trusted.
 
-See docs/reference/front.md.
+See docs/reference/connections.md.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ class TlsListener:
         self.sockets.close()
         try:
             for connection in list(self._connections):
-                if connection.partner is None:
+                if connection.handler is None:
                     connection.abort()
             if self._connections:
                 for group in self._groups.values():
@@ -230,7 +230,7 @@ class TlsListener:
             self._note_refused("limit", connection.client, connection.dropped)
         elif error is None or self._stopping:
             return
-        elif not connection.shaken:
+        elif not connection.handshake_done:
             self._note_refused(_reason(error), connection.client, error)
         elif _is_harmless(error):
             log.debug("connection from %s ended: %s", connection.client.remote_addr, error)

@@ -45,7 +45,7 @@ class Disconnected(Unavailable):
     """There is no connection, or it broke. It is not known whether the call arrived."""
 
 
-class ClosedHere(SwarmError):
+class ClosedLocally(SwarmError):
     """We closed the connection during the call. It is not known whether the call arrived."""
 
     code = Code.CANCELLED
@@ -138,7 +138,7 @@ class Leadership(Protocol):
         """
         ...
 
-    async def news(self, seconds: float) -> None:
+    async def wait_for_change(self, seconds: float) -> None:
         """Wait until the leader has changed, but at most for `seconds`."""
         ...
 
@@ -146,7 +146,7 @@ class Leadership(Protocol):
         """Return the connection to a manager that reaches the leader, while this one does not."""
         ...
 
-    async def leader_caller(self) -> RpcClient:
+    async def leader_client(self) -> RpcClient:
         """Return the connection to the leader. The caller must not close it.
 
         Raises `SwarmError(NO_LEADER)` when there has been no leader for too long, and `Unavailable`

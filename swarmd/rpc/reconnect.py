@@ -38,7 +38,7 @@ class ClientConnection(Protocol):
         ...
 
     async def close(self) -> None:
-        """Close the connection; calls in progress fail with `ClosedHere`."""
+        """Close the connection; calls in progress fail with `ClosedLocally`."""
         ...
 
 

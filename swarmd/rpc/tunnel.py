@@ -23,7 +23,7 @@ from swarmd.base.clock import Clock
 from swarmd.cluster.ca import chains
 from swarmd.cluster.ca.errors import CertificateExpired, ChainError
 from swarmd.net.relay import PrivateSocket, Relay
-from swarmd.net.tlsconnection import UNANSWERED_SECONDS, TlsConnection, keep_alive
+from swarmd.net.tlsconnection import UNACKNOWLEDGED_SECONDS, TlsConnection, keep_alive
 from swarmd.rpc import address
 from swarmd.rpc.peer import Disconnected
 from swarmd.rpc.tls import (
@@ -74,20 +74,20 @@ class ClientTlsConnection(TlsConnection):
 class Tunnel:
     """A verified TLS connection to a manager, for one gRPC channel that connects to `target`."""
 
-    def __init__(self, link: ClientTlsConnection, sock: socket.socket) -> None:
-        self.link = link
+    def __init__(self, connection: ClientTlsConnection, sock: socket.socket) -> None:
+        self.connection = connection
         self._socket = PrivateSocket(sock.bind)
         self._listener: asyncio.Server | None = None
         self._relay: Relay | None = None
         self.target = f"unix:{self._socket.path}"
 
     @classmethod
-    async def open(cls, link: ClientTlsConnection) -> Tunnel:
-        """Listen for the channel. Closes `link` if that fails. Raises `OSError`."""
+    async def open(cls, connection: ClientTlsConnection) -> Tunnel:
+        """Listen for the channel. Closes `connection` if that fails. Raises `OSError`."""
         with ExitStack() as undo:
-            undo.callback(link.abort)
+            undo.callback(connection.abort)
             sock = undo.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
-            tunnel = cls(link, sock)
+            tunnel = cls(connection, sock)
             undo.callback(tunnel.close)
             loop = asyncio.get_running_loop()
             tunnel._listener = await loop.create_unix_server(tunnel._accept, sock=sock, backlog=1)
@@ -97,7 +97,7 @@ class Tunnel:
     def _accept(self) -> asyncio.Protocol:
         if self._relay is not None:
             return _Rejected()
-        self._relay = Relay(self.link)
+        self._relay = Relay(self.connection)
         return self._relay
 
     @property
@@ -110,7 +110,7 @@ class Tunnel:
         if self._listener is not None:
             self._listener.close()
         self._socket.close()
-        self.link.finish()
+        self.connection.finish()
         if self._relay is not None:
             self._relay.abort()  # its unsent data is not needed
 
@@ -122,7 +122,7 @@ class _Rejected(asyncio.Protocol):
         transport.close()
 
 
-async def open_link(
+async def open_tls_connection(
     addr: str, credentials: Credentials, server_name: str, clock: Clock
 ) -> ClientTlsConnection:
     """Connect to the manager at `addr` and verify it as `server_name`.
@@ -204,14 +204,14 @@ async def _handshake(
     `server_name` is the name to verify, or None if the server is not verified.
     """
     loop = asyncio.get_running_loop()
-    transport, link = await loop.create_connection(
+    transport, connection = await loop.create_connection(
         lambda: ClientTlsConnection(context, server_name), host, port
     )
-    keep_alive(transport.get_extra_info("socket"), UNANSWERED_SECONDS)
+    keep_alive(transport.get_extra_info("socket"), UNACKNOWLEDGED_SECONDS)
     try:
-        link.begin()
-        await link.ready
+        connection.begin()
+        await connection.ready
     except BaseException:
-        link.abort()
+        connection.abort()
         raise
-    return link
+    return connection

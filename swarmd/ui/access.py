@@ -51,7 +51,7 @@ class HostCheck:
         if not host or (self._hosts is not None and host not in self._hosts):
             raise HTTPError(403, "open this page by the printed address")
 
-    def check_caller(self, request: web.BaseRequest) -> None:
+    def check_client(self, request: web.BaseRequest) -> None:
         """Raise a 403 `HTTPError` if another web page asks. Call `check_host` first."""
         origins = request.headers.getall("Origin", ())
         site = request.headers.getall("Sec-Fetch-Site", ())

@@ -31,7 +31,7 @@ SECURITY = {
     "X-Content-Type-Options": "nosniff",
     "X-Frame-Options": "DENY",
 }
-_ANSWER = {**SECURITY, "Cache-Control": "no-store"}
+_RESPONSE_HEADERS = {**SECURITY, "Cache-Control": "no-store"}
 # Browsers ask each time whether a file has changed, so that an update is seen immediately.
 _FILE = {**SECURITY, "Cache-Control": "no-cache", "Vary": "Accept-Encoding"}
 
@@ -49,11 +49,11 @@ class UIApp:
     """Answers the browser's requests for the page that shows one daemon's swarm."""
 
     def __init__(
-        self, daemon: Daemon, facts: UIInfo, guard: HostCheck, sessions: Sessions, clock: Clock
+        self, daemon: Daemon, facts: UIInfo, host_check: HostCheck, sessions: Sessions, clock: Clock
     ) -> None:
         self._daemon = daemon
         self._facts = facts
-        self._guard = guard
+        self._host_check = host_check
         self._sessions = sessions
         self._clock = clock
         # With TLS, certificates identify the readers. They share one session, so that none of them
@@ -75,21 +75,21 @@ class UIApp:
             return _json({"message": "internal error"}, 500)
 
     async def _dispatch(self, request: web.BaseRequest) -> web.StreamResponse:
-        self._guard.check_host(request)
+        self._host_check.check_host(request)
         raw = request.raw_path
         path = raw.partition("?")[0]
         if path == "/session":
-            self._guard.check_caller(request)
+            self._host_check.check_client(request)
             return self._session(request)
         if path == "/session/proof":
-            self._guard.check_caller(request)
+            self._host_check.check_client(request)
             return _json({"proof": self._sessions.proof(raw.partition("?of=")[2])})
         if path.startswith(f"{API}/"):
-            self._guard.check_caller(request)
+            self._host_check.check_client(request)
             self._sessions.check(_bearer(request))
             changes = self._facts.changes
             target = target_of(request.method, raw.removeprefix(API), changes=changes)
-            return await pass_on(request, self._daemon, target, changes, _ANSWER)
+            return await pass_on(request, self._daemon, target, changes, _RESPONSE_HEADERS)
         if request.method not in ("GET", "HEAD"):
             raise HTTPError(405, "method not allowed")
         file = find_file(path)
@@ -125,7 +125,10 @@ def _bearer(request: web.BaseRequest) -> str:
 
 def _json(value: Any, status: int = 200) -> web.Response:
     return web.Response(
-        text=json.dumps(value), status=status, headers=_ANSWER, content_type="application/json"
+        text=json.dumps(value),
+        status=status,
+        headers=_RESPONSE_HEADERS,
+        content_type="application/json",
     )
 
 

@@ -11,7 +11,7 @@ from multidict import CIMultiDict
 
 from swarmd.http.errors import HTTPError
 from swarmd.http.hijack import when_lost
-from swarmd.http.relay import send_answer
+from swarmd.http.relay import send_response
 from swarmd.ui.daemon import Daemon
 
 # A call is a method and the path without its version; `*` stands for an id or name. Reads that show
@@ -87,9 +87,9 @@ def _shapes(path: str) -> frozenset[str]:
     """
     parts = path.split("/")
     shapes = {path}
-    for place in (2, 3):
-        if place < len(parts):
-            shapes.add("/".join([*parts[:place], "*", *parts[place + 1 :]]))
+    for position in (2, 3):
+        if position < len(parts):
+            shapes.add("/".join([*parts[:position], "*", *parts[position + 1 :]]))
     return frozenset(shapes)
 
 
@@ -116,8 +116,8 @@ async def pass_on(
     `changes`, join tokens are removed from the answer. Raises a 503 `HTTPError` if the daemon does
     not answer.
     """
-    reads, link = request.method == "GET", daemon.link
-    fields = [("Host", link.host), ("User-Agent", "swarmd-page")]
+    reads, dialer = request.method == "GET", daemon.dialer
+    fields = [("Host", dialer.host), ("User-Agent", "swarmd-page")]
     body = b""
     if not reads:
         body = await request.read()
@@ -129,10 +129,10 @@ async def pass_on(
             try:
                 head = await connection.head()
             except (OSError, HTTPError) as error:  # it may be restarting
-                raise link.gone(str(error)) from error
+                raise dialer.gone(str(error)) from error
             headers = CIMultiDict(common)
             headers.extend((name, head.header(name) or "") for name in _PASSED if head.header(name))
             if changes or head.status != 200 or not _has_tokens(target):
-                return await send_answer(request, connection, head, headers)
+                return await send_response(request, connection, head, headers)
             text = without_tokens(await connection.whole(head))
             return web.Response(body=text, headers=common, content_type="application/json")

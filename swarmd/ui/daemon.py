@@ -28,7 +28,7 @@ class DaemonAddress(NamedTuple):
     tls: ssl.SSLContext | None = None
     dial: Callable[[], socket.socket] | None = None
 
-    def link(self) -> Dialer:
+    def dialer(self) -> Dialer:
         """Return an object that connects to the daemon. No connection is made yet."""
         scheme, _, rest = self.url.partition("://")
         if self.dial is not None:
@@ -76,8 +76,8 @@ class PooledConnection(Connection):
 class Daemon:
     """The daemon behind the page, with the idle connections to it."""
 
-    def __init__(self, link: Dialer) -> None:
-        self.link = link
+    def __init__(self, dialer: Dialer) -> None:
+        self.dialer = dialer
         self._free: list[PooledConnection] = []  # at most as many as browsers had calls at a time
 
     @asynccontextmanager
@@ -89,7 +89,7 @@ class Daemon:
         """
         connection = None if new else self._take()
         if connection is None:
-            made = await self.link.open()
+            made = await self.dialer.open()
             connection = PooledConnection(made.reader, made.writer, made.noun)
         connection.is_free = False
         try:

@@ -50,27 +50,27 @@ class RunningUI(NamedTuple):
 
 
 @asynccontextmanager
-async def serving(link: Dialer, facts: UIInfo, place: UIAddress) -> AsyncIterator[RunningUI]:
-    """Serve the page for the daemon behind `link` until the block ends. Raises `OSError`."""
+async def serving(dialer: Dialer, facts: UIInfo, address: UIAddress) -> AsyncIterator[RunningUI]:
+    """Serve the page for the daemon behind `dialer` until the block ends. Raises `OSError`."""
     clock, sessions = SystemClock(), Sessions(SystemEntropy())
-    family = socket.AF_INET6 if ":" in place.host else socket.AF_INET
+    family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
     # Bound before the server is made, which must know the port to recognize its own address.
-    bound = socket.create_server((place.host, place.port), family=family, backlog=BROWSERS_MAX)
+    bound = socket.create_server((address.host, address.port), family=family, backlog=BROWSERS_MAX)
     port = int(bound.getsockname()[1])
-    guard = HostCheck(None if place.tls is not None else loopback_names(place.host, port))
-    daemon = Daemon(link)
-    page = UIApp(daemon, facts._replace(needs_key=place.tls is None), guard, sessions, clock)
+    host_check = HostCheck(None if address.tls is not None else loopback_names(address.host, port))
+    daemon = Daemon(dialer)
+    ui = UIApp(daemon, facts._replace(needs_key=address.tls is None), host_check, sessions, clock)
     async with AsyncExitStack() as stack:
         stack.callback(daemon.close)
-        server = RawServer(page.handle)
+        server = RawServer(ui.handle)
         stack.push_async_callback(server.shut_down)
         where: dict[str, Any] = {"sock": bound, "backlog": ACCEPTED_AT_ONCE}
-        if place.tls is None:
+        if address.tls is None:
             factory = limited(server, BROWSERS_MAX, BROWSERS_MAX)
             listener = await asyncio.get_running_loop().create_server(factory, **where)
             stack.callback(listener.close)
         else:
-            await listen_mutual(stack, server, place.tls, BROWSERS_MAX, BROWSERS_MAX, **where)
+            await listen_mutual(stack, server, address.tls, BROWSERS_MAX, BROWSERS_MAX, **where)
         bound.listen(WAITING_MAX)
         yield RunningUI(port, lambda: sessions.new_key(clock.monotonic()))
 
@@ -88,7 +88,7 @@ async def serve_locally(
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     facts = UIInfo(daemon.url, VERSION, changes)
-    async with serving(daemon.link(), facts, UIAddress(host, port)) as page:
+    async with serving(daemon.dialer(), facts, UIAddress(host, port)) as ui:
         name = f"[{host}]" if ":" in host else host
-        announce(f"http://{name}:{page.port}/#key={page.new_key()}")
+        announce(f"http://{name}:{ui.port}/#key={ui.new_key()}")
         await stop.wait()

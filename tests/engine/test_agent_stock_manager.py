@@ -13,7 +13,7 @@ from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SystemEntropy
 from swarmd.cluster.ca.chains import tls_info
 from swarmd.cluster.model.managers import Remote
-from swarmd.node.identity import Granted, IdentityClient, Request
+from swarmd.node.identity import IdentityClient, IssuedCertificate, Request
 from swarmd.node.remotes import Remotes
 from swarmd.rpc.client import dial
 from swarmd.rpc.tls import Credentials
@@ -38,7 +38,7 @@ class Worker:
         self._host = host
         self._token = token
         self._remotes = Remotes([Remote("", manager)], lambda _: None)
-        self._granted: Granted | None = None
+        self._granted: IssuedCertificate | None = None
         self._agent: Agent | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[None] | None = None

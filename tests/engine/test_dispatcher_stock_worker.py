@@ -162,7 +162,7 @@ def logs(boss: Boss, follow: bool = False) -> list[str]:
     async def collect(manager: Manager) -> list[str]:
         request = api.SubscribeLogsRequest(selector=api.LogSelector(service_ids=["webservice"]))
         request.options.follow = follow
-        stream = manager.caller.server_stream("Logs/SubscribeLogs", request)
+        stream = manager.client.server_stream("Logs/SubscribeLogs", request)
         async with asyncio.timeout(20):
             return [m.data.decode() async for message in stream for m in message.messages]
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmd.cluster.audit import START, Entry, Kept, Tail, decode, encode, problems
+from swarmd.cluster.audit import START, Entry, StoredLog, Tail, decode, encode, problems
 
 ENTRIES = st.lists(
     st.builds(
@@ -22,12 +22,12 @@ ENTRIES = st.lists(
 )
 
 
-def written(entries: Sequence[Entry], before: Tail = START) -> Kept:
+def written(entries: Sequence[Entry], before: Tail = START) -> StoredLog:
     lines, last = [], before
     for entry in entries:
         line, last = encode(last, entry)
         lines.append(line.removesuffix(b"\n"))
-    return Kept(before.number + 1, last, lines)
+    return StoredLog(before.number + 1, last, lines)
 
 
 @given(ENTRIES, st.sampled_from([START, Tail(41, "a" * 64)]))
@@ -53,7 +53,7 @@ def test_every_changed_byte_is_found(entries: list[Entry], data: st.DataObject) 
     at = data.draw(st.integers(0, len(line) - 1))
     line[at] ^= data.draw(st.integers(1, 255))
     lines = [*kept.lines[:chosen], bytes(line), *kept.lines[chosen + 1 :]]
-    assert problems(Kept(kept.first, kept.last, lines)) == [f"entry {chosen + 1} was changed"]
+    assert problems(StoredLog(kept.first, kept.last, lines)) == [f"entry {chosen + 1} was changed"]
 
 
 @given(ENTRIES, st.data())
@@ -62,7 +62,7 @@ def test_every_other_choice_of_lines_is_found(entries: list[Entry], data: st.Dat
     kept = written(entries)
     numbers = st.integers(0, len(entries) - 1)
     chosen = data.draw(st.lists(numbers, max_size=len(entries) + 2))
-    found = problems(Kept(kept.first, kept.last, [kept.lines[number] for number in chosen]))
+    found = problems(StoredLog(kept.first, kept.last, [kept.lines[number] for number in chosen]))
     assert (found == []) == (chosen == list(range(len(entries))))
 
 
@@ -75,4 +75,4 @@ def test_an_entry_that_was_written_anew_is_found(entries: list[Entry], data: st.
     tail = Tail(chosen, before["Hash"]) if before else START
     line, _ = encode(tail, Entry(1.0, "forged"))
     lines = [*kept.lines[:chosen], line, *kept.lines[chosen + 1 :]]
-    assert problems(Kept(kept.first, kept.last, lines)) == [f"entry {chosen + 1} was replaced"]
+    assert problems(StoredLog(kept.first, kept.last, lines)) == [f"entry {chosen + 1} was replaced"]

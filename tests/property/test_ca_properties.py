@@ -215,7 +215,7 @@ def test_any_json_from_outside_is_understood_or_refused(
 ) -> None:
     for text in (json.dumps(value).encode(), raw):
         with suppress(CAError):
-            assert isinstance(external.parse_answer(status, text), bytes)
+            assert isinstance(external.parse_response(status, text), bytes)
         with suppress(StateError):
             remotes_from_json(text)
         with suppress(StateError):

@@ -26,7 +26,7 @@ from hypothesis import strategies as st
 from swarmd import api
 from swarmd.api import raftpb
 from swarmd.manager.raft.wal import DiskDamaged
-from swarmd.manager.raft.wal.disk import WAL_DIR, Loaded, RaftDisk
+from swarmd.manager.raft.wal.disk import WAL_DIR, LoadedState, RaftDisk
 from swarmd.manager.raft.wal.files import Files
 from swarmd.manager.raft.wal.frames import HEADER_BYTES, parse_length
 from swarmd.manager.raft.wal.segments import list_segments
@@ -72,14 +72,14 @@ class Written:
     tail: Path = Path()
     last_write: tuple[int, int] = (0, 0)  # bytes of the last write in the last segment
 
-    def load(self) -> Loaded:
+    def load(self) -> LoadedState:
         loaded = RaftDisk.load(
             self.directory, Sealing(), Sealing(), files=Unsynced(), segment_bytes=SEGMENT_BYTES
         )
         loaded.disk.close()
         return loaded
 
-    def check_prefix(self, loaded: Loaded) -> None:
+    def check_prefix(self, loaded: LoadedState) -> None:
         kept = list(loaded.entries)
         assert kept == self.entries[: len(kept)]
         assert len(kept) >= self.acknowledged

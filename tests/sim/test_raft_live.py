@@ -97,10 +97,10 @@ def stop_at_once(self):
 def stop_when_told(self, peer, others):
     """Stop on another member's word, unless the own log has told of the removal before."""
     self.over |= not self.begun
-    hear(self, peer, others)
+    observe(self, peer, others)
 
 
-vote, load, hear = step._on_vote_request, core.Raft._load, activity.Leaving.hear
+vote, load, observe = step._on_vote_request, core.Raft._load, activity.RemovalGrace.observe
 
 
 @dataclass(frozen=True)
@@ -128,8 +128,8 @@ FAULTS = (
     Fault("votes twice", step, "_on_vote_request", vote_again, "twice|two leaders"),
     Fault("forgets the vote", core.Raft, "_load", load_without_vote, "twice|two leaders", 1),
     Fault("removal unchecked", rule, "can_remove", lambda members, node_id: True, "no leader"),
-    Fault("removed member stops", activity.Leaving, "removed", stop_at_once, "no leader", 2),
-    Fault("told member stops", activity.Leaving, "hear", stop_when_told, "no leader", 3),
+    Fault("removed member stops", activity.RemovalGrace, "removed", stop_at_once, "no leader", 2),
+    Fault("told member stops", activity.RemovalGrace, "observe", stop_when_told, "no leader", 3),
     Fault("votes tell no commits", commits, "learn", lambda raft, message: None, "no leader", 3),
     Fault("half is a quorum", quorum, "majority", lambda count: max(1, count // 2), ""),
     Fault("old logs win", log.RaftLog, "is_up_to_date", lambda self, index, term: True, "lacks"),

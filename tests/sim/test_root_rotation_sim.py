@@ -25,9 +25,9 @@ from swarmd.cluster.store import Batch, edit
 from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer, NodeCA
 from swarmd.manager.leader.reconciler import Reconciler
-from swarmd.node.identity import Granted, IdentityClient, Request
+from swarmd.node.identity import IdentityClient, IssuedCertificate, Request
 from swarmd.node.remotes import Remotes
-from swarmd.node.renewer import Renewed, Renewer
+from swarmd.node.renewer import RenewalResult, Renewer
 from swarmd.rpc.methods import python_name
 from swarmd.rpc.peer import Peer
 from swarmd.rpc.tls import Credentials
@@ -115,7 +115,7 @@ class SimNode:
         self.client = IdentityClient(
             cluster.dial, Remotes([Remote("m", "10.0.0.1:2377")]), CLOCK, self.entropy
         )
-        self.granted: Granted | None = None
+        self.granted: IssuedCertificate | None = None
         self.online = True
         self.renewer = Renewer(
             lambda: self.granted.identity if self.granted else None,
@@ -152,7 +152,7 @@ class SimNode:
             self.id, lambda draft: draft.description.tls_info.CopyFrom(info)
         )
 
-    def reported(self, renewed: Renewed) -> None:
+    def reported(self, renewed: RenewalResult) -> None:
         if renewed.error is not None:
             self.errors.append(renewed.error)
 

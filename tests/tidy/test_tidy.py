@@ -68,7 +68,7 @@ def test_the_built_page_is_fresh() -> None:
     page = ROOT / "swarmd/ui"
     files = [p for g in ("src/*.ts", "src/*.css", "static/page.*") for p in sorted(page.glob(g))]
     found = [f"{sha256(p.read_bytes()).hexdigest()}  {p.relative_to(page)}" for p in files]
-    assert found == (page / "built.sha256").read_text().splitlines(), "run `make page`"
+    assert found == (page / "built.sha256").read_text().splitlines(), "run `make ui`"
 
 
 def test_exported_names_are_fresh() -> None:

@@ -18,7 +18,7 @@ from swarmd.base.aio import Channel, ChannelClosed, Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.errors import NotFound, Unavailable
 from swarmd.base.images import ImageReference
-from swarmd.cluster.audit import Kept
+from swarmd.cluster.audit import StoredLog
 from swarmd.cluster.model.managers import Remote
 from swarmd.engineapi import (
     APIServer,
@@ -31,11 +31,11 @@ from swarmd.engineapi import (
 )
 from swarmd.engineapi.backend import (
     Changes,
-    Explained,
     GossipNode,
     HTTPError,
     NetworkFinding,
     TaskChange,
+    TaskExplanation,
 )
 from swarmd.engineapi.engine import EngineClient, Head
 from swarmd.engineapi.interfaces import Interface
@@ -150,8 +150,10 @@ class FakeBackend:
     tasks: Channel[list[TaskChange]] = field(default_factory=lambda: Channel(100))
     becomes: LocalState | None = None
     stock_leader: str = ""
-    kept: Kept | None = None
-    explained: Explained = field(default_factory=lambda: Explained(api.Task(id="t"), ()))
+    kept: StoredLog | None = None
+    explained: TaskExplanation = field(
+        default_factory=lambda: TaskExplanation(api.Task(id="t"), ())
+    )
 
     peers: Sequence[GossipNode] = ()
     overlay_warning: str = ""
@@ -182,7 +184,7 @@ class FakeBackend:
         """Record an unlock."""
         self._do("unlock", key)
 
-    async def audit(self, look: Callable[[Kept], T], after: int = 0) -> T | None:
+    async def audit(self, look: Callable[[StoredLog], T], after: int = 0) -> T | None:
         """Run `look` on the audit log set by the test."""
         self._do("audit", after)
         return look(self.kept) if self.kept is not None else None
@@ -191,7 +193,7 @@ class FakeBackend:
         """Return the leader set by the test."""
         return self.stock_leader
 
-    def explain(self, reference: str) -> Explained:
+    def explain(self, reference: str) -> TaskExplanation:
         """Return the task set by the test."""
         self._do("explain", reference)
         return self.explained

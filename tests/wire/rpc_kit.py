@@ -284,7 +284,7 @@ def calls_in_progress(server: Server) -> int:
 
 def link_of(caller: Any) -> Any:
     """Return the TLS connection of a caller."""
-    return caller._connection.tunnel.link
+    return caller._connection.tunnel.connection
 
 
 HEARTBEAT = api.HeartbeatRequest(session_id="s")

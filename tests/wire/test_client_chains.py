@@ -47,7 +47,7 @@ class Door(TlsConnection):
         self.finish()
 
     def closed(self, error: Exception | None) -> None:
-        if not self.shaken:
+        if not self.handshake_done:
             self._outcomes.put_nowait(str(error))
 
 
@@ -167,7 +167,7 @@ async def test_data_may_follow_a_handshake_without_certificates_in_the_same_piec
     for _ in range(3):
         with suppress(ssl.SSLWantReadError):
             client.write(bytes(500))
-        if not link.shaken:
+        if not link.handshake_done:
             link.data_received(outgoing.read())
     assert outcomes.get_nowait() == "open"
 

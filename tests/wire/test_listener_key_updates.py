@@ -12,7 +12,7 @@ import pytest
 
 from swarmd.base.clock import SystemClock
 from swarmd.net import tlsconnection as link
-from swarmd.rpc.tunnel import open_link
+from swarmd.rpc.tunnel import open_tls_connection
 from tests.harness.fakes.h2peer import HELLO
 from tests.harness.fakes.keyupdates import Stubborn, needs_library
 from tests.harness.waiting import eventually
@@ -55,6 +55,6 @@ async def test_a_connection_reads_nothing_before_it_has_a_partner() -> None:
     root = Root()
     async with serving(dummy_services([]), root.issue(role="swarm-manager")) as server:
         addr = f"127.0.0.1:{server.port}"
-        opened = await open_link(addr, root.issue("w1"), "swarm-manager", SystemClock())
+        opened = await open_tls_connection(addr, root.issue("w1"), "swarm-manager", SystemClock())
         assert opened._transport is not None and not opened._transport.is_reading()
         opened.abort()

@@ -56,7 +56,7 @@ class Successor(Follower):
         super().__init__()
         self._cluster = cluster
 
-    async def leader_caller(self) -> RpcClient:
+    async def leader_client(self) -> RpcClient:
         self.leads = True
         self._cluster.stored["m3"] = WORKER_ROLE
         raise Unavailable

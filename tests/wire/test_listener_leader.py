@@ -25,7 +25,7 @@ from swarmd.base.errors import (
 from swarmd.rpc import leaderproxy, methods
 from swarmd.rpc.client import GrpcClient, dial
 from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import ClosedHere, Disconnected, Peer, RpcClient
+from swarmd.rpc.peer import ClosedLocally, Disconnected, Peer, RpcClient
 from swarmd.rpc.server import Server
 from swarmd.rpc.tls import Credentials
 from tests.harness.waiting import eventually
@@ -70,14 +70,14 @@ class Follower:
         if not self.leads:
             raise NotLeader
 
-    async def news(self, seconds: float) -> None:
+    async def wait_for_change(self, seconds: float) -> None:
         self.waited.append(seconds)
         await asyncio.sleep(0.001)
 
     def relay(self) -> RpcClient | None:
         return self.through
 
-    async def leader_caller(self) -> RpcClient:
+    async def leader_client(self) -> RpcClient:
         self.asked += 1
         if self.error:
             raise self.error.pop(0)
@@ -318,7 +318,7 @@ async def test_waiting_for_a_connection_ends_with_the_callers_deadline() -> None
             await call(caller, "Dispatcher/Heartbeat", timeout=0.2)
 
 
-@pytest.mark.parametrize("lost", [Disconnected, ClosedHere])
+@pytest.mark.parametrize("lost", [Disconnected, ClosedLocally])
 async def test_unary_calls_are_repeated_once_on_the_next_leader(
     monkeypatch: pytest.MonkeyPatch, lost: type[SwarmError]
 ) -> None:
@@ -349,7 +349,7 @@ async def test_unary_calls_are_repeated_once_on_the_next_leader(
         async def next_caller() -> Any:
             return callers.pop(0) if len(callers) > 1 else callers[0]
 
-        monkeypatch.setattr(at.leadership, "leader_caller", next_caller)
+        monkeypatch.setattr(at.leadership, "leader_client", next_caller)
         await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         assert [seen.peer.node_id for seen in at.at_leader] == ["w1"]
         assert at.leadership.waited == [0.05, 0.1, 0.2], "less and less often"
@@ -516,7 +516,7 @@ async def test_a_follower_that_asked_a_deposed_leader_asks_the_next_one(
             async def next_caller() -> Any:
                 return callers.pop(0) if callers else at.to_leader
 
-            monkeypatch.setattr(at.leadership, "leader_caller", next_caller)
+            monkeypatch.setattr(at.leadership, "leader_client", next_caller)
             own = InProcess(dummy_services(at.at_follower), Peer("m2", local=True), at.leadership)
             await own.unary(*NODES, timeout=5)
             assert [seen.method for seen in at.at_leader] == ["Control/ListNodes"]

@@ -194,7 +194,7 @@ async def test_a_manager_that_runs_does_so(tmp_path: Path) -> None:
     async with as_m2(tmp_path) as (manager, caller):
         stream = await begun(caller)
         request = api.RemoveNodeRequest(node_id="m2", force=True)
-        await manager.caller.unary("Control/RemoveNode", request, timeout=10)
+        await manager.client.unary("Control/RemoveNode", request, timeout=10)
         with pytest.raises(PermissionDenied, match="node m2 was removed from swarm"):
             while True:
                 await asyncio.wait_for(anext(stream), 5)

@@ -48,7 +48,7 @@ async def test_a_removed_manager_has_the_limits_of_a_stranger(tmp_path: Path) ->
     async with as_m2(tmp_path) as (manager, caller):
         await send(caller, size)
         request = api.RemoveNodeRequest(node_id="m2", force=True)
-        await manager.caller.unary("Control/RemoveNode", request, timeout=10)
+        await manager.client.unary("Control/RemoveNode", request, timeout=10)
         await replaced(caller)
         await send(caller, 1)
         with pytest.raises(ResourceExhausted):

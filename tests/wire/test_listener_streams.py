@@ -24,7 +24,7 @@ from swarmd.base.errors import (
     Unavailable,
 )
 from swarmd.rpc.client import dial
-from swarmd.rpc.peer import ClosedHere, Disconnected, Peer
+from swarmd.rpc.peer import ClosedLocally, Disconnected, Peer
 from swarmd.rpc.server import Server
 from swarmd.rpc.streams import as_generator
 from tests.harness.waiting import eventually
@@ -262,7 +262,7 @@ async def test_broken_request_stream_never_looks_whole(how: str) -> None:
             task.cancel()
         elif how == "hung up":
             assert caller._connection is not None
-            caller._connection.tunnel.link.abort()
+            caller._connection.tunnel.connection.abort()
         await asyncio.wait_for(over.wait(), 5)
         task.cancel()
         await asyncio.wait({task})
@@ -295,7 +295,7 @@ async def test_client_that_reads_no_bytes_at_all_stops_the_sender() -> None:
         stream = caller.server_stream("Dispatcher/Session", SESSION)
         await anext(stream)
         assert caller._connection is not None
-        link = caller._connection.tunnel.link
+        link = caller._connection.tunnel.connection
         link.hold()
         before = -1
         async with asyncio.timeout(20):
@@ -543,7 +543,7 @@ async def test_a_call_closed_under_says_so() -> None:
     ):
 
         async def refused() -> SwarmError:
-            with pytest.raises(ClosedHere) as caught:
+            with pytest.raises(ClosedLocally) as caught:
                 await caller.unary("Dispatcher/Heartbeat", HEARTBEAT)
             return caught.value
 

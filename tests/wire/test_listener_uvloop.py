@@ -84,14 +84,14 @@ def test_slow_reader_stops_the_sender_on_uvloop() -> None:
         ):
             async with aclosing(caller.server_stream("Dispatcher/Session", SESSION)) as stream:
                 await anext(stream)
-                caller._connection.tunnel.link.hold()
+                caller._connection.tunnel.connection.hold()
                 before = -1
                 async with asyncio.timeout(20):
                     while house.sent != before:
                         before = house.sent
                         await asyncio.sleep(0.3)
                 assert house.sent < 40, "the server collects what nobody reads"
-                caller._connection.tunnel.link.release()
+                caller._connection.tunnel.connection.release()
                 for _ in range(60):
                     await anext(stream)
             await eventually(lambda: house.open == 0)

@@ -11,7 +11,7 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Unimplemented
 from swarmd.manager.raft.node.members import Members, raft_member
 from swarmd.manager.raft.transport import RaftService
-from swarmd.manager.raft.transport.peer import PeerConnection, Reports
+from swarmd.manager.raft.transport.peer import PeerCallbacks, PeerConnection
 from swarmd.rpc.client import dial
 from tests.unit.manager.raft.test_raftservice import state
 from tests.wire.rpc_kit import Root, dummy_services, serving
@@ -29,7 +29,7 @@ class Receiver:
     def step(self, message: raftpb.Message) -> None:
         self.got.put_nowait(message)
 
-    def heard_from(self, member: api.RaftMember, remote_addr: str) -> None:
+    def received_from(self, member: api.RaftMember, remote_addr: str) -> None:
         """Do nothing: no member has moved."""
 
     async def health_check(self, raft_id: int) -> None:
@@ -64,8 +64,8 @@ class Ends:
         self.snapshots: asyncio.Queue[bool] = asyncio.Queue()
         self.removed = asyncio.Event()
 
-    def reports(self) -> Reports:
-        return Reports(
+    def reports(self) -> PeerCallbacks:
+        return PeerCallbacks(
             self.lost.append,
             lambda _, ok: self.snapshots.put_nowait(ok),
             lambda _: self.removed.set(),

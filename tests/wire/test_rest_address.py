@@ -11,21 +11,21 @@ from msgspec.structs import replace
 
 from swarmd.base.errors import AlreadyExists, FailedPrecondition, NotLeader, SwarmError, Unavailable
 from swarmd.engineapi import addresses, texts
-from swarmd.engineapi.addresses import Resolved
+from swarmd.engineapi.addresses import ResolvedAddresses
 from swarmd.engineapi.backend import LocalState, MoveRequest
 from tests.wire.rest_kit import INACTIVE, LOCKED, MANAGER, PENDING, WORKER, FakeBackend, serving
 
 PATH = "/swarmd/address"
-NOW = Resolved("0.0.0.0:2377", "10.77.30.9:2377", "10.77.30.9")
+NOW = ResolvedAddresses("0.0.0.0:2377", "10.77.30.9:2377", "10.77.30.9")
 
 
 @dataclass
 class Mover(FakeBackend):
     """A manager with an address."""
 
-    now: Resolved = field(default=NOW)
+    now: ResolvedAddresses = field(default=NOW)
 
-    def addresses(self) -> Resolved:
+    def addresses(self) -> ResolvedAddresses:
         """Return the current addresses."""
         if "addresses" in self.fails:
             raise self.fails["addresses"]
@@ -57,8 +57,8 @@ async def test_the_address_is_shown_and_changed(tmp_path: Path) -> None:
         more = {"AdvertiseAddr": "192.0.2.1:99", "ListenAddr": "eth0:5000", "Force": True}
         assert (await rest.call("POST", PATH, more)).status == 200
     assert [request for _, request in node.asked] == [
-        MoveRequest(Resolved("0.0.0.0:4000", "10.77.30.2:4000", "10.77.30.2")),
-        MoveRequest(Resolved("10.77.30.2:5000", "192.0.2.1:99", "10.77.30.2"), force=True),
+        MoveRequest(ResolvedAddresses("0.0.0.0:4000", "10.77.30.2:4000", "10.77.30.2")),
+        MoveRequest(ResolvedAddresses("10.77.30.2:5000", "192.0.2.1:99", "10.77.30.2"), force=True),
     ]
 
 

@@ -7,16 +7,16 @@ from typing import Any
 
 from swarmd import api
 from swarmd.base.errors import Unavailable
-from swarmd.cluster.audit import START, Entry, Kept, encode
+from swarmd.cluster.audit import START, Entry, StoredLog, encode
 from tests.wire.rest_kit import WORKER, FakeBackend, serving
 
 
-def kept(*entries: Entry) -> Kept:
+def kept(*entries: Entry) -> StoredLog:
     lines, last = [], START
     for entry in entries:
         line, last = encode(last, entry)
         lines.append(line.removesuffix(b"\n"))
-    return Kept(1, last, lines)
+    return StoredLog(1, last, lines)
 
 
 LOG = kept(
@@ -50,7 +50,7 @@ async def test_entries_after_a_number_and_problems(tmp_path: Path) -> None:
             "By": "m1",
             "Address": "10.0.0.1",
         }
-        backend.kept = Kept(1, LOG.last, [LOG.lines[0], b"x", LOG.lines[2]])
+        backend.kept = StoredLog(1, LOG.last, [LOG.lines[0], b"x", LOG.lines[2]])
         found = await rest.get("/swarmd/audit")
         assert found["Problems"] == ["entry 2 was changed"]
         assert [entry["Number"] for entry in found["Entries"]] == [1, 3]

@@ -14,7 +14,7 @@ from swarmd import api
 from swarmd.base.errors import FailedPrecondition, NotFound
 from swarmd.cluster.scheduler.why import Verdict
 from swarmd.engineapi import loglines
-from swarmd.engineapi.backend import Explained
+from swarmd.engineapi.backend import TaskExplanation
 from swarmd.engineapi.engine import EngineClient
 from swarmd.engineapi.routes import logs
 from swarmd.rpc.inprocess import InProcess
@@ -533,7 +533,7 @@ async def test_a_waiting_task_is_explained_without_a_leader(tmp_path: Path) -> N
     backend.caller.answers["Control/GetTask"] = FailedPrecondition("no leader")
     task = api.Task(id="t1", slot=1)
     task.status.state, task.status.err = api.TaskState.PENDING, "no suitable node"
-    backend.explained = Explained(task, [Verdict("n1", "h1", "unsupported platform")])
+    backend.explained = TaskExplanation(task, [Verdict("n1", "h1", "unsupported platform")])
     async with serving(tmp_path, backend) as rest:
         reply = await rest.call("GET", "/v1.41/tasks/t/why")
     assert backend.asked == [("explain", "t")] and not backend.caller.calls

@@ -18,7 +18,7 @@ from swarmd.base.aio import cancel_and_wait
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import SwarmError
 from swarmd.daemon.config import TLSFiles, UIOptions
-from swarmd.daemon.ui import serve_page
+from swarmd.daemon.ui import serve_ui
 from swarmd.http.errors import HTTPError
 from swarmd.ui.access import KEY_SECONDS, SESSIONS_MAX, Sessions
 from swarmd.ui.app import SECURITY
@@ -178,7 +178,7 @@ async def test_a_daemon_logs_where_its_page_is_or_names_the_option(
     files = TLSFiles(authority.ca, own.cert, own.key)
 
     async def serve(port: int) -> None:
-        await serve_page(UIOptions(f"127.0.0.1:{port}", changes=False), files, api, ready)
+        await serve_ui(UIOptions(f"127.0.0.1:{port}", changes=False), files, api, ready)
 
     with caplog.at_level(logging.INFO):
         served = asyncio.ensure_future(serve(0))

@@ -19,7 +19,14 @@ from swarmd.base.errors import (
     NotFound,
     SwarmError,
 )
-from swarmd.classic.api.call import BODY_BYTES_MAX, Answer, ClassicCall, Route, as_error, empty
+from swarmd.classic.api.call import (
+    BODY_BYTES_MAX,
+    ClassicCall,
+    Route,
+    RouteHandler,
+    as_error,
+    empty,
+)
 from swarmd.classic.api.containers import Containers
 from swarmd.classic.api.images import Images
 from swarmd.classic.api.networks import Networks, Volumes
@@ -46,7 +53,9 @@ class ClassicAPI:
     def __init__(self, cluster: Cluster, creator: ContainerCreator, *, cors: bool = False) -> None:
         self._cluster = cluster
         self.cors = cors
-        self.guard: OriginCheck | None = None  # set by the server when it asks for no certificates
+        self.origin_check: OriginCheck | None = (
+            None  # set by the server when it asks for no certificates
+        )
         # Set when a request met a bug. The server raises it, which ends the process.
         self.broken: asyncio.Future[None] | None = None
         self._routes: list[Route] = [
@@ -74,12 +83,12 @@ class ClassicAPI:
             response.headers.update(_CORS)
         return response
 
-    async def _handle(self, handler: Answer, request: web.Request) -> web.StreamResponse:
+    async def _handle(self, handler: RouteHandler, request: web.Request) -> web.StreamResponse:
         """Call `handler`. Errors become a status and a line of text."""
         try:
-            if self.guard is not None:
-                self.guard.check(request)
-            return await handler(ClassicCall(request, self._cluster, self.guard))
+            if self.origin_check is not None:
+                self.origin_check.check(request)
+            return await handler(ClassicCall(request, self._cluster, self.origin_check))
         except HTTPError as error:
             return as_error(error.status, error.message)
         except SwarmError as error:

@@ -34,10 +34,10 @@ class ClassicCall:
     """A request to the cluster. `names` are the variable parts of its path."""
 
     def __init__(
-        self, request: web.Request, cluster: Cluster, guard: OriginCheck | None = None
+        self, request: web.Request, cluster: Cluster, origin_check: OriginCheck | None = None
     ) -> None:
         self.request = request
-        self._guard = guard
+        self._origin_check = origin_check
         self.cluster = cluster
         self.names: Mapping[str, str] = request.match_info
         found = _VERSION.fullmatch(request.match_info.get("version", ""))
@@ -65,8 +65,8 @@ class ClassicCall:
         """Return the request's JSON object; empty without a body. Raises a 400 `HTTPError`."""
         try:
             data = await self.request.read()
-            if data and self._guard is not None:
-                self._guard.check_json(self.request)
+            if data and self._origin_check is not None:
+                self._origin_check.check_json(self.request)
             found = json.loads(data) if data.strip() else {}
         except web.HTTPRequestEntityTooLarge:
             raise bad_request("http: request body too large") from None
@@ -122,14 +122,14 @@ class ClassicCall:
         async with engine.checked() as calls:
             return await relay(
                 self.request,
-                calls.link,
+                calls.client,
                 body,
                 self.target(engine, path, pairs),
                 on_head if refresh is not None else None,
             )
 
 
-Answer = Callable[[ClassicCall], Awaitable[web.StreamResponse]]
+RouteHandler = Callable[[ClassicCall], Awaitable[web.StreamResponse]]
 
 
 class Route(NamedTuple):
@@ -137,7 +137,7 @@ class Route(NamedTuple):
 
     method: str
     path: str
-    handler: Answer
+    handler: RouteHandler
 
 
 async def quietly(refresh: Refresh, engine: Engine) -> None:

@@ -8,7 +8,7 @@ from collections import OrderedDict
 from aiohttp import web
 
 from swarmd.base.errors import AlreadyExists
-from swarmd.classic.api.call import Answer, ClassicCall, Refresh, Route, as_json
+from swarmd.classic.api.call import ClassicCall, Refresh, Route, RouteHandler, as_json
 from swarmd.classic.api.listing import container_line, is_shown, newest_first, place_ports
 from swarmd.classic.engines.creation import ContainerCreator, name_conflict
 from swarmd.classic.engines.engine import Engine
@@ -75,17 +75,17 @@ class Containers:
 
     async def create(self, call: ClassicCall) -> web.StreamResponse:
         """Create a container on the node that the scheduler chooses."""
-        wish = ContainerConfig(await call.body())
-        wish.validate()
+        config = ContainerConfig(await call.body())
+        config.validate()
         names = {engine.name for engine in call.cluster.members()}
-        endpoints = wish.body["NetworkingConfig"].get("EndpointsConfig")
+        endpoints = config.body["NetworkingConfig"].get("EndpointsConfig")
         if isinstance(endpoints, dict):
             # The engine knows its networks without the NODE/ in front.
-            wish.body["NetworkingConfig"]["EndpointsConfig"] = {
+            config.body["NetworkingConfig"]["EndpointsConfig"] = {
                 _without_node(name, names): value for name, value in endpoints.items()
             }
         auth = call.request.headers.get("X-Registry-Auth", "")
-        _, id = await self._creator.create(wish, call.query.get("name", ""), auth)
+        _, id = await self._creator.create(config, call.query.get("name", ""), auth)
         return as_json({"Id": id, "Warnings": []}, 201)
 
     async def inspect(self, call: ClassicCall) -> web.StreamResponse:
@@ -93,7 +93,7 @@ class Containers:
         engine, container = call.container()
         async with engine.checked() as calls:
             target = call.target(engine, f"/containers/{container.id}/json")
-            info = await calls.link.get_json(target)
+            info = await calls.client.get_json(target)
         info["Node"] = engine.describe()
         place_ports(info, engine.ip)
         return as_json(info)
@@ -122,19 +122,19 @@ class Containers:
         async with engine.checked() as calls:
             target = call.target(engine, f"/containers/{container.id}/exec")
             data = json.dumps(body).encode()
-            head, answer = await calls.link.call("POST", target, data, "application/json")
-            made = calls.link.decode(head, answer)
+            head, response = await calls.client.call("POST", target, data, "application/json")
+            made = calls.client.decode(head, response)
         self._execs[str(made["Id"])] = engine.address
         if len(self._execs) > EXECS_MAX:
             self._execs.popitem(last=False)
         return as_json(made, 201)
 
-    def _exec(self, verb: str) -> Answer:
-        async def answer(call: ClassicCall) -> web.StreamResponse:
+    def _exec(self, verb: str) -> RouteHandler:
+        async def handler(call: ClassicCall) -> web.StreamResponse:
             id = call.names["name"]
             return await call.forward(self._exec_engine(call, id), f"/exec/{id}/{verb}")
 
-        return answer
+        return handler
 
     def _exec_engine(self, call: ClassicCall, id: str) -> Engine:
         engine = call.cluster.engines.get(self._execs.get(id, ""))
@@ -145,14 +145,14 @@ class Containers:
                 return candidate
         raise not_found(f"Exec {id} not found")
 
-    def _relay(self, verb: str, *, changes: bool = False) -> Answer:
-        async def answer(call: ClassicCall) -> web.StreamResponse:
+    def _relay(self, verb: str, *, changes: bool = False) -> RouteHandler:
+        async def handler(call: ClassicCall) -> web.StreamResponse:
             engine, container = call.container()
             path = f"/containers/{container.id}/{verb}"
             refresh = _after(container.id) if changes else None
             return await call.forward(engine, path, refresh=refresh)
 
-        return answer
+        return handler
 
 
 def _after(id: str) -> Refresh:

@@ -71,14 +71,14 @@ async def everywhere(call: ClassicCall, doing: str, lines: Lines) -> web.StreamR
     response = await streaming(call.request)
     progress = ProgressStream(response, doing)
     engines = [engine for engine in call.cluster.members() if engine.healthy]
-    news: Channel[tuple[Engine, Line | None, str]] = Channel(_LINES_MAX)
+    updates: Channel[tuple[Engine, Line | None, str]] = Channel(_LINES_MAX)
     async with Tasks() as tasks:
         for engine in engines:
-            tasks.spawn(_follow(engine, lines, news), f"everywhere-{engine.address}")
+            tasks.spawn(_follow(engine, lines, updates), f"everywhere-{engine.address}")
             await progress.tell(engine, "")
         left = len(engines)
         while left:
-            engine, line, error = await news.get()
+            engine, line, error = await updates.get()
             if line is not None:
                 await progress.tell(engine, str(line.get("status") or ""), _details(line))
                 continue
@@ -93,7 +93,7 @@ def _details(line: Line) -> Line:
 
 
 async def _follow(
-    engine: Engine, lines: Lines, news: Channel[tuple[Engine, Line | None, str]]
+    engine: Engine, lines: Lines, updates: Channel[tuple[Engine, Line | None, str]]
 ) -> None:
     error = ""
     try:
@@ -102,11 +102,11 @@ async def _follow(
                 if line.get("error"):
                     error = str(line["error"])
                 else:
-                    news.put_nowait((engine, line, ""))
-    except HTTPError as refusal:
-        error = refusal.message
+                    updates.put_nowait((engine, line, ""))
+    except HTTPError as rejection:
+        error = rejection.message
     await quietly(Engine.refresh_images, engine)
-    news.put_nowait((engine, None, error))
+    updates.put_nowait((engine, None, error))
 
 
 async def feed_everywhere(call: ClassicCall, doing: str, path: str) -> web.StreamResponse:
@@ -126,22 +126,22 @@ async def feed_everywhere(call: ClassicCall, doing: str, path: str) -> web.Strea
                 refused[engine.address] = error.message
         await _pour(call, feeds, refused)
 
-        async def answer(engine: Engine) -> AsyncGenerator[Line, None]:
+        async def lines(engine: Engine) -> AsyncGenerator[Line, None]:
             if engine.address in refused:
                 raise HTTPError(502, refused[engine.address])
-            async for line in engine.calls.answer_lines(feeds[engine.address]):
+            async for line in engine.calls.response_lines(feeds[engine.address]):
                 yield line
 
-        return await everywhere(call, doing, answer)
+        return await everywhere(call, doing, lines)
     finally:
         for connection in feeds.values():
             await connection.close()
 
 
 async def _begin(call: ClassicCall, engine: Engine, path: str) -> Connection:
-    connection = await engine.calls.link.open()
+    connection = await engine.calls.client.open()
     kind = call.request.headers.get("Content-Type", "application/x-tar")
-    headers = [("Host", engine.calls.link.host), ("Content-Type", kind)]
+    headers = [("Host", engine.calls.client.host), ("Content-Type", kind)]
     headers += [("Transfer-Encoding", "chunked"), ("Connection", "close")]
     connection.send_head("POST", call.target(engine, path), headers)
     return connection

@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from swarmd.base.errors import NotFound
-from swarmd.classic.api.call import Answer, ClassicCall, Route, as_json, empty
+from swarmd.classic.api.call import ClassicCall, Route, RouteHandler, as_json, empty
 from swarmd.classic.api.fanout import everywhere, feed_everywhere
 from swarmd.classic.api.listing import image_lines
 from swarmd.classic.engines.creation import pull_lines
@@ -88,9 +88,9 @@ class Images:
             if key.partition(":")[0] not in ("constraint", "affinity", "whitelist")
         }
         pairs = [(k, json.dumps(kept) if k == "buildargs" else v) for k, v in call.pairs]
-        answer = await call.forward(engine, "/build", pairs=pairs)
+        response = await call.forward(engine, "/build", pairs=pairs)
         await engine.refresh_images()
-        return answer
+        return response
 
     async def commit(self, call: ClassicCall) -> web.StreamResponse:
         """Make an image of a container, on the container's engine."""
@@ -119,18 +119,18 @@ class Images:
         gone = await _wherever(call, "DELETE", f"/images/{name}", query, f"No such image {name}")
         return as_json([line for lines in gone for line in lines or ()])
 
-    def _one(self, verb: str) -> Answer:
-        async def answer(call: ClassicCall) -> web.StreamResponse:
+    def _one(self, verb: str) -> RouteHandler:
+        async def handler(call: ClassicCall) -> web.StreamResponse:
             name = call.names["name"]
             return await call.forward(_engine_with(call, name), f"/images/{name}/{verb}")
 
-        return answer
+        return handler
 
-    def _any(self, path: str) -> Answer:
-        async def answer(call: ClassicCall) -> web.StreamResponse:
+    def _any(self, path: str) -> RouteHandler:
+        async def handler(call: ClassicCall) -> web.StreamResponse:
             return await call.forward(call.cluster.any_engine(), path)
 
-        return answer
+        return handler
 
     async def _distribution(self, call: ClassicCall) -> web.StreamResponse:
         path = f"/distribution/{call.names['name']}/json"
@@ -163,20 +163,20 @@ async def _wherever(
     engines = [e for e in call.cluster.members() if e.healthy and _has(e, name)]
     if not engines:
         raise NotFound(nowhere)
-    answers: list[Any] = []
-    refusals: list[tuple[Engine, HTTPError]] = []
+    responses: list[Any] = []
+    errors: list[tuple[Engine, HTTPError]] = []
     for engine in engines:
         try:
             async with engine.checked() as calls:
                 target = call.target(engine, path, []) + (f"?{query}" if query else "")
-                answers.append(calls.link.decode(*await calls.link.call(method, target)))
+                responses.append(calls.client.decode(*await calls.client.call(method, target)))
             await engine.refresh_images()
         except HTTPError as error:
-            refusals.append((engine, error))
-    if refusals:
-        text = "\n".join(f"{engine.name}: {error.message}" for engine, error in refusals)
-        raise HTTPError(refusals[0][1].status, text)
-    return answers
+            errors.append((engine, error))
+    if errors:
+        text = "\n".join(f"{engine.name}: {error.message}" for engine, error in errors)
+        raise HTTPError(errors[0][1].status, text)
+    return responses
 
 
 def _arguments(text: str) -> dict[str, Any]:

@@ -37,7 +37,7 @@ def is_shown(pair: Pair, filters: Filters, *, all: bool) -> bool:
     names = container.names
     if filters.get("name") and not (names and filters.matches("name", names[0].removeprefix("/"))):
         return False
-    labels = container.wish.labels
+    labels = container.config.labels
     return (
         filters.matches("id", container.id)
         and filters.has_labels("label", labels)
@@ -102,7 +102,7 @@ def container_line(pair: Pair, now: float) -> dict[str, Any]:
         **container.summary,
         "Created": created,
         "Status": status,
-        "Labels": container.wish.labels,
+        "Labels": container.config.labels,
         "Names": [f"/{engine.name}{name}" for name in container.names],
         "Ports": ports,
     }
@@ -189,9 +189,9 @@ def _refers(names: Sequence[str], filters: Filters) -> bool:
 
 def _glob(pattern: str, text: str) -> bool:
     """Whether `text` matches a path pattern. "*" matches no slash, as in Go's path.Match."""
-    wanted, given = pattern.split("/"), text.split("/")
-    return len(wanted) == len(given) and all(
-        fnmatchcase(part, shape) for part, shape in zip(given, wanted, strict=True)
+    wanted, parts = pattern.split("/"), text.split("/")
+    return len(wanted) == len(parts) and all(
+        fnmatchcase(part, shape) for part, shape in zip(parts, wanted, strict=True)
     )
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from aiohttp import web
 
-from swarmd.classic.api.call import Answer, ClassicCall, Route, as_json, empty, quietly
+from swarmd.classic.api.call import ClassicCall, Route, RouteHandler, as_json, empty, quietly
 from swarmd.classic.api.listing import network_lines, volume_lines
 from swarmd.classic.engines.engine import Engine
 from swarmd.classic.engines.lookups import (
@@ -67,8 +67,8 @@ class Networks:
             engine.engine_state.networks.pop(str(found.network["Id"]), None)
         return empty()
 
-    def _membership(self, verb: str) -> Answer:
-        async def answer(call: ClassicCall) -> web.StreamResponse:
+    def _membership(self, verb: str) -> RouteHandler:
+        async def handler(call: ClassicCall) -> web.StreamResponse:
             found = _found(call)
             body = await call.body()
             if not body.get("Container"):
@@ -83,7 +83,7 @@ class Networks:
             path = f"/networks/{found.network['Id']}/{verb}"
             return await call.forward(engine, path, body=data, refresh=refresh)
 
-        return answer
+        return handler
 
 
 class Volumes:
@@ -115,12 +115,12 @@ class Volumes:
         """Create a volume: NODE/NAME on that node, a plain name on every healthy engine."""
         body = await call.body()
         name = str(body.get("Name") or "") or call.cluster.entropy.token(32).hex()
-        wish = ContainerConfig({"Labels": body.get("Labels")})
+        config = ContainerConfig({"Labels": body.get("Labels")})
         if "/" in name:
             engine, name = _place(call, name)
             engines = [engine]
-        elif wish.expressions("whitelists"):
-            engines = call.cluster.select(wish)
+        elif config.expressions("whitelists"):
+            engines = call.cluster.select(config)
         else:
             engines = [engine for engine in call.cluster.members() if engine.healthy]
         made: Any = None
@@ -143,7 +143,7 @@ class Volumes:
         ]
         if not targets:
             raise not_found(f"No such volume {name}")
-        refusals: list[str] = []
+        errors: list[str] = []
         status = 500
         for found in targets:
             try:
@@ -153,9 +153,9 @@ class Volumes:
                 found.engine.engine_state.volumes.pop(found.volume["Name"], None)
             except HTTPError as error:
                 status = error.status
-                refusals.append(f"{found.engine.name}: {error.message}")
-        if refusals:
-            raise HTTPError(status, "\n".join(refusals))
+                errors.append(f"{found.engine.name}: {error.message}")
+        if errors:
+            raise HTTPError(status, "\n".join(errors))
         return empty()
 
 

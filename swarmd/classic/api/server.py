@@ -45,11 +45,11 @@ class ClassicServer:
         self._context = context
         if context is None:
             names = {host.lower() for kind, host, _ in self._listens if kind == "tcp"}
-            api.guard = OriginCheck(frozenset(names))
+            api.origin_check = OriginCheck(frozenset(names))
             if api.cors and names:
                 log.warning("--api-enable-cors has no effect without TLS: web pages are refused")
         elif context.verify_mode is not ssl.CERT_REQUIRED and not api.cors:
-            api.guard = OriginCheck(None)
+            api.origin_check = OriginCheck(None)
         self.ports: list[int] = []  # of the TCP listeners, once serving
 
     async def run(self, ready: asyncio.Event) -> None:

@@ -81,31 +81,31 @@ class HostType(click.types.StringParamType):
 @click.option("--advertise", "--addr", "addr", default="", envvar="SWARM_ADVERTISE", hidden=True)
 @hub_options
 @discovery_argument
-def manage(**given: Any) -> None:
+def manage(**options: Any) -> None:
     """Manage a docker cluster"""
     with refusing():
-        if given["cluster_driver"] != "swarm":
-            raise InvalidArgument(f'unsupported cluster "{given["cluster_driver"]}"')
-        if given["replication"]:
+        if options["cluster_driver"] != "swarm":
+            raise InvalidArgument(f'unsupported cluster "{options["cluster_driver"]}"')
+        if options["replication"]:
             raise Unimplemented(
                 "Leader election is only supported with consul, etcd and zookeeper discovery."
             )
-        url = discovery_url(given["discovery"], "manage")
-        overcommit, retries = cluster_options(given["cluster_opt"])
-        settings = engine_settings(given, overcommit)
-        heartbeat = heartbeat_of(given["heartbeat"])
-        found = discovery_settings(given["hub_url"], given["discovery_opt"])
+        url = discovery_url(options["discovery"], "manage")
+        overcommit, retries = cluster_options(options["cluster_opt"])
+        settings = engine_settings(options, overcommit)
+        heartbeat = heartbeat_of(options["heartbeat"])
+        found = discovery_settings(options["hub_url"], options["discovery_opt"])
         backend = make_backend(url, found)
         entropy = SystemEntropy()
         scheduler = ContainerScheduler(
-            entropy, given["strategy"], given["filters"] or tuple(FILTERS)
+            entropy, options["strategy"], options["filters"] or tuple(FILTERS)
         )
         secure = contexts(
-            tls=given["tls"],
-            verify=given["tlsverify"],
-            ca=given["tlscacert"],
-            cert=given["tlscert"],
-            key=given["tlskey"],
+            tls=options["tls"],
+            verify=options["tlsverify"],
+            ca=options["tlscacert"],
+            cert=options["tlscert"],
+            key=options["tlskey"],
         )
         cluster = Cluster(
             backend,
@@ -117,8 +117,8 @@ def manage(**given: Any) -> None:
             heartbeat_seconds=heartbeat,
         )
         creator = ContainerCreator(cluster, retries)
-        api = ClassicAPI(cluster, creator, cors=given["cors"])
-        server = ClassicServer(api, given["hosts"] or (default_host(),), secure.server)
+        api = ClassicAPI(cluster, creator, cors=options["cors"])
+        server = ClassicServer(api, options["hosts"] or (default_host(),), secure.server)
         raise_limit()
         run(lambda: serve(cluster, creator, server))
 
@@ -130,8 +130,8 @@ def default_host() -> str:
     """
     if os.geteuid() == 0:
         return f"unix:///run/{SOCKET_NAME}"
-    place = os.environ.get("XDG_RUNTIME_DIR") or os.path.expanduser("~")
-    return f"unix://{place}/{SOCKET_NAME}"
+    directory = os.environ.get("XDG_RUNTIME_DIR") or os.path.expanduser("~")
+    return f"unix://{directory}/{SOCKET_NAME}"
 
 
 def cluster_options(options: Sequence[str]) -> tuple[float, int]:
@@ -153,18 +153,18 @@ def cluster_options(options: Sequence[str]) -> tuple[float, int]:
     return overcommit, retries
 
 
-def engine_settings(given: dict[str, Any], overcommit: float) -> EngineSettings:
+def engine_settings(options: dict[str, Any], overcommit: float) -> EngineSettings:
     """Make the settings from the command's options and `overcommit`. Raises `InvalidArgument`."""
     name = "engine-refresh-{}-interval"
-    low = duration_option(name.format("min"), given["engine_refresh_min_interval"])
-    high = duration_option(name.format("max"), given["engine_refresh_max_interval"])
+    low = duration_option(name.format("min"), options["engine_refresh_min_interval"])
+    high = duration_option(name.format("max"), options["engine_refresh_max_interval"])
     if low <= 0:
         raise InvalidArgument("min refresh interval should be a positive number")
     if high < low:
         raise InvalidArgument("max refresh interval cannot be less than min refresh interval")
-    if given["engine_failure_retry"] <= 0:
+    if options["engine_failure_retry"] <= 0:
         raise InvalidArgument("invalid failure retry count")
-    return EngineSettings(low, high, given["engine_failure_retry"], overcommit)
+    return EngineSettings(low, high, options["engine_failure_retry"], overcommit)
 
 
 async def serve(cluster: Cluster, creator: ContainerCreator, server: ClassicServer) -> None:

@@ -46,8 +46,8 @@ def program(ctx: click.Context, debug: bool, log_level: str, experimental: bool)
     level = _LEVELS.get(log_level, log_level)
     if level not in logs.LEVELS:
         raise click.UsageError(f'not a valid logrus Level: "{log_level}"')
-    given = ctx.get_parameter_source("log_level")
-    if debug and given is click.core.ParameterSource.DEFAULT:
+    source = ctx.get_parameter_source("log_level")
+    if debug and source is click.core.ParameterSource.DEFAULT:
         level = "debug"
     logs.setup(level, "text")
 

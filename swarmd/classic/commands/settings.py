@@ -42,12 +42,12 @@ def hub_options(command: F) -> F:
 discovery_argument = click.argument("discovery", required=False, default="", metavar="<discovery>")
 
 
-def discovery_url(given: str, command: str) -> str:
-    """Return the URL of the cluster's member list: `given`, or else SWARM_DISCOVERY.
+def discovery_url(value: str, command: str) -> str:
+    """Return the URL of the cluster's member list: `value`, or else SWARM_DISCOVERY.
 
     Raises `InvalidArgument` without either.
     """
-    url = given or os.environ.get("SWARM_DISCOVERY", "")
+    url = value or os.environ.get("SWARM_DISCOVERY", "")
     if not url:
         raise InvalidArgument(
             f"discovery required to {command} a cluster. See 'swarm {command} --help'."

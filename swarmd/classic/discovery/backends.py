@@ -107,7 +107,7 @@ class HubClient:
         host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
         secure = context if parts.scheme == "https" else None
         self._path = parts.path.rstrip("/")
-        self._link = TcpClient(
+        self._client = TcpClient(
             f"{host}:{port}", "the discovery service", secure, host=f"{host}:{port}"
         )
 
@@ -152,7 +152,7 @@ class HubClient:
         self, method: str, target: str, body: bytes = b"", content_type: str = ""
     ) -> tuple[Head, bytes]:
         try:
-            return await self._link.call(method, self._path + target, body, content_type)
+            return await self._client.call(method, self._path + target, body, content_type)
         except HTTPError as error:
             raise Unavailable(error.message) from error
 

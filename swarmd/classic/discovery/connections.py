@@ -44,11 +44,11 @@ class DiscoveryConnection(LimitedConnection):
 
     def __init__(
         self,
-        places: ConnectionLimiter[LimitedConnection],
+        limiter: ConnectionLimiter[LimitedConnection],
         inner: asyncio.Protocol,
         limits: ConnectionLimits,
     ) -> None:
-        super().__init__(places, inner)
+        super().__init__(limiter, inner)
         self._limits = limits
         self._timer: asyncio.TimerHandle | None = None
         self._stalled: asyncio.TimerHandle | None = None

@@ -82,12 +82,14 @@ class DiscoveryServer:
         path: Path,
         clock: Clock,
         entropy: Entropy,
-        door: ConnectionLimits | None = None,
+        connection_limits: ConnectionLimits | None = None,
     ) -> None:
         self._listen = listen
-        self._door = granted(door or ConnectionLimits())
-        self.places = ConnectionLimiter[LimitedConnection](
-            self._door.connections_max, self._door.per_address_max, lambda guest: guest.is_idle
+        self._connection_limits = granted(connection_limits or ConnectionLimits())
+        self.limiter = ConnectionLimiter[LimitedConnection](
+            self._connection_limits.connections_max,
+            self._connection_limits.per_address_max,
+            lambda connection: connection.is_idle,
         )
         self._registry = TokenRegistry(path, entropy)
         self._clock = clock
@@ -99,7 +101,7 @@ class DiscoveryServer:
         If the file with the clusters fails, requests are refused until it works again.
         """
         async with self._opened() as executor, Tasks() as tasks:
-            body_seconds = self._door.body_seconds_max
+            body_seconds = self._connection_limits.body_seconds_max
             service = DiscoveryService(self._registry, executor, self._clock, body_seconds)
             server = RawServer(
                 service.handle,
@@ -110,7 +112,7 @@ class DiscoveryServer:
             )
             factory = secured(server, _context(self._listen))
             listener = await asyncio.get_running_loop().create_server(
-                lambda: DiscoveryConnection(self.places, factory(), self._door),
+                lambda: DiscoveryConnection(self.limiter, factory(), self._connection_limits),
                 self._listen.host or None,
                 self._listen.port,
                 # The event loop accepts up to this many at once, before any is counted.

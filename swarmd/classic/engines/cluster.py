@@ -124,7 +124,7 @@ class Cluster:
             node = engine.node()
             for swarm_id, container in sorted(self.pending.items()):
                 here = container.engine_id == node.id
-                if here and not any(c.wish.swarm_id == swarm_id for c in node.containers):
+                if here and not any(c.config.swarm_id == swarm_id for c in node.containers):
                     node.add(container)
             nodes.append(node)
         return nodes
@@ -152,10 +152,10 @@ class Cluster:
         taken |= {known.removeprefix("/") for c in self.pending.values() for known in c.names}
         return bare in taken
 
-    def select(self, wish: ContainerConfig) -> list[Engine]:
+    def select(self, config: ContainerConfig) -> list[Engine]:
         """Return the engines that may take the container, best first. Raises `NoNode`."""
         by_id = {engine.id: engine for engine in self.members()}
-        return [by_id[node.id] for node in self.scheduler.select(wish, self.nodes())]
+        return [by_id[node.id] for node in self.scheduler.select(config, self.nodes())]
 
     def any_engine(self) -> Engine:
         """Return a healthy engine, for a request that every engine can answer. Raises `NoNode`."""

@@ -39,7 +39,7 @@ class ContainerCreator:
         self._cluster = cluster
         self._retries = retries
 
-    async def create(self, wish: ContainerConfig, name: str, auth: str) -> tuple[Engine, str]:
+    async def create(self, config: ContainerConfig, name: str, auth: str) -> tuple[Engine, str]:
         """Create the container and return its engine and id.
 
         `auth` is the client's X-Registry-Auth. Raises `NoNode`, `AlreadyExists` or the engine's own
@@ -48,12 +48,12 @@ class ContainerCreator:
         retries = self._retries
         while True:
             try:
-                return await self._once(wish, name, auth, near_image=False)
+                return await self._once(config, name, auth, near_image=False)
             except ImageMissing:
                 # Another node may have the image even if this one cannot pull it.
-                if wish.has_node_constraint() or not self._somebody_has(wish.image):
+                if config.has_node_constraint() or not self._somebody_has(config.image):
                     raise
-                return await self._once(wish, name, auth, near_image=True)
+                return await self._once(config, name, auth, near_image=True)
             except HTTPError as error:
                 if retries <= 0:
                     raise
@@ -68,47 +68,47 @@ class ContainerCreator:
         )
 
     async def _once(
-        self, wish: ContainerConfig, name: str, auth: str, *, near_image: bool
+        self, config: ContainerConfig, name: str, auth: str, *, near_image: bool
     ) -> tuple[Engine, str]:
         cluster = self._cluster
         if cluster.name_is_taken(name):
             raise AlreadyExists(name_conflict(name))
-        if not wish.swarm_id:
-            wish.set_swarm_id(cluster.entropy.token(32).hex())
-        self._settle_network(wish)
-        asked = wish.copy()
+        if not config.swarm_id:
+            config.set_swarm_id(cluster.entropy.token(32).hex())
+        self._settle_network(config)
+        asked = config.copy()
         if near_image:
-            asked.add("affinities", f"image=={wish.image}")
+            asked.add("affinities", f"image=={config.image}")
         # No await between here and `pending`: two requests must not get the same place.
         engine = cluster.select(asked)[0]
         names = [f"/{name.removeprefix('/')}"] if name else []
-        cluster.pending[wish.swarm_id] = EngineContainer(
-            engine.id, engine.name, wish, {"Id": "", "Names": names, "Labels": wish.labels}
+        cluster.pending[config.swarm_id] = EngineContainer(
+            engine.id, engine.name, config, {"Id": "", "Names": names, "Labels": config.labels}
         )
         try:
-            id = await self._on(engine, wish, name, auth)
+            id = await self._on(engine, config, name, auth)
             await engine.refresh_container(id)
         finally:
-            del cluster.pending[wish.swarm_id]
+            del cluster.pending[config.swarm_id]
         return engine, id
 
-    def _settle_network(self, wish: ContainerConfig) -> None:
+    def _settle_network(self, config: ContainerConfig) -> None:
         """If the container's network exists on one node only, add a constraint for that node."""
-        found = find_network(self._cluster, wish.network_mode)
+        found = find_network(self._cluster, config.network_mode)
         if found is None or found.network.get("Scope") != "local":
             return
-        if not wish.has_node_constraint():
-            wish.add("constraints", f"node==~{found.engine.name}")
-        wish.host["NetworkMode"] = found.network["Name"]
+        if not config.has_node_constraint():
+            config.add("constraints", f"node==~{found.engine.name}")
+        config.host["NetworkMode"] = found.network["Name"]
 
-    async def _on(self, engine: Engine, wish: ContainerConfig, name: str, auth: str) -> str:
-        body = self._bare_names(wish).for_engine(engine.engine_state.cpus)
+    async def _on(self, engine: Engine, config: ContainerConfig, name: str, auth: str) -> str:
+        body = self._bare_names(config).for_engine(engine.engine_state.cpus)
         try:
             return await self._post(engine, body, name)
         except HTTPError as error:
             if error.status != 404 or "image" not in error.message.lower():
                 raise
-        await self._pull(engine, wish.image, auth)
+        await self._pull(engine, config.image, auth)
         return await self._post(engine, body, name)
 
     async def _post(self, engine: Engine, body: dict[str, Any], name: str) -> str:
@@ -128,16 +128,16 @@ class ContainerCreator:
             raise ImageMissing(error.status, error.message) from error
         await engine.refresh_images()
 
-    def _bare_names(self, wish: ContainerConfig) -> ContainerConfig:
+    def _bare_names(self, config: ContainerConfig) -> ContainerConfig:
         """Replace NODE/NAME by ids in references to other containers, as the engine expects."""
-        wish = wish.copy()
+        config = config.copy()
         for key in ("VolumesFrom", "Links"):
-            if wish.host.get(key):
-                wish.host[key] = [self._bare(str(item)) for item in wish.host[key]]
-        mode = wish.network_mode
+            if config.host.get(key):
+                config.host[key] = [self._bare(str(item)) for item in config.host[key]]
+        mode = config.network_mode
         if mode.startswith("container:"):
-            wish.host["NetworkMode"] = "container:" + self._bare(mode.removeprefix("container:"))
-        return wish
+            config.host["NetworkMode"] = "container:" + self._bare(mode.removeprefix("container:"))
+        return config
 
     def _bare(self, reference: str) -> str:
         name, colon, rest = reference.partition(":")

@@ -51,7 +51,7 @@ _HARMLESS = frozenset(
 )
 
 
-def reads_answers(
+def reads_responses(
     refresh: Callable[Concatenate[Engine, P], Awaitable[None]],
 ) -> Callable[Concatenate[Engine, P], Awaitable[None]]:
     """Decorate a method so that a malformed answer of the engine raises a `HTTPError`.
@@ -215,7 +215,7 @@ class Engine:
         while True:
             try:
                 async with self.checked() as calls:
-                    await calls.link.call("GET", "/_ping")
+                    await calls.client.call("GET", "/_ping")
                 async with self.checked() as calls:
                     stream = calls.lines("GET", calls.target("/events"))
                     async with aclosing(stream):
@@ -238,7 +238,7 @@ class Engine:
             log.debug("after an event of %s: %s", self.name, error.message)
         self._on_event(self, event)
 
-    @reads_answers
+    @reads_responses
     async def _refresh_after(self, event: dict[str, Any]) -> None:
         action = str(event.get("Action") or event.get("status") or "").partition(":")[0]
         actor = event.get("Actor") or {}
@@ -284,9 +284,9 @@ class Engine:
             self._failed(error.message)
             raise
         except HTTPError:
-            self._answered()
+            self._responded()
             raise
-        self._answered()
+        self._responded()
 
     def _failed(self, message: str) -> None:
         self.failures += 1
@@ -296,7 +296,7 @@ class Engine:
             log.error("Flagging engine %s as unhealthy: %s", self.name, message)
             self._emit("engine_disconnect")
 
-    def _answered(self) -> None:
+    def _responded(self) -> None:
         self.failures = 0
         self.error = ""
         self.updated_at = self._clock.now()
@@ -314,7 +314,7 @@ class Engine:
 
     # Refreshing; all raise `HTTPError`
 
-    @reads_answers
+    @reads_responses
     async def refresh_specs(self) -> None:
         """Read the engine's /info and /version again.
 
@@ -322,7 +322,7 @@ class Engine:
         """
         self.ip = await self._resolve()
         async with self.checked() as calls:
-            version = await calls.link.get_json("/version")
+            version = await calls.client.get_json("/version")
             calls.negotiate(
                 str(version.get("ApiVersion") or ""), str(version.get("MinAPIVersion") or "")
             )
@@ -335,7 +335,7 @@ class Engine:
             host, port = split_address(self.address)
             found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         except (OSError, ValueError) as error:
-            raise self.calls.link.gone(str(error)) from error
+            raise self.calls.client.gone(str(error)) from error
         return str(found[0][4][0])
 
     async def refresh_all(self, *, full: bool) -> None:
@@ -348,7 +348,7 @@ class Engine:
         await self.refresh_volumes()
         await self.refresh_networks()
 
-    @reads_answers
+    @reads_responses
     async def refresh_containers(self, *, full: bool = True) -> None:
         """Read the engine's containers again.
 
@@ -393,36 +393,36 @@ class Engine:
         except HTTPError as error:
             return None if error.status == 404 else error
 
-    @reads_answers
+    @reads_responses
     async def refresh_container(self, id: str) -> None:
         """Read one container of the engine again, by its full id."""
         async with self.checked() as calls:
-            answer = await calls.get("/containers/json", all=True, filters={"id": [id]})
-        found = objects(answer, CONTAINER, "Id")
+            response = await calls.get("/containers/json", all=True, filters={"id": [id]})
+        found = objects(response, CONTAINER, "Id")
         lines = [summary for summary in found if summary.get("Id") == id]
         if lines:
             await self._inspect(lines)
         else:
             self.engine_state.containers.pop(id, None)
 
-    @reads_answers
+    @reads_responses
     async def refresh_images(self) -> None:
         """Read the engine's images again."""
         async with self.checked() as calls:
-            answer = await calls.get("/images/json", all=True)
-        self.engine_state.images = objects(answer, IMAGE, "Id")
+            response = await calls.get("/images/json", all=True)
+        self.engine_state.images = objects(response, IMAGE, "Id")
 
-    @reads_answers
+    @reads_responses
     async def refresh_networks(self) -> None:
         """Read the engine's networks again."""
         async with self.checked() as calls:
             found = objects(await calls.get("/networks"), NETWORK, "Id", "Name")
         self.engine_state.networks = {str(network["Id"]): network for network in found}
 
-    @reads_answers
+    @reads_responses
     async def refresh_volumes(self) -> None:
         """Read the engine's volumes again."""
         async with self.checked() as calls:
-            answer = await calls.get("/volumes") or {}
-        found = objects(answer.get("Volumes"), VOLUME, "Name")
+            response = await calls.get("/volumes") or {}
+        found = objects(response.get("Volumes"), VOLUME, "Name")
         self.engine_state.volumes = {str(volume["Name"]): volume for volume in found}

@@ -53,12 +53,12 @@ class EngineState(Struct):
     @property
     def used_memory(self) -> int:
         """Bytes reserved by containers, running or not."""
-        return sum(container.wish.memory for container in self.containers.values())
+        return sum(container.config.memory for container in self.containers.values())
 
     @property
     def used_cpus(self) -> int:
         """CPUs reserved by containers, running or not."""
-        return sum(container.wish.cpus for container in self.containers.values())
+        return sum(container.config.cpus for container in self.containers.values())
 
     def take_specs(self, info: dict[str, Any], version: dict[str, Any], now: float) -> None:
         """Store the engine's properties from its answers to /info and /version.

@@ -58,12 +58,13 @@ def _item(value: Any, shape: Any) -> Any:
     return fitted(value, shape)
 
 
-def objects(answer: Any, shape: dict[str, Any], *needed: str) -> list[dict[str, Any]]:
-    """Check that `answer` is a list of objects of this `shape` with the fields `needed`; return it.
+def objects(response: Any, shape: dict[str, Any], *needed: str) -> list[dict[str, Any]]:
+    """Check that `response` is a list of objects of this `shape` with the fields `needed`; return
+    it.
 
     Null counts as an empty list. Raises `TypeError`.
     """
-    found: list[dict[str, Any]] = [] if answer is None else fitted(answer, [shape])
+    found: list[dict[str, Any]] = [] if response is None else fitted(response, [shape])
     if any(item.get(key) is None for item in found for key in needed):
         raise TypeError(f"an object without {' or '.join(needed)}")
     return found

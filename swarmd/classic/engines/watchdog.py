@@ -48,7 +48,7 @@ class Watchdog:
     async def _reschedule(self, engine: Engine) -> None:
         for id in sorted(engine.engine_state.containers):
             container = engine.engine_state.containers[id]
-            if not container.wish.reschedules() or engine.healthy:
+            if not container.config.reschedules() or engine.healthy:
                 continue
             # Remove it first: it holds the name that the new container needs.
             del engine.engine_state.containers[id]
@@ -62,15 +62,15 @@ class Watchdog:
         names = container.names
         if not names:
             return
-        wish = container.wish.copy()
-        endpoints = wish.body["NetworkingConfig"].get("EndpointsConfig") or {}
+        config = container.config.copy()
+        endpoints = config.body["NetworkingConfig"].get("EndpointsConfig") or {}
         # Addresses and network ids of the old node are not valid elsewhere.
-        wish.body["NetworkingConfig"]["EndpointsConfig"] = {
+        config.body["NetworkingConfig"]["EndpointsConfig"] = {
             name: {key: value for key, value in (settings or {}).items() if key == "Aliases"}
             for name, settings in endpoints.items()
-            if name == wish.network_mode
+            if name == config.network_mode
         }
-        where, id = await self._creator.create(wish, names[0].removeprefix("/"), "")
+        where, id = await self._creator.create(config, names[0].removeprefix("/"), "")
         log.info(
             "Rescheduled container %s from %s to %s as %s",
             *(container.id, engine.name, where.name, id),
@@ -83,11 +83,11 @@ class Watchdog:
     async def _remove_duplicates(self, engine: Engine) -> None:
         for id in sorted(engine.engine_state.containers):
             container = engine.engine_state.containers[id]
-            swarm_id = container.wish.swarm_id
-            if not swarm_id or not container.wish.reschedules():
+            swarm_id = container.config.swarm_id
+            if not swarm_id or not container.config.reschedules():
                 continue
             if not any(
-                other is not engine and twin.wish.swarm_id == swarm_id
+                other is not engine and twin.config.swarm_id == swarm_id
                 for other, twin in self._cluster.containers()
             ):
                 continue

@@ -30,22 +30,22 @@ class NodeFilter(Struct, frozen=True):
     describe: Callable[[ContainerConfig], list[str]]
 
 
-def _healthy(wish: ContainerConfig, nodes: Nodes, soft: bool) -> Nodes:
+def _healthy(config: ContainerConfig, nodes: Nodes, soft: bool) -> Nodes:
     kept = [node for node in nodes if node.health > 0]
     if not kept:
         raise NoNode(NO_HEALTHY_NODE)
     return kept
 
 
-def _with_ports(wish: ContainerConfig, nodes: Nodes, soft: bool) -> Nodes:
-    if wish.network_mode == "host":
-        for port in sorted(wish.body.get("ExposedPorts") or {}):
+def _with_ports(config: ContainerConfig, nodes: Nodes, soft: bool) -> Nodes:
+    if config.network_mode == "host":
+        for port in sorted(config.body.get("ExposedPorts") or {}):
             nodes = _need(
                 [node for node in nodes if not _exposed(node, port)],
                 f"unable to find a node with port {port} available in the Host mode",
             )
         return nodes
-    for binding in _bindings(wish.host.get("PortBindings")):
+    for binding in _bindings(config.host.get("PortBindings")):
         nodes = _need(
             [node for node in nodes if not _in_use(node, binding)],
             f"unable to find a node with port {binding.get('HostPort', '')} available",
@@ -70,7 +70,7 @@ def _in_use(node: Node, wanted: dict[str, Any]) -> bool:
             network = container.info.get("NetworkSettings") or {}
             taken = [*_bindings(host.get("PortBindings")), *_bindings(network.get("Ports"))]
         else:
-            taken = list(_bindings(container.wish.host.get("PortBindings")))
+            taken = list(_bindings(container.config.host.get("PortBindings")))
         if any(_same_port(wanted, other) for other in taken):
             return True
     return False
@@ -98,16 +98,18 @@ def _all_interfaces(ip: str) -> bool:
         return False
 
 
-def _describe_ports(wish: ContainerConfig) -> list[str]:
-    if wish.network_mode == "host":
-        return [f"port {port} (Host mode)" for port in sorted(wish.body.get("ExposedPorts") or {})]
+def _describe_ports(config: ContainerConfig) -> list[str]:
+    if config.network_mode == "host":
+        return [
+            f"port {port} (Host mode)" for port in sorted(config.body.get("ExposedPorts") or {})
+        ]
     return [
         f"port {binding.get('HostPort', '')} (Bridge mode)"
-        for binding in _bindings(wish.host.get("PortBindings"))
+        for binding in _bindings(config.host.get("PortBindings"))
     ]
 
 
-def _with_slots(wish: ContainerConfig, nodes: Nodes, soft: bool) -> Nodes:
+def _with_slots(config: ContainerConfig, nodes: Nodes, soft: bool) -> Nodes:
     return _need([node for node in nodes if _has_slot(node)], NO_SLOTS)
 
 
@@ -119,27 +121,27 @@ def _has_slot(node: Node) -> bool:
     return len(node.containers) < slots
 
 
-def _with_dependencies(wish: ContainerConfig, nodes: Nodes, soft: bool) -> Nodes:
+def _with_dependencies(config: ContainerConfig, nodes: Nodes, soft: bool) -> Nodes:
     if not nodes:
         return nodes
     needed = [
         str(item).partition(":")[0]
         for key in ("VolumesFrom", "Links")
-        for item in wish.host.get(key) or ()
+        for item in config.host.get(key) or ()
     ]
-    if wish.network_mode.startswith("container:"):
-        needed.append(wish.network_mode.removeprefix("container:"))
+    if config.network_mode.startswith("container:"):
+        needed.append(config.network_mode.removeprefix("container:"))
     return _need(
         [node for node in nodes if all(node.container(name) for name in needed)],
-        "Unable to find a node fulfilling all dependencies: " + " ".join(_describe_needs(wish)),
+        "Unable to find a node fulfilling all dependencies: " + " ".join(_describe_needs(config)),
     )
 
 
-def _describe_needs(wish: ContainerConfig) -> list[str]:
-    needs = [f"--volumes-from={item}" for item in wish.host.get("VolumesFrom") or ()]
-    needs += [f"--link={item}" for item in wish.host.get("Links") or ()]
-    if wish.network_mode.startswith("container:"):
-        needs.append(f"--net={wish.network_mode}")
+def _describe_needs(config: ContainerConfig) -> list[str]:
+    needs = [f"--volumes-from={item}" for item in config.host.get("VolumesFrom") or ()]
+    needs += [f"--link={item}" for item in config.host.get("Links") or ()]
+    if config.network_mode.startswith("container:"):
+        needs.append(f"--net={config.network_mode}")
     return needs
 
 
@@ -152,8 +154,8 @@ def _conditional(
     soft expressions. `noun` names the kind in error texts.
     """
 
-    def keep(wish: ContainerConfig, nodes: Nodes, soft: bool) -> Nodes:
-        for condition in expressions.parse(wish.expressions(kind)):
+    def keep(config: ContainerConfig, nodes: Nodes, soft: bool) -> Nodes:
+        for condition in expressions.parse(config.expressions(kind)):
             if condition.soft and not soft:
                 continue
             nodes = _need(
@@ -178,7 +180,7 @@ def _affinity_holds(condition: Expression, node: Node) -> bool:
             found += [split_reference(tag)[0] for tag in tags]
     else:
         for container in node.containers:
-            labels = container.summary.get("Labels") or container.wish.labels
+            labels = container.summary.get("Labels") or container.config.labels
             found.append(labels.get(condition.key) or "")
     return condition.matches(*found)
 
@@ -200,10 +202,10 @@ def _need(nodes: Nodes, message: str) -> Nodes:
 
 
 def _describer(kind: str, *, softness: bool) -> Callable[[ContainerConfig], list[str]]:
-    def describe(wish: ContainerConfig) -> list[str]:
+    def describe(config: ContainerConfig) -> list[str]:
         return [
             f"{item} (soft={str(item.soft).lower()})" if softness else str(item)
-            for item in expressions.parse(wish.expressions(kind))
+            for item in expressions.parse(config.expressions(kind))
         ]
 
     return describe
@@ -213,9 +215,9 @@ def _describer(kind: str, *, softness: bool) -> Callable[[ContainerConfig], list
 FILTERS: dict[str, NodeFilter] = {
     made.name: made
     for made in (
-        NodeFilter("health", _healthy, lambda wish: []),
+        NodeFilter("health", _healthy, lambda config: []),
         NodeFilter("port", _with_ports, _describe_ports),
-        NodeFilter("containerslots", _with_slots, lambda wish: ["available container slots"]),
+        NodeFilter("containerslots", _with_slots, lambda config: ["available container slots"]),
         NodeFilter("dependency", _with_dependencies, _describe_needs),
         NodeFilter(
             "affinity",
@@ -237,7 +239,7 @@ FILTERS: dict[str, NodeFilter] = {
 
 
 def apply(
-    filters: Sequence[NodeFilter], wish: ContainerConfig, nodes: Sequence[Node], *, soft: bool
+    filters: Sequence[NodeFilter], config: ContainerConfig, nodes: Sequence[Node], *, soft: bool
 ) -> Nodes:
     """Return the nodes that pass all filters. With `soft`, preferences count like conditions.
 
@@ -246,22 +248,22 @@ def apply(
     kept = list(nodes)
     for number, filter in enumerate(filters):
         try:
-            kept = filter.keep(wish, kept, soft)
+            kept = filter.keep(config, kept, soft)
         except (NoNode, BadExpression) as error:
             if filter.name == "health":
                 raise
             raise NoNode(
                 "Unable to find a node that satisfies the following conditions "
-                + _conditions(filters[: number + 1], wish)
+                + _conditions(filters[: number + 1], config)
             ) from error
     return kept
 
 
-def _conditions(filters: Sequence[NodeFilter], wish: ContainerConfig) -> str:
+def _conditions(filters: Sequence[NodeFilter], config: ContainerConfig) -> str:
     text = ""
     for filter in filters:
         try:
-            found = filter.describe(wish)
+            found = filter.describe(config)
         except BadExpression as error:
             return f"{text}\nerror from {filter.name} filter: {error.message}"
         if found:

@@ -12,14 +12,14 @@ from swarmd.classic.scheduler.names import short_id
 
 
 class EngineContainer(Struct):
-    """A container on an engine: its list entry, its inspection and its configuration (`wish`).
+    """A container on an engine: its list entry, its inspection and its configuration (`config`).
 
     A container that is being created has neither id nor inspection yet.
     """
 
     engine_id: str
     engine_name: str
-    wish: ContainerConfig
+    config: ContainerConfig
     summary: dict[str, Any] = field(default_factory=dict)
     info: dict[str, Any] = field(default_factory=dict)
 
@@ -56,8 +56,8 @@ class Node(Struct):
 
     def add(self, container: EngineContainer) -> None:
         """Count a container that is about to be created on this node."""
-        self.used_memory += container.wish.memory
-        self.used_cpus += container.wish.cpus
+        self.used_memory += container.config.memory
+        self.used_cpus += container.config.cpus
         self.containers.append(container)
 
     def container(self, wanted: str) -> EngineContainer | None:
@@ -76,7 +76,7 @@ def find_container(containers: Sequence[EngineContainer], wanted: str) -> Engine
         if wanted in (container.id, container.id[:12]):
             return container
     for container in containers:
-        if wanted in (container.wish.swarm_id, short_id(container.wish.swarm_id)):
+        if wanted in (container.config.swarm_id, short_id(container.config.swarm_id)):
             return container
     named = [container for container in containers if _is_called(container, wanted)]
     if named:
@@ -84,7 +84,7 @@ def find_container(containers: Sequence[EngineContainer], wanted: str) -> Engine
     begun = [
         container
         for container in containers
-        if container.id.startswith(wanted) or container.wish.swarm_id.startswith(wanted)
+        if container.id.startswith(wanted) or container.config.swarm_id.startswith(wanted)
     ]
     return begun[0] if len(begun) == 1 else None
 

@@ -35,19 +35,19 @@ class ContainerScheduler:
         self.filters = tuple(filters)
         self._entropy = entropy
 
-    def select(self, wish: ContainerConfig, nodes: Sequence[Node]) -> list[Node]:
+    def select(self, config: ContainerConfig, nodes: Sequence[Node]) -> list[Node]:
         """Return the nodes that may take the container, best first.
 
         Raises `NoNode` if there are none.
         """
         try:
-            return self._round(wish, nodes, soft=True)
+            return self._round(config, nodes, soft=True)
         except NoNode:
-            return self._round(wish, nodes, soft=False)
+            return self._round(config, nodes, soft=False)
 
-    def _round(self, wish: ContainerConfig, nodes: Sequence[Node], *, soft: bool) -> list[Node]:
+    def _round(self, config: ContainerConfig, nodes: Sequence[Node], *, soft: bool) -> list[Node]:
         chosen = [FILTERS[name] for name in self.filters]
-        kept = apply(chosen, wish, nodes, soft=soft)
+        kept = apply(chosen, config, nodes, soft=soft)
         if not kept:
             raise NoNode(NO_NODE)
-        return STRATEGIES[self.strategy](wish, kept, self._entropy)
+        return STRATEGIES[self.strategy](config, kept, self._entropy)

@@ -15,25 +15,25 @@ Strategy = Callable[[ContainerConfig, Sequence[Node], Entropy], list[Node]]
 _HEALTH_FACTOR = 10
 
 
-def spread(wish: ContainerConfig, nodes: Sequence[Node], entropy: Entropy) -> list[Node]:
+def spread(config: ContainerConfig, nodes: Sequence[Node], entropy: Entropy) -> list[Node]:
     """Return the nodes with room for the container, the least loaded and healthiest first.
 
     Raises `NoNode` if none has.
     """
-    weighed = _weigh(wish, nodes, -_HEALTH_FACTOR)
+    weighed = _weigh(config, nodes, -_HEALTH_FACTOR)
     return [node for weight, node in sorted(weighed, key=_rank)]
 
 
-def binpack(wish: ContainerConfig, nodes: Sequence[Node], entropy: Entropy) -> list[Node]:
+def binpack(config: ContainerConfig, nodes: Sequence[Node], entropy: Entropy) -> list[Node]:
     """Return the nodes with room for the container, the fullest and healthiest first.
 
     So the others stay free for large containers. Raises `NoNode` if none has room.
     """
-    weighed = _weigh(wish, nodes, _HEALTH_FACTOR)
+    weighed = _weigh(config, nodes, _HEALTH_FACTOR)
     return [node for weight, node in sorted(weighed, key=_rank, reverse=True)]
 
 
-def shuffled(wish: ContainerConfig, nodes: Sequence[Node], entropy: Entropy) -> list[Node]:
+def shuffled(config: ContainerConfig, nodes: Sequence[Node], entropy: Entropy) -> list[Node]:
     """Return the nodes in random order."""
     keyed = [(entropy.token(8), number) for number in range(len(nodes))]
     return [nodes[number] for _, number in sorted(keyed)]
@@ -51,11 +51,11 @@ def _rank(weighed: tuple[int, Node]) -> tuple[int, int, str]:
 
 
 def _weigh(
-    wish: ContainerConfig, nodes: Sequence[Node], health_factor: int
+    config: ContainerConfig, nodes: Sequence[Node], health_factor: int
 ) -> list[tuple[int, Node]]:
     weighed = []
     for node in nodes:
-        load = _load(wish, node)
+        load = _load(config, node)
         if load is not None:
             weighed.append((load + health_factor * node.health, node))
     if not weighed:
@@ -63,16 +63,16 @@ def _weigh(
     return weighed
 
 
-def _load(wish: ContainerConfig, node: Node) -> int | None:
+def _load(config: ContainerConfig, node: Node) -> int | None:
     """Return the node's load if it ran the container: per cent of CPUs plus per cent of memory.
 
     None if the container does not fit.
     """
-    if node.total_memory < wish.memory or node.total_cpus < wish.cpus:
+    if node.total_memory < config.memory or node.total_cpus < config.cpus:
         return None
     cpus = memory = 100
-    if wish.cpus > 0:
-        cpus = (node.used_cpus + wish.cpus) * 100 // node.total_cpus
-    if wish.memory > 0:
-        memory = (node.used_memory + wish.memory) * 100 // node.total_memory
+    if config.cpus > 0:
+        cpus = (node.used_cpus + config.cpus) * 100 // node.total_cpus
+    if config.memory > 0:
+        memory = (node.used_memory + config.memory) * 100 // node.total_memory
     return cpus + memory if cpus <= 100 and memory <= 100 else None

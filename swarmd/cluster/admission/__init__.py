@@ -8,12 +8,12 @@ from swarmd.cluster.admission.grant import (
     Grant,
     decode,
     encode,
-    refusal,
+    rejection,
     resource_name,
     secret_hash,
     state,
 )
-from swarmd.cluster.admission.nodes import absence_allowed, labels_of, name_refusal
+from swarmd.cluster.admission.nodes import absence_allowed, labels_of, name_rejection
 from swarmd.cluster.admission.permanent import ALLOW, DENY, WARN, permanent_tokens
 
 __all__ = [
@@ -29,9 +29,9 @@ __all__ = [
     "decode",
     "encode",
     "labels_of",
-    "name_refusal",
+    "name_rejection",
     "permanent_tokens",
-    "refusal",
+    "rejection",
     "resource_name",
     "secret_hash",
     "state",

@@ -128,7 +128,7 @@ def state(grant: Grant, now: float) -> str:
     return VALID
 
 
-def refusal(grant: Grant, now: float, address: str) -> str:
+def rejection(grant: Grant, now: float, address: str) -> str:
     """Return why the token does not admit a node that calls from `address`; "" if it does.
 
     The text is shown to the user of the joining node.

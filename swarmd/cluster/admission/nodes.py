@@ -34,7 +34,7 @@ def labels_of(token_id: str, grant: Grant) -> dict[str, str]:
     return labels
 
 
-def name_refusal(node: api.Node, description: api.NodeDescription | None) -> str:
+def name_rejection(node: api.Node, description: api.NodeDescription | None) -> str:
     """Return why a node may not register under its host name; "" if it may.
 
     A join token can limit the host names of its nodes. Only the first registration is checked:

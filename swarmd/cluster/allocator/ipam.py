@@ -122,9 +122,9 @@ def next_subnet(
     spans = [Span(int(p.network_address), int(p.broadcast_address)) for p in pools]
     begin = next((index for index, span in enumerate(spans) if after in span), 0)
     size = 1 << (32 - bits)
-    for turn in range(len(spans) + 1):  # the first pool comes twice: first its rest, then its start
-        span = spans[(begin + turn) % len(spans)]
-        start = _aligned(after + 1 if turn == 0 and after in span else span.first, size)
+    for step in range(len(spans) + 1):  # the first pool comes twice: first its rest, then its start
+        span = spans[(begin + step) % len(spans)]
+        start = _aligned(after + 1 if step == 0 and after in span else span.first, size)
         while start + size - 1 <= span.last:
             block = IPv4Network((start, bits))
             ends = [int(subnet.broadcast_address) for subnet in overlapping(block)]

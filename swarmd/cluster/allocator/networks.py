@@ -31,7 +31,9 @@ def first_ingress(found: Iterable[api.Network]) -> api.Network | None:
     return min(found, key=lambda network: not is_allocated(network), default=None)
 
 
-def in_turn(waiting: Iterable[api.Network], ingress: api.Network | None) -> list[api.Network]:
+def allocation_order(
+    waiting: Iterable[api.Network], ingress: api.Network | None
+) -> list[api.Network]:
     """Return the networks without subnets in the order in which they get them.
 
     The ingress network is first, then the oldest. Other ingress networks than `ingress` are left

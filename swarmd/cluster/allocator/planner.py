@@ -14,7 +14,7 @@ from swarmd import api
 from swarmd.base.limits import ENTRY_BYTES_MAX
 from swarmd.cluster.allocator.ipam import CannotAllocate
 from swarmd.cluster.allocator.ledger import Cursors, Ledger, is_allocated
-from swarmd.cluster.allocator.networks import allocate, first_ingress, in_turn, pools_of
+from swarmd.cluster.allocator.networks import allocate, allocation_order, first_ingress, pools_of
 from swarmd.cluster.allocator.nodes import (
     attach,
     explain_waiting,
@@ -149,7 +149,7 @@ class Allocator(Planner):
     ) -> list[Change]:
         pools, bits = pools_of(view.cluster())
         changes: list[Change] = []
-        for network in in_turn(_found(view, self._waiting), self._ingress_of(view)):
+        for network in allocation_order(_found(view, self._waiting), self._ingress_of(view)):
             if len(changes) == CHANGES_PER_PLAN_MAX:
                 break
             try:
@@ -224,8 +224,8 @@ class Allocator(Planner):
                     failures[id] = str(error)
                 continue
             if not errors.keys().isdisjoint(used):
-                room = CHANGES_PER_PLAN_MAX - len(changes)
-                changes += map(Update, islice(explain_waiting(view, id, errors), room))
+                capacity = CHANGES_PER_PLAN_MAX - len(changes)
+                changes += map(Update, islice(explain_waiting(view, id, errors), capacity))
             # What this plan takes or writes may never be stored. Then the node is looked at again.
             provisional = bool(changes) or reservations.mark() > 0
             if not (errors and provisional):

@@ -38,7 +38,7 @@ class Reservations:
         self._ledger = ledger
         self._subnet = cursors.subnet
         self._vxlan = cursors.vxlan
-        self._places = cursors.addresses
+        self._positions = cursors.addresses
         self._recent = dict(cursors.recent)
         self._networks: set[str] = set()  # networks that got subnets in this plan
         self._subnets = Subnets()
@@ -55,15 +55,15 @@ class Reservations:
         That is where the searches for free subnets, addresses, ids and ports go on. It is also
         `failures`: the reason for each object without an address, so that it is logged only once.
         """
-        places, recent = self._places, self._recent
+        positions, recent = self._positions, self._recent
         if len(recent) > RECENT_MAX:
-            places = {
+            positions = {
                 key: number
-                for key, number in {**places, **recent}.items()
+                for key, number in {**positions, **recent}.items()
                 if key[0] in self._networks or self._ledger.blocks(key[0])
             }
             recent = {}
-        return Cursors(self._subnet, self._vxlan, self._port, places, recent, dict(failures))
+        return Cursors(self._subnet, self._vxlan, self._port, positions, recent, dict(failures))
 
     def pool_subnet(self, pools: Sequence[IPv4Network], bits: int) -> IPv4Network:
         """Return the next free subnet with prefix length `bits` from `pools`, without taking it.
@@ -112,10 +112,10 @@ class Reservations:
 
         Returns the address. Raises CannotAllocate if `wanted`, or every address, is in use.
         """
-        held, given = self._ledger.holders(network_id), self._addresses.get(network_id, ())
+        held, assigned = self._ledger.holders(network_id), self._addresses.get(network_id, ())
 
         def is_taken(number: int) -> bool:
-            return number in held or number in given
+            return number in held or number in assigned
 
         if wanted is not None:
             if int(wanted) not in block.span or wanted.version != block.subnet.version:
@@ -125,7 +125,7 @@ class Reservations:
             self._give(network_id, int(wanted))
             return wanted
         key = (network_id, str(block.subnet))
-        taken = is_taken if given else held.__contains__  # a full subnet is searched much faster
+        taken = is_taken if assigned else held.__contains__  # a full subnet is searched much faster
         number = None if key in self._full else next_number(block.span, self._next(key), taken)
         if number is None:
             self._full.add(key)
@@ -208,16 +208,16 @@ class Reservations:
         self._full.clear()
 
     def _next(self, key: tuple[str, str]) -> int:
-        return self._recent.get(key, self._places.get(key, 0))
+        return self._recent.get(key, self._positions.get(key, 0))
 
     def _overlapping(self, subnet: Subnet) -> Iterator[Block]:
         yield from self._ledger.subnets.overlapping(subnet)
         yield from self._subnets.overlapping(subnet)
 
     def _give(self, network_id: str, number: int) -> None:
-        given = self._addresses.setdefault(network_id, set())
-        given.add(number)
-        self._undo.append(partial(given.discard, number))
+        assigned = self._addresses.setdefault(network_id, set())
+        assigned.add(number)
+        self._undo.append(partial(assigned.discard, number))
 
     def _is_vxlan_taken(self, number: int) -> bool:
         return number in self._vxlans or self._ledger.holds_vxlan(number)

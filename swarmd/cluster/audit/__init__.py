@@ -2,7 +2,7 @@
 
 from swarmd.cluster.audit.chain import (
     START,
-    Kept,
+    StoredLog,
     Tail,
     decode,
     encode,
@@ -19,7 +19,7 @@ __all__ = [
     "REFUSED",
     "START",
     "Entry",
-    "Kept",
+    "StoredLog",
     "Tail",
     "decode",
     "encode",

@@ -34,7 +34,7 @@ class Tail(Struct, frozen=True):
 START = Tail(0, "0" * 64)
 
 
-class Kept(Struct, frozen=True):
+class StoredLog(Struct, frozen=True):
     """The lines of an audit log as found on disk, and what its last line should be."""
 
     first: int  # number of the first line not yet deleted because of its age
@@ -83,7 +83,7 @@ def decode(line: bytes) -> dict[str, Any] | None:
     return {**found, "Hash": digest.decode()}
 
 
-def entries_after(kept: Kept, number: int) -> list[dict[str, Any]]:
+def entries_after(kept: StoredLog, number: int) -> list[dict[str, Any]]:
     """Return the entries with a higher number than `number`, without lines that were changed."""
     found = []
     for line in reversed(kept.lines):
@@ -95,7 +95,7 @@ def entries_after(kept: Kept, number: int) -> list[dict[str, Any]]:
     return found[::-1]
 
 
-def problems(kept: Kept) -> list[str]:
+def problems(kept: StoredLog) -> list[str]:
     """Return a text for each problem of the log: lines changed, removed, added or moved."""
     found: list[str] = []
     expected, before = kept.first, START.hash if kept.first == 1 else None
@@ -128,7 +128,7 @@ def _missing(first: int, last: int) -> str:
     return f"entries {first} to {last} are missing"
 
 
-def unchanged_since(kept: Kept, role: str) -> str:
+def unchanged_since(kept: StoredLog, role: str) -> str:
     """Return a time since which the permanent join token for `role` has not changed.
 
     It is the time of the last rotation in the log, or of its last beginning; "" if unknown.

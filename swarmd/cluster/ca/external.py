@@ -21,7 +21,7 @@ from swarmd.cluster.ca.certificates import RootCA
 from swarmd.cluster.ca.errors import ExternalCAError, ExternalCAUnavailable, NoSigner
 
 PROFILE_CROSS_SIGN = "CA"
-ANSWER_BYTES_MAX = 256 * 1024
+RESPONSE_BYTES_MAX = 256 * 1024
 TIMEOUT_SECONDS = 5.0
 _NAMES = (
     ("C", NameOID.COUNTRY_NAME),
@@ -138,7 +138,7 @@ def _request(
     return json.dumps(body).encode()
 
 
-def parse_answer(status: int, body: bytes) -> bytes:
+def parse_response(status: int, body: bytes) -> bytes:
     """Return the certificate in an external CA's answer, as PEM.
 
     Raises `ExternalCAUnavailable` where a retry may help, `ExternalCAError` where the CA has
@@ -148,14 +148,14 @@ def parse_answer(status: int, body: bytes) -> bytes:
         text = body[:256].decode("utf-8", "replace")
         raise ExternalCAUnavailable(f"unexpected status code in CSR response: {status} - {text}")
     try:
-        answer = json.loads(body)
+        response = json.loads(body)
     except (ValueError, RecursionError):
         raise ExternalCAUnavailable("unable to parse JSON response") from None
-    if not isinstance(answer, dict):
+    if not isinstance(response, dict):
         raise ExternalCAUnavailable("unable to parse JSON response: not an object")
-    result = answer.get("result")
-    if answer.get("success") is not True or result is None:
-        raise ExternalCAError(_refusal(answer.get("errors")))
+    result = response.get("result")
+    if response.get("success") is not True or result is None:
+        raise ExternalCAError(_rejection(response.get("errors")))
     if not isinstance(result, dict):
         raise ExternalCAError(f"invalid result type: {type(result).__name__}")
     certificate = result.get("certificate")
@@ -165,7 +165,7 @@ def parse_answer(status: int, body: bytes) -> bytes:
     return certificate.encode("utf-8", "replace")
 
 
-def _refusal(errors: object) -> str:
+def _rejection(errors: object) -> str:
     if not isinstance(errors, list) or not errors:
         return "certificate signing request failed"
     parts = [

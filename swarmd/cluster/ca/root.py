@@ -80,7 +80,7 @@ def load_root(
     signer = None
     if signing_cert or signing_key:
         signer = _signer(signing_cert, signing_key, [*middle], roots, now)
-        if middle and not _same_face(middle[0], signer.certificate):
+        if middle and not _same_subject_and_key(middle[0], signer.certificate):
             raise InvalidRoot(
                 "invalid intermediate chain - the first intermediate must have the same subject "
                 "and public key as the signing cert"
@@ -169,7 +169,7 @@ _REFUSED = {  # names as Go writes them
 }
 
 
-def _same_face(left: x509.Certificate, right: x509.Certificate) -> bool:
+def _same_subject_and_key(left: x509.Certificate, right: x509.Certificate) -> bool:
     return chains.issuer_of(left) == chains.issuer_of(right)
 
 

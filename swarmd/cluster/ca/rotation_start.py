@@ -46,7 +46,7 @@ class NoExternalCAs:
         raise CAError("no external CA URLs")
 
 
-class _Wish(Confidential, frozen=True):
+class _CARequest(Confidential, frozen=True):
     """The CA configuration that an operator asks for, and the current root. PEM is normalised."""
 
     current: api.RootCA
@@ -77,10 +77,10 @@ async def start_root_rotation(
     or `CAError` with the stock texts.
     """
     config = spec.ca_config
-    if _nothing_wished(cluster.root_ca, config):
+    if _nothing_requested(cluster.root_ca, config):
         return _copy(cluster.root_ca)
     current_cert = pem.normalize(cluster.root_ca.ca_cert)
-    wish = _Wish(
+    request = _CARequest(
         current=cluster.root_ca,
         current_cert=current_cert,
         cert=pem.normalize(config.signing_ca_cert),
@@ -89,23 +89,23 @@ async def start_root_rotation(
         external=list(config.external_cas),
         now=now,
     )
-    asker = _Asker(externals or NoExternalCAs(), wish)
-    if wish.key and not wish.cert:
+    asker = _ExternalCAClient(externals or NoExternalCAs(), request)
+    if request.key and not request.cert:
         raise InvalidArgument(
             "if a signing CA key is provided, the signing CA cert must also be provided"
         )
     old_urls: list[str] = []
     if not cluster.root_ca.ca_key:
-        if wish.key and wish.cert == current_cert:
-            root.load_root(wish.cert, now, signing_cert=wish.cert, signing_key=wish.key)
-            return _with_key(wish)
+        if request.key and request.cert == current_cert:
+            root.load_root(request.cert, now, signing_cert=request.cert, signing_key=request.key)
+            return _with_key(request)
         old_urls = await asker.reachable_urls(current_cert, "current")
-    if not wish.cert:
-        return await _without_cert(wish, asker, old_urls, entropy)
-    return await _with_cert(wish, asker, old_urls)
+    if not request.cert:
+        return await _without_cert(request, asker, old_urls, entropy)
+    return await _with_cert(request, asker, old_urls)
 
 
-def _nothing_wished(current: api.RootCA, config: api.CAConfig) -> bool:
+def _nothing_requested(current: api.RootCA, config: api.CAConfig) -> bool:
     """Whether `config` leaves the root as it is, and ends no rotation that is running.
 
     True for most changes of a cluster.
@@ -120,42 +120,44 @@ def _nothing_wished(current: api.RootCA, config: api.CAConfig) -> bool:
 
 
 async def _without_cert(
-    wish: _Wish, asker: _Asker, old_urls: list[str], entropy: RandomSource
+    request: _CARequest, asker: _ExternalCAClient, old_urls: list[str], entropy: RandomSource
 ) -> api.RootCA:
-    if wish.current.last_forced_rotation != wish.force_rotate:
-        return await _rotate(wish, asker, root.new_root(wish.now, entropy), old_urls)
-    rotation = wish.rotation
+    if request.current.last_forced_rotation != request.force_rotate:
+        return await _rotate(request, asker, root.new_root(request.now, entropy), old_urls)
+    rotation = request.rotation
     if rotation is not None and not rotation.ca_key:
         await asker.reachable_urls(pem.normalize(rotation.ca_cert), "next")
-    return _copy(wish.current)
+    return _copy(request.current)
 
 
-async def _with_cert(wish: _Wish, asker: _Asker, old_urls: list[str]) -> api.RootCA:
-    new = _desired(wish)
-    if not wish.key:
-        await asker.reachable_urls(wish.cert, "desired")
-    if wish.cert == wish.current_cert:
-        return _with_key(wish)
+async def _with_cert(
+    request: _CARequest, asker: _ExternalCAClient, old_urls: list[str]
+) -> api.RootCA:
+    new = _desired(request)
+    if not request.key:
+        await asker.reachable_urls(request.cert, "desired")
+    if request.cert == request.current_cert:
+        return _with_key(request)
     # Go 1.19 and later refuse chains with two certificates of one key, so such a rotation
     # could never finish.
-    if wish.key and chains.spki(new.certificates()[0]) in _keys_of(wish.current_cert):
+    if request.key and chains.spki(new.certificates()[0]) in _keys_of(request.current_cert):
         raise InvalidArgument("Cannot update to a cert with an identical key")
-    rotation = wish.rotation
-    if rotation is not None and pem.normalize(rotation.ca_cert) == wish.cert:
-        copied = _copy(wish.current)
-        copied.root_rotation.ca_key = wish.key
-        copied.last_forced_rotation = wish.force_rotate
+    rotation = request.rotation
+    if rotation is not None and pem.normalize(rotation.ca_cert) == request.cert:
+        copied = _copy(request.current)
+        copied.root_rotation.ca_key = request.key
+        copied.last_forced_rotation = request.force_rotate
         return copied
-    return await _rotate(wish, asker, new, old_urls)
+    return await _rotate(request, asker, new, old_urls)
 
 
-def _desired(wish: _Wish) -> RootCA:
+def _desired(request: _CARequest) -> RootCA:
     try:
         new = root.load_root(
-            wish.cert,
-            wish.now,
-            signing_cert=wish.cert if wish.key else b"",
-            signing_key=wish.key,
+            request.cert,
+            request.now,
+            signing_cert=request.cert if request.key else b"",
+            signing_key=request.key,
         )
     except CAError as error:
         raise InvalidArgument(error.message) from error
@@ -164,7 +166,7 @@ def _desired(wish: _Wish) -> RootCA:
         raise InvalidArgument("the desired CA certificate cannot contain multiple certificates")
     if len(parsed) != 1:
         raise InvalidArgument("could not parse the desired CA certificate")
-    if chains.validity(parsed[0])[1] < wish.now + NEW_ROOT_LIFE_MIN:
+    if chains.validity(parsed[0])[1] < request.now + NEW_ROOT_LIFE_MIN:
         raise InvalidArgument("CA certificate expires too soon")
     return new
 
@@ -173,21 +175,23 @@ def _keys_of(bundle: bytes) -> list[bytes]:
     return [chains.spki(certificate) for certificate in chains.parse(bundle)]
 
 
-async def _rotate(wish: _Wish, asker: _Asker, new: RootCA, old_urls: list[str]) -> api.RootCA:
+async def _rotate(
+    request: _CARequest, asker: _ExternalCAClient, new: RootCA, old_urls: list[str]
+) -> api.RootCA:
     """Return the root CA object with a new rotation, which replaces a running one.
 
     The current root signs the certificate of the `new` one, also if another rotation is running. If
     its key is not here, the external CA at `old_urls` signs.
     """
-    if wish.current.ca_key:
-        crossed = _cross_sign_here(wish, new)
+    if request.current.ca_key:
+        crossed = _cross_sign_here(request, new)
     elif new.signer is None:
         raise InvalidArgument(
             "rotating from one external CA to a different external CA is not supported"
         )
     else:
         crossed = await asker.cross_sign(new, old_urls)
-    copied = _copy(wish.current)
+    copied = _copy(request.current)
     copied.root_rotation.CopyFrom(
         api.RootRotation(
             ca_cert=new.pem,
@@ -195,27 +199,27 @@ async def _rotate(wish: _Wish, asker: _Asker, new: RootCA, old_urls: list[str]) 
             cross_signed_ca_cert=crossed,
         )
     )
-    copied.last_forced_rotation = wish.force_rotate
+    copied.last_forced_rotation = request.force_rotate
     return copied
 
 
-def _cross_sign_here(wish: _Wish, new: RootCA) -> bytes:
-    old_cert, old_key = wish.current.ca_cert, wish.current.ca_key
+def _cross_sign_here(request: _CARequest, new: RootCA) -> bytes:
+    old_cert, old_key = request.current.ca_cert, request.current.ca_key
     try:
-        old = root.load_root(old_cert, wish.now, signing_cert=old_cert, signing_key=old_key)
+        old = root.load_root(old_cert, request.now, signing_cert=old_cert, signing_key=old_key)
         crossed = pem.normalize(root.cross_sign(old, new.pem))
-        return _checked(crossed, wish, new)
+        return _checked(crossed, request, new)
     except CAError as error:
         raise _failed() from error
 
 
-def _checked(crossed: bytes, wish: _Wish, new: RootCA) -> bytes:
+def _checked(crossed: bytes, request: _CARequest, new: RootCA) -> bytes:
     """Return the cross-signed certificate if the old root trusts it and it is for the new root.
 
     Otherwise raises `CAError`. Without this check, an external CA that defines the profile "CA"
     differently would break every renewal.
     """
-    path = chains.verify(crossed, wish.current.ca_cert, wish.now)
+    path = chains.verify(crossed, request.current.ca_cert, request.now)
     wanted = chains.issuer_of(new.certificates()[0])
     if chains.issuer_of(path.leaf) != wanted or not chains.is_ca(path.leaf):
         raise CAError("the cross-signed certificate does not stand for the new root")
@@ -226,12 +230,12 @@ def _failed() -> Internal:
     return Internal("unable to generate a cross-signed certificate for root rotation")
 
 
-def _with_key(wish: _Wish) -> api.RootCA:
+def _with_key(request: _CARequest) -> api.RootCA:
     """Return the current root with the wanted signing key and without a rotation."""
-    copied = _copy(wish.current)
-    copied.ca_key = wish.key
+    copied = _copy(request.current)
+    copied.ca_key = request.key
     copied.ClearField("root_rotation")
-    copied.last_forced_rotation = wish.force_rotate
+    copied.last_forced_rotation = request.force_rotate
     return copied
 
 
@@ -241,19 +245,19 @@ def _copy(current: api.RootCA) -> api.RootCA:
     return copied
 
 
-class _Asker:
+class _ExternalCAClient:
     """Sends requests to the external CAs that an operator has configured."""
 
-    def __init__(self, externals: ExternalCAs, wish: _Wish) -> None:
+    def __init__(self, externals: ExternalCAs, request: _CARequest) -> None:
         self._externals = externals
-        self._wish = wish
+        self._request = request
 
     async def reachable_urls(self, cert: bytes, what: str) -> list[str]:
         """Return the URLs of all external CAs for the root `cert`, if at least one can be reached.
 
         Otherwise raises `InvalidArgument`; `what` is what the error text calls the root.
         """
-        urls = external.urls_for(cert, self._wish.current_cert, self._wish.external)
+        urls = external.urls_for(cert, self._request.current_cert, self._request.external)
         for url in urls:
             if await self._externals.is_reachable(url, cert):
                 return urls
@@ -274,7 +278,7 @@ class _Asker:
             )
         request = external.cross_sign_request(new)
         try:
-            answer = await self._externals.sign(urls, request, self._wish.current.ca_cert)
-            return _checked(pem.normalize(answer), self._wish, new)
+            response = await self._externals.sign(urls, request, self._request.current.ca_cert)
+            return _checked(pem.normalize(response), self._request, new)
         except CAError as error:
             raise _failed() from error

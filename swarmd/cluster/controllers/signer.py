@@ -44,7 +44,7 @@ class SignExternally(Confidential, Effect, frozen=True):
     intermediates: bytes
 
 
-class Tried(Confidential, frozen=True):
+class SigningAttempt(Confidential, frozen=True):
     """The last request to an external CA for a node.
 
     An equal request is not sent again before the time of its retry.
@@ -104,19 +104,19 @@ def check_external(effect: SignExternally, chain_pem: bytes) -> bytes:
     stored, the node would repeat its request for ever, and no log would say why.
     """
     try:
-        answered = chains.parse(chain_pem)
+        issued = chains.parse(chain_pem)
         wanted = certificates.csr_public_key(effect.csr)
     except CAError as error:
         raise ExternalCAError(f"the external CA's answer cannot be used: {error}") from error
-    if not answered:
+    if not issued:
         raise ExternalCAError("the external CA's answer holds no certificate")
-    subject = chains.subject_of(answered[0])
+    subject = chains.subject_of(issued[0])
     granted = tuple(role for role in subject.roles if role in (MANAGER_ROLE, WORKER_ROLE))
     fits = (
         subject.node_id == effect.subject.node_id
         and subject.organization == effect.subject.organization
         and granted == effect.subject.roles
-        and chains.spki(answered[0]) == keys.spki(wanted)
+        and chains.spki(issued[0]) == keys.spki(wanted)
     )
     if not fits:
         raise ExternalCAError("the external CA's answer is a certificate for something else")
@@ -231,7 +231,7 @@ def _ask_outside(
 ) -> Plan:
     trust = root.trust_bundle(cluster.root_ca)
     tried = context.memo
-    if isinstance(tried, Tried) and (tried.csr, tried.subject, tried.root, tried.urls) == (
+    if isinstance(tried, SigningAttempt) and (tried.csr, tried.subject, tried.root, tried.urls) == (
         node.certificate.csr,
         subject,
         trust,
@@ -252,7 +252,7 @@ def _ask_outside(
     return Plan(
         effects=(effect,),
         wake_at=context.now + RETRY_SECONDS,
-        memo=Tried(node.certificate.csr, subject, trust, urls, context.now),
+        memo=SigningAttempt(node.certificate.csr, subject, trust, urls, context.now),
         reason="asking the external CA",
     )
 

@@ -147,39 +147,39 @@ def default_spec() -> api.ClusterSpec:
     return spec
 
 
-def merge_spec(base: api.ClusterSpec, given: api.ClusterSpec) -> api.ClusterSpec:
+def merge_spec(base: api.ClusterSpec, requested: api.ClusterSpec) -> api.ClusterSpec:
     """Return `base` with an operator's settings applied. Settings of zero keep the `base` value.
 
     As at a stock engine's init, `force_rotate` and `auto_lock_managers` are taken even if they are
     false, and external CAs are added. The history limit is taken, even zero, when
-    `given.orchestration` is present.
+    `requested.orchestration` is present.
     """
     spec = api.ClusterSpec()
     spec.CopyFrom(base)
-    if given.annotations.name:
-        spec.annotations.name = given.annotations.name
-    if given.annotations.labels:
+    if requested.annotations.name:
+        spec.annotations.name = requested.annotations.name
+    if requested.annotations.labels:
         spec.annotations.labels.clear()
-        spec.annotations.labels.update(given.annotations.labels)
-    if given.HasField("orchestration"):
-        spec.orchestration.CopyFrom(given.orchestration)
-    spec.raft.MergeFrom(given.raft)  # proto3 merging skips zeros, which is the rule needed here
-    if given.dispatcher.heartbeat_period.ByteSize():
-        spec.dispatcher.heartbeat_period.CopyFrom(given.dispatcher.heartbeat_period)
-    _merge_ca(spec.ca_config, given.ca_config)
-    spec.encryption_config.auto_lock_managers = given.encryption_config.auto_lock_managers
+        spec.annotations.labels.update(requested.annotations.labels)
+    if requested.HasField("orchestration"):
+        spec.orchestration.CopyFrom(requested.orchestration)
+    spec.raft.MergeFrom(requested.raft)  # proto3 merging skips zeros, which is the rule needed here
+    if requested.dispatcher.heartbeat_period.ByteSize():
+        spec.dispatcher.heartbeat_period.CopyFrom(requested.dispatcher.heartbeat_period)
+    _merge_ca(spec.ca_config, requested.ca_config)
+    spec.encryption_config.auto_lock_managers = requested.encryption_config.auto_lock_managers
     return spec
 
 
-def _merge_ca(config: api.CAConfig, given: api.CAConfig) -> None:
-    if given.node_cert_expiry.ByteSize():
-        config.node_cert_expiry.CopyFrom(given.node_cert_expiry)
-    if given.signing_ca_cert:
-        config.signing_ca_cert = given.signing_ca_cert
-    if given.signing_ca_key:
-        config.signing_ca_key = given.signing_ca_key
-    config.force_rotate = given.force_rotate
-    config.external_cas.extend(given.external_cas)
+def _merge_ca(config: api.CAConfig, requested: api.CAConfig) -> None:
+    if requested.node_cert_expiry.ByteSize():
+        config.node_cert_expiry.CopyFrom(requested.node_cert_expiry)
+    if requested.signing_ca_cert:
+        config.signing_ca_cert = requested.signing_ca_cert
+    if requested.signing_ca_key:
+        config.signing_ca_key = requested.signing_ca_key
+    config.force_rotate = requested.force_rotate
+    config.external_cas.extend(requested.external_cas)
 
 
 def first_node(

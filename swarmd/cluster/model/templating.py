@@ -104,18 +104,18 @@ def expand_container(
     expanded = api.ContainerSpec()
     expanded.CopyFrom(spec)
     expand = expander(context(node, task))
-    with _Inside("expanding env failed"):
+    with _ErrorPrefix("expanding env failed"):
         for number, entry in enumerate(expanded.env):
             expanded.env[number] = _env(expand, entry)
-    with _Inside("expanding mounts failed"):
+    with _ErrorPrefix("expanding mounts failed"):
         for mount in expanded.mounts:
             _mount(expand, mount)
-    with _Inside("expanding hostname failed"):
+    with _ErrorPrefix("expanding hostname failed"):
         expanded.hostname = expand(expanded.hostname)
     return expanded
 
 
-class _Inside:
+class _ErrorPrefix:
     """Puts `prefix: ` before the text of an ExpandError that is raised in its `with` block."""
 
     def __init__(self, prefix: str) -> None:
@@ -133,25 +133,25 @@ def _env(expand: Expand, entry: str) -> str:
     name, equals, value = entry.partition("=")
     if not equals:
         return entry
-    with _Inside(f"expanding env {quote(entry)}"):
+    with _ErrorPrefix(f"expanding env {quote(entry)}"):
         return f"{name}={expand(value)}"
 
 
 def _mount(expand: Expand, mount: api.Mount) -> None:
-    with _Inside(f"expanding mount source {quote(mount.source)}"):
+    with _ErrorPrefix(f"expanding mount source {quote(mount.source)}"):
         mount.source = expand(mount.source)
-    with _Inside(f"expanding mount target {quote(mount.target)}"):
+    with _ErrorPrefix(f"expanding mount target {quote(mount.target)}"):
         mount.target = expand(mount.target)
     if mount.HasField("volume_options"):
         options = mount.volume_options
-        with _Inside("expanding volume labels"):
+        with _ErrorPrefix("expanding volume labels"):
             _map(expand, options.labels)
         if options.HasField("driver_config"):
-            with _Inside("expanding volume driver config"):
+            with _ErrorPrefix("expanding volume driver config"):
                 _map(expand, options.driver_config.options)
 
 
 def _map(expand: Expand, values: MutableMapping[str, str]) -> None:
     for key in sorted(values):
-        with _Inside(f"expanding map entry {quote(key)}={quote(values[key])}"):
+        with _ErrorPrefix(f"expanding map entry {quote(key)}={quote(values[key])}"):
             values[key] = expand(values[key])

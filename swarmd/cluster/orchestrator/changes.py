@@ -64,16 +64,16 @@ class ServiceChanges:
         return (*first, *self._changes)
 
     @property
-    def room(self) -> int:
+    def capacity(self) -> int:
         """How many more changes can be added now: one plan has a maximum."""
         return CHANGES_PER_PLAN_MAX - 1 - len(self._changes)
 
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """True if this plan can have one more change.
 
         If not, the service is planned again immediately after it.
         """
-        if self.room > 0:
+        if self.capacity > 0:
             return True
         self.wake(self.now)
         return False
@@ -137,14 +137,14 @@ class ServiceChanges:
         """
         for task in tasks:
             if task.desired_state < state:
-                if not self.has_room():
+                if not self.has_capacity():
                     return
                 self._changes.append(_desired(task, state))
 
     def delete(self, tasks: Iterable[api.Task]) -> None:
         """Delete `tasks`, or as many of them as one plan may change."""
         for task in tasks:
-            if not self.has_room():
+            if not self.has_capacity():
                 return
             self._changes.append(Delete(api.Task, task.id, task.meta.version.index))
 

@@ -60,8 +60,8 @@ class ConstraintEnforcer(Planner):
                 free.take(task)
             else:
                 rejected.append(task)
-        portion = rejected[:CHANGES_PER_PLAN_MAX]
-        return Plan(tuple(Update(_rejected(task, context.now)) for task in portion), reason=REASON)
+        batch = rejected[:CHANGES_PER_PLAN_MAX]
+        return Plan(tuple(Update(_rejected(task, context.now)) for task in batch), reason=REASON)
 
 
 def _is_checked(task: api.Task) -> bool:

@@ -11,21 +11,23 @@ from swarmd.cluster.model.states import has_ended, takes_tasks
 from swarmd.cluster.orchestrator import rollout
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import filling
-from swarmd.cluster.orchestrator.rollout import Run
+from swarmd.cluster.orchestrator.rollout import Rollout
 from swarmd.cluster.orchestrator.tasks import is_lost
 
 _State = api.TaskState
 Held = dict[str, Sequence[api.Task]]
 
 
-def reconcile(changes: ServiceChanges, tasks: Sequence[api.Task], run: Run | None) -> Run | None:
+def reconcile(
+    changes: ServiceChanges, tasks: Sequence[api.Task], run: Rollout | None
+) -> Rollout | None:
     """Create, stop and update the tasks of a global service: one on each node that fits.
 
     `run` is the progress of the service's update, None without one. Returns the new progress.
     """
     held = by_node(tasks)
     accepted = constraints.readable(changes.service.spec.task.placement)
-    places: Held = {}
+    slots: Held = {}
     for node in changes.view.all(api.Node):
         on_node = held.get(node.id, [])
         if is_lost(node) or not constraints.node_matches(accepted, node):
@@ -33,14 +35,14 @@ def reconcile(changes: ServiceChanges, tasks: Sequence[api.Task], run: Run | Non
         elif not takes_tasks(node):
             continue  # a paused node keeps its tasks
         elif filled := filling(changes.service, on_node):
-            places[node.id] = filled
-        elif changes.has_room():
+            slots[node.id] = filled
+        elif changes.has_capacity():
             changes.create(node_id=node.id)
         else:
             return run
     _forget_missing_nodes(changes, held)
-    _replace_at_once(changes, run, places, held)
-    return rollout.advance(changes, run, places)
+    _replace_at_once(changes, run, slots, held)
+    return rollout.advance(changes, run, slots)
 
 
 def by_node(tasks: Iterable[api.Task]) -> dict[str, list[api.Task]]:
@@ -52,25 +54,28 @@ def by_node(tasks: Iterable[api.Task]) -> dict[str, list[api.Task]]:
 
 
 def _replace_at_once(
-    changes: ServiceChanges, run: Run | None, places: Held, held: Mapping[str, Sequence[api.Task]]
+    changes: ServiceChanges,
+    run: Rollout | None,
+    slots: Held,
+    held: Mapping[str, Sequence[api.Task]],
 ) -> None:
     """Replace out-of-date tasks on nodes that came back after the update, all at the same time.
 
-    `run` is the update's progress, None after its end. `places` has the live tasks of each node,
+    `run` is the update's progress, None after its end. `slots` has the live tasks of each node,
     `held` also the former ones.
     """
     if not rollout.is_past(changes.service, run):
         return
-    for node_id, tasks in list(places.items()):
+    for node_id, tasks in list(slots.items()):
         if rollout.is_planned(run, node_id) or any(rollout.is_clean(changes, t) for t in tasks):
             continue
         start_first = rollout.Config.of(changes.service).start_first
         if start_first and any(map(changes.is_of_present_spec, held[node_id])):
             continue  # the update was here, and kept the old task because the new one failed
-        if not changes.has_room():
+        if not changes.has_capacity():
             return
         rollout.replace_tasks(changes, node_id, tasks, start_first=start_first)
-        del places[node_id]
+        del slots[node_id]
 
 
 def _forget_missing_nodes(changes: ServiceChanges, held: Mapping[str, Sequence[api.Task]]) -> None:

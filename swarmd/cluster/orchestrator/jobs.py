@@ -37,7 +37,7 @@ def reconcile_replicated(changes: ServiceChanges, tasks: Sequence[api.Task]) -> 
     count = min(job.max_concurrent - at_work, total - complete - at_work)
     taken = {task.slot for task in present}
     for slot in range(total):
-        if count <= 0 or not changes.has_room():
+        if count <= 0 or not changes.has_capacity():
             return
         if slot not in taken:
             changes.create(slot=slot)
@@ -71,7 +71,7 @@ def reconcile_global(changes: ServiceChanges, tasks: Sequence[api.Task]) -> None
         if node.id in done or not takes_tasks(node) or not constraints.node_matches(accepted, node):
             continue
         if node.status.state == api.NodeStatus.State.READY:
-            if not changes.has_room():
+            if not changes.has_capacity():
                 return
             changes.create(node_id=node.id)
         elif node.status.state == api.NodeStatus.State.UNKNOWN and under_way:

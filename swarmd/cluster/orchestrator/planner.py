@@ -12,7 +12,7 @@ from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted, t
 from swarmd.cluster.orchestrator import attempts, global_, jobs, replicated, rollout
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import release_at, should_restart
-from swarmd.cluster.orchestrator.rollout import Run
+from swarmd.cluster.orchestrator.rollout import Rollout
 from swarmd.cluster.orchestrator.tasks import created_at, is_global, is_job, is_lost, running_state
 from swarmd.cluster.planning import Key, Plan, PlanContext, Planner
 from swarmd.cluster.store import Action, Event, View
@@ -21,10 +21,10 @@ _State = api.TaskState
 _DOWN = api.NodeStatus.State.DOWN
 
 
-class Memo(Struct, frozen=True):
+class ServiceMemory(Struct, frozen=True):
     """What the orchestrator remembers of a service: its running update and last seen version."""
 
-    run: Run | None = None
+    run: Rollout | None = None
     version: int = -1
 
 
@@ -77,7 +77,7 @@ class Orchestrator(Planner):
         service = view.get(api.Service, key)
         if service is None:
             return _remove_all(key, tasks, view, context)
-        memo = context.memo if isinstance(context.memo, Memo) else Memo()
+        memo = context.memo if isinstance(context.memo, ServiceMemory) else ServiceMemory()
         version = service.meta.version.index
         run = memo.run
         changes = ServiceChanges(service, view, context)
@@ -89,17 +89,17 @@ class Orchestrator(Planner):
             _replace_ended(changes, wanted)
         if update_first or not changes.all:
             run = _reconcile(changes, tasks, run, purge=0 <= memo.version != version)
-            memo = Memo(run, version)
+            memo = ServiceMemory(run, version)
         else:
-            memo = Memo(rollout.observe(changes, run), memo.version)
+            memo = ServiceMemory(rollout.observe(changes, run), memo.version)
         if update_first and not changes.all:
             _replace_ended(changes, wanted)
         return Plan(changes=changes.all, wake_at=changes.wake_at, memo=memo)
 
 
 def _reconcile(
-    changes: ServiceChanges, tasks: Sequence[api.Task], run: Run | None, *, purge: bool
-) -> Run | None:
+    changes: ServiceChanges, tasks: Sequence[api.Task], run: Rollout | None, *, purge: bool
+) -> Rollout | None:
     mode = changes.service.spec.WhichOneof("mode")
     if is_job(changes.service):
         rollout.complete_if_under_way(changes)  # a rollback only starts the next run
@@ -126,7 +126,7 @@ def _release_waiting(changes: ServiceChanges, tasks: Iterable[api.Task]) -> None
     running = _State.RUNNING
     for task in tasks:
         if task.desired_state < running:
-            if not changes.has_room():
+            if not changes.has_capacity():
                 break
             _release(changes, task)
 
@@ -134,7 +134,7 @@ def _release_waiting(changes: ServiceChanges, tasks: Iterable[api.Task]) -> None
 def _replace_ended(changes: ServiceChanges, tasks: Iterable[api.Task]) -> None:
     """Replace tasks that ended or lost their node."""
     for task in _over(changes, tasks):
-        if not changes.has_room():
+        if not changes.has_capacity():
             break
         _restart(changes, task)
 

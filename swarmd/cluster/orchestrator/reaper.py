@@ -65,9 +65,9 @@ class TaskReaper(Planner):
         if service is not None and is_job(service) and is_global(service):
             found += (t for t in tasks if has_ended(t) and view.get(api.Node, t.node_id) is None)
         gone = {task.id: task for task in found}
-        portion = list(gone.values())[:CHANGES_PER_PLAN_MAX]
+        batch = list(gone.values())[:CHANGES_PER_PLAN_MAX]
         return Plan(
-            changes=tuple(Delete(api.Task, task.id, task.meta.version.index) for task in portion),
+            changes=tuple(Delete(api.Task, task.id, task.meta.version.index) for task in batch),
             reason="old tasks",
         )
 
@@ -101,12 +101,12 @@ def _surplus(service: api.Service, tasks: Iterable[api.Task], limit: int) -> lis
 
     The newest task of a slot or node is never among them.
     """
-    places: dict[int | str, list[api.Task]] = defaultdict(list)
-    place_of = attrgetter("node_id" if is_global(service) else "slot")
+    slots: dict[int | str, list[api.Task]] = defaultdict(list)
+    slot_of = attrgetter("node_id" if is_global(service) else "slot")
     for task in tasks:
-        places[place_of(task)].append(task)
+        slots[slot_of(task)].append(task)
     found: list[api.Task] = []
-    for held in places.values():
+    for held in slots.values():
         if len(held) > max(limit, 1):
             found += _oldest_ended(held, len(held) - limit)
     return found

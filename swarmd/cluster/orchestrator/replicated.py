@@ -12,12 +12,12 @@ from swarmd.cluster.model.states import has_ended
 from swarmd.cluster.orchestrator import rollout
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import filling
-from swarmd.cluster.orchestrator.rollout import Run
+from swarmd.cluster.orchestrator.rollout import Rollout
 from swarmd.cluster.orchestrator.tasks import created_at
 
 # While so many tasks of a service have no node, no more are created: if there is no room for these,
 # there is none for others, and each costs memory on every manager.
-HOMELESS_MAX = 10_000
+UNASSIGNED_MAX = 10_000
 # Seconds until a service with so many is looked at again.
 LOOK_SECONDS = 5.0
 
@@ -26,8 +26,8 @@ Slots: TypeAlias = dict[int, Sequence[api.Task]]
 
 
 def reconcile(
-    changes: ServiceChanges, tasks: Sequence[api.Task], run: Run | None, *, purge: bool
-) -> Run | None:
+    changes: ServiceChanges, tasks: Sequence[api.Task], run: Rollout | None, *, purge: bool
+) -> Rollout | None:
     """Create, remove and update the tasks of a replicated service.
 
     `run` is the progress of the service's update, None without one. Returns the new progress.
@@ -39,7 +39,7 @@ def reconcile(
     wanted = min(changes.service.spec.replicated.replicas, limits.TASKS_PER_SERVICE_MAX)
     if wanted >= len(live):
         for slot in _free_numbers(live, _due(changes, live, wanted - len(live))):
-            if not changes.has_room():
+            if not changes.has_capacity():
                 return run
             changes.create(slot=slot)
             dead.pop(slot, None)
@@ -54,7 +54,7 @@ def reconcile(
         # Newest first: once that one is to be removed, its slot is free, whatever older tasks say.
         surplus = sorted((t for t in tasks if t.slot not in kept), key=created_at, reverse=True)
         changes.desire(surplus, _State.REMOVE)
-        if not changes.has_room():
+        if not changes.has_capacity():
             return run
     # Updates start with the highest slot, so the oldest tasks are replaced last.
     return rollout.advance(changes, run, dict(reversed(kept.items())))
@@ -88,13 +88,13 @@ def _slots(service: api.Service, tasks: Iterable[api.Task]) -> tuple[Slots, Slot
 
 def _due(changes: ServiceChanges, live: Slots, missing: int) -> int:
     """Return how many of the missing tasks may be created now."""
-    if len(live) + missing <= HOMELESS_MAX:
+    if len(live) + missing <= UNASSIGNED_MAX:
         return missing
     assigned = _State.ASSIGNED
-    homeless = sum(task.status.state < assigned for held in live.values() for task in held)
-    if homeless + missing > HOMELESS_MAX:
+    unassigned = sum(task.status.state < assigned for held in live.values() for task in held)
+    if unassigned + missing > UNASSIGNED_MAX:
         changes.wake(changes.now + LOOK_SECONDS)
-    return min(missing, HOMELESS_MAX - homeless)
+    return min(missing, UNASSIGNED_MAX - unassigned)
 
 
 def _free_numbers(live: Mapping[int, object], count: int) -> Iterable[int]:

@@ -1,8 +1,9 @@
 """Updates of a service: replace its tasks, a few at a time, and monitor the new ones.
 
-A `Run` is one update of a service to one spec. The planner keeps it from plan to plan. A new leader
-derives the progress of the former leader from the stored tasks (`_replaced`). A place is a slot of
-a replicated service or a node of a global one; `TasksByPlace` contains the live tasks of each.
+A `Rollout` is one update of a service to one spec. The planner keeps it from plan to plan. A new
+leader derives the progress of the former leader from the stored tasks (`_replaced`). A place is a
+slot of a replicated service or a node of a global one; `TasksBySlot` contains the live tasks of
+each.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from swarmd.cluster.scheduler.successors import fits_instead_of, needs_room, use
 from swarmd.cluster.store import View
 
 SlotOrNode: TypeAlias = int | str  # a slot, or a node id
-TasksByPlace: TypeAlias = dict[Any, Sequence[api.Task]]
+TasksBySlot: TypeAlias = dict[Any, Sequence[api.Task]]
 
 MONITOR_SECONDS = 5.0
 # With start-first, a new task without a health check must run for the monitoring period before the
@@ -36,7 +37,7 @@ PROBATION_MAX_SECONDS = 5.0
 SLOW_TASK_SECONDS = 10.0
 WAITING = "; waiting for task "
 # Seconds between checks whether a new leader has heard from the nodes of the new tasks.
-UNHEARD_SECONDS = 1.0
+UNREPORTED_SECONDS = 1.0
 DEFAULT_CONFIG = api.UpdateConfig(parallelism=1)
 
 _State = api.TaskState
@@ -48,7 +49,7 @@ UNDER_WAY = (_Update.UPDATING, _Update.ROLLBACK_STARTED)
 DONE = (_Update.COMPLETED, _Update.ROLLBACK_COMPLETED)
 
 
-class Work(Struct, frozen=True):
+class SlotUpdate(Struct, frozen=True):
     """The update of one slot or node: first its new `task` must run, then the update delay passes.
 
     `rest_until` is the end of the delay, in seconds since the epoch.
@@ -58,7 +59,7 @@ class Work(Struct, frozen=True):
     rest_until: float | None = None
 
 
-class Run(Struct, frozen=True):
+class Rollout(Struct, frozen=True):
     """The progress of one update of a service.
 
     `total` is the number of slots or nodes whose tasks were out of date at its start, and
@@ -69,7 +70,7 @@ class Run(Struct, frozen=True):
     total: int
     capacity: int
     queue: tuple[SlotOrNode, ...]
-    work: Mapping[SlotOrNode, Work] = field(default_factory=lambda: MappingProxyType({}))
+    work: Mapping[SlotOrNode, SlotUpdate] = field(default_factory=lambda: MappingProxyType({}))
     made: Mapping[str, float | None] = field(default_factory=lambda: MappingProxyType({}))
     """Tasks created by this run: id -> start in seconds since the epoch, None until it runs."""
     failed: tuple[str, ...] = ()
@@ -92,49 +93,49 @@ class Config(Struct, frozen=True):
         """Return the rollback settings during a rollback, otherwise the update settings."""
         back = service.update_status.state == _Update.ROLLBACK_STARTED
         name = "rollback" if back else "update"
-        given = getattr(service.spec, name) if service.spec.HasField(name) else DEFAULT_CONFIG
-        delay = seconds(given.delay)
-        monitor = seconds(given.monitor) if given.HasField("monitor") else MONITOR_SECONDS
+        configured = getattr(service.spec, name) if service.spec.HasField(name) else DEFAULT_CONFIG
+        delay = seconds(configured.delay)
+        monitor = seconds(configured.monitor) if configured.HasField("monitor") else MONITOR_SECONDS
         return cls(
-            parallelism=given.parallelism,
+            parallelism=configured.parallelism,
             delay=delay,
             monitor=delay + 1.0 if delay >= monitor else monitor,
-            action=given.failure_action,
-            ratio=given.max_failure_ratio,
-            start_first=given.order == api.UpdateConfig.UpdateOrder.START_FIRST,
+            action=configured.failure_action,
+            ratio=configured.max_failure_ratio,
+            start_first=configured.order == api.UpdateConfig.UpdateOrder.START_FIRST,
         )
 
 
-def advance(changes: ServiceChanges, run: Run | None, places: TasksByPlace) -> Run | None:
+def advance(changes: ServiceChanges, run: Rollout | None, slots: TasksBySlot) -> Rollout | None:
     """Take the next step of a service's update. Returns its progress, to be passed in next time.
 
-    Without an update, `run` and the result are None. `places` has the live tasks of each slot or
+    Without an update, `run` and the result are None. `slots` has the live tasks of each slot or
     node.
     """
     service = changes.service
     config = Config.of(service)
-    places = {
-        place: tasks if len(tasks) == 1 else _end_overlap(changes, tasks, config)
-        for place, tasks in places.items()
+    slots = {
+        slot_or_node: tasks if len(tasks) == 1 else _end_overlap(changes, tasks, config)
+        for slot_or_node, tasks in slots.items()
     }
     if service.update_status.state in PAUSED:
         return None
     if run is None or run.spec != service.spec:
-        run = _begin(changes, places)
+        run = _begin(changes, slots)
         if run is None:
             return None
     if not service.HasField("update_status"):  # an equal spec was sent, which clears the status
         _report(changes, _Update.UPDATING, "update in progress")
-    made = _Made(run, changes.view)
+    made = _CreatedTasks(run, changes.view)
     run = _take_note(run, config, made, changes.now)
     if run.failed and _as_float32(len(run.failed) / run.total) > config.ratio:
         _act_on_failure(changes, config, run.failed[-1])
         return run  # wait until the new status is stored
-    run = _go_on(changes, run, config, places)
-    if _is_unheard(made, changes.view):
-        changes.wake(changes.now + UNHEARD_SECONDS)
+    run = _go_on(changes, run, config, slots)
+    if _is_unreported(made, changes.view):
+        changes.wake(changes.now + UNREPORTED_SECONDS)
         return run
-    run = _take_up(changes, run, config, places)
+    run = _take_up(changes, run, config, slots)
     if service.update_status.state in UNDER_WAY:
         _report_wait(changes, run)
     return _finish(changes, run, config)
@@ -150,7 +151,7 @@ def _end_overlap(
     gets its room, which makes this place stop-first.
     """
     clean = sorted((task for task in tasks if is_clean(changes, task)), key=created_at)
-    if not clean or changes.room < len(tasks):
+    if not clean or changes.capacity < len(tasks):
         return tasks
     kept = next((task for task in clean if _runs(task)), clean[-1])
     if _runs(kept):
@@ -174,7 +175,7 @@ def _has_proved_itself(changes: ServiceChanges, task: api.Task, config: Config) 
     """
     node = changes.view.get(api.Node, task.node_id)
     if node is None or node.status.state != api.NodeStatus.State.READY:
-        changes.wake(changes.now + UNHEARD_SECONDS)  # it may have failed meanwhile
+        changes.wake(changes.now + UNREPORTED_SECONDS)  # it may have failed meanwhile
         return False
     if task.spec.container.healthcheck.test[:1] in (["CMD"], ["CMD-SHELL"]):
         return True
@@ -205,17 +206,19 @@ def _is_unplaced(task: api.Task) -> bool:
     return task.status.state == _State.PENDING and bool(task.status.err)
 
 
-def observe(changes: ServiceChanges, run: Run | None) -> Run | None:
+def observe(changes: ServiceChanges, run: Rollout | None) -> Rollout | None:
     """Return the update's progress with the new tasks that have started or failed; change nothing.
 
     For plans that do not call `advance`: a failed task may be deleted before the next one does.
     """
     if run is None or run.spec != changes.service.spec:
         return run
-    return _take_note(run, Config.of(changes.service), _Made(run, changes.view), changes.now)
+    return _take_note(
+        run, Config.of(changes.service), _CreatedTasks(run, changes.view), changes.now
+    )
 
 
-def _take_note(run: Run, config: Config, made: _Made, now: float) -> Run:
+def _take_note(run: Rollout, config: Config, made: _CreatedTasks, now: float) -> Rollout:
     run = _note_starts(run, made, now)
     return run if config.action == _Action.CONTINUE else _count_failures(run, config, made)
 
@@ -225,7 +228,7 @@ def _as_float32(number: float) -> float:
     return float(struct.unpack("f", struct.pack("f", number))[0])
 
 
-def _begin(changes: ServiceChanges, places: TasksByPlace) -> Run | None:
+def _begin(changes: ServiceChanges, slots: TasksBySlot) -> Rollout | None:
     """Start to update a service if any of its tasks is out of date. Returns the update's progress.
 
     If no task is out of date, an update that was under way is marked as complete.
@@ -237,12 +240,14 @@ def _begin(changes: ServiceChanges, places: TasksByPlace) -> Run | None:
     start_first = Config.of(service).start_first
     # Two tasks in one place are normal only if the update starts new tasks first.
     work = {
-        place: Work(done[place][0])
-        for place, tasks in places.items()
-        if place in done and (start_first or len(tasks) == 1)
+        slot_or_node: SlotUpdate(done[slot_or_node][0])
+        for slot_or_node, tasks in slots.items()
+        if slot_or_node in done and (start_first or len(tasks) == 1)
     }
     dirty = [
-        place for place, tasks in places.items() if place not in work and _is_dirty(changes, tasks)
+        slot_or_node
+        for slot_or_node, tasks in slots.items()
+        if slot_or_node not in work and _is_dirty(changes, tasks)
     ]
     if not dirty and not done:
         complete_if_under_way(changes)
@@ -251,34 +256,34 @@ def _begin(changes: ServiceChanges, places: TasksByPlace) -> Run | None:
         _report(changes, _Update.UPDATING, "update in progress")
         return None  # the run starts after the status is stored
     # Slots without a node go first, or their old tasks would take the room that others give up.
-    dirty.sort(key=lambda place: not all(map(_is_unplaced, places[place])))
-    return Run(
+    dirty.sort(key=lambda slot_or_node: not all(map(_is_unplaced, slots[slot_or_node])))
+    return Rollout(
         spec=service.spec,
         total=len({*dirty, *done}),
-        capacity=_capacity(changes, places),
+        capacity=_capacity(changes, slots),
         queue=tuple(dirty),
         work=MappingProxyType(work),
         made=MappingProxyType(dict(done.values())),
     )
 
 
-def _capacity(changes: ServiceChanges, places: TasksByPlace) -> int:
+def _capacity(changes: ServiceChanges, slots: TasksBySlot) -> int:
     """Return how many places had a running task when the update began.
 
     After a change of leader that is not known, so all count but those known to have had no node.
     """
     if not is_taken_over(changes):
-        return _count_running(places)
+        return _count_running(slots)
     count = 0
-    for tasks in places.values():
+    for tasks in slots.values():
         old = (t for t in changes.tasks_there(tasks[0]) if not changes.is_of_present_spec(t))
         last = max(old, key=created_at, default=None)
         count += last is None or (bool(last.node_id) and last.status.state >= _State.ASSIGNED)
     return count
 
 
-def _count_running(places: TasksByPlace) -> int:
-    return sum(any(map(_runs, tasks)) for tasks in places.values())
+def _count_running(slots: TasksBySlot) -> int:
+    return sum(any(map(_runs, tasks)) for tasks in slots.values())
 
 
 def is_taken_over(changes: ServiceChanges) -> bool:
@@ -304,20 +309,20 @@ def _replaced(changes: ServiceChanges) -> dict[SlotOrNode, tuple[str, float | No
     found: dict[SlotOrNode, tuple[str, float | None]] = {}
     last: dict[SlotOrNode, api.Task] = {}
     for task in sorted(changes.view.by(api.Task, "service", service.id), key=created_at):
-        place: SlotOrNode = task.node_id if is_global(service) else task.slot
-        before, last[place] = last.get(place), task
+        slot_or_node: SlotOrNode = task.node_id if is_global(service) else task.slot
+        before, last[slot_or_node] = last.get(slot_or_node), task
         if created_at(task) < began or (before and before.desired_state == _State.REMOVE):
             continue
         if before is None:
             if task.status.state == _State.FAILED and task.spec_version == service.spec_version:
-                found[place] = (task.id, None)
+                found[slot_or_node] = (task.id, None)
         elif before.spec_version != task.spec_version == service.spec_version:
             since = max(created_at(task), reported_at(before)) if has_ended(task) else None
-            found.setdefault(place, (task.id, since))
+            found.setdefault(slot_or_node, (task.id, since))
     return found
 
 
-def is_past(service: api.Service, run: Run | None) -> bool:
+def is_past(service: api.Service, run: Rollout | None) -> bool:
     """True if the update to the current spec is over, or has listed the slots or nodes to update.
 
     Out-of-date tasks in other places, such as nodes that return later, are not part of the update.
@@ -327,7 +332,7 @@ def is_past(service: api.Service, run: Run | None) -> bool:
     return service.update_status.state in DONE
 
 
-def is_watching(run: Run | None, changes: ServiceChanges) -> bool:
+def is_watching(run: Rollout | None, changes: ServiceChanges) -> bool:
     """True when an update must count a failed task before that task is replaced.
 
     That is so while it waits for a new task to run. In stock managers, counting and replacing run
@@ -340,9 +345,9 @@ def is_watching(run: Run | None, changes: ServiceChanges) -> bool:
     return any(item.rest_until is None for item in run.work.values())
 
 
-def is_planned(run: Run | None, place: SlotOrNode) -> bool:
+def is_planned(run: Rollout | None, slot_or_node: SlotOrNode) -> bool:
     """True when the update `run` is replacing the tasks of this slot or node, or will."""
-    return run is not None and (place in run.work or place in run.queue)
+    return run is not None and (slot_or_node in run.work or slot_or_node in run.queue)
 
 
 def _is_dirty(changes: ServiceChanges, tasks: Sequence[api.Task]) -> bool:
@@ -366,16 +371,16 @@ def is_clean(changes: ServiceChanges, task: api.Task) -> bool:
     return is_up_to_date(changes.service, task, node)
 
 
-class _Made:
+class _CreatedTasks:
     """The tasks that an update has created, and their states. They are read once for each plan."""
 
-    def __init__(self, run: Run, view: View) -> None:
+    def __init__(self, run: Rollout, view: View) -> None:
         found = ((id, view.get(api.Task, id)) for id in run.made)
         self.tasks = {id: task for id, task in found if task is not None}
         self.states = {id: task.status.state for id, task in self.tasks.items()}
 
 
-def _note_starts(run: Run, made: _Made, now: float) -> Run:
+def _note_starts(run: Rollout, made: _CreatedTasks, now: float) -> Rollout:
     """Return the update's progress with the start times of new tasks that run now."""
     fresh = {
         id: min(reported_at(made.tasks[id]), now)
@@ -385,7 +390,7 @@ def _note_starts(run: Run, made: _Made, now: float) -> Run:
     return replace(run, made=MappingProxyType({**run.made, **fresh})) if fresh else run
 
 
-def _count_failures(run: Run, config: Config, made: _Made) -> Run:
+def _count_failures(run: Rollout, config: Config, made: _CreatedTasks) -> Rollout:
     """Return the update's progress, with new tasks that ended too early noted in `failed`."""
     failed = run.failed
     awaited = {item.task for item in run.work.values()}  # these have not taken over yet
@@ -401,7 +406,7 @@ def _count_failures(run: Run, config: Config, made: _Made) -> Run:
     return replace(run, failed=failed) if failed != run.failed else run
 
 
-def _is_unheard(made: _Made, view: View) -> bool:
+def _is_unreported(made: _CreatedTasks, view: View) -> bool:
     """True while a new task may have failed without the leader's knowledge.
 
     After a change of leader, the next step waits until the nodes have connected or count as down.
@@ -411,7 +416,7 @@ def _is_unheard(made: _Made, view: View) -> bool:
     return any(node is not None and node.status.state == _UNKNOWN for node in nodes)
 
 
-def _go_on(changes: ServiceChanges, run: Run, config: Config, places: TasksByPlace) -> Run:
+def _go_on(changes: ServiceChanges, run: Rollout, config: Config, slots: TasksBySlot) -> Rollout:
     """Finish the update of each slot or node whose new task is running and whose delay is over.
 
     If the new task was not created, or lost its node, the slot or node is put back into the queue.
@@ -419,50 +424,54 @@ def _go_on(changes: ServiceChanges, run: Run, config: Config, places: TasksByPla
     work = dict(run.work)
     again: list[SlotOrNode] = []
     unplaced: dict[SlotOrNode, api.Task] = {}
-    for place, item in run.work.items():
+    for slot_or_node, item in run.work.items():
         if item.rest_until is None:
             task = changes.view.get(api.Task, item.task)
             if task is None and item.task:  # refused: the old task had changed meanwhile
-                again.append(place)
-                del work[place]
+                again.append(slot_or_node)
+                del work[slot_or_node]
                 continue
             if task is not None and task.status.state < _State.RUNNING:
                 if not is_wanted(task):  # its node was lost: put the place back into the queue
-                    again.append(place)
-                    del work[place]
-                elif place not in places:  # its node was paused, and keeps what it has
-                    del work[place]
-                elif _is_unplaced(task) and not any(map(_runs, places[place])):
-                    unplaced[place] = task
+                    again.append(slot_or_node)
+                    del work[slot_or_node]
+                elif slot_or_node not in slots:  # its node was paused, and keeps what it has
+                    del work[slot_or_node]
+                elif _is_unplaced(task) and not any(map(_runs, slots[slot_or_node])):
+                    unplaced[slot_or_node] = task
                 continue
-            if task is not None and _runs(task) and len(places.get(place, ())) > 1:
+            if task is not None and _runs(task) and len(slots.get(slot_or_node, ())) > 1:
                 continue  # until `_end_overlap` has stopped the old task
             since = changes.now if task is None else min(changes.now, reported_at(task))
-            item = Work(rest_until=since + config.delay)
+            item = SlotUpdate(rest_until=since + config.delay)
         assert item.rest_until is not None
         # It would be later if the clock was set back.
         rest_until = min(item.rest_until, changes.now + config.delay)
         if rest_until > changes.now:
-            work[place] = Work(rest_until=rest_until)
+            work[slot_or_node] = SlotUpdate(rest_until=rest_until)
             changes.wake(rest_until)
         else:
-            del work[place]
-    if unplaced and _may_stay_unplaced(changes, run, next(iter(unplaced.values())), places):
-        work = {place: item for place, item in work.items() if place not in unplaced}
+            del work[slot_or_node]
+    if unplaced and _may_stay_unplaced(changes, run, next(iter(unplaced.values())), slots):
+        work = {
+            slot_or_node: item
+            for slot_or_node, item in work.items()
+            if slot_or_node not in unplaced
+        }
     return replace(run, work=MappingProxyType(work), queue=(*again, *run.queue))
 
 
 def _may_stay_unplaced(
-    changes: ServiceChanges, run: Run, task: api.Task, places: TasksByPlace
+    changes: ServiceChanges, run: Rollout, task: api.Task, slots: TasksBySlot
 ) -> bool:
     """True if the update may go on although its new `task` has no node.
 
     That is so if as many tasks run as before the update, so that the service lacked room anyway,
     and if the new spec is not one that fits nowhere.
     """
-    if _count_running(places) < min(run.capacity, len(places)):
+    if _count_running(slots) < min(run.capacity, len(slots)):
         return False
-    running = [other for tasks in places.values() for other in tasks if _runs(other)]
+    running = [other for tasks in slots.values() for other in tasks if _runs(other)]
     if any(is_clean(changes, other) for other in running):
         return True
     if not running:
@@ -471,7 +480,7 @@ def _may_stay_unplaced(
     return any(fits_instead_of(changes.view, task, other) for other in one_per_node.values())
 
 
-def _report_wait(changes: ServiceChanges, run: Run) -> None:
+def _report_wait(changes: ServiceChanges, run: Rollout) -> None:
     """Let the update's status say which task it has been waiting for, and why."""
     status = changes.service.update_status
     message = status.message.partition(WAITING)[0]
@@ -500,17 +509,17 @@ def _hindrance(changes: ServiceChanges, task: api.Task) -> str:
     return task.status.err or f"its state is {_State.Name(task.status.state).lower()}"
 
 
-def _take_up(changes: ServiceChanges, run: Run, config: Config, places: TasksByPlace) -> Run:
+def _take_up(changes: ServiceChanges, run: Rollout, config: Config, slots: TasksBySlot) -> Rollout:
     """Start to update further slots or nodes, up to the configured parallelism."""
     work, made, queue = dict(run.work), dict(run.made), list(run.queue)
     limit = config.parallelism or run.total
     while queue and len(work) < limit:
-        if not changes.has_room():
+        if not changes.has_capacity():
             break
-        place = queue.pop(0)
-        if place not in places:
+        slot_or_node = queue.pop(0)
+        if slot_or_node not in slots:
             continue  # its node was lost
-        tasks = places[place]
+        tasks = slots[slot_or_node]
         clean = [task for task in tasks if is_clean(changes, task)]
         if clean:
             kept = max(clean, key=lambda task: (task.desired_state, task.status.state))
@@ -519,27 +528,33 @@ def _take_up(changes: ServiceChanges, run: Run, config: Config, places: TasksByP
             starting = kept.status.state < _State.RUNNING
             if starting:
                 made.setdefault(kept.id, None)
-            item = Work(kept.id if starting or len(tasks) > 1 else "")
+            item = SlotUpdate(kept.id if starting or len(tasks) > 1 else "")
         else:
-            item = Work(replace_tasks(changes, place, tasks, start_first=config.start_first))
+            item = SlotUpdate(
+                replace_tasks(changes, slot_or_node, tasks, start_first=config.start_first)
+            )
             made[item.task] = None
         if not item.task:
-            item = Work(rest_until=changes.now + config.delay)
+            item = SlotUpdate(rest_until=changes.now + config.delay)
             changes.wake(changes.now + config.delay)
-        work[place] = item
+        work[slot_or_node] = item
     return replace(
         run, queue=tuple(queue), work=MappingProxyType(work), made=MappingProxyType(made)
     )
 
 
 def replace_tasks(
-    changes: ServiceChanges, place: SlotOrNode, tasks: Sequence[api.Task], *, start_first: bool
+    changes: ServiceChanges,
+    slot_or_node: SlotOrNode,
+    tasks: Sequence[api.Task],
+    *,
+    start_first: bool,
 ) -> str:
-    """Create a new task for the slot or node `place`, and return its id.
+    """Create a new task for the slot or node `slot_or_node`, and return its id.
 
     The old `tasks` stop now. With `start_first`, the oldest one that runs stays for the time being.
     """
-    slot, node_id = (place, "") if isinstance(place, int) else (0, place)
+    slot, node_id = (slot_or_node, "") if isinstance(slot_or_node, int) else (0, slot_or_node)
     stays = min(filter(_runs, tasks), key=created_at, default=None) if start_first else None
     old = [task for task in tasks if task is not stays]
     return changes.create(slot=slot, node_id=node_id, desired=_State.READY, instead_of=old).id
@@ -549,7 +564,7 @@ def _stop_others(changes: ServiceChanges, tasks: Sequence[api.Task], kept: str) 
     changes.desire((task for task in tasks if task.id != kept), _State.SHUTDOWN)
 
 
-def _finish(changes: ServiceChanges, run: Run, config: Config) -> Run | None:
+def _finish(changes: ServiceChanges, run: Rollout, config: Config) -> Rollout | None:
     """Mark the update as complete when its last new tasks have been monitored long enough.
 
     Returns None then, and the update's progress before that.

@@ -10,7 +10,7 @@ from swarmd.cluster.raft.messages import new_message, sender, set_sender
 from swarmd.cluster.raft.types import NONE, ReadState, Role
 
 
-def _hear_leader(raft: Raft, message: raftpb.Message) -> None:
+def _note_leader(raft: Raft, message: raftpb.Message) -> None:
     """Follow the sender. Each term has one leader, so a candidate of this term has lost."""
     if raft.role is not Role.FOLLOWER:
         raft.become_follower(message.term, sender(message))
@@ -24,7 +24,7 @@ def on_append(raft: Raft, message: raftpb.Message) -> None:
 
     Otherwise answer up to which entry the two logs may agree.
     """
-    _hear_leader(raft, message)
+    _note_leader(raft, message)
     log = raft.log
     to = sender(message)
     if message.index < log.committed:
@@ -45,14 +45,14 @@ def on_append(raft: Raft, message: raftpb.Message) -> None:
 
 def on_heartbeat(raft: Raft, message: raftpb.Message) -> None:
     """Take over the leader's commit index, and answer with the context of the heartbeat."""
-    _hear_leader(raft, message)
+    _note_leader(raft, message)
     raft.log.commit_to(message.commit)
     raft.reply(raftpb.MsgHeartbeatResp, sender(message), context=message.context)
 
 
 def on_snapshot(raft: Raft, message: raftpb.Message) -> None:
     """Replace the log by the leader's snapshot, unless the log already contains its entries."""
-    _hear_leader(raft, message)
+    _note_leader(raft, message)
     if restore(raft, message.snapshot):
         raft.say(f"restores snapshot {message.snapshot.metadata.index}")
         raft.reply(raftpb.MsgAppResp, sender(message), raft.log.last_index())

@@ -247,9 +247,9 @@ def _on_accepted(raft: Raft, id: int, progress: Progress, index: int) -> None:
         # No honest member holds more than its leader in the leader's term.
         raft.say(f"ignores an impossible acknowledgement of {index} by {id:x}")
         return
-    news = progress.maybe_update(index)
+    advanced = progress.maybe_update(index)
     # An acknowledged probe proves a match even where it brings no new index.
-    if not news and not (progress.match == index and progress.state is ProgressState.PROBE):
+    if not advanced and not (progress.match == index and progress.state is ProgressState.PROBE):
         return
     if progress.state is ProgressState.PROBE:
         progress.become_replicate()
@@ -349,7 +349,7 @@ def read_index(raft: Raft, origin: int, context: bytes) -> None:
         if len(raft.early_reads) < raft.config.pending_reads_max:
             raft.early_reads.append(read)
     elif raft.membership.voters == (raft.id,):
-        _answer_read(raft, read)
+        _respond_to_read(raft, read)
     elif len(raft.reads) < raft.config.pending_reads_max:
         _confirm(raft, read)
 
@@ -368,10 +368,10 @@ def _release_early_reads(raft: Raft) -> None:
 
 def _release_confirmed_reads(raft: Raft) -> None:
     for read in raft.reads.confirmed(raft.membership.voters):
-        _answer_read(raft, read)
+        _respond_to_read(raft, read)
 
 
-def _answer_read(raft: Raft, read: PendingRead) -> None:
+def _respond_to_read(raft: Raft, read: PendingRead) -> None:
     if read.origin == raft.id:
         raft.read_states.append(ReadState(read.index, read.context))
         return

@@ -171,9 +171,9 @@ class RaftLog:
             return entries
         if bytes_max is None:
             return entries + unstable.entries[: hi - offset]
-        room = bytes_max - size_of(entries)
-        more = take(unstable.entries, 0, hi - offset, room) if room > 0 else []
-        if len(more) == 1 and more[0].ByteSize() > room:
+        capacity = bytes_max - size_of(entries)
+        more = take(unstable.entries, 0, hi - offset, capacity) if capacity > 0 else []
+        if len(more) == 1 and more[0].ByteSize() > capacity:
             return entries
         return entries + more
 

@@ -97,7 +97,7 @@ def filters_for(task: api.Task, volumes: Volumes) -> list[Filter]:
     return filters
 
 
-def first_refusal(filters: Sequence[Filter], info: NodeInfo) -> Filter | None:
+def first_failing_filter(filters: Sequence[Filter], info: NodeInfo) -> Filter | None:
     """The first of the `filters` that refuses a node; None if the node can run the task."""
     for each in filters:
         if not each.accepts(info):
@@ -105,9 +105,9 @@ def first_refusal(filters: Sequence[Filter], info: NodeInfo) -> Filter | None:
     return None
 
 
-def explanation(refusals: Iterable[tuple[Filter, int]]) -> str:
+def explanation(rejections: Iterable[tuple[Filter, int]]) -> str:
     """Return one text that says how many nodes each filter has refused, the most frequent first."""
-    ordered = sorted(refusals, key=lambda item: -item[1])
+    ordered = sorted(rejections, key=lambda item: -item[1])
     return "; ".join(each.explain(count) for each, count in ordered)
 
 
@@ -258,4 +258,4 @@ def _replicas(task: api.Task) -> Filter | None:
 
 def _volumes(mounts: Sequence[api.Mount], volumes: Volumes) -> Filter:
     text = "cannot fulfill requested CSI volume mounts"
-    return _on_nodes("volumes", lambda info: not volumes.choose(mounts, info.node).refusal, text)
+    return _on_nodes("volumes", lambda info: not volumes.choose(mounts, info.node).rejection, text)

@@ -28,7 +28,7 @@ from swarmd.cluster.scheduler.filters import (
     demands_of,
     explanation,
     filters_for,
-    first_refusal,
+    first_failing_filter,
 )
 from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy, Order, version_of
 from swarmd.cluster.scheduler.spread import Rank, Spread, levels_of
@@ -233,13 +233,13 @@ class _Work:
         info = self._occupancy.nodes.get(task.node_id)
         if info is None or not self._has_room():
             return
-        refusal = first_refusal(filters_for(task, self._volumes), info)
-        if refusal is None:
+        rejection = first_failing_filter(filters_for(task, self._volumes), info)
+        if rejection is None:
             self._assign_one(task, info, CONFIRMED)
             return
         old = predecessor_of(self._view, task) if task.service_id else None
         ask = old is not None and is_wanted(old) and self._fits_instead_of(task, old)
-        self._explain([task], refusal.explain(1), for_predecessor=ask)
+        self._explain([task], rejection.explain(1), for_predecessor=ask)
 
     def assign(self, group: Sequence[api.Task]) -> None:
         """Assign nodes to equal tasks, and write the reason into those that get none."""
@@ -264,31 +264,31 @@ class _Work:
             group = self._assign_first(group, filters)
             if not group:
                 return
-        fitting, refusals = self._check_nodes(filters)
+        fitting, rejections = self._check_nodes(filters)
         left = self._spread(group, fitting, filters)
         if left:
             if len(left) < count:
                 # As in stock swarms, the first text only names nodes that became full in this plan.
                 # The next plan, 50 ms later, names all.
-                refusals = self._filled
+                rejections = self._filled
                 self.again = True
-            reason = _no_node(filters, refusals)
+            reason = _no_node(filters, rejections)
             if not fitting and len(left) == count:
                 self._reasons[demands] = (self._valid_for(demands), reason)
             self._explain(left, reason)
 
     def _check_nodes(self, filters: Sequence[Filter]) -> tuple[list[NodeInfo], Counter[Filter]]:
         """Return the nodes that pass all filters, and how many others each filter has refused."""
-        refusals: Counter[Filter] = Counter()
+        rejections: Counter[Filter] = Counter()
         fitting = []
         self.checks += len(self._occupancy.nodes)
         for info in self._occupancy.all():
-            refusal = first_refusal(filters, info)
-            if refusal is None:
+            rejection = first_failing_filter(filters, info)
+            if rejection is None:
                 fitting.append(info)
             else:
-                refusals[refusal] += 1
-        return fitting, refusals
+                rejections[rejection] += 1
+        return fitting, rejections
 
     def _assign_successors(self, group: Sequence[api.Task]) -> Sequence[api.Task]:
         """Place those tasks of an update whose predecessors still use a node; return the others.
@@ -300,7 +300,7 @@ class _Work:
         if not pairs:
             return group
         filters = filters_for(group[0], self._volumes)
-        fitting, refusals = self._check_nodes(filters)
+        fitting, rejections = self._check_nodes(filters)
         tasks = self._view.by(api.Task, "service", group[0].service_id)
         discount = Counter(task.node_id for task in outgoing(tasks))
         waiting = {task.id: task for task, _ in pairs}
@@ -317,14 +317,14 @@ class _Work:
             own = by_node[info.node.id]
             while own and own[-1][0].id not in waiting:
                 own.pop()
-            refusal = first_refusal(filters, info)
-            if refusal is None:
+            rejection = first_failing_filter(filters, info)
+            if rejection is None:
                 task = own.pop()[0] if own else next(iter(waiting.values()))
                 self._assign_one(waiting.pop(task.id), info, ASSIGNED)
             elif own and self._fits_instead_of(*own[-1]):
                 task, old = own.pop()
                 ask = settled and is_wanted(old)
-                reason = _no_node(filters, refusals or Counter([refusal]))
+                reason = _no_node(filters, rejections or Counter([rejection]))
                 self._explain([waiting.pop(task.id)], reason, for_predecessor=ask)
                 discount[info.node.id] -= 1
             else:
@@ -363,7 +363,7 @@ class _Work:
             return info.by_service[service_id] - discount.get(info.node.id, 0)
 
         def rank(info: NodeInfo) -> Rank:
-            full = first_refusal(filters, info) is not None
+            full = first_failing_filter(filters, info) is not None
             active = info.active - discount.get(info.node.id, 0)
             return info.failures(version, now), count(info), full, active, info.joined
 
@@ -393,7 +393,7 @@ class _Work:
                 return []
             self.checks += 1
             unfit = info.by_service[service_id] or info.failures(version, self._now)
-            if unfit or first_refusal(filters, info) is not None:
+            if unfit or first_failing_filter(filters, info) is not None:
                 at += 1
             else:  # the node has moved back, so another one is at this position
                 self._assign_one(tasks.pop(), info, ASSIGNED)
@@ -405,10 +405,10 @@ class _Work:
 
         The reason is then counted for the text that waiting tasks get.
         """
-        refusal = first_refusal(filters, info)
-        if refusal is not None:
-            self._filled[refusal] += 1
-        return refusal is not None
+        rejection = first_failing_filter(filters, info)
+        if rejection is not None:
+            self._filled[rejection] += 1
+        return rejection is not None
 
     def _spread(
         self,
@@ -488,8 +488,8 @@ class _Work:
         return len(self.changes) < CHANGES_PER_PLAN_MAX
 
 
-def _no_node(filters: Sequence[Filter], refusals: Counter[Filter]) -> str:
-    reasons = explanation((each, refusals[each]) for each in filters if refusals[each])
+def _no_node(filters: Sequence[Filter], rejections: Counter[Filter]) -> str:
+    reasons = explanation((each, rejections[each]) for each in filters if rejections[each])
     return f"{NO_NODE} ({reasons})" if reasons else NO_NODE
 
 

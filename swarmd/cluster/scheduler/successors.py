@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from swarmd import api
 from swarmd.cluster.model.states import is_wanted
-from swarmd.cluster.scheduler.filters import demands_of, filters_for, first_refusal
+from swarmd.cluster.scheduler.filters import demands_of, filters_for, first_failing_filter
 from swarmd.cluster.scheduler.nodes import NodeInfo
 from swarmd.cluster.scheduler.volumes import Volumes
 from swarmd.cluster.store import View, slot_key
@@ -57,7 +57,7 @@ def fits_instead_of(view: View, task: api.Task, other: api.Task) -> bool:
     for each in view.by(api.Task, "node", node.id):
         if each.id != other.id:
             info.put(each)
-    return first_refusal(filters_for(task, Volumes(view, without=other.id)), info) is None
+    return first_failing_filter(filters_for(task, Volumes(view, without=other.id)), info) is None
 
 
 def needs_room(task: api.Task) -> bool:

@@ -34,7 +34,7 @@ class Choice(Struct, frozen=True):
     """A volume for each cluster mount of a task, or the reason why a mount gets none."""
 
     attachments: Sequence[api.VolumeAttachment] = ()
-    refusal: str = ""
+    rejection: str = ""
 
 
 class _Use(Struct, frozen=True):
@@ -63,15 +63,15 @@ class Volumes:
         own: dict[str, _Use] = {}  # the task's earlier mounts count as users, too
         for mount in mounts:
             if mount.source not in self._published:
-                return Choice(refusal=f"{mount.source}: no such volume")
-            refusal = "not published on this node, and swarmd cannot publish volumes"
+                return Choice(rejection=f"{mount.source}: no such volume")
+            rejection = "not published on this node, and swarmd cannot publish volumes"
             for volume in self._published[mount.source].get(node.id, ()):
                 use = own.get(volume.id, self._uses[volume.id])
-                refusal = _unreachable(volume, node) or _unshared(volume, use, mount, node.id)
-                if not refusal:
+                rejection = _unreachable(volume, node) or _unshared(volume, use, mount, node.id)
+                if not rejection:
                     break
-            if refusal:
-                return Choice(refusal=f"{mount.source}: {refusal}")
+            if rejection:
+                return Choice(rejection=f"{mount.source}: {rejection}")
             own[volume.id] = use.plus(node.id, writes=not mount.readonly)
             attachments.append(
                 api.VolumeAttachment(id=volume.id, source=mount.source, target=mount.target)
@@ -121,11 +121,13 @@ def _unreachable(volume: api.Volume, node: api.Node) -> str:
         return "paused" if volume.spec.availability == _Availability.PAUSE else "drained"
     if not node.description.csi_info:  # such as a stock node that has become one of swarmd
         return "the node has no storage plugin"
-    places = volume.volume_info.accessible_topology
+    topologies = volume.volume_info.accessible_topology
     for plugin in node.description.csi_info:
         if plugin.plugin_name == volume.spec.driver.name and plugin.HasField("accessible_topology"):
             own = dict(plugin.accessible_topology.segments).items()
-            if places and not any(dict(place.segments).items() <= own for place in places):
+            if topologies and not any(
+                dict(topology.segments).items() <= own for topology in topologies
+            ):
                 return "the node is outside its topology"
     return ""
 

@@ -14,7 +14,7 @@ from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, is_stopping, swarmd_ver
 from swarmd.cluster.scheduler.filters import (
     Filter,
     filters_for,
-    first_refusal,
+    first_failing_filter,
     missing_plugins,
     wanted_plugins,
 )
@@ -55,12 +55,12 @@ def verdicts(view: View, task: api.Task) -> list[Verdict]:
 def _verdict(
     filters: Iterable[Filter], task: api.Task, info: NodeInfo, volumes: Volumes
 ) -> Verdict:
-    refusal = first_refusal(list(filters), info)
-    reason = "" if refusal is None else refusal.text
-    if refusal is not None and refusal.name in _DETAILS:
-        reason += f": {_DETAILS[refusal.name](task, info)}"
-    elif refusal is not None and refusal.name == "volumes":
-        reason += f": {volumes.choose(cluster_mounts(task), info.node).refusal}"
+    rejection = first_failing_filter(list(filters), info)
+    reason = "" if rejection is None else rejection.text
+    if rejection is not None and rejection.name in _DETAILS:
+        reason += f": {_DETAILS[rejection.name](task, info)}"
+    elif rejection is not None and rejection.name == "volumes":
+        reason += f": {volumes.choose(cluster_mounts(task), info.node).rejection}"
     return Verdict(info.node.id, info.node.description.hostname, reason)
 
 

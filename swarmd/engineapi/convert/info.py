@@ -15,7 +15,7 @@ def base_info(host: HostFacts, now: float) -> Json:
 
     It has fields that only newer clients know, because old ones ignore them.
     """
-    moment = datetime.fromtimestamp(now, UTC).isoformat(timespec="microseconds")
+    instant = datetime.fromtimestamp(now, UTC).isoformat(timespec="microseconds")
     out: Json = {
         "ID": host.id,
         "Containers": 0,
@@ -26,7 +26,7 @@ def base_info(host: HostFacts, now: float) -> Json:
         "Driver": "",
         "DriverStatus": None,
         "Plugins": {"Volume": None, "Network": None, "Authorization": None, "Log": None},
-        "SystemTime": moment.replace("+00:00", "Z"),
+        "SystemTime": instant.replace("+00:00", "Z"),
         "LoggingDriver": "",
         "CgroupDriver": "",
         "NEventsListener": 0,

@@ -94,7 +94,7 @@ def check_subnets(fields: Fields) -> None:
             raise HTTPError(500, f"Invalid subnet {subnet} : invalid CIDR address: {subnet}")
 
 
-def check_place(fields: Fields) -> None:
+def check_name_and_scope(fields: Fields) -> None:
     """Refuse a cluster network without a name (status 500) or with the scope `local` (403)."""
     name, driver = fields.text("Name"), fields.text("Driver")
     if not name.strip():

@@ -89,8 +89,8 @@ def read_base64(text: str) -> bytes:
         return base64.b64decode(data, validate=True)
     except binascii.Error:
         alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
-        place = next((at for at, byte in enumerate(data) if byte not in alphabet), len(data))
+        position = next((at for at, byte in enumerate(data) if byte not in alphabet), len(data))
         # Go reads groups of four characters. If the last one is incomplete, Go names its beginning.
-        if place == len(data):
-            place -= place % 4
-        raise bad_request(f"illegal base64 data at input byte {place}") from None
+        if position == len(data):
+            position -= position % 4
+        raise bad_request(f"illegal base64 data at input byte {position}") from None

@@ -6,7 +6,7 @@ from aiohttp import web
 
 from swarmd.base.errors import SwarmError
 from swarmd.engineapi import addresses
-from swarmd.engineapi.addresses import HostNetwork, Resolved
+from swarmd.engineapi.addresses import HostNetwork, ResolvedAddresses
 from swarmd.engineapi.backend import MoveRequest
 from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context, why_no_manager
@@ -36,13 +36,13 @@ async def update(context: Context, call: RestCall) -> web.StreamResponse:
     except SwarmError as error:
         raise plain(error) from error
     context.events.poke()
-    answer = _json(wanted)
-    answer["PreviousAddr"] = known.advertise
-    answer["Warnings"] = _warnings(context.default_advertise, wanted, around)
-    return call.replies.json(answer)
+    response = _json(wanted)
+    response["PreviousAddr"] = known.advertise
+    response["Warnings"] = _warnings(context.default_advertise, wanted, around)
+    return call.replies.json(response)
 
 
-def _known(context: Context) -> Resolved:
+def _known(context: Context) -> ResolvedAddresses:
     local = context.backend.local()
     if not local.control_available:
         raise why_no_manager(local)
@@ -52,11 +52,11 @@ def _known(context: Context) -> Resolved:
         raise plain(error) from error
 
 
-def _json(now: Resolved) -> dict[str, object]:
+def _json(now: ResolvedAddresses) -> dict[str, object]:
     return {"AdvertiseAddr": now.advertise, "ListenAddr": now.listen}
 
 
-def _warnings(option: str, now: Resolved, around: HostNetwork) -> list[str]:
+def _warnings(option: str, now: ResolvedAddresses, around: HostNetwork) -> list[str]:
     if not option:
         return []
     try:

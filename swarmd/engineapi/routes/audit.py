@@ -21,20 +21,20 @@ async def entries(context: Context, call: RestCall) -> web.StreamResponse:
     local = context.backend.local()
     if not local.is_manager:
         raise why_no_manager(local)
-    given = call.query.get("after", "0")
-    if not (given.isascii() and given.isdigit() and len(given) < 16):
+    value = call.query.get("after", "0")
+    if not (value.isascii() and value.isdigit() and len(value) < 16):
         raise bad_request("after must be the number of an entry")
-    after = int(given)
+    after = int(value)
 
-    def look(kept: audit.Kept) -> Json:
+    def look(kept: audit.StoredLog) -> Json:
         found = audit.entries_after(kept, after)
         return {"Entries": found, "Problems": [] if after else audit.problems(kept)}
 
     try:
-        answer = await context.backend.audit(look, after)
+        response = await context.backend.audit(look, after)
     except SwarmError as error:
         raise plain(error) from error
-    return call.replies.json(answer or {"Entries": [], "Problems": []})
+    return call.replies.json(response or {"Entries": [], "Problems": []})
 
 
 ROUTES: Table = {("GET", "/swarmd/audit"): entries}

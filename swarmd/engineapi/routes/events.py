@@ -137,29 +137,29 @@ def _past(line: bytes) -> _Past:
 
 
 async def _engine_side(
-    link: EngineClient | None, call: RestCall, since: int | None, end: int | None, now: int
+    engine: EngineClient | None, call: RestCall, since: int | None, end: int | None, now: int
 ) -> tuple[list[_Past], _Stream | None]:
     """Return the engine's past events in the requested period, and a stream of its new ones.
 
-    If `link` is None, there is no engine, and so no events. The stream is None if the period is
+    If `engine` is None, there is no engine, and so no events. The stream is None if the period is
     over.
     """
-    if link is None:
+    if engine is None:
         return [], None
     if since is None and end is None:
-        return [], await _engine_events(link, call.request.raw_path)
+        return [], await _engine_events(engine, call.request.raw_path)
     begin, over = since or 0, now if end is None else min(end, now)
-    past = [] if begin > over else await _engine_past(link, call, begin, over)
+    past = [] if begin > over else await _engine_past(engine, call, begin, over)
     if end is not None and end <= now:
         return past, None
     target = _target(call, since=max(begin, now + 1), until=end)
-    return past, await _engine_events(link, target)
+    return past, await _engine_events(engine, target)
 
 
-async def _engine_past(link: EngineClient, call: RestCall, since: int, end: int) -> list[_Past]:
-    head, data = await link.call("GET", _target(call, since=since, until=end))
+async def _engine_past(engine: EngineClient, call: RestCall, since: int, end: int) -> list[_Past]:
+    head, data = await engine.call("GET", _target(call, since=since, until=end))
     if head.status >= 400:
-        link.decode(head, data)
+        engine.decode(head, data)
     lines = (line.strip(_AROUND) for line in data.split(b"\n"))
     return [_past(line + b"\n") for line in lines if line]
 
@@ -182,16 +182,16 @@ def _seconds(nanos: int) -> str:
     return f"{nanos // 1_000_000_000}.{nanos % 1_000_000_000:09d}"
 
 
-async def _engine_events(link: EngineClient, target: str) -> _Stream:
+async def _engine_events(engine: EngineClient, target: str) -> _Stream:
     """Open the engine's event stream. Returns after the engine has accepted the request."""
-    connection = await link.open()
+    connection = await engine.open()
     try:
         headers = [("Host", "docker"), ("Connection", "close"), ("Accept", "application/json")]
         connection.send_head("GET", target, headers)
         head = await connection.head()
         if head.status >= 400:
             data = await connection.whole(head)
-            link.decode(head, data)
+            engine.decode(head, data)
     except (OSError, HTTPError):
         await connection.close()
         raise

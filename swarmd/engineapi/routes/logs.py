@@ -38,7 +38,7 @@ _SYSTEM_ERROR = 3
 DETAILS_BYTES_MAX = 16 * 1024
 # After lines of this many bytes other tasks have a turn. Each line, and each of its details,
 # counts `_LINE_WORK` more.
-_TURN_WORK, _LINE_WORK = 32 * 1024, 128
+_ITERATION_WORK, _LINE_WORK = 32 * 1024, 128
 # A client that follows gets an unfinished line when it has not grown for so long, or twice that.
 UNFINISHED_LINE_SECONDS = 1.0
 _FRAME = struct.Struct(">BxxxI")
@@ -225,7 +225,7 @@ class _LogWriter:
 
     async def _count(self, work: int) -> None:
         self._work += _LINE_WORK + work
-        if self._work >= _TURN_WORK:  # `write` only waits for a slow client
+        if self._work >= _ITERATION_WORK:  # `write` only waits for a slow client
             self._work = 0
             await asyncio.sleep(0)
 

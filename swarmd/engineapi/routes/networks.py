@@ -24,7 +24,7 @@ from swarmd.engineapi.context import Context, why_no_manager
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.convert.fields import Fields
 from swarmd.engineapi.convert.network import (
-    check_place,
+    check_name_and_scope,
     check_subnets,
     network_json,
     network_spec,
@@ -46,7 +46,7 @@ from swarmd.engineapi.localnetworks import (
 )
 from swarmd.engineapi.lookups import NETWORK, find
 from swarmd.engineapi.routes import Table
-from swarmd.engineapi.timestamps import moment_nanos
+from swarmd.engineapi.timestamps import time_nanos
 from swarmd.http.errors import Unreachable
 from swarmd.http.filters import Filters
 from swarmd.http.relay import relay
@@ -261,7 +261,7 @@ async def _check_create(context: Context, fields: Fields, name: str, *, unique: 
     if unique and any(item["Name"] == name for item in await _local_networks(context.engine)):
         raise HTTPError(409, f"network with name {name} already exists")
     check_subnets(fields)
-    check_place(fields)
+    check_name_and_scope(fields)
     local = context.backend.local()
     if local.control_available:
         return
@@ -316,7 +316,7 @@ def _until(context: Context, filters: Filters) -> int | None:
     if len(values) > 1:
         raise bad_request("more than one until filter specified")
     try:
-        return moment_nanos(values[0], context.clock.now()) if values else None
+        return time_nanos(values[0], context.clock.now()) if values else None
     except ValueError as error:
         raise bad_request(f"failed to parse value as time or duration: {error}") from None
 

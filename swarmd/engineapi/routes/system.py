@@ -18,7 +18,7 @@ from swarmd.engineapi.convert.cluster import cluster_json, empty_cluster_json
 from swarmd.engineapi.convert.common import Json, put
 from swarmd.engineapi.convert.info import base_info
 from swarmd.engineapi.engine import parse_version
-from swarmd.engineapi.errors import HTTPError, answer
+from swarmd.engineapi.errors import HTTPError, status_and_message
 from swarmd.engineapi.routes import Table
 from swarmd.engineapi.routes.swarm import engine_in_swarm
 from swarmd.http.errors import Unreachable
@@ -165,13 +165,13 @@ async def _add_cluster(context: Context, out: Json) -> None:
     try:
         out_cluster: Json = cluster_json(await context.cluster())
     except (SwarmError, HTTPError) as error:
-        out["Error"] = answer(error)[1]
+        out["Error"] = status_and_message(error)[1]
         out_cluster = empty_cluster_json()
     nodes: Any = ()
     try:
         nodes = (await context.ask("Control/ListNodes", api.ListNodesRequest())).nodes
     except (SwarmError, HTTPError) as error:
-        out["Error"] = answer(error)[1]
+        out["Error"] = status_and_message(error)[1]
     managers = sum(node.HasField("manager_status") for node in nodes)
     put(out, "Nodes", len(nodes))
     put(out, "Managers", managers)

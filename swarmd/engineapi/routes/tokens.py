@@ -75,7 +75,7 @@ async def _permanent_since(context: Context) -> dict[str, str]:
     The result is empty if that is unknown.
     """
 
-    def look(kept: audit.Kept) -> dict[str, str]:
+    def look(kept: audit.StoredLog) -> dict[str, str]:
         roles = (admission.MANAGER, admission.WORKER)
         since = {role: audit.unchanged_since(kept, role) for role in roles}
         return {role: time for role, time in since.items() if time}

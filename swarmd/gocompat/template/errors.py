@@ -7,14 +7,14 @@ class TemplateError(Exception):
     """A template that cannot be parsed or run. The text is the one that Go prints."""
 
 
-class ValueTrouble(Exception):
+class TemplateValueError(Exception):
     """A value cannot be used in a template.
 
     It is raised where the position in the template is not known, and becomes a `TemplateError`.
     """
 
 
-class FunctionError(ValueTrouble):
+class FunctionError(TemplateValueError):
     """A function called in a template refused its arguments.
 
     Shown as `error calling <name>: ...`.

@@ -86,18 +86,18 @@ def _index(value: Value, *keys: Value) -> Value:
     return value
 
 
-def _slice(value: Value, *places: Value) -> Value:
-    if len(places) > 3:
-        raise FunctionError(f"too many slice indexes: {len(places)}")
+def _slice(value: Value, *positions: Value) -> Value:
+    if len(positions) > 3:
+        raise FunctionError(f"too many slice indexes: {len(positions)}")
     if not isinstance(value, Sequence):
         raise FunctionError(f"can't slice item of type {type_name(value)}")
     numbers = [0, len(value)]
-    for number, place in enumerate(places[:2]):
-        if isinstance(place, bool) or not isinstance(place, int):
-            raise FunctionError(f"cannot index slice/array with type {type_name(place)}")
-        if not 0 <= place <= len(value):
-            raise FunctionError(f"index out of range: {place}")
-        numbers[number] = place
+    for number, position in enumerate(positions[:2]):
+        if isinstance(position, bool) or not isinstance(position, int):
+            raise FunctionError(f"cannot index slice/array with type {type_name(position)}")
+        if not 0 <= position <= len(value):
+            raise FunctionError(f"index out of range: {position}")
+        numbers[number] = position
     if numbers[0] > numbers[1]:
         raise FunctionError(f"invalid slice index: {numbers[0]} > {numbers[1]}")
     return value[numbers[0] : numbers[1]]

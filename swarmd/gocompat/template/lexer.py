@@ -64,11 +64,11 @@ _TOKEN = re.compile(
 
 
 class Token(NamedTuple):
-    """One token; `place` is its offset in the template."""
+    """One token; `position` is its offset in the template."""
 
     kind: TokenKind
     text: str
-    place: int
+    position: int
 
     def __str__(self) -> str:
         if self.kind is TokenKind.END:
@@ -81,9 +81,9 @@ class Token(NamedTuple):
 
 
 class _Bad(Exception):
-    def __init__(self, message: str, place: int) -> None:
+    def __init__(self, message: str, position: int) -> None:
         super().__init__(message)
-        self.place = place
+        self.position = position
 
 
 class Lexer:
@@ -92,7 +92,7 @@ class Lexer:
     def __init__(self, text: str, budget: StepBudget) -> None:
         self._text = text
         self._budget = budget
-        self._place = 0
+        self._position = 0
         self._depth = 0
         self._tokens: list[Token] = []
 
@@ -105,14 +105,14 @@ class Lexer:
         try:
             return self._all()
         except _Bad as bad:
-            return [*self._tokens, Token(TokenKind.ERROR, str(bad), bad.place)]
+            return [*self._tokens, Token(TokenKind.ERROR, str(bad), bad.position)]
 
     def _all(self) -> list[Token]:
         trim_next = False
         while True:
-            start = self._text.find("{{", self._place)
-            literal = self._text[self._place : start if start >= 0 else None]
-            begin = self._place
+            start = self._text.find("{{", self._position)
+            literal = self._text[self._position : start if start >= 0 else None]
+            begin = self._position
             if trim_next:
                 begin += len(literal) - len(literal.lstrip(" \t\r\n"))
                 literal = literal.lstrip(" \t\r\n")
@@ -124,21 +124,21 @@ class Lexer:
             if start < 0:
                 self._add(TokenKind.END, "", len(self._text))
                 return self._tokens
-            self._place = start + (3 if trim_before else 2)
+            self._position = start + (3 if trim_before else 2)
             trim_next = self._comment() if self._at_comment() else self._action(start)
 
     def _at_comment(self) -> bool:
-        return bool(_COMMENT.match(self._text, self._place))
+        return bool(_COMMENT.match(self._text, self._position))
 
     def _comment(self) -> bool:
         self._budget.spend()
-        end = self._text.find("*/", self._place)
+        end = self._text.find("*/", self._position)
         if end < 0:
-            raise self._error("unclosed comment", self._place)
+            raise self._error("unclosed comment", self._position)
         found = _RIGHT.match(self._text, end + 2)
         if found is None:
             raise self._error("comment ends before closing delimiter", end)
-        self._place = found.end()
+        self._position = found.end()
         return found.group(1) is not None
 
     def _action(self, start: int) -> bool:
@@ -146,34 +146,34 @@ class Lexer:
         self._add(TokenKind.LEFT, "{{", start)
         self._depth = 0
         while True:
-            right = _RIGHT.match(self._text, self._place)
+            right = _RIGHT.match(self._text, self._position)
             if right is not None:
                 if self._depth:
-                    raise self._error("unclosed left paren", self._place)
-                self._add(TokenKind.RIGHT, "}}", self._place)
-                self._place = right.end()
+                    raise self._error("unclosed left paren", self._position)
+                self._add(TokenKind.RIGHT, "}}", self._position)
+                self._position = right.end()
                 return right.group(1) is not None
-            if self._place >= len(self._text):
-                raise self._error("unclosed action", self._place)
+            if self._position >= len(self._text):
+                raise self._error("unclosed action", self._position)
             self._one()
 
     def _one(self) -> None:
-        place = self._place
-        found = _TOKEN.match(self._text, place)
+        position = self._position
+        found = _TOKEN.match(self._text, position)
         if found is None or found.lastgroup is None:
-            self._odd(self._text[place])
+            self._odd(self._text[position])
             return
         kind, text = TokenKind[found.lastgroup], found.group()
         if kind is TokenKind.NAME:
             kind = _name_kind(text)
-        self._place = found.end()
-        if kind is TokenKind.NUMBER and re.match(r"\w", self._text[self._place :]):
-            rest = re.match(r"\w+", self._text[self._place :])
+        self._position = found.end()
+        if kind is TokenKind.NUMBER and re.match(r"\w", self._text[self._position :]):
+            rest = re.match(r"\w+", self._text[self._position :])
             raise self._error(f"bad number syntax: {quote(text + (rest.group() if rest else ''))}")
         self._depth += {TokenKind.OPEN: 1, TokenKind.CLOSE: -1}.get(kind, 0)
         if self._depth < 0:
-            raise self._error("unexpected right paren", place)
-        self._add(kind, text, place)
+            raise self._error("unexpected right paren", position)
+        self._add(kind, text, position)
 
     def _odd(self, char: str) -> None:
         if char == '"':
@@ -186,15 +186,15 @@ class Lexer:
             raise self._error("expected :=")
         if not (char.isascii() and char.isprintable()):
             raise self._error(f"unrecognized character in action: U+{ord(char):04X} '{char}'")
-        self._add(TokenKind.CHAR, char, self._place)
-        self._place += 1
+        self._add(TokenKind.CHAR, char, self._position)
+        self._position += 1
 
-    def _add(self, kind: TokenKind, text: str, place: int) -> None:
+    def _add(self, kind: TokenKind, text: str, position: int) -> None:
         self._budget.spend()
-        self._tokens.append(Token(kind, text, place))
+        self._tokens.append(Token(kind, text, position))
 
-    def _error(self, message: str, place: int | None = None) -> _Bad:
-        return _Bad(message, self._place if place is None else place)
+    def _error(self, message: str, position: int | None = None) -> _Bad:
+        return _Bad(message, self._position if position is None else position)
 
 
 def _name_kind(text: str) -> TokenKind:

@@ -14,14 +14,14 @@ from swarmd.gocompat.strconv import quote
 class TextNode(NamedTuple):
     """Text outside of `{{ }}`."""
 
-    place: int
+    position: int
     text: str
 
 
 class LiteralNode(NamedTuple):
     """A constant: string, number, character or bool. `source` is its spelling in the template."""
 
-    place: int
+    position: int
     value: object
     source: str
 
@@ -32,7 +32,7 @@ class LiteralNode(NamedTuple):
 class NilNode(NamedTuple):
     """Go's constant `nil`."""
 
-    place: int
+    position: int
 
     def __str__(self) -> str:
         return "nil"
@@ -41,7 +41,7 @@ class NilNode(NamedTuple):
 class DotNode(NamedTuple):
     """The dot: the current value."""
 
-    place: int
+    position: int
 
     def __str__(self) -> str:
         return "."
@@ -50,7 +50,7 @@ class DotNode(NamedTuple):
 class FieldNode(NamedTuple):
     """`.A.B`, fields of the current value."""
 
-    place: int
+    position: int
     names: tuple[str, ...]
 
     def __str__(self) -> str:
@@ -60,7 +60,7 @@ class FieldNode(NamedTuple):
 class VariableNode(NamedTuple):
     """`$x.A.B`, a variable or its fields. `names[0]` is the variable with its dollar sign."""
 
-    place: int
+    position: int
     names: tuple[str, ...]
 
     def __str__(self) -> str:
@@ -70,7 +70,7 @@ class VariableNode(NamedTuple):
 class FunctionNode(NamedTuple):
     """A function name."""
 
-    place: int
+    position: int
     name: str
 
     def __str__(self) -> str:
@@ -80,7 +80,7 @@ class FunctionNode(NamedTuple):
 class ChainNode(NamedTuple):
     """`(pipeline).A.B`, fields of a pipeline's result."""
 
-    place: int
+    position: int
     node: Operand
     names: tuple[str, ...]
 
@@ -92,7 +92,7 @@ class ChainNode(NamedTuple):
 class CommandNode(NamedTuple):
     """One stage of a pipeline: an operand, or a function with arguments."""
 
-    place: int
+    position: int
     args: tuple[Operand, ...]
 
     def __str__(self) -> str:
@@ -105,7 +105,7 @@ class PipeNode(NamedTuple):
     Declares the variables in `names`, or sets them if `assign` is true.
     """
 
-    place: int
+    position: int
     names: tuple[str, ...]
     assign: bool
     commands: tuple[CommandNode, ...]
@@ -125,14 +125,14 @@ Operand: TypeAlias = (
 class ActionNode(NamedTuple):
     """`{{pipeline}}`: prints the result, unless the pipeline only sets variables."""
 
-    place: int
+    position: int
     pipe: PipeNode
 
 
 class BranchNode(NamedTuple):
     """`if`, `range` or `with`, with the part before `else` and the part after it."""
 
-    place: int
+    position: int
     kind: str
     pipe: PipeNode
     body: tuple[Node, ...]
@@ -145,14 +145,14 @@ class BranchNode(NamedTuple):
 class JumpNode(NamedTuple):
     """`break` or `continue` inside `range`."""
 
-    place: int
+    position: int
     kind: str
 
 
 class IncludeNode(NamedTuple):
     """`{{template "name" pipeline}}`: inserts the output of a named template."""
 
-    place: int
+    position: int
     name: str
     pipe: PipeNode | None
 

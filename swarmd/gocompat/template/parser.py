@@ -84,8 +84,8 @@ class Parser:
         return self._peek()
 
     def _fail(self, message: str) -> NoReturn:
-        place = self._tokens[max(self._next - 1, 0)].place
-        line = self._tree.text.count("\n", 0, place) + 1
+        position = self._tokens[max(self._next - 1, 0)].position
+        line = self._tree.text.count("\n", 0, position) + 1
         raise TemplateError(f"template: {self._tree.name}:{line}: {message}")
 
     def _unexpected(self, token: Token, context: str) -> NoReturn:
@@ -111,7 +111,7 @@ class Parser:
             if token.kind is TokenKind.ERROR:
                 self._fail(token.text)
             if token.kind is TokenKind.TEXT:
-                nodes.append(TextNode(token.place, token.text))
+                nodes.append(TextNode(token.position, token.text))
                 continue
             word = self._skip_space()
             if word.kind is TokenKind.KEYWORD and word.text in ("end", "else"):
@@ -127,7 +127,7 @@ class Parser:
     def _action(self) -> Node | None:
         token = self._peek()
         if token.kind is not TokenKind.KEYWORD:
-            return ActionNode(token.place, self._pipe("command", TokenKind.RIGHT))
+            return ActionNode(token.position, self._pipe("command", TokenKind.RIGHT))
         self._next += 1
         if token.text in ("if", "range", "with"):
             return self._branch(token)
@@ -135,7 +135,7 @@ class Parser:
             if not self._range_depth:
                 self._fail(f"{{{{{token.text}}}}} outside {{{{range}}}}")
             self._right(f"{{{{{token.text}}}}}")
-            return JumpNode(token.place, token.text)
+            return JumpNode(token.position, token.text)
         if token.text in ("define", "block"):
             return self._define(token)
         return self._include(token)
@@ -158,7 +158,7 @@ class Parser:
         else:
             self._right("end")
         del self._variables[kept:]
-        return BranchNode(word.place, word.text, pipe, body, otherwise)
+        return BranchNode(word.position, word.text, pipe, body, otherwise)
 
     def _otherwise(self, word: Token) -> tuple[Node, ...]:
         again = self._skip_space()
@@ -192,19 +192,19 @@ class Parser:
             self._fail(f"unexpected {{{{{end}}}}} in {context}")
         self._right("end")
         self._tree.defined.setdefault(name, body)
-        return None if word.text == "define" else IncludeNode(word.place, name, pipe)
+        return None if word.text == "define" else IncludeNode(word.position, name, pipe)
 
     def _include(self, word: Token) -> IncludeNode:
         name = self._name("template clause")
         if self._skip_space().kind is TokenKind.RIGHT:
             self._next += 1
-            return IncludeNode(word.place, name, None)
-        return IncludeNode(word.place, name, self._pipe("template clause", TokenKind.RIGHT))
+            return IncludeNode(word.position, name, None)
+        return IncludeNode(word.position, name, self._pipe("template clause", TokenKind.RIGHT))
 
     # -- pipelines -------------------------------------------------------------------
 
     def _pipe(self, context: str, end: TokenKind) -> PipeNode:
-        place = self._skip_space().place
+        position = self._skip_space().position
         names, assign = self._declarations(context)
         commands: list[CommandNode] = []
         while True:
@@ -212,7 +212,7 @@ class Parser:
             if token.kind is end:
                 self._next += 1
                 self._check(commands, context)
-                return PipeNode(place, tuple(names), assign, tuple(commands))
+                return PipeNode(position, tuple(names), assign, tuple(commands))
             if token.kind not in _OPERANDS:
                 self._next += 1
                 self._unexpected(token, context)
@@ -257,7 +257,7 @@ class Parser:
                 self._variables.append(name)
 
     def _command(self) -> CommandNode:
-        place = self._skip_space().place
+        position = self._skip_space().position
         args: list[Operand] = []
         while True:
             self._skip_space()
@@ -279,23 +279,25 @@ class Parser:
             break
         if not args:
             self._fail("empty command")
-        return CommandNode(place, tuple(args))
+        return CommandNode(position, tuple(args))
 
     def _operand(self) -> Operand | None:
         node = self._term()
         if node is None or self._peek().kind is not TokenKind.FIELD:
             return node
-        place = self._peek().place  # for error positions, Go counts a chain from its second name
+        position = (
+            self._peek().position
+        )  # for error positions, Go counts a chain from its second name
         names = []
         while self._peek().kind is TokenKind.FIELD:
             names.append(self._take().text[1:])
         if isinstance(node, FieldNode):
-            return FieldNode(place, (*node.names, *names))
+            return FieldNode(position, (*node.names, *names))
         if isinstance(node, VariableNode):
-            return VariableNode(place, (*node.names, *names))
+            return VariableNode(position, (*node.names, *names))
         if isinstance(node, LiteralNode | NilNode):
             self._fail(f"unexpected . after term {quote(str(node))}")
-        return ChainNode(place, node, tuple(names))
+        return ChainNode(position, node, tuple(names))
 
     def _term(self) -> Operand | None:
         token = self._skip_space()
@@ -311,29 +313,29 @@ class Parser:
             return None
         self._next += 1
         if token.kind is TokenKind.DOT:
-            return DotNode(token.place)
+            return DotNode(token.position)
         if token.kind is TokenKind.NIL:
-            return NilNode(token.place)
+            return NilNode(token.position)
         if token.kind is TokenKind.FIELD:
-            return FieldNode(token.place, (token.text[1:],))
+            return FieldNode(token.position, (token.text[1:],))
         if token.kind is TokenKind.BOOL:
-            return LiteralNode(token.place, token.text == "true", token.text)
+            return LiteralNode(token.position, token.text == "true", token.text)
         if token.kind is TokenKind.CHARACTER:
             text = self._string(token)
             if len(text) != 1:
                 self._fail(f"malformed character constant: {token.text}")
-            return LiteralNode(token.place, ord(text), token.text)
-        return LiteralNode(token.place, self._string(token), token.text)
+            return LiteralNode(token.position, ord(text), token.text)
+        return LiteralNode(token.position, self._string(token), token.text)
 
     def _function(self, token: Token) -> Operand:
         if token.text not in self._functions:
             self._fail(f"function {quote(token.text)} not defined")
-        return FunctionNode(token.place, token.text)
+        return FunctionNode(token.position, token.text)
 
     def _variable(self, token: Token) -> Operand:
         if token.text not in self._variables:
             self._fail(f"undefined variable {quote(token.text)}")
-        return VariableNode(token.place, (token.text,))
+        return VariableNode(token.position, (token.text,))
 
     def _group(self, token: Token) -> Operand:
         self._depth += 1
@@ -348,11 +350,11 @@ class Parser:
         try:
             digits = text.lstrip("+-")
             octal = len(digits) > 1 and digits.isdigit() and digits.startswith("0")
-            return LiteralNode(token.place, int(text, 8 if octal else 0), token.text)
+            return LiteralNode(token.position, int(text, 8 if octal else 0), token.text)
         except ValueError:
             pass
         try:
-            return LiteralNode(token.place, float(text), token.text)
+            return LiteralNode(token.position, float(text), token.text)
         except ValueError:
             self._fail(f"illegal number syntax: {quote(token.text)}")
 
@@ -360,24 +362,24 @@ class Parser:
         """Return the text that a string or character token means."""
         if token.kind is TokenKind.RAW:
             return token.text[1:-1]
-        body, out, place = token.text[1:-1], [], 0
-        while place < len(body):
-            char = body[place]
-            place += 1
+        body, out, position = token.text[1:-1], [], 0
+        while position < len(body):
+            char = body[position]
+            position += 1
             if char != "\\":
                 out.append(char)
                 continue
-            letter = body[place]
-            place += 1
+            letter = body[position]
+            position += 1
             width = {"x": 2, "u": 4, "U": 8}.get(letter, 0)
             if letter in _SIMPLE_ESCAPES or letter in "\\\"'":
                 out.append(_SIMPLE_ESCAPES.get(letter, letter))
-            elif width and len(body) >= place + width:
-                out.append(self._code(body[place : place + width], 16))
-                place += width
+            elif width and len(body) >= position + width:
+                out.append(self._code(body[position : position + width], 16))
+                position += width
             elif letter in "01234567":
-                out.append(self._code(body[place - 1 : place + 2], 8))
-                place += 2
+                out.append(self._code(body[position - 1 : position + 2], 8))
+                position += 2
             else:
                 self._fail("invalid syntax")
         return "".join(out)

@@ -9,7 +9,7 @@ from typing import NoReturn
 from swarmd.gocompat.strconv import quote
 
 from .budget import StepBudget
-from .errors import FunctionError, TemplateError, ValueTrouble
+from .errors import FunctionError, TemplateError, TemplateValueError
 from .functions import BUILTINS, TemplateFunction
 from .nodes import (
     ActionNode,
@@ -114,7 +114,7 @@ class _Execution:
         self.out.append(text)
 
     def _fail(self, node: Operand | CommandNode | IncludeNode, message: str) -> NoReturn:
-        before = self._tree.text[: node.place]
+        before = self._tree.text[: node.position]
         column = len(before.encode()) - len(before[: before.rfind("\n") + 1].encode())
         raise TemplateError(
             f"template: {self._tree.name}:{before.count(chr(10)) + 1}:{column}: "
@@ -308,29 +308,29 @@ class _Execution:
             value = self._pipe(node, dot)
             del self._variables[kept:]
             return value
-        return self._call(node, CommandNode(node.place, (node,)), dot, ())
+        return self._call(node, CommandNode(node.position, (node,)), dot, ())
 
     def _fields(self, node: Operand, value: Value, names: tuple[str, ...]) -> Value:
         for name in names:
             try:
                 value = self._field(value, name)
-            except ValueTrouble as error:
+            except TemplateValueError as error:
                 self._fail(node, str(error))
         return value
 
     def _field(self, value: Value, name: str) -> Value:
         if isinstance(value, Struct):
             if name not in value.fields:
-                raise ValueTrouble(f"can't evaluate field {name} in type {value.type_name}")
+                raise TemplateValueError(f"can't evaluate field {name} in type {value.type_name}")
             return value.get(name)
         if isinstance(value, Mapping):
             if name not in value and self._template.missing_key_error:
-                raise ValueTrouble(f"map has no entry for key {quote(name)}")
+                raise TemplateValueError(f"map has no entry for key {quote(name)}")
             return value.get(name)
         if isinstance(value, NilPointer):
-            raise ValueTrouble(f"nil pointer evaluating {value.type_name}.{name}")
+            raise TemplateValueError(f"nil pointer evaluating {value.type_name}.{name}")
         if value is None:
             if self._template.missing_key_error:
-                raise ValueTrouble(f"nil data; no entry for key {quote(name)}")
+                raise TemplateValueError(f"nil data; no entry for key {quote(name)}")
             return None
-        raise ValueTrouble(f"can't evaluate field {name} in type {type_name(value)}")
+        raise TemplateValueError(f"can't evaluate field {name} in type {type_name(value)}")

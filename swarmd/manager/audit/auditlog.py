@@ -19,7 +19,7 @@ from swarmd import api
 from swarmd.base.aio import SerialExecutor, until
 from swarmd.base.clock import Clock, SystemClock
 from swarmd.base.errors import Unavailable
-from swarmd.cluster.audit import LOG_BEGIN, LOG_GAP, OK, Entry, Kept
+from swarmd.cluster.audit import LOG_BEGIN, LOG_GAP, OK, Entry, StoredLog
 from swarmd.cluster.audit.changes import entries_of
 from swarmd.cluster.store import Action, Batch, Event, Store
 from swarmd.manager.audit.files import AuditFiles
@@ -47,7 +47,7 @@ JOINS_BURST = 1000
 JOIN_SECONDS = 60.0
 
 
-class _Asking(Struct):
+class _CallerScope(Struct):
     """Lists `peer` among the `callers` of an object, within a `with` block.
 
     A generator would be shorter, but costs every change of a node several times as much.
@@ -67,7 +67,7 @@ class _Asking(Struct):
             self.callers[self.object_id] = listed[:at] + listed[at + 1 :]
 
 
-class _Heard(Struct):
+class _StoreChange(Struct):
     """A change of the store, and what was known when it was made."""
 
     batch: Batch
@@ -101,7 +101,7 @@ class AuditLog:
         self._clock = clock or SystemClock()
         self._executor: SerialExecutor | None = None  # while the log is open
         self._followed = 0  # index of the last Raft entry that caused entries here
-        self._heard: list[_Heard] = []  # changes whose entries are not made yet
+        self._heard: list[_StoreChange] = []  # changes whose entries are not made yet
         self._pending: list[Entry] = []
         self._written = 0  # number of the last line that is not pending any more
         self._more = asyncio.Event()
@@ -129,7 +129,9 @@ class AuditLog:
 
         If several callers change the object at the same time, all are named.
         """
-        return _Asking(self._asking, object_id, peer) if isinstance(peer, Peer) else nullcontext()
+        return (
+            _CallerScope(self._asking, object_id, peer) if isinstance(peer, Peer) else nullcontext()
+        )
 
     async def run(self, ready: asyncio.Event) -> None:
         """Write audit entries to disk until cancelled.
@@ -152,7 +154,7 @@ class AuditLog:
         self._executor, self._followed, self._written = executor, files.applied, files.last.number
         if failure:
             self.note("log-repair", failure)
-        unsubscribe = self._store.subscribe(self._hear)
+        unsubscribe = self._store.subscribe(self._on_events)
         ready.set()
         try:
             while True:
@@ -189,12 +191,12 @@ class AuditLog:
         del self._pending[: files.last.number - self._written]
         self._written = files.last.number
 
-    def _hear(self, batch: Batch) -> None:
+    def _on_events(self, batch: Batch) -> None:
         """Keep a change for `_make_entries`, so that its callers get their answers first."""
         if not self._heard:
             asyncio.get_running_loop().call_soon(self._make_entries)
         index, now = self._applied() + 1, self._clock.now()
-        self._heard.append(_Heard(batch, index, now, self._asking.copy(), self._started()))
+        self._heard.append(_StoreChange(batch, index, now, self._asking.copy(), self._started()))
 
     def _make_entries(self) -> None:
         heard, self._heard = self._heard, []
@@ -204,7 +206,7 @@ class AuditLog:
             elif one.index > self._followed:  # otherwise the Raft log is replayed after a restart
                 self._add_changes(one)
 
-    def _add_snapshot(self, heard: _Heard) -> None:
+    def _add_snapshot(self, heard: _StoreChange) -> None:
         """Add what a snapshot tells. The changes that led to it are not known."""
         is_first = any(map(_is_first_state, heard.batch.events))
         is_new = is_first and self._is_new()  # this manager joined, or was upgraded
@@ -216,7 +218,7 @@ class AuditLog:
         elif heard.started or is_new:
             self._add(Entry(heard.time, LOG_BEGIN, detail="the swarm existed before"))
 
-    def _add_changes(self, heard: _Heard) -> None:
+    def _add_changes(self, heard: _StoreChange) -> None:
         for event in heard.batch.events:
             for entry in entries_of(event, heard.time):
                 self._followed = max(self._followed, heard.index)
@@ -239,7 +241,7 @@ class AuditLog:
     def _is_new(self) -> bool:
         return self._files is not None and not self._files.last.number and not self._pending
 
-    async def read(self, look: Callable[[Kept], T], after: int = 0) -> T | None:
+    async def read(self, look: Callable[[StoredLog], T], after: int = 0) -> T | None:
         """Read the log in a thread, pass it to `look`, and return the result of `look`.
 
         Returns None if the log has no entry after number `after`. Raises `Unavailable`.

@@ -15,7 +15,7 @@ import re
 from collections.abc import Sequence
 from pathlib import Path
 
-from swarmd.cluster.audit import START, Entry, Kept, Tail, decode, encode
+from swarmd.cluster.audit import START, Entry, StoredLog, Tail, decode, encode
 
 # Maximum size of a file and maximum number of files. When all are full, the oldest is deleted.
 SEGMENT_BYTES_MAX = 1 << 20
@@ -115,10 +115,10 @@ class AuditFiles:
         finally:
             os.close(file)
 
-    def read(self) -> Kept:
+    def read(self) -> StoredLog:
         """Return the whole audit log. Raises `OSError`."""
         data = b"".join(segment.read_bytes() for segment in self._segments())
-        return Kept(self.first, self.last, data.splitlines())
+        return StoredLog(self.first, self.last, data.splitlines())
 
 
 def _first_line(segment: Path) -> int:

@@ -99,7 +99,7 @@ class CfsslClient:
                     allow_redirects=False,
                 ) as response,
             ):
-                return external.parse_answer(response.status, await _body(response))
+                return external.parse_response(response.status, await _body(response))
         except (aiohttp.ClientError, OSError, ValueError, TimeoutError) as error:
             text = str(error) or type(error).__name__
             raise ExternalCAUnavailable(
@@ -122,9 +122,9 @@ async def _body(response: aiohttp.ClientResponse) -> bytes:
     body = b""
     async for chunk in response.content.iter_any():
         body += chunk
-        if len(body) > external.ANSWER_BYTES_MAX:
+        if len(body) > external.RESPONSE_BYTES_MAX:
             raise ExternalCAUnavailable(
-                f"unable to read CSR response body: more than {external.ANSWER_BYTES_MAX} bytes"
+                f"unable to read CSR response body: more than {external.RESPONSE_BYTES_MAX} bytes"
             )
     return body
 
@@ -161,8 +161,8 @@ class ExternalSigner:
         """
         request = external.sign_request(effect.csr, effect.subject)
         try:
-            answer = await self._client.sign(effect.urls, request, effect.trust_pem)
-            chain, reason = check_external(effect, answer), ""
+            response = await self._client.sign(effect.urls, request, effect.trust_pem)
+            chain, reason = check_external(effect, response), ""
         except ExternalCAUnavailable as error:
             log.warning("certificate of node %s waits: %s", effect.node_id, error)
             return

@@ -45,7 +45,7 @@ class JoinRefused(InvalidArgument):
         self.token = token
 
 
-class ShownToken(Struct, frozen=True):
+class PresentedToken(Struct, frozen=True):
     """A valid join token that a node has sent. `limited`: its limits, as stored, if it has any."""
 
     role: api.NodeRole
@@ -60,7 +60,7 @@ class ShownToken(Struct, frozen=True):
             _judge_permanent(tx, node)
             return
         resource, grant = self.limited
-        if why := admission.refusal(grant, tx.now, host_of(remote_addr)):
+        if why := admission.rejection(grant, tx.now, host_of(remote_addr)):
             state = admission.state(grant, tx.now)
             reason = OTHER_NETWORK if state == admission.VALID else state
             raise JoinRefused(why, reason, resource.id)
@@ -72,16 +72,16 @@ class ShownToken(Struct, frozen=True):
         tx.update(draft)
 
 
-def shown_token(view: View, text: str) -> ShownToken:
+def presented_token(view: View, text: str) -> PresentedToken:
     """Find the join token with this text. Raises `JoinRefused` if it does not exist."""
     if not text:
         raise JoinRefused(reason=NONE)  # a removed node that asks for a new certificate, mostly
     cluster = view.cluster()
     known = cluster.root_ca.join_tokens if cluster is not None else api.JoinTokens()
     if tokens.same(known.manager, text):
-        return ShownToken(api.NodeRole.MANAGER)
+        return PresentedToken(api.NodeRole.MANAGER)
     if tokens.same(known.worker, text):
-        return ShownToken(api.NodeRole.WORKER)
+        return PresentedToken(api.NodeRole.WORKER)
     try:
         secret = tokens.parse_token(text).secret
     except InvalidJoinToken:
@@ -91,7 +91,7 @@ def shown_token(view: View, text: str) -> ShownToken:
         grant = admission.decode(resource.payload)
         root = tokens.root_hash(cluster.root_ca.ca_cert) if cluster is not None else ""
         if grant.is_for(secret) and grant.root_hash in ("", root):
-            return ShownToken(grant.node_role, (resource, grant))
+            return PresentedToken(grant.node_role, (resource, grant))
     raise JoinRefused
 
 

@@ -34,7 +34,7 @@ def admitted() -> None:
     _joins.labels("admitted", "").inc()
 
 
-class RefusedJoins:
+class RejectedJoins:
     """Records the joins that were refused since this manager started."""
 
     def __init__(self, audit: AuditLog) -> None:

@@ -32,8 +32,8 @@ from swarmd.cluster.model.names import MANAGER_KEYS, MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.model.nodes import PROBE_NODE_ID
 from swarmd.cluster.store import Action, Batch, Store, Transaction, edit
 from swarmd.manager.audit.auditlog import AuditLog
-from swarmd.manager.caserver.jointokens import JoinRefused, shown_token
-from swarmd.manager.caserver.rejections import RefusedJoins, admitted
+from swarmd.manager.caserver.jointokens import JoinRefused, presented_token
+from swarmd.manager.caserver.rejections import RejectedJoins, admitted
 from swarmd.manager.interfaces import StoreWriter
 from swarmd.rpc.address import host_of
 from swarmd.rpc.peer import Peer
@@ -76,7 +76,7 @@ class CAServer:
         self._waiters = 0
         self.renewals = TokenBucket(RENEWALS_BURST, RENEWALS_PER_SECOND)
         self.audit = audit
-        self.refusals = RefusedJoins(self.audit)
+        self.rejections = RejectedJoins(self.audit)
 
     async def run(self, ready: asyncio.Event) -> None:
         """Accept certificate requests until cancelled; then end all calls that wait.
@@ -198,10 +198,10 @@ class NodeCA:
             return await self._renew(peer.node_id, request.csr)
         try:
             # A wrong token costs no quorum. The error keeps it in memory while the answer waits.
-            shown_token(self._server.store.view(), request.token[:_TOKEN_CHARACTERS_MAX])
+            presented_token(self._server.store.view(), request.token[:_TOKEN_CHARACTERS_MAX])
             return await self._admit(request, peer)
         except JoinRefused as error:
-            await self._server.refusals.take(error, host_of(peer.remote_addr))
+            await self._server.rejections.take(error, host_of(peer.remote_addr))
             raise
 
     def _is_member(self, peer: Peer, cluster: api.Cluster) -> bool:
@@ -247,7 +247,7 @@ class NodeCA:
             if cluster is None:
                 raise Aborted("CA signer is still starting")
             # Tokens may have been rotated, spent or revoked since they were looked at.
-            token = shown_token(tx, request.token)
+            token = presented_token(tx, request.token)
             wanted = self._id_for(request, tx, cluster)
             if (known := tx.get(api.Node, wanted)) is not None:
                 return known, False  # asked again: the answer to the first request was lost

@@ -3,7 +3,7 @@
 Start at `service.Control`; the `validate_*` modules hold the rules, without any I/O.
 """
 
-from swarmd.manager.controlapi.interfaces import Needs
+from swarmd.manager.controlapi.interfaces import ControlDeps
 from swarmd.manager.controlapi.service import Control
 
-__all__ = ["Control", "Needs"]
+__all__ = ["Control", "ControlDeps"]

@@ -11,7 +11,7 @@ from swarmd.cluster.ca.tokens import join_token
 from swarmd.cluster.model.names import MANAGER_KEYS
 from swarmd.cluster.store import Transaction, edit
 from swarmd.manager.controlapi import redact
-from swarmd.manager.controlapi.interfaces import Needs
+from swarmd.manager.controlapi.interfaces import ControlDeps
 from swarmd.manager.controlapi.objects import ObjectCalls, demand, find
 from swarmd.manager.controlapi.validate_cluster import check_cluster_spec
 
@@ -28,7 +28,7 @@ class _Moved(Exception):
 class ClusterCalls(ObjectCalls):
     """Implements GetCluster, ListClusters, UpdateCluster."""
 
-    def __init__(self, needs: Needs) -> None:
+    def __init__(self, needs: ControlDeps) -> None:
         super().__init__(needs)
         self._sound = RootCheck()
 

@@ -15,7 +15,7 @@ from swarmd.cluster.store import Store
 from swarmd.manager.interfaces import Asking, StoreWriter, not_recorded
 
 
-class Needs(Struct, frozen=True):
+class ControlDeps(Struct, frozen=True):
     """The other parts of the manager that the Control service uses."""
 
     store: Store

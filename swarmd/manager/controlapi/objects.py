@@ -12,7 +12,7 @@ from swarmd.base.entropy import new_id
 from swarmd.base.errors import InvalidArgument, NotFound, SwarmError
 from swarmd.cluster.store import NameConflict, ObjectT, Transaction, View, edit, kind_of
 from swarmd.manager.controlapi.filters import NameFilters, matches
-from swarmd.manager.controlapi.interfaces import Needs
+from swarmd.manager.controlapi.interfaces import ControlDeps
 
 NOT_FOUND = "{} {} not found"
 COULD_NOT_FIND = "could not find {} {}"
@@ -46,7 +46,7 @@ class ObjectCalls:
     The checks that are passed to its methods run in the transaction, on the newest state.
     """
 
-    def __init__(self, needs: Needs) -> None:
+    def __init__(self, needs: ControlDeps) -> None:
         self.needs = needs
 
     def new_id(self) -> str:

@@ -21,7 +21,7 @@ from swarmd.manager.dispatcher.sessions import SESSION_INVALID
 
 # Minimum seconds between messages that only carry changed labels or names. Scripts may change the
 # labels of a node again and again, and to tell the node costs as much as the change itself.
-IDLE_NEWS_SECONDS = 10.0
+IDLE_UPDATE_SECONDS = 10.0
 # Maximum number of streams of one kind per node. A further one is refused. A new stream ends the
 # older ones, but one that its node does not read stays, with a whole message of assignments in
 # memory, until its connection ends.
@@ -55,11 +55,11 @@ class Listener:
         self._wake.set()
 
     def wake_in_time(self) -> None:
-        """Let `wait` return, but not sooner than `IDLE_NEWS_SECONDS` after its last return."""
+        """Let `wait` return, but not sooner than `IDLE_UPDATE_SECONDS` after its last return."""
         if self._later is not None or self._wake.is_set():
             return
         loop = asyncio.get_running_loop()
-        left = self._told_at + IDLE_NEWS_SECONDS - loop.time()
+        left = self._told_at + IDLE_UPDATE_SECONDS - loop.time()
         if left > 0:
             self._later = loop.call_later(left, self._wake.set)
         else:

@@ -20,11 +20,11 @@ from swarmd.base.entropy import Entropy
 from swarmd.base.errors import Aborted, PermissionDenied, ResourceExhausted, SwarmError
 from swarmd.base.ratelimit import TokenBucket
 from swarmd.base.timestamps import seconds
-from swarmd.cluster.admission import name_refusal
+from swarmd.cluster.admission import name_rejection
 from swarmd.cluster.model.nodes import is_stopping
 from swarmd.cluster.store import Batch, Store, Transaction, View
 from swarmd.cluster.store.kinds import number
-from swarmd.manager.batches import portions
+from swarmd.manager.batches import batched
 from swarmd.manager.dispatcher import budgets, writes
 from swarmd.manager.dispatcher.hub import Hub
 from swarmd.manager.dispatcher.sessions import (
@@ -159,8 +159,8 @@ class LeaderState:
             else:
                 others.append(node.id)
         unknown = [id for id in others if id not in stopping]
-        for portion in list(writes.node_portions(view, unknown)):
-            await self._committer.update(self._unknown(portion))
+        for batch in list(writes.node_batches(view, unknown)):
+            await self._committer.update(self._unknown(batch))
         now = self._clock.monotonic()
         for node_id in others:
             self.table.expect(node_id, now, GRACE_PERIODS_UNKNOWN)
@@ -261,7 +261,7 @@ class LeaderState:
         operators see it, too.
         """
         node = self._store.view().get(api.Node, node_id)
-        if node is None or not (reason := name_refusal(node, description)):
+        if node is None or not (reason := name_rejection(node, description)):
             return
         if await self._committer.update(lambda tx: writes.mark_refused(tx, node_id, reason, addr)):
             log.warning("node %s from %s is refused: %s", node_id, addr, reason)
@@ -386,11 +386,11 @@ class LeaderState:
             raise
 
     async def _flush_marks(self) -> None:
-        portions = list(writes.node_portions(self._store.view(), list(self._marks)))
-        written = {node_id for portion in portions for node_id in portion}
+        batched = list(writes.node_batches(self._store.view(), list(self._marks)))
+        written = {node_id for batch in batched for node_id in batch}
         self._marks = {id: mark for id, mark in self._marks.items() if id in written}
-        for portion in portions:
-            marks = {id: self._marks[id] for id in portion if id in self._marks}
+        for batch in batched:
+            marks = {id: self._marks[id] for id in batch if id in self._marks}
             await self._committer.update(self._mark(marks))
             for node_id, mark in marks.items():
                 if self._marks.get(node_id) == mark:
@@ -412,15 +412,15 @@ class LeaderState:
         view = self._store.view()
         fresh, left = self._affordable(statuses)
         self._held = len(left)
-        portions = list(writes.task_portions(view, fresh, lambda id: statuses[id].ByteSize()))
+        batched = list(writes.task_batches(view, fresh, lambda id: statuses[id].ByteSize()))
         try:
-            while portions:
-                reports = [(id, statuses[id]) for id in portions[0]]
+            while batched:
+                reports = [(id, statuses[id]) for id in batched[0]]
                 for created_at in await self._committer.update(self._report(reports)):
                     _start_seconds.observe(max(0.0, self._clock.now() - created_at))
-                portions.pop(0)
+                batched.pop(0)
         finally:
-            left += [id for portion in portions for id in portion]
+            left += [id for batch in batched for id in batch]
             if left:
                 newer, self._statuses = self._statuses, {id: statuses[id] for id in left}
                 self.queue_statuses(newer.items())
@@ -462,7 +462,7 @@ class LeaderState:
 
     async def _flush_unpublished(self) -> None:
         sized = [(pair, 0) for pair in self._unpublished]
-        for pairs in list(portions(sized)):
+        for pairs in list(batched(sized)):
             await self._committer.update(self._unpublish(pairs))
             for pair in pairs:
                 self._unpublished.pop(pair, None)
@@ -475,8 +475,8 @@ class LeaderState:
             if node_id not in self.table:
                 view = self._store.view()
                 tasks = [t.id for t in view.by(api.Task, "node", node_id) if writes.may_progress(t)]
-                for portion in list(writes.task_portions(view, tasks, lambda _: 0)):
-                    await self._committer.update(self._orphan(portion))
+                for batch in list(writes.task_batches(view, tasks, lambda _: 0)):
+                    await self._committer.update(self._orphan(batch))
             self._orphans.pop(node_id, None)
 
     def _orphan(self, task_ids: list[str]) -> Callable[[Transaction], None]:

@@ -15,7 +15,7 @@ from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.base.timestamps import seconds, timestamp
 from swarmd.cluster.model.nodes import is_stopping
 from swarmd.cluster.store import Transaction, View, edit
-from swarmd.manager.batches import portions
+from swarmd.manager.batches import batched
 
 log = logging.getLogger(__name__)
 
@@ -52,7 +52,7 @@ DESCRIPTION_ITEMS_MAX = 4096
 NODE_BYTES_MAX = limits.ENTRY_BYTES_MAX - 512
 
 
-def node_portions(view: View, node_ids: Iterable[str]) -> Iterator[list[str]]:
+def node_batches(view: View, node_ids: Iterable[str]) -> Iterator[list[str]]:
     """Split node ids into lists whose node objects each fit into one transaction.
 
     A node that is too large for any log entry is left out and logged: an error would end the
@@ -68,7 +68,7 @@ def node_portions(view: View, node_ids: Iterable[str]) -> Iterator[list[str]]:
             log.warning("node %s is too large to be written, its state stays", node_id)
         else:
             sized.append((node_id, size))
-    return portions(sized)
+    return batched(sized)
 
 
 def check_description(description: api.NodeDescription) -> None:
@@ -90,7 +90,7 @@ def check_description(description: api.NodeDescription) -> None:
         )
 
 
-def task_portions(
+def task_batches(
     view: View, task_ids: Iterable[str], added_bytes: Callable[[str], int]
 ) -> Iterator[list[str]]:
     """Split task ids into lists whose task objects each fit into one transaction.
@@ -108,7 +108,7 @@ def task_portions(
             log.warning("report of task %s is too large to be written, left out", task_id)
         else:
             sized.append((task_id, size))
-    return portions(sized)
+    return batched(sized)
 
 
 def mark_ready(

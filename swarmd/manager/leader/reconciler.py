@@ -55,7 +55,7 @@ from swarmd.cluster.planning import (
     size_of,
 )
 from swarmd.cluster.store import Batch, Store, View
-from swarmd.manager.batches import portions
+from swarmd.manager.batches import batched
 from swarmd.manager.interfaces import StoreWriter
 
 log = logging.getLogger(__name__)
@@ -65,7 +65,7 @@ Doer: TypeAlias = Callable[[Any], Awaitable[None]]
 # Maximum plans of one planner that are being carried out. At the limit its other keys wait.
 PLANS_IN_FLIGHT_MAX = 256
 # Maximum keys that one planner plans before the other planners and tasks of the loop have a turn.
-KEYS_PER_TURN_MAX = 16
+KEYS_PER_ITERATION_MAX = 16
 # If the wall clock has moved this many seconds more or less than the monotonic clock, it was set.
 # Then every key that waits for a time is planned again. The clocks are compared at least every
 # `CLOCK_CHECK_SECONDS`.
@@ -211,7 +211,7 @@ class Reconciler:
 
         Raises an exception group with `InvariantViolation` when an invariant is broken.
         """
-        unsubscribe = self._store.subscribe(self._hear)
+        unsubscribe = self._store.subscribe(self._on_events)
         self._ahead = self._clock.now() - self._now()
         try:
             async with Tasks() as tasks:
@@ -246,7 +246,7 @@ class Reconciler:
     def _now(self) -> float:
         return asyncio.get_running_loop().time()
 
-    def _hear(self, batch: Batch) -> None:
+    def _on_events(self, batch: Batch) -> None:
         """Queue a batch of store events. Called by the store."""
         self._queued += len(batch.events)
         if batch.restored or self._queued > WATCH_EVENTS_MAX:
@@ -335,7 +335,7 @@ class Reconciler:
         now = self._now()
         if queue.due > now:
             return
-        for _ in range(min(len(queue.dirty), KEYS_PER_TURN_MAX)):
+        for _ in range(min(len(queue.dirty), KEYS_PER_ITERATION_MAX)):
             if queue.flying >= PLANS_IN_FLIGHT_MAX:
                 return  # the end of a plan wakes us
             key, _ = queue.dirty.popitem(last=False)
@@ -425,13 +425,13 @@ class Reconciler:
         """
         view = self._store.view()
         refused: list[SwarmError] = []
-        for portion in portions([(change, size_of(change, view)) for change in changes]):
+        for batch in batched([(change, size_of(change, view)) for change in changes]):
             try:
-                refused += await self._committer.update(partial(make_possible, portion))
+                refused += await self._committer.update(partial(make_possible, batch))
             except NotLeader:
                 raise
             except SwarmError as error:  # for example, one change that is too large for an entry
-                refused += [error] * len(portion)
+                refused += [error] * len(batch)
         if refused and len(refused) == len(changes):
             raise refused[0]
         return not refused

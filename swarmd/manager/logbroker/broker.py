@@ -54,8 +54,8 @@ class LogOutbox:
         self._items: deque[api.SubscribeLogsMessage] = deque()
         self._bytes = 0
         self._changed = asyncio.Event()  # wakes the reader
-        self._room = asyncio.Event()  # wakes the writers
-        self._room.set()
+        self._writable = asyncio.Event()  # wakes the writers
+        self._writable.set()
         self.finished = False  # nothing more will be added; the reader takes the rest
         self.abandoned = False  # the reader has gone
 
@@ -66,8 +66,8 @@ class LogOutbox:
     async def put(self, item: api.SubscribeLogsMessage) -> None:
         """Add a message when there is room; drop it if the reader has gone."""
         while self._full and not self.abandoned:
-            self._room.clear()
-            await self._room.wait()
+            self._writable.clear()
+            await self._writable.wait()
         if not self.abandoned:
             self._items.append(item)
             self._bytes += item.ByteSize()
@@ -80,7 +80,7 @@ class LogOutbox:
                 return None
             self._changed.clear()
             await self._changed.wait()
-        self._room.set()
+        self._writable.set()
         item = self._items.popleft()
         self._bytes -= item.ByteSize()
         return item
@@ -94,7 +94,7 @@ class LogOutbox:
         """Drop all messages and release the writers, because the reader has gone."""
         self.abandoned = True
         self._items.clear()
-        self._room.set()
+        self._writable.set()
 
 
 class Feed:

@@ -1,4 +1,4 @@
-// The one script of the page. `make page` joins all modules into it, because a request for each takes long.
+// The one script of the page. `make ui` joins all modules into it, because a request for each takes long.
 
 import { start } from "./main.js";
 

@@ -115,7 +115,7 @@ class Agent:
             self._report_due.set,
             self._recheck.set,  # managers give a node no tasks until they know of its engine
         )
-        self._caller: RpcClient | None = None
+        self._client: RpcClient | None = None
         self._reopen = False
         self._stopping = False
         self._announced = asyncio.Event()
@@ -142,9 +142,9 @@ class Agent:
 
     async def call(self, method: str, request: Message) -> Any:
         """Call the manager of the current session. Raises `SwarmError`, also if there is none."""
-        if self._caller is None:
+        if self._client is None:
             raise Unavailable("this node is not connected to a manager")
-        return await self._caller.unary(method, request, timeout=CALL_SECONDS)
+        return await self._client.unary(method, request, timeout=CALL_SECONDS)
 
     def remove_tasks(self, node_id: str) -> None:
         """Remove all tasks, because this node, `node_id`, was removed from the swarm."""
@@ -207,15 +207,15 @@ class Agent:
         self._recheck.clear()
         self._reopen = False
         description = await self._description()
-        caller = self._caller = await self._connect()
+        client = self._client = await self._connect()
         try:
-            session = Session(caller, self, self._session_id)
+            session = Session(client, self, self._session_id)
             await self._serve(session, description, ready)
         finally:
-            self._caller = None
+            self._client = None
             try:
                 async with asyncio.timeout(CALL_SECONDS):
-                    await caller.close()
+                    await client.close()
             except (SwarmError, OSError, TimeoutError) as error:
                 log.debug("closing the connection: %s", error)
 
@@ -319,6 +319,8 @@ class Agent:
             self._swept = True
             self._worker.sweep(node_id)
 
-    async def collect_logs(self, wish: api.SubscriptionMessage, outlet: LogBatcher) -> None:
-        """Read the logs that a client asked for, and put their lines into `outlet`."""
-        await collect(self._worker, wish, outlet)
+    async def collect_logs(
+        self, subscription: api.SubscriptionMessage, batcher: LogBatcher
+    ) -> None:
+        """Read the logs that a client asked for, and put their lines into `batcher`."""
+        await collect(self._worker, subscription, batcher)

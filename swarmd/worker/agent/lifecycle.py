@@ -25,7 +25,7 @@ ERROR_MAX_BYTES = 1024
 HEALTH_OUTPUT_MAX_BYTES = 512
 
 
-class Act(enum.Enum):
+class Action(enum.Enum):
     """What to do in a step for a task, such as creating its container or reporting a new status."""
 
     REPORT = "report"  # nothing: only the status changes
@@ -42,15 +42,15 @@ class Step(Struct, frozen=True):
     `state`, `message` and `error` are the new status if `act` is REPORT.
     """
 
-    act: Act
+    act: Action
     state: api.TaskState = S.NEW
     message: str = ""
     error: str = ""
 
 
-REST = Step(Act.REST)
-WATCH = Step(Act.WATCH)
-STOP = Step(Act.STOP)
+REST = Step(Action.REST)
+WATCH = Step(Action.WATCH)
+STOP = Step(Action.STOP)
 
 
 def decide(task: api.Task, seen: Container | None) -> Step:
@@ -62,10 +62,10 @@ def decide(task: api.Task, seen: Container | None) -> Step:
     if state > S.RUNNING or desired >= S.SHUTDOWN:
         if seen is not None and seen.phase is Phase.RUNNING:
             return STOP  # also after the task ended: managers count on its resources
-        return REST if state > S.RUNNING else Step(Act.REPORT, S.SHUTDOWN, "shutdown")
+        return REST if state > S.RUNNING else Step(Action.REPORT, S.SHUTDOWN, "shutdown")
     match state:
         case S.PREPARING:
-            return Step(Act.REPORT, S.READY, "prepared") if seen else Step(Act.PREPARE)
+            return Step(Action.REPORT, S.READY, "prepared") if seen else Step(Action.PREPARE)
         case S.STARTING:
             return _starting(seen)
         case S.RUNNING:
@@ -73,17 +73,17 @@ def decide(task: api.Task, seen: Container | None) -> Step:
     if state >= desired:
         return REST
     if state < S.ACCEPTED:
-        return Step(Act.REPORT, S.ACCEPTED, "accepted")
+        return Step(Action.REPORT, S.ACCEPTED, "accepted")
     if state == S.ACCEPTED:
-        return Step(Act.REPORT, S.PREPARING, "preparing")
-    return Step(Act.REPORT, S.STARTING, "starting")
+        return Step(Action.REPORT, S.PREPARING, "preparing")
+    return Step(Action.REPORT, S.STARTING, "starting")
 
 
 def _starting(seen: Container | None) -> Step:
     if seen is None:
         return failed(S.STARTING, DESTROYED)
     if seen.phase is Phase.CREATED:
-        return Step(Act.START)
+        return Step(Action.START)
     if seen.health is Health.UNHEALTHY:
         return _unhealthy(S.STARTING, seen)
     if seen.phase is Phase.ENDED:
@@ -92,7 +92,7 @@ def _starting(seen: Container | None) -> Step:
         return replace(end, message=end.message or "started")
     if seen.health is Health.PENDING:
         return WATCH  # it counts as running only when healthy
-    return Step(Act.REPORT, S.RUNNING, "started")
+    return Step(Action.REPORT, S.RUNNING, "started")
 
 
 def _running(seen: Container | None) -> Step:
@@ -106,7 +106,7 @@ def _running(seen: Container | None) -> Step:
         return failed(S.RUNNING, _exit(seen))
     if seen.stopped:
         return failed(S.RUNNING, STOPPED)
-    return Step(Act.REPORT, S.COMPLETE, "finished")
+    return Step(Action.REPORT, S.COMPLETE, "finished")
 
 
 def _unhealthy(state: api.TaskState, seen: Container) -> Step:
@@ -131,7 +131,7 @@ def failed(state: api.TaskState, error: str) -> Step:
     `error` may be any text; the status gets what `printable` makes of it.
     """
     end = S.REJECTED if state < S.STARTING else S.FAILED
-    return Step(Act.REPORT, end, error=printable(error, ERROR_MAX_BYTES))
+    return Step(Action.REPORT, end, error=printable(error, ERROR_MAX_BYTES))
 
 
 def printable(text: str, max_bytes: int) -> str:

@@ -65,8 +65,10 @@ def chosen(task: api.Task, selector: api.LogSelector) -> bool:
     )
 
 
-async def collect(worker: Worker, wish: api.SubscriptionMessage, outlet: LogBatcher) -> None:
-    """Read the logs of all chosen tasks into `outlet`.
+async def collect(
+    worker: Worker, subscription: api.SubscriptionMessage, batcher: LogBatcher
+) -> None:
+    """Read the logs of all chosen tasks into `batcher`.
 
     With `follow`, later tasks are included and the call never returns.
     """
@@ -76,25 +78,25 @@ async def collect(worker: Worker, wish: api.SubscriptionMessage, outlet: LogBatc
             while True:
                 changed.clear()
                 for task in list(worker.book.tasks.values()):
-                    if task.id not in begun and chosen(task, wish.selector):
-                        copy = _copy(worker, task, wish.options, outlet)
+                    if task.id not in begun and chosen(task, subscription.selector):
+                        copy = _copy(worker, task, subscription.options, batcher)
                         begun[task.id] = tasks.spawn(copy, f"logs-{task.id}")
-                if not wish.options.follow:
+                if not subscription.options.follow:
                     break
                 await changed.wait()
             for reading in begun.values():
                 await reading
-    await outlet.put(None)
+    await batcher.put(None)
 
 
 async def _copy(
-    worker: Worker, task: api.Task, options: api.LogSubscriptionOptions, outlet: LogBatcher
+    worker: Worker, task: api.Task, options: api.LogSubscriptionOptions, batcher: LogBatcher
 ) -> None:
     try:
         if options.follow:
             await _until_started(worker, task)
         async for line in worker.executor.logs(task, options):
-            await outlet.put(line)
+            await batcher.put(line)
     except SwarmError as error:
         log.warning("the log of task %s cannot be read: %s", task.id, error)
     except Exception:  # no log may end the daemon

@@ -54,17 +54,17 @@ class SessionHandler(Protocol):
         """Handle the complete assignments of this node, or their changes."""
 
     async def collect_logs(
-        self, subscription: api.SubscriptionMessage, outlet: LogBatcher, /
+        self, subscription: api.SubscriptionMessage, batcher: LogBatcher, /
     ) -> None:
-        """Put the log lines that `subscription` asks for into `outlet`."""
+        """Put the log lines that `subscription` asks for into `batcher`."""
 
 
 class Session:
     """One registration with a manager. Pass the `id` of an older session to continue it."""
 
-    def __init__(self, caller: RpcClient, owner: SessionHandler, id: str) -> None:
+    def __init__(self, client: RpcClient, owner: SessionHandler, id: str) -> None:
         self.id = id
-        self._caller = caller
+        self._client = client
         self._owner = owner
         self._sending: dict[str, asyncio.Task[None]] = {}  # by log subscription
 
@@ -76,7 +76,7 @@ class Session:
         Raises the first SwarmError of any of its calls.
         """
         request = api.SessionRequest(description=description, session_id=self.id)
-        async with opened(self._caller.server_stream("Dispatcher/Session", request)) as stream:
+        async with opened(self._client.server_stream("Dispatcher/Session", request)) as stream:
             first = await self._first(stream)
             self.id = first.session_id
             await self._owner.on_message(first)
@@ -98,14 +98,14 @@ class Session:
             request = api.UpdateTaskStatusRequest(session_id=self.id)
             for task_id, status in statuses[start : start + REPORTS_PER_CALL_MAX]:
                 request.updates.add(task_id=task_id, status=status)
-            await self._caller.unary("Dispatcher/UpdateTaskStatus", request, timeout=CALL_SECONDS)
+            await self._client.unary("Dispatcher/UpdateTaskStatus", request, timeout=CALL_SECONDS)
 
     async def report_unpublished(self, volume_ids: Sequence[str]) -> None:
         """Report that these CSI volumes are not mounted on this node."""
         request = api.UpdateVolumeStatusRequest(session_id=self.id)
         for volume_id in volume_ids:
             request.updates.add(id=volume_id, unpublished=True)
-        await self._caller.unary("Dispatcher/UpdateVolumeStatus", request, timeout=CALL_SECONDS)
+        await self._client.unary("Dispatcher/UpdateVolumeStatus", request, timeout=CALL_SECONDS)
 
     async def _first(self, stream: AsyncIterator[Any]) -> api.SessionMessage:
         try:
@@ -125,10 +125,10 @@ class Session:
     async def _heartbeats(self) -> None:
         request = api.HeartbeatRequest(session_id=self.id)
         while True:
-            answer: api.HeartbeatResponse = await self._caller.unary(
+            response: api.HeartbeatResponse = await self._client.unary(
                 "Dispatcher/Heartbeat", request, timeout=CALL_SECONDS
             )
-            period = seconds(answer.period)
+            period = seconds(response.period)
             await asyncio.sleep(period if period > 0 else HEARTBEAT_SECONDS_DEFAULT)
 
     async def _assignments(self) -> None:
@@ -141,7 +141,7 @@ class Session:
         """Pass the assignments of one stream to the agent. Returns when a message is missing."""
         request = api.AssignmentsRequest(session_id=self.id)
         reference = ""
-        async with opened(self._caller.server_stream("Dispatcher/Assignments", request)) as stream:
+        async with opened(self._client.server_stream("Dispatcher/Assignments", request)) as stream:
             async for message in stream:
                 if message.type == api.AssignmentsMessage.INCREMENTAL:
                     if not reference:
@@ -155,7 +155,7 @@ class Session:
     async def _subscriptions(self) -> None:
         """Send the logs that clients ask for."""
         request = api.ListenSubscriptionsRequest()
-        stream = self._caller.server_stream("LogBroker/ListenSubscriptions", request)
+        stream = self._client.server_stream("LogBroker/ListenSubscriptions", request)
         async with Tasks() as tasks:
             try:
                 async with opened(stream):
@@ -181,11 +181,11 @@ class Session:
         self._sending[message.id] = tasks.spawn(work, f"agent-logs-{message.id}")
 
     async def _publish(self, message: api.SubscriptionMessage) -> None:
-        outlet = LogBatcher(message.id)
+        batcher = LogBatcher(message.id)
         try:
             async with Tasks() as tasks:
-                tasks.spawn(self._owner.collect_logs(message, outlet), "agent-collect")
-                await self._caller.client_stream("LogBroker/PublishLogs", outlet.messages())
+                tasks.spawn(self._owner.collect_logs(message, batcher), "agent-collect")
+                await self._client.client_stream("LogBroker/PublishLogs", batcher.messages())
         except* SwarmError as group:
             # Two harmless errors: stock managers end this call without an answer, and the client
             # may have disconnected. The session continues.

@@ -20,7 +20,7 @@ from swarmd.base.backoff import Backoff
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError, Unavailable
-from swarmd.worker.agent.lifecycle import Act, Step, decide, failed, status_after
+from swarmd.worker.agent.lifecycle import Action, Step, decide, failed, status_after
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.executor.base import Container, Executor, Health, Phase, TaskFailed
 
@@ -37,7 +37,7 @@ ENGINE_SECONDS_MAX = 30.0
 ENGINE_AWAY = "the container engine of this node does not answer"
 # A sweep also finds what an engine has created after its client had given up.
 SWEEP_INTERVAL_SECONDS = 60.0
-WORK = (Act.PREPARE, Act.START, Act.STOP)
+WORK = (Action.PREPARE, Action.START, Action.STOP)
 
 
 class Worker:
@@ -180,7 +180,7 @@ class Runner:
         self._executor = worker.executor
         self._desired = 0
         self._unhealthy = False
-        self._last: Act | None = None
+        self._last: Action | None = None
 
     def on_assignment(self) -> None:
         """Called when assignments have changed. Wakes the runner if its task is among them."""
@@ -247,17 +247,17 @@ class Runner:
             await until(self.changed, REPEAT_SECONDS)  # done, but not visible yet
         self._last = step.act
         match step.act:
-            case Act.REPORT:
+            case Action.REPORT:
                 self._report(task, step, seen)
-            case Act.PREPARE:
+            case Action.PREPARE:
                 await self._unless_ended(self._executor.prepare(task, self._worker.book.payloads))
-            case Act.START:
+            case Action.START:
                 await self._executor.start(task)
-            case Act.STOP:
+            case Action.STOP:
                 await self._executor.stop(task)
-            case Act.WATCH:
+            case Action.WATCH:
                 await until(self.changed, LOOK_SECONDS)
-            case Act.REST:
+            case Action.REST:
                 if task.status.state > api.TaskState.RUNNING:
                     self._executor.erase_secrets(self.id)
                 await self.changed.wait()
@@ -281,7 +281,7 @@ class Runner:
         """Report that the task has failed. Raises nothing, whatever the text or the engine says."""
         step = failed(task.status.state, error.message)
         log.warning("task %s failed: %s", self.id, step.error)
-        if self._last is Act.START and error.message != ENGINE_AWAY:
+        if self._last is Action.START and error.message != ENGINE_AWAY:
             with suppress(Exception):  # the engine has given the container an exit code
                 self._report(task, step, await self._executor.look(task))
                 return

@@ -300,15 +300,15 @@ class ContainerAttacher:
 
     async def _start(self, key: str, info: Json, start: Callable[[], Awaitable[object]]) -> None:
         held = {_network_id(t): t for t in self._of(key) if standalone.is_needed(t, info)}
-        tasks, given = [], {}
+        tasks, requested = [], {}
         for network_id, (copy, settings) in standalone.copies_of(info).items():
             task = held.get(network_id) or await self._attach_again(key, copy)
             tasks.append(task)
-            given[_network_id(task)] = (copy, settings)
-        macs = {id: standalone.own_mac(settings) for id, (_, settings) in given.items()}
+            requested[_network_id(task)] = (copy, settings)
+        macs = {id: standalone.own_mac(settings) for id, (_, settings) in requested.items()}
         endpoints = []
         for id, endpoint in (await self._require(key, tasks, info, macs, starting=True)).items():
-            copy, settings = given[id]
+            copy, settings = requested[id]
             endpoints.append(standalone.with_user_settings(endpoint, settings))
             if id not in held:  # Podman would not tell that it has the old address
                 await self._copies.disconnect(info["Id"], copy)

@@ -201,8 +201,8 @@ def mount_request(mount: api.Mount) -> Json:
         # Podman takes 0 literally, and Docker as this default.
         mode = tmpfs.mode or _TMPFS_MODE
         out["TmpfsOptions"] = {"SizeBytes": tmpfs.size_bytes, "Mode": mode}
-        if options_given := tmpfs_options(tmpfs.options):
-            out["TmpfsOptions"]["Options"] = options_given
+        if tmpfs_text := tmpfs_options(tmpfs.options):
+            out["TmpfsOptions"]["Options"] = tmpfs_text
     return out
 
 

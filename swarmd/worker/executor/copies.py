@@ -40,7 +40,7 @@ class NetworkCopies:
 
     async def is_podman(self) -> bool:
         """True if the engine is Podman, whose macvlan networks have other options."""
-        head, _ = await self._calls().link.call("GET", "/_ping")
+        head, _ = await self._calls().client.call("GET", "/_ping")
         return head.header("Libpod-API-Version") is not None
 
     @contextmanager
@@ -172,10 +172,10 @@ class NetworkCopies:
 
     async def _post(self, path: str, body: Json) -> None:
         """Send a request whose response matters only as an error: Podman's "OK" is no JSON."""
-        link = self._calls().link
-        head, data = await link.call("POST", path, json.dumps(body).encode(), "application/json")
+        client = self._calls().client
+        head, data = await client.call("POST", path, json.dumps(body).encode(), "application/json")
         if head.status >= HTTPStatus.BAD_REQUEST:
-            link.decode(head, data)
+            client.decode(head, data)
 
     async def _copies(self) -> list[Json]:
         return [

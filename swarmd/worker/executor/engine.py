@@ -191,10 +191,10 @@ class EngineExecutor:
                 async with self._networks.prepared(task, spec) as endpoints:
                     creation = self._create(task, with_networks(body, endpoints))
                     await uninterrupted(creation, CREATE_GRACE_SECONDS)
-        except Taken:
+        except EngineConflict:
             if await self._inspect(task) is None:
                 raise  # the name belongs to another container
-        except Gone as error:
+        except ContainerNotFound as error:
             if failure and "no such image" in error.message.lower():
                 raise TaskFailed(f"{error.message}: {failure}") from None
             raise
@@ -297,7 +297,7 @@ class EngineExecutor:
 
     async def _api_version(self) -> tuple[int, ...]:
         with translated():
-            head, _ = await self._calls().link.call("GET", "/_ping")
+            head, _ = await self._calls().client.call("GET", "/_ping")
         return tuple(map(int, re.findall(r"\d+", head.header("Api-Version") or "")))
 
     async def _create(self, task: api.Task, body: Json) -> None:
@@ -349,14 +349,14 @@ class EngineExecutor:
             return [event async for event in events]
 
     async def _is_podman(self) -> bool:
-        head, _ = await self._calls().link.call("GET", "/_ping")
+        head, _ = await self._calls().client.call("GET", "/_ping")
         return head.header("Libpod-API-Version") is not None
 
     async def _stop(self, container: Json) -> None:
         with translated(gone_is_fine=True):
-            link, path = self._calls().link, _path(container)
-            head, data = await link.call("POST", f"{path}/stop", reply_seconds=STOP_SECONDS_MAX)
-            link.decode(head, data)
+            client, path = self._calls().client, _path(container)
+            head, data = await client.call("POST", f"{path}/stop", reply_seconds=STOP_SECONDS_MAX)
+            client.decode(head, data)
 
     def _calls(self) -> JsonClient:
         return engine_calls(self._find)
@@ -392,7 +392,7 @@ class EngineExecutor:
             with translated():
                 info: Json = await self._calls().get(f"/containers/{segment(name_or_id)}/json")
                 found = task_of((info.get("Config") or {}).get("Labels") or {})
-        except Gone:
+        except ContainerNotFound:
             return None
         return info if found == task_id else None
 
@@ -449,15 +449,15 @@ def engine_calls(find: Callable[[], str | None]) -> JsonClient:
     return JsonClient(UnixClient(path, NOUN))
 
 
-class Gone(TaskFailed):
+class ContainerNotFound(TaskFailed):
     """The engine has no such container."""
 
 
-class Taken(TaskFailed):
+class EngineConflict(TaskFailed):
     """The engine refuses a request because of a conflict, such as a name in use."""
 
 
-_KINDS = {404: Gone, 409: Taken}
+_KINDS = {404: ContainerNotFound, 409: EngineConflict}
 
 
 def _path(container: Json) -> str:

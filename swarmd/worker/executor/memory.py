@@ -29,12 +29,12 @@ _MNT_DETACH = 2
 class MemoryFiles:
     """Writes the files of tasks to memory: one directory per task, on a tmpfs.
 
-    It uses the first of the directories `places` that is on a tmpfs. If none is, it mounts a tmpfs
-    at `mount_point` for as long as there are files, which only root may do.
+    It uses the first of the directories `directories` that is on a tmpfs. If none is, it mounts a
+    tmpfs at `mount_point` for as long as there are files, which only root may do.
     """
 
-    def __init__(self, places: Sequence[Path], mount_point: Path | None = None) -> None:
-        self._places = (*places, mount_point) if mount_point else tuple(places)
+    def __init__(self, directories: Sequence[Path], mount_point: Path | None = None) -> None:
+        self._directories = (*directories, mount_point) if mount_point else tuple(directories)
         self._mount_point = mount_point
 
     def write(self, task_id: str, files: Sequence[File]) -> list[tuple[str, str]]:
@@ -60,8 +60,8 @@ class MemoryFiles:
 
         The empty files stay, because `docker cp` refuses a container whose mounts have no source.
         """
-        for place in self._own_places():
-            for path in path_below(place, task_id).glob("*"):
+        for directory in self._own_dirs():
+            for path in path_below(directory, task_id).glob("*"):
                 try:
                     _erase(path)
                 except OSError as error:
@@ -72,38 +72,44 @@ class MemoryFiles:
     def remove(self, task_id: str) -> None:
         """Erase and delete the files of a task; after the last task their directory, too."""
         self.erase(task_id)
-        for place in self._own_places():
-            shutil.rmtree(path_below(place, task_id), ignore_errors=True)
+        for directory in self._own_dirs():
+            shutil.rmtree(path_below(directory, task_id), ignore_errors=True)
             with suppress(OSError):
-                if place == self._mount_point and not any(place.iterdir()):
-                    ctypes.CDLL(None).umount2(bytes(place), _MNT_DETACH)
-                place.rmdir()
+                if directory == self._mount_point and not any(directory.iterdir()):
+                    ctypes.CDLL(None).umount2(bytes(directory), _MNT_DETACH)
+                directory.rmdir()
 
-    def _own_places(self) -> Iterator[Path]:
-        return (place for place in self._places if _is_own(place) and _on_tmpfs(place))
+    def _own_dirs(self) -> Iterator[Path]:
+        return (
+            directory
+            for directory in self._directories
+            if _is_own(directory) and _on_tmpfs(directory)
+        )
 
     def _root(self) -> Path:
-        for place in self._places:
-            if _on_tmpfs(place) or (place == self._mount_point and _mount_tmpfs(place)):
-                place.mkdir(mode=0o700, parents=True, exist_ok=True)
-                if _is_own(place):
-                    place.chmod(0o700)
-                    return place
+        for directory in self._directories:
+            if _on_tmpfs(directory) or (directory == self._mount_point and _mount_tmpfs(directory)):
+                directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+                if _is_own(directory):
+                    directory.chmod(0o700)
+                    return directory
         raise TaskFailed(NO_MEMORY)
 
 
-def _is_own(place: Path) -> bool:
+def _is_own(directory: Path) -> bool:
     """False for a directory that another user made, who could read or replace our files."""
     try:
-        return not place.is_symlink() and place.stat().st_uid == os.geteuid()
+        return not directory.is_symlink() and directory.stat().st_uid == os.geteuid()
     except OSError:
         return False
 
 
-def _mount_tmpfs(place: Path) -> bool:
-    place.mkdir(mode=0o700, exist_ok=True)
+def _mount_tmpfs(directory: Path) -> bool:
+    directory.mkdir(mode=0o700, exist_ok=True)
     mount, flags = ctypes.CDLL(None).mount, ctypes.c_ulong(_MS_NOSUID_NODEV)
-    return _is_own(place) and mount(b"swarmd", bytes(place), b"tmpfs", flags, b"mode=700") == 0
+    return (
+        _is_own(directory) and mount(b"swarmd", bytes(directory), b"tmpfs", flags, b"mode=700") == 0
+    )
 
 
 def _write(path: Path, file: File) -> None:
@@ -129,9 +135,9 @@ def _erase(path: Path) -> None:
         os.truncate(path, 0)
 
 
-def _on_tmpfs(place: Path) -> bool:
-    """True if the file system that contains the path `place`, or would contain it, is a tmpfs."""
-    path = Path(os.path.realpath(place))
+def _on_tmpfs(directory: Path) -> bool:
+    """True if the file system that contains `directory`, or would contain it, is a tmpfs."""
+    path = Path(os.path.realpath(directory))
     best, kind = -1, ""
     for line in Path("/proc/self/mounts").read_text(errors="surrogateescape").splitlines():
         point, found = line.split(" ")[1:3]

@@ -13,7 +13,7 @@ from swarmd.base.errors import SwarmError
 from swarmd.cluster.ca.root import new_root, new_root_object
 from swarmd.cluster.model.quorum import Member
 from swarmd.cluster.store import Object, ObjectT, Store
-from swarmd.manager.controlapi import Control, Needs
+from swarmd.manager.controlapi import Control, ControlDeps
 from tests.harness.manager.localstore import LocalCommitter
 
 T = TypeVar("T")
@@ -50,7 +50,7 @@ class Room:
         self.committer = LocalCommitter(self.store, self.clock)
         self.membership = FakeMembership()
         self.control = Control(
-            Needs(
+            ControlDeps(
                 store=self.store,
                 committer=self.committer,
                 members=self.membership.members,

@@ -20,10 +20,10 @@ from google.protobuf.message import Message
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import Code, DeadlineExceeded, SwarmError, Unimplemented, error_for
 from swarmd.cluster.ca import certificates, chains, pem
-from swarmd.net.tlsconnection import UNANSWERED_SECONDS
+from swarmd.net.tlsconnection import UNACKNOWLEDGED_SECONDS
 from swarmd.rpc import backend, methods, tls
-from swarmd.rpc.identity import ShownSubject, subject_of
-from swarmd.rpc.peer import ClosedHere, Disconnected, Metadata
+from swarmd.rpc.identity import CertificateSubject, subject_of
+from swarmd.rpc.peer import ClosedLocally, Disconnected, Metadata
 from swarmd.rpc.reconnect import CLOSING, Reconnecting
 from swarmd.rpc.tls import Credentials
 from swarmd.rpc.tunnel import unreachable
@@ -208,7 +208,7 @@ class Client(Reconnecting["Connection"]):
 
 
 @lru_cache(maxsize=256)
-def _verified(cert_pem: bytes, by: Credentials, now: float) -> ShownSubject:
+def _verified(cert_pem: bytes, by: Credentials, now: float) -> CertificateSubject:
     try:
         chains.verify(cert_pem, tls.trusted(by, now), now)
     except SwarmError as error:
@@ -275,13 +275,13 @@ class Connection:
         self.port.context.run(self.up.deliver)
         self.down.deliver()
         self._silent_seconds = 0 if self.up.open and self.down.open else self._silent_seconds + 1
-        if self._silent_seconds > UNANSWERED_SECONDS:
+        if self._silent_seconds > UNACKNOWLEDGED_SECONDS:
             self.end_client(Disconnected(BROKEN))
         if self._silent_seconds > KEEPALIVE_SECONDS:
             self.end_server()
 
     async def close(self) -> None:
-        self.end_client(ClosedHere(CLOSING))
+        self.end_client(ClosedLocally(CLOSING))
 
     def end_client(self, error: SwarmError) -> None:
         if not self.lost:

@@ -30,7 +30,7 @@ async def control(method: str, **fields: object) -> Any:
     if manager is None or not manager.ready.is_set():
         raise Unavailable("no manager runs here")
     request = getattr(api, f"{method}Request")(**fields)
-    return await manager.caller.unary(f"Control/{method}", request, timeout=CALL_SECONDS)
+    return await manager.client.unary(f"Control/{method}", request, timeout=CALL_SECONDS)
 
 
 class Operator:

@@ -11,7 +11,7 @@ from swarmd import api
 from swarmd.api import raftpb
 from swarmd.cluster.ca import certificates, chains
 from swarmd.manager.raft.node import RaftNode
-from swarmd.manager.raft.node.bootstrap import Opened
+from swarmd.manager.raft.node.bootstrap import OpenedState
 from swarmd.node.keystore import KeyStore
 from swarmd.node.memberlog import MemberLog
 from swarmd.node.statedir import StateDir
@@ -64,7 +64,7 @@ class Ledger:
     def _disown(self, host: Host) -> None:
         self.host_of = {key: owner for key, owner in self.host_of.items() if owner is not host}
 
-    def _started(self, host: Host, raft: RaftNode, opened: Opened) -> None:
+    def _started(self, host: Host, raft: RaftNode, opened: OpenedState) -> None:
         self._demand(raft.id not in self.lost, "M3", f"{host} is {raft.id:x} again without its log")
         if raft._member_files.alone or self._forced & raft.membership.known_ids():
             self._forced.add(raft.id)

@@ -281,7 +281,9 @@ class Story:
 def _is_stranger(host: Host) -> bool:
     process = host.process
     return (
-        process.alive and process.ready.is_set() and process.node.place is LocalNodeState.INACTIVE
+        process.alive
+        and process.ready.is_set()
+        and process.node.local_state is LocalNodeState.INACTIVE
     )
 
 

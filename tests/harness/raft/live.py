@@ -103,7 +103,7 @@ def run_seed(seed: int) -> Report:
     return live.world.report({WAITS: tuple(live.waits)})
 
 
-class _Asking(World):
+class _CallerScope(World):
     """A simulated group in which all members use pre-votes, as swarmd does."""
 
     def start(self, member: Member) -> None:
@@ -116,7 +116,9 @@ class Live:
 
     def __init__(self, seed: int) -> None:
         self._rare = None if seed % RARE_EVERY else seed // RARE_EVERY % 4
-        self.world = _Asking(seed, draw if self._rare is None else partial(draw_rare, self._rare))
+        self.world = _CallerScope(
+            seed, draw if self._rare is None else partial(draw_rare, self._rare)
+        )
         self.rng = self.world.rng
         self.waits: list[float] = []
         self._troubles: tuple[tuple[int, Callable[[], None]], ...] = (

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from swarmd.cluster.raft import MemoryStorage, RawNode, Ready, Role, Timing
-from swarmd.manager.raft.node.activity import Leaving
+from swarmd.manager.raft.node.activity import RemovalGrace
 from swarmd.manager.raft.node.timers import PARTS, STOCK_ELECTION, STOCK_HEARTBEAT, RaftTimers
 from tests.harness.raft.checks import Seen, core_of
 from tests.harness.raft.disk import Disk
@@ -108,7 +108,7 @@ class Member:
         self._bare_ticks = weather.election_ticks + rng.choice((0, 0, 0, 2))
         # Members without pre-vote behave like stock managers.
         self._bare_pre_vote = rng.random() < 0.6
-        self.leaving = Leaving()  # as in the driver
+        self.leaving = RemovalGrace()  # as in the driver
         self.removal: tuple[int, tuple[int, ...]] = (0, ())
         """The index of the entry that removed it, and the voters after it, known to it or not."""
         self.pending: Ready | None = None

@@ -24,7 +24,7 @@ from swarmd.cluster.raft import (
     Role,
 )
 from swarmd.cluster.raft.messages import sender
-from swarmd.manager.raft.node.activity import Leaving
+from swarmd.manager.raft.node.activity import RemovalGrace
 from swarmd.manager.raft.node.driver import SLOW_DISK_TICKS
 from swarmd.manager.raft.node.timers import FAST, STOCK_ELECTION, RaftTimers
 from tests.harness.raft.checks import Broken, Checker, Seen, chain, core_of
@@ -174,7 +174,7 @@ class World:
             seed=self.rng.getrandbits(32),
         )
         member.node = RawNode(config, storage, self._trace)
-        member.leaving = Leaving()
+        member.leaving = RemovalGrace()
         member.timers = RaftTimers(True) if member.kind is Kind.SWARMD else None
         member.pending = None
         member.stuck_ticks = 0
@@ -487,7 +487,7 @@ class World:
             # The target answers that the sender was removed. A stock sender stops immediately.
             if (target.id, origin.id) not in self.cut and origin.node is not None:
                 others = set(core_of(origin.node).membership.voters) - {origin.id}
-                origin.leaving.hear(target.id, others)
+                origin.leaving.observe(target.id, others)
                 origin.leaving.over |= origin.kind is Kind.STOCK
                 self.touched(origin)
         elif message.type in ASKS_VOTE and (target.id, origin.id) in self.cut:
@@ -496,7 +496,7 @@ class World:
             self.note("recv", line(message))
             self._tally_message(origin, target, message, number)
             if target.timers is not None:
-                target.timers.hear(message, target.seen.term)
+                target.timers.observe(message, target.seen.term)
             node.step(message)
             self.tune(target)
             self.touched(target)

@@ -18,7 +18,7 @@ from swarmd.cluster.store import Action, Batch, edit
 from swarmd.engineapi.convert.fields import Fields
 from swarmd.engineapi.convert.network import network_spec
 from swarmd.engineapi.convert.service import service_json, service_spec, status_json
-from swarmd.engineapi.errors import HTTPError, answer
+from swarmd.engineapi.errors import HTTPError, status_and_message
 from tests.harness.services import simswarm
 from tests.harness.services.simswarm import Behaviour, SimSwarm
 from tests.harness.virtual import run_virtual
@@ -199,7 +199,7 @@ class _Run:
         try:
             await self._act(step)
         except (HTTPError, SwarmError) as error:
-            status, message = answer(error)
+            status, message = status_and_message(error)
             said = f"{status} {message}"
         quiet = await self._settle(step)
         done: dict[str, Any] = {"begun": begun - self._log.begun, "answer": said, "quiet": quiet}

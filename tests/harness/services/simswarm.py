@@ -24,7 +24,7 @@ from swarmd.cluster.orchestrator import ConstraintEnforcer, Orchestrator, TaskRe
 from swarmd.cluster.planning import Planner
 from swarmd.cluster.scheduler import Scheduler
 from swarmd.cluster.store import Action, Batch, Event, Store, Transaction, edit
-from swarmd.manager.controlapi import Control, Needs
+from swarmd.manager.controlapi import Control, ControlDeps
 from swarmd.manager.dispatcher import dispatcher, leaderstate
 from swarmd.manager.leader.reconciler import Reconciler
 from tests.harness.manager.controlapi import FakeMembership
@@ -296,7 +296,7 @@ class SimSwarm:
         self._written_at = 0.0
         self._unsent: dict[SimWorker, dict[str, Event]] = {}  # the last event of each task
         self._send_timers: dict[SimWorker, asyncio.TimerHandle] = {}
-        needs = Needs(
+        needs = ControlDeps(
             store=self.store,
             committer=self.committer,
             members=FakeMembership().members,
@@ -448,7 +448,7 @@ class SimSwarm:
         for event in batch.events:
             task = event.object
             worker = self.workers.get(task.node_id) if isinstance(task, api.Task) else None
-            if worker is None or not _is_news(event):
+            if worker is None or not _is_informative(event):
                 continue
             unsent = self._unsent.setdefault(worker, {})
             unsent[task.id] = event
@@ -463,7 +463,7 @@ class SimSwarm:
             (worker.forget if event.action is Action.DELETE else worker.follow)(event.object)
 
 
-def _is_news(event: Event) -> bool:
+def _is_informative(event: Event) -> bool:
     """Whether the dispatcher tells a task's node about this change of the task."""
     task, old = event.object, event.old
     assert isinstance(task, api.Task)

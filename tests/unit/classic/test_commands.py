@@ -199,12 +199,12 @@ def test_web_pages_are_refused_where_clients_need_no_certificate(tmp_path: Path)
     for context, cors in ((None, False), (None, True), (encrypted, False), (encrypted, True)):
         api = ClassicAPI(cast(Any, None), cast(Any, None), cors=cors)
         ClassicServer(api, ["Master.example:2375"], context)
-        found.append(api.guard)
+        found.append(api.origin_check)
     plain = OriginCheck(frozenset({"master.example"}))
     assert found == [plain, plain, OriginCheck(None), None]
     api = ClassicAPI(cast(Any, None), cast(Any, None))
     ClassicServer(api, ["Master.example:2375"], verified)
-    assert api.guard is None
+    assert api.origin_check is None
 
 
 async def test_create_join_and_list_against_a_service(tmp_path: Path) -> None:

@@ -87,7 +87,7 @@ class Hub:
         """Wait until the service counts this many connections."""
         async with asyncio.timeout(20):
             for pause in itertools.repeat(0.01):
-                if len(self.server.places) == connections:
+                if len(self.server.limiter) == connections:
                     return
                 await asyncio.sleep(pause)
 
@@ -106,7 +106,9 @@ async def hub(
         "127.0.0.1", 0, str(files.cert) if files else "", str(files.key) if files else ""
     )
     clock = ManualClock()
-    server = DiscoveryServer(listen, path / "d.db", clock, SeededEntropy(5), door=limits)
+    server = DiscoveryServer(
+        listen, path / "d.db", clock, SeededEntropy(5), connection_limits=limits
+    )
     ready = asyncio.Event()
     made = Hub(server, clock, authority.ca if authority else None)
     async with Tasks() as tasks:
@@ -149,7 +151,7 @@ async def test_one_address_gets_so_many_connections(tmp_path: Path) -> None:
         assert await guests[0].over() == b""  # the oldest one makes room
         for guest in (guests[1], guests[2], newest):
             assert (await guest.ask(LIST, "no"))[0] == 404
-        assert len(service.server.places) == 3
+        assert len(service.server.limiter) == 3
 
 
 async def test_all_addresses_together_get_so_many(tmp_path: Path) -> None:
@@ -159,7 +161,7 @@ async def test_all_addresses_together_get_so_many(tmp_path: Path) -> None:
         newest = await service.client()
         assert await guest.over() == b""
         assert (await newest.ask(LIST, "no"))[0] == 404
-        assert len(service.server.places) == 1
+        assert len(service.server.limiter) == 1
 
 
 @pytest.mark.parametrize("tls", [False, True])

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.cluster import admission
-from swarmd.cluster.admission import Grant, absence_allowed, labels_of, name_refusal, refusal
+from swarmd.cluster.admission import Grant, absence_allowed, labels_of, name_rejection, rejection
 
 NOW = 1_800_000_000.0
 GRANT = Grant(secret_hash=admission.secret_hash("s" * 25), expires=NOW + 60, uses=50)
@@ -43,14 +43,14 @@ def test_a_token_is_read_as_it_was_stored(grant: Grant) -> None:
 def test_what_is_no_token_admits_nobody(stored: bytes | str) -> None:
     raw = stored if isinstance(stored, bytes) else stored.encode()
     grant = admission.decode(Payload(value=raw))
-    assert refusal(grant, NOW, "10.0.0.1") and not grant.is_for("")
+    assert rejection(grant, NOW, "10.0.0.1") and not grant.is_for("")
 
 
 @given(uses=st.integers(0, 20), asks=st.integers(0, 40))
 def test_a_token_admits_as_many_nodes_as_it_says(uses: int, asks: int) -> None:
     grant, admitted = replace(GRANT, uses=uses), 0
     for _ in range(asks):
-        if not refusal(grant, NOW, ""):
+        if not rejection(grant, NOW, ""):
             grant, admitted = grant.spent(), admitted + 1
     assert admitted == (min(uses, asks) if uses else asks)
 
@@ -73,7 +73,7 @@ def test_a_token_admits_as_many_nodes_as_it_says(uses: int, asks: int) -> None:
     ],
 )
 def test_a_refusal_says_what_is_wrong(grant: Grant, address: str, text: str) -> None:
-    assert refusal(grant, NOW, address) == (f"join token {text}" if text else "")
+    assert rejection(grant, NOW, address) == (f"join token {text}" if text else "")
 
 
 def test_a_limit_of_a_later_release_is_seen() -> None:
@@ -94,11 +94,11 @@ def a_guest(**labels: str) -> api.Node:
 def test_the_host_name_counts_at_the_first_registration(hostname: str, admitted: bool) -> None:
     node = a_guest(**labels_of("t1", replace(GRANT, hostname="web-*")))
     description = api.NodeDescription(hostname=hostname)
-    assert (name_refusal(node, description) == "") is admitted
-    assert name_refusal(node, None)
+    assert (name_rejection(node, description) == "") is admitted
+    assert name_rejection(node, None)
     node.description.hostname = "web-1"
-    assert name_refusal(node, description) == ""
-    assert name_refusal(a_guest(), description) == ""
+    assert name_rejection(node, description) == ""
+    assert name_rejection(a_guest(), description) == ""
 
 
 def test_what_a_token_gives_is_seen_in_the_labels() -> None:

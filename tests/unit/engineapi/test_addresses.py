@@ -52,7 +52,7 @@ def test_an_empty_address_is_refused() -> None:
     assert told(caught) == (400, 'invalid ListenAddr "": invalid empty address')
 
 
-KNOWN = addresses.Resolved("0.0.0.0:2377", "10.0.0.1:2377", "10.0.0.1")
+KNOWN = addresses.ResolvedAddresses("0.0.0.0:2377", "10.0.0.1:2377", "10.0.0.1")
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ KNOWN = addresses.Resolved("0.0.0.0:2377", "10.0.0.1:2377", "10.0.0.1")
 def test_a_changed_address_and_what_becomes_of_the_listener(
     known: tuple[str, str], text: str, listen_text: str, advertise: str, listen: str
 ) -> None:
-    before = addresses.Resolved(*known, local="10.0.0.1")
+    before = addresses.ResolvedAddresses(*known, local="10.0.0.1")
     found = addresses.resolve_update(text, listen_text, before, HostNetwork([LO, ETH0]))
     assert (found.advertise, found.listen) == (advertise, listen)
 
@@ -103,13 +103,15 @@ def test_bad_new_addresses(text: str) -> None:
 
 def test_init_uses_the_only_address_of_the_only_device() -> None:
     resolved = addresses.resolve_init("0.0.0.0:2377", "", HostNetwork([LO, ETH0]))
-    assert resolved == addresses.Resolved("0.0.0.0:2377", "10.77.30.2:2377", "10.77.30.2")
+    assert resolved == addresses.ResolvedAddresses("0.0.0.0:2377", "10.77.30.2:2377", "10.77.30.2")
 
 
 def test_an_interface_name_stands_for_its_address() -> None:
     around = HostNetwork([LO, ETH0])
     resolved = addresses.resolve_init("eth0:4000", "eth0:5000", around)
-    assert resolved == addresses.Resolved("10.77.30.2:4000", "10.77.30.2:5000", "10.77.30.2")
+    assert resolved == addresses.ResolvedAddresses(
+        "10.77.30.2:4000", "10.77.30.2:5000", "10.77.30.2"
+    )
 
 
 def test_a_foreign_advertise_address_needs_a_local_one() -> None:
@@ -195,7 +197,7 @@ def test_ipv4_comes_before_ipv6_and_brackets_are_kept() -> None:
     assert addresses.resolve_advertise("eth0", "1", HostNetwork([mixed]))[0] == "10.0.0.5"
     only6 = an_interface("eth0", "fd00::5")
     resolved = addresses.resolve_init("[::]:2377", "", HostNetwork([only6]))
-    assert resolved == addresses.Resolved("[::]:2377", "[fd00::5]:2377", "fd00::5")
+    assert resolved == addresses.ResolvedAddresses("[::]:2377", "[fd00::5]:2377", "fd00::5")
     assert addresses.resolve_advertise("::ffff:10.0.0.9", "1", HostNetwork([]))[0] == "10.0.0.9"
 
 

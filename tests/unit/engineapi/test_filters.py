@@ -22,7 +22,7 @@ from swarmd.engineapi.filters import (
     task_filters,
 )
 from swarmd.engineapi.lookups import NETWORK, NODE, find
-from swarmd.engineapi.timestamps import moment_nanos, unix_nanos
+from swarmd.engineapi.timestamps import time_nanos, unix_nanos
 from swarmd.http.filters import Filters
 from tests.wire.rest_kit import FakeControl
 
@@ -243,13 +243,13 @@ def test_bad_unix_times(text: str) -> None:
 
 def test_until_is_a_duration_a_date_or_a_unix_time() -> None:
     now = 1_700_000_000.0
-    assert moment_nanos("1h30m", now) == int((now - 5400) * 1e9)
-    assert moment_nanos("2023-11-14T22:13:20Z", now) == int(now * 1e9)
-    assert moment_nanos("2023-11-14", now) == 1699920000 * 10**9
-    assert moment_nanos("10", now) == 10 * 10**9
-    assert moment_nanos("0", now) == 0
+    assert time_nanos("1h30m", now) == int((now - 5400) * 1e9)
+    assert time_nanos("2023-11-14T22:13:20Z", now) == int(now * 1e9)
+    assert time_nanos("2023-11-14", now) == 1699920000 * 10**9
+    assert time_nanos("10", now) == 10 * 10**9
+    assert time_nanos("0", now) == 0
     with pytest.raises(ValueError, match="invalid"):
-        moment_nanos("soon", now)
+        time_nanos("soon", now)
 
 
 @given(st.dictionaries(st.text(max_size=5), st.lists(st.text(max_size=5), max_size=4), max_size=4))

@@ -34,9 +34,9 @@ async def test_a_waiting_message_is_counted_until_it_is_handled() -> None:
     message = a_message(100)
     stream = sent(streams, message + b"more")
     assert waiting == [message], "a sender that wants no answer closes at once"
-    assert (streams.unfinished, len(streams.places)) == (len(message), 1)
+    assert (streams.unfinished, len(streams.limiter)) == (len(message), 1)
     stream.finish(b"")
-    assert (streams.unfinished, len(streams.places)) == (0, 0)
+    assert (streams.unfinished, len(streams.limiter)) == (0, 0)
 
 
 async def test_too_many_waiting_bytes_free_the_longest_message(
@@ -47,7 +47,7 @@ async def test_too_many_waiting_bytes_free_the_longest_message(
     streams = Streams(lambda _, data: waiting.append(data))
     made = [sent(streams, a_message(size)) for size in (100, 600, 400)]
     assert [bool(data) for data in waiting] == [True, False, True]
-    assert len(streams.places) == 2
+    assert len(streams.limiter) == 2
     for stream in made:
         stream.finish(b"")
-    assert (streams.unfinished, len(streams.places)) == (0, 0)
+    assert (streams.unfinished, len(streams.limiter)) == (0, 0)

@@ -357,7 +357,7 @@ async def test_refused_joins_stand_in_the_log_and_cannot_fill_it(
     monkeypatch.setattr(rejections, "ENTRIES_BURST", 2)
     world, directory = World(), tmp_path / "audit"
     async with following(directory, world) as audit:
-        taking = rejections.RefusedJoins(audit)
+        taking = rejections.RejectedJoins(audit)
         for address in ("10.0.0.7", "10.0.0.8", "10.0.0.9"):
             await taking.take(rejections.JoinRefused("text", "expired", "t1"), address)
     found = [(one["Result"], one["Detail"], one["Address"]) for one in entries(directory)]
@@ -428,7 +428,7 @@ async def test_a_refused_host_name_is_recorded_with_node_and_token(tmp_path: Pat
     async with following(directory, world) as audit:
         node = api.Node(id="w1")
         node.spec.annotations.labels["swarmd.join-token"] = "t1"
-        rejections.RefusedJoins(audit).note_host_name(node, "db-1", "10.0.0.7")
+        rejections.RejectedJoins(audit).note_host_name(node, "db-1", "10.0.0.7")
     (found,) = entries(directory)
     assert (found["Action"], found["Result"], found["Node"]) == ("node-join", "refused", "w1")
     assert (found["Detail"], found["Address"]) == ("other host name db-1 t1", "10.0.0.7")

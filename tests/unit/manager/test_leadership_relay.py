@@ -15,7 +15,7 @@ from swarmd.base.errors import NO_LEADER, DeadlineExceeded, NotFound, NotLeader
 from swarmd.cluster.model.quorum import Member
 from swarmd.manager.leadership import LEADER_WAIT_TICKS_MAX, RELAY, RaftLeadership
 from swarmd.rpc.inprocess import InProcess
-from swarmd.rpc.peer import ClosedHere, Disconnected, Peer
+from swarmd.rpc.peer import ClosedLocally, Disconnected, Peer
 from tests.harness.virtual import run_virtual
 from tests.unit.manager.raft.test_peers_leadership import Standing
 from tests.wire.rpc_kit import dummy_services
@@ -74,7 +74,7 @@ class Connection:
                 raise NotFound("unknown service")
             return api.HealthCheckResponse(status=api.HealthCheckResponse.SERVING)
         if self.addr in self.group.hanging:
-            raise ClosedHere() if await until(self.closed, timeout) else DeadlineExceeded()
+            raise ClosedLocally() if await until(self.closed, timeout) else DeadlineExceeded()
         if method == "Control/GetNode":
             listed = request.node_id == "own" and self.addr not in self.group.forced
             status = api.ManagerStatus(raft_id=self.group.id) if listed else None

@@ -41,7 +41,7 @@ def a_manager(directory: Path, *others: Remote) -> Membership:
     raft = SimpleNamespace(
         id=1, leaving=False, membership=SimpleNamespace(is_removed=lambda _: False)
     )
-    manager: Any = SimpleNamespace(caller=OWN, ready=serving, raft=raft)
+    manager: Any = SimpleNamespace(client=OWN, ready=serving, raft=raft)
     node.manager = manager
     return node
 

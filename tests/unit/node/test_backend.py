@@ -12,13 +12,13 @@ from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.daemon.backend import NodeBackend
 from swarmd.engineapi import HTTPError, JoinRequest, texts
 from swarmd.engineapi.context import why_no_manager
-from swarmd.engineapi.errors import answer
+from swarmd.engineapi.errors import status_and_message
 from swarmd.node.statedir import NodeSettings, StateError
 from swarmd.node.swarm import LocalNodeState
 
 
 def node(
-    place: LocalNodeState,
+    local_state: LocalNodeState,
     *,
     is_manager: bool,
     alive: bool,
@@ -38,11 +38,11 @@ def node(
         managers=list,
         expired=expired,
         early=early,
-        refusal="",
+        rejection="",
         removed=False,
     )
     return SimpleNamespace(
-        place=place,
+        local_state=local_state,
         error="",
         warning="",
         settings=NodeSettings(),
@@ -52,7 +52,7 @@ def node(
 
 
 @pytest.mark.parametrize(
-    ("place", "is_manager", "alive", "manager", "text"),
+    ("local_state", "is_manager", "alive", "manager", "text"),
     [
         (LocalNodeState.PENDING, True, False, False, texts.MANAGER_PREPARING),
         (LocalNodeState.PENDING, True, True, False, texts.MANAGER_PREPARING),
@@ -68,16 +68,16 @@ def node(
     ],
 )
 def test_what_is_said_of_manager_calls(
-    place: LocalNodeState, is_manager: bool, alive: bool, manager: bool, text: str
+    local_state: LocalNodeState, is_manager: bool, alive: bool, manager: bool, text: str
 ) -> None:
-    made = node(place, is_manager=is_manager, alive=alive, manager=manager)
+    made = node(local_state, is_manager=is_manager, alive=alive, manager=manager)
     local = NodeBackend(made).local()
     assert not local.control_available
     assert why_no_manager(local).message == text
 
 
 @pytest.mark.parametrize(
-    ("place", "manager", "told"),
+    ("local_state", "manager", "told"),
     [
         (LocalNodeState.PENDING, False, True),
         (LocalNodeState.ACTIVE, False, False),  # it expired in use: the session continues for now
@@ -85,23 +85,23 @@ def test_what_is_said_of_manager_calls(
     ],
 )
 def test_a_node_that_slept_through_its_certificate_says_so(
-    place: LocalNodeState, manager: bool, told: bool
+    local_state: LocalNodeState, manager: bool, told: bool
 ) -> None:
-    made = node(place, is_manager=manager, alive=True, manager=manager, expired=True)
+    made = node(local_state, is_manager=manager, alive=True, manager=manager, expired=True)
     local = NodeBackend(made).local()
     assert local.certificates_expired is told
     assert (local.state, local.error) == (
-        ("error", texts.CERTIFICATES_EXPIRED) if told else (place.value, "")
+        ("error", texts.CERTIFICATES_EXPIRED) if told else (local_state.value, "")
     )
     if told:
         assert why_no_manager(local).message == texts.CERTIFICATES_EXPIRED
 
 
-@pytest.mark.parametrize("place", [LocalNodeState.PENDING, LocalNodeState.ACTIVE])
-def test_a_certificate_that_begins_in_the_future_is_told(place: LocalNodeState) -> None:
-    made = node(place, is_manager=False, alive=True, manager=False, early=True)
+@pytest.mark.parametrize("local_state", [LocalNodeState.PENDING, LocalNodeState.ACTIVE])
+def test_a_certificate_that_begins_in_the_future_is_told(local_state: LocalNodeState) -> None:
+    made = node(local_state, is_manager=False, alive=True, manager=False, early=True)
     local = NodeBackend(made).local()
-    assert (local.state, local.error) == (place.value, texts.CERTIFICATE_EARLY)
+    assert (local.state, local.error) == (local_state.value, texts.CERTIFICATE_EARLY)
 
 
 @pytest.mark.parametrize(
@@ -122,4 +122,4 @@ async def test_only_what_a_manager_said_of_a_join_is_called_an_rpc_error(
     request = JoinRequest("0.0.0.0:2377", "", "127.0.0.1:2377", "token", "", "drain")
     with pytest.raises((HTTPError, SwarmError)) as caught:
         await backend.join(request)
-    assert answer(caught.value) == answered
+    assert status_and_message(caught.value) == answered

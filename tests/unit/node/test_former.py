@@ -15,7 +15,7 @@ from swarmd.cluster.ca.chains import Subject, verify
 from swarmd.cluster.ca.keyfile import KEK
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.node.dependencies import NodeDeps
-from swarmd.node.identity import Granted
+from swarmd.node.identity import IssuedCertificate
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
 from swarmd.node.statedir import NodeSettings, StateDir
@@ -68,7 +68,7 @@ class Node:
     def renew(self, role: str = WORKER_ROLE, kek: KEK | None = None) -> Identity:
         new = identity(self.signed(role))
         issuer = verify(new.pair.cert_pem, self.world.root.pem, self.clock.now()).issuer
-        self.membership._write(Granted(new, issuer, kek or KEK(), self.world.root.pem))
+        self.membership._write(IssuedCertificate(new, issuer, kek or KEK(), self.world.root.pem))
         self.membership._newest = new
         return new
 

@@ -23,7 +23,7 @@ from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.node import membership as module
 from swarmd.node import statedir
 from swarmd.node.dependencies import NodeDeps
-from swarmd.node.identity import Granted
+from swarmd.node.identity import IssuedCertificate
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
@@ -97,8 +97,8 @@ async def test_a_certificate_that_cannot_be_written_down_is_asked_for_again(
     pair = node.world.pair("n1", WORKER_ROLE)
     issuer = verify(pair.cert_pem, node.world.root.pem, NOW).issuer
 
-    async def obtain(*_: object) -> Granted:
-        return Granted(identity(pair), issuer, KEK(), node.world.root.pem)
+    async def obtain(*_: object) -> IssuedCertificate:
+        return IssuedCertificate(identity(pair), issuer, KEK(), node.world.root.pem)
 
     node.fill_disk()
     monkeypatch.setattr(node.membership._client, "obtain", obtain)
@@ -143,7 +143,7 @@ async def test_killed_at_any_step_of_a_renewal_root_and_certificate_fit_each_oth
     node.keys.write(pair_of(during, node.world))
     renewed = pair_of(new, node.world)
     issuer = verify(renewed.cert_pem, new.pem, NOW).issuer
-    granted = Granted(identity(renewed), issuer, KEK(), new.pem)
+    granted = IssuedCertificate(identity(renewed), issuer, KEK(), new.pem)
     steps = 0
     for step in range(20):
         left = step

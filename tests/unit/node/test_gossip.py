@@ -13,7 +13,7 @@ from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.store import Store
-from swarmd.node.gossip import LOOK_SECONDS, Ring
+from swarmd.node.gossip import LOOK_SECONDS, ManagerGossip
 from tests.harness.manager.localstore import LocalCommitter
 from tests.harness.virtual import run_virtual
 
@@ -29,7 +29,7 @@ def test_an_overlay_between_managers_on_loopback_is_warned_of(address: str) -> N
     members = [SimpleNamespace(raft_id=id, addr=address) for id in (1, 2)]
     raft: Any = SimpleNamespace(id=1, members=lambda: members, subscribe=lambda _: lambda: None)
     known: Any = SimpleNamespace(known=address)
-    ring = Ring(store, raft, known, SeededEntropy(1), "")
+    ring = ManagerGossip(store, raft, known, SeededEntropy(1), "")
 
     async def scenario() -> None:
         async with Tasks() as tasks:

@@ -34,7 +34,7 @@ from swarmd.cluster.store import edit
 from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer, NodeCA
 from swarmd.manager.leader.reconciler import Reconciler
-from swarmd.node.identity import Granted, IdentityClient, Request, WrongRoot
+from swarmd.node.identity import IdentityClient, IssuedCertificate, Request, WrongRoot
 from swarmd.node.remotes import Remotes
 from swarmd.rpc.methods import python_name
 from swarmd.rpc.peer import Peer, RpcClient
@@ -226,7 +226,7 @@ def test_five_tries_two_seconds_apart() -> None:
 # --- joining ---------------------------------------------------------------------------------
 
 
-async def join(manager: Manager, role: str = "worker", **more: Any) -> Granted:
+async def join(manager: Manager, role: str = "worker", **more: Any) -> IssuedCertificate:
     client = client_of(manager)
     token = token_of(manager.world, role)
     root_pem = await client.download_root(token)

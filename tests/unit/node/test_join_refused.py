@@ -24,7 +24,7 @@ from swarmd.engineapi import HTTPError, JoinRequest
 from swarmd.node import statedir
 from swarmd.node import swarm as module
 from swarmd.node.dependencies import NodeDeps
-from swarmd.node.identity import Granted
+from swarmd.node.identity import IssuedCertificate
 from swarmd.node.keystore import KeyStore
 from swarmd.node.options import JoinOptions, NodeOptions
 from swarmd.node.statedir import NodeSettings, StateDir
@@ -57,7 +57,7 @@ async def test_a_refused_join_ends_nothing_but_itself(
         for _ in range(2):
             with pytest.raises(InvalidArgument, match="A valid join token"):
                 await asyncio.wait_for(node.join(wish), 10)
-            assert node.place is LocalNodeState.INACTIVE and not running.done()
+            assert node.local_state is LocalNodeState.INACTIVE and not running.done()
     assert ("could not be deleted" in caplog.text) == broken
 
 
@@ -100,9 +100,9 @@ async def place_after_start(state: StateDir) -> LocalNodeState:
         ready = asyncio.Event()
         running = tasks.spawn(node.run(ready), "node")
         await ready.wait()
-        place = node.place
+        local_state = node.local_state
         running.cancel()
-    return place
+    return local_state
 
 
 async def test_killed_at_any_step_of_a_join_it_is_a_stranger_or_goes_on(
@@ -111,7 +111,7 @@ async def test_killed_at_any_step_of_a_join_it_is_a_stranger_or_goes_on(
     world = World()
     pair = world.pair("n1", MANAGER_ROLE)
     issuer = verify(pair.cert_pem, world.root.pem, NOW).issuer
-    granted = Granted(identity(pair), issuer, KEK(), world.root.pem)
+    granted = IssuedCertificate(identity(pair), issuer, KEK(), world.root.pem)
     settings = NodeSettings(remote_addr="127.0.0.1:1", listen_addr="127.0.0.1:0")
     places = []
     for step in range(20):

@@ -15,7 +15,7 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import SwarmError, Unavailable
 from swarmd.cluster.ca.certificates import Identity, KeyPair
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
-from swarmd.node.renewer import Renewed, Renewer, renewal_time
+from swarmd.node.renewer import RenewalResult, Renewer, renewal_time
 from tests.harness.virtual import LoopClock, run_virtual
 
 T = TypeVar("T")
@@ -52,7 +52,7 @@ class Node:
     identity: Identity | None
     answers: list[Identity | SwarmError]
     times: list[float]
-    reports: list[Renewed]
+    reports: list[RenewalResult]
 
     async def renew(self) -> Identity:
         loop = asyncio.get_running_loop()

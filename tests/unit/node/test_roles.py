@@ -23,7 +23,7 @@ from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.manager.raft.membership.join import CannotJoin
 from swarmd.manager.raft.node import NotMember
 from swarmd.node.dependencies import NodeDeps
-from swarmd.node.identity import Granted
+from swarmd.node.identity import IssuedCertificate
 from swarmd.node.keystore import KeyStore
 from swarmd.node.lifecycle import RoleEvent, RoleState, step
 from swarmd.node.membership import Membership
@@ -90,7 +90,7 @@ class Kit:
         client: Any = self.node._client
         client.obtain = self.obtain
 
-    async def obtain(self, *_: object) -> Granted:
+    async def obtain(self, *_: object) -> IssuedCertificate:
         """Return the answer of the managers' certificate authority."""
         if asyncio.get_running_loop().time() < self.leaderless_until:
             raise NotLeader(NO_LEADER)
@@ -99,7 +99,7 @@ class Kit:
             self.node.on_node(told(WORKER, WORKER))
         pair = self.world.pair("n1", self.offered)
         issuer = verify(pair.cert_pem, self.world.root.pem, NOW).issuer
-        return Granted(identity(pair), issuer, KEK(), self.world.root.pem)
+        return IssuedCertificate(identity(pair), issuer, KEK(), self.world.root.pem)
 
     @property
     def role(self) -> str:
@@ -174,11 +174,11 @@ def test_a_removed_member_that_missed_its_demotion_goes_on_until_its_node_is_rem
         raft.removed = True
         raft.change()
         await asyncio.sleep(1)
-        node._note_refusal(PermissionDenied("no verified chains for remote certificate"))
-        node._note_refusal(PermissionDenied("forwarder role: node m2 was removed from swarm"))
+        node._note_rejection(PermissionDenied("no verified chains for remote certificate"))
+        node._note_rejection(PermissionDenied("forwarder role: node m2 was removed from swarm"))
         await asyncio.sleep(100)
         assert not ending.done()
-        node._note_refusal(PermissionDenied("Permission denied: node n1 was removed from swarm"))
+        node._note_rejection(PermissionDenied("Permission denied: node n1 was removed from swarm"))
         with pytest.raises(NotMember):
             await asyncio.wait_for(ending, 1)
         # It must not try to join again at once.
@@ -302,8 +302,8 @@ def test_a_refused_node_knows_that_it_is_no_member_whatever_else_fails(
 
     async def end(_: asyncio.Event) -> None:
         kit.state.begin_join()
-        refusal = CannotJoin(PermissionDenied("node n1 is not a manager any more"))
-        raise ExceptionGroup("manager", [refusal, OSError("port 2377 cannot be closed")])
+        rejection = CannotJoin(PermissionDenied("node n1 is not a manager any more"))
+        raise ExceptionGroup("manager", [rejection, OSError("port 2377 cannot be closed")])
 
     manager = SimpleNamespace(run=end, store=None, raft=Raft())
     monkeypatch.setattr("swarmd.node.membership.Manager", lambda *_: manager)
@@ -380,8 +380,8 @@ def test_a_new_worker_tells_its_own_refusal_from_that_of_a_forwarding_manager(
     async def main() -> None:
         node = Kit(tmp_path, WORKER_ROLE).node
         node.on_session(PermissionDenied(text))
-        assert (bool(node.refusal), node.removed) == (refused, removed)
+        assert (bool(node.rejection), node.removed) == (refused, removed)
         node.on_session(None)
-        assert not node.refusal and not node.removed
+        assert not node.rejection and not node.removed
 
     run_virtual(main())

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from swarmd.base.errors import InvalidArgument, ResourceExhausted
 from swarmd.cluster.ca import chains
 from swarmd.rpc import address, identity
-from swarmd.rpc.identity import Forwarded, ShownSubject
+from swarmd.rpc.identity import CertificateSubject, Forwarded
 from swarmd.rpc.leaderproxy import Origin, told
 
 END = datetime.datetime(2030, 1, 2, 3, 4, 5, tzinfo=datetime.UTC)
@@ -57,7 +57,9 @@ def test_subject(
     attributes: tuple[tuple[x509.ObjectIdentifier, str], ...],
     expected: tuple[str, str, tuple[str, ...]],
 ) -> None:
-    assert identity.subject_of(certificate(*attributes)) == ShownSubject(*expected, END.timestamp())
+    assert identity.subject_of(certificate(*attributes)) == CertificateSubject(
+        *expected, END.timestamp()
+    )
 
 
 def test_a_certificate_names_the_same_node_to_the_port_and_to_the_ca() -> None:
@@ -72,7 +74,7 @@ def test_garbage_is_no_certificate() -> None:
 
 
 SUBJECTS = st.builds(
-    ShownSubject,
+    CertificateSubject,
     st.text(st.characters(min_codepoint=33, max_codepoint=126), max_size=8),
     st.text(st.characters(min_codepoint=33, max_codepoint=126), max_size=8),
     st.lists(st.sampled_from(["swarm-worker", "swarm-manager"]), max_size=3).map(tuple),
@@ -81,7 +83,7 @@ SUBJECTS = st.builds(
 
 
 @given(SUBJECTS)
-def test_what_a_follower_sends_is_what_the_leader_reads(subject: ShownSubject) -> None:
+def test_what_a_follower_sends_is_what_the_leader_reads(subject: CertificateSubject) -> None:
     origin = Origin((), subject, "192.0.2.1:7", lambda: None)
     sent = origin.onward()
     claims = identity.forwarded(sent)

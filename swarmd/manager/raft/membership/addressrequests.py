@@ -53,8 +53,8 @@ class AddressRequests:
         new addresses of other members, which are then used immediately: perhaps only this manager
         and those members together can elect a leader.
         """
-        answer = await ask_to_join(self._dial, via, addr)
-        for member in answer.members:
+        response = await ask_to_join(self._dial, via, addr)
+        for member in response.members:
             known = self._raft.membership.get(member.raft_id)
             if known is not None and member.addr != known.addr and member.raft_id != self._raft.id:
                 self._peers.found_at(known, member.addr)

@@ -128,19 +128,19 @@ async def join_group(
         failure: SwarmError = Unavailable("no other manager was asked")
         for via in managers():
             try:
-                caller = await dial(via)
+                client = await dial(via)
             except SwarmError as error:
                 failure = error
                 continue
             try:
-                return await _join(caller, addr, lost, stored)
+                return await _join(client, addr, lost, stored)
             except SwarmError as error:
                 if _ends(error, unsure):
                     raise CannotJoin(error) from error
                 unsure = unsure or not is_final(error)
                 failure = error
             finally:
-                await caller.close()
+                await client.close()
         if not unsure and attempt >= len(AGAIN_SECONDS):
             raise CannotJoin(failure) from failure
         level = logging.WARNING if attempt == len(AGAIN_SECONDS) else logging.INFO
@@ -160,27 +160,27 @@ def _ends(error: SwarmError, unsure: bool) -> bool:
 
 
 async def _join(
-    caller: RpcClient, addr: str, lost: Collection[int], stored: StoredManagers | None
+    client: RpcClient, addr: str, lost: Collection[int], stored: StoredManagers | None
 ) -> api.JoinResponse:
-    answer = await _ask_and_learn(caller, addr, stored)
-    if answer.raft_id in lost:
-        await _give_up(caller, answer.raft_id)
-        answer = await _ask_and_learn(caller, addr, stored)
-        if answer.raft_id in lost:
-            raise Unavailable(f"an old member list still has raft member {answer.raft_id:x}")
-    return answer
+    response = await _ask_and_learn(client, addr, stored)
+    if response.raft_id in lost:
+        await _give_up(client, response.raft_id)
+        response = await _ask_and_learn(client, addr, stored)
+        if response.raft_id in lost:
+            raise Unavailable(f"an old member list still has raft member {response.raft_id:x}")
+    return response
 
 
 async def _ask_and_learn(
-    caller: RpcClient, addr: str, stored: StoredManagers | None
+    client: RpcClient, addr: str, stored: StoredManagers | None
 ) -> api.JoinResponse:
     """Ask to join and name the stored managers. If the leader names another, store it and retry."""
     if stored is None:
-        return await _ask(caller, addr)
+        return await _ask(client, addr)
     known = await stored.stored_ids()
     while True:
         try:
-            return await _ask(caller, addr, [(KNOWN_MANAGERS, ",".join(sorted(known)))])
+            return await _ask(client, addr, [(KNOWN_MANAGERS, ",".join(sorted(known)))])
         except SwarmError as error:
             if not error.message.startswith(UNKNOWN_MANAGER):
                 raise
@@ -196,22 +196,22 @@ async def ask_to_join(dial: Dial, via: str, addr: str) -> api.JoinResponse:
 
     For a node that is a member already, this changes its address. Raises the manager's error.
     """
-    caller = await dial(via)
+    client = await dial(via)
     try:
-        return await _ask(caller, addr)
+        return await _ask(client, addr)
     finally:
-        await caller.close()
+        await client.close()
 
 
-async def _ask(caller: RpcClient, addr: str, metadata: Metadata = ()) -> api.JoinResponse:
+async def _ask(client: RpcClient, addr: str, metadata: Metadata = ()) -> api.JoinResponse:
     request = api.JoinRequest(addr=addr)
-    answer: api.JoinResponse = await caller.unary(
+    response: api.JoinResponse = await client.unary(
         "RaftMembership/Join", request, timeout=JOIN_SECONDS, metadata=metadata
     )
-    return answer
+    return response
 
 
-async def _give_up(caller: RpcClient, raft_id: int) -> None:
+async def _give_up(client: RpcClient, raft_id: int) -> None:
     """Remove the Raft member that this node was before it lost its log.
 
     The leader still lists that member, and has answered the request to join with its id. But this
@@ -222,7 +222,7 @@ async def _give_up(caller: RpcClient, raft_id: int) -> None:
     request = api.LeaveRequest(node=api.RaftMember(raft_id=raft_id))
     for pause in (*AGAIN_SECONDS, 0.0):
         try:
-            await caller.unary("RaftMembership/Leave", request, timeout=JOIN_SECONDS)
+            await client.unary("RaftMembership/Leave", request, timeout=JOIN_SECONDS)
         except SwarmError as error:
             passes = isinstance(error, Unavailable) or error.message == LOST_LEADERSHIP
             if not passes or not pause:

@@ -44,7 +44,7 @@ class OwnRemoval:
         if (leader := self._raft.leader()) is not None:
             self._leader = leader.raft_id
 
-    def hear(self, raft_id: int) -> None:
+    def observe(self, raft_id: int) -> None:
         """Handle the news from the member `raft_id` that this manager was removed from the group.
 
         If the news can be believed, the member leaves; see docs/decisions/0036-after-a-removal.md.
@@ -88,7 +88,7 @@ async def remove_demoted(raft: RaftNode, leader: Callable[[], Awaitable[RpcClien
             log.warning("node %s is a worker now: asking for the removal of its manager", node.id)
             request = api.LeaveRequest(node=api.RaftMember(raft_id=member.raft_id))
             try:
-                caller = await leader()
-                await caller.unary("RaftMembership/Leave", request, timeout=LEAVE_SECONDS)
+                client = await leader()
+                await client.unary("RaftMembership/Leave", request, timeout=LEAVE_SECONDS)
             except SwarmError as error:
                 log.info("it was not removed: %s", error)

@@ -17,10 +17,10 @@ from swarmd.manager.raft.node.members import Members
 from swarmd.manager.raft.node.membership import MemberChanges
 from swarmd.manager.raft.node.proposals import Proposal, encode_action
 from swarmd.manager.raft.node.readindex import Confirmation
-from swarmd.manager.raft.node.transport import Alone, Transport
+from swarmd.manager.raft.node.transport import NoTransport, Transport
 
 __all__ = [
-    "Alone",
+    "NoTransport",
     "ChangeRefused",
     "Confirmation",
     "Members",

@@ -11,7 +11,7 @@ from swarmd.api import raftpb
 from swarmd.cluster.model.quorum import majority
 from swarmd.manager.raft.node.timers import PARTS, STOCK_ELECTION
 
-_ANSWERS = (raftpb.MsgAppResp, raftpb.MsgHeartbeatResp)
+_RESPONSE_TYPES = (raftpb.MsgAppResp, raftpb.MsgHeartbeatResp)
 # Maximum time that a removed member keeps running, in core ticks (60 s). Members that have not
 # heard of the removal by then need a forced new cluster if they cannot elect a leader without its
 # vote.
@@ -37,17 +37,17 @@ class PeerActivity:
         """Forget all earlier answers, because this member has just become leader."""
         self._heard = {}
 
-    def hear(self, message: raftpb.Message, term: int) -> bool:
+    def observe(self, message: raftpb.Message, term: int) -> bool:
         """Note that a message answers this leader, whose term is `term`. Ignores other messages.
 
         Returns True if its sender was not `recent` before.
         """
-        if message.type not in _ANSWERS or message.term != term:
+        if message.type not in _RESPONSE_TYPES or message.term != term:
             return False
         sender: int = getattr(message, "from")
-        news = not self.recent(sender)
+        is_new = not self.recent(sender)
         self._heard[sender] = self._now
-        return news
+        return is_new
 
     def recent(self, raft_id: int) -> bool:
         """True if the member has answered recently: within a stock manager's election timeout."""
@@ -55,7 +55,7 @@ class PeerActivity:
         return heard is not None and self._now - heard < STOCK_ELECTION
 
 
-class Leaving:
+class RemovalGrace:
     """Decides how long a removed member keeps running.
 
     Until most of the others know of its removal they may need its vote, and it may be the only
@@ -79,7 +79,7 @@ class Leaving:
         if self._ticks is None:
             self._ticks = LEAVING_TICKS_MAX
 
-    def hear(self, peer: int, others: Collection[int]) -> None:
+    def observe(self, peer: int, others: Collection[int]) -> None:
         """Note that `peer` knows of this member's removal. `others`: all other members."""
         self.removed()
         self._told.add(peer)

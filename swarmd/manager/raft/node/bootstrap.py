@@ -23,7 +23,7 @@ from swarmd.cluster.ca.envelope import Decryptor, Encryptor
 from swarmd.cluster.raft import MemoryStorage
 from swarmd.manager.raft.node.forcenew import Log, force_alone
 from swarmd.manager.raft.node.members import Members, raft_member
-from swarmd.manager.raft.wal.disk import Loaded, RaftDisk
+from swarmd.manager.raft.wal.disk import LoadedState, RaftDisk
 from swarmd.manager.raft.wal.errors import DiskDamaged
 from swarmd.manager.raft.wal.files import Files
 from swarmd.manager.raft.wal.segments import Damage
@@ -53,7 +53,7 @@ class MemberFiles(Struct, frozen=True):
     opened: Callable[[int], None] = lambda raft_id: None
 
 
-class Opened(Struct, frozen=True):
+class OpenedState(Struct, frozen=True):
     """The Raft state that was opened or created.
 
     It consists of the disk, this member's raft id, the log in memory, and the members known so far.
@@ -70,7 +70,7 @@ class Opened(Struct, frozen=True):
 
 def open_member_files(
     member_files: MemberFiles, entropy: Entropy
-) -> tuple[Opened, Sequence[Damage]]:
+) -> tuple[OpenedState, Sequence[Damage]]:
     """Load the state in `member_files`, or create it; also return the damage that was repaired."""
     opened, damage = _open(member_files, entropy)
     try:
@@ -81,7 +81,7 @@ def open_member_files(
     return opened, damage
 
 
-def _open(member_files: MemberFiles, entropy: Entropy) -> tuple[Opened, Sequence[Damage]]:
+def _open(member_files: MemberFiles, entropy: Entropy) -> tuple[OpenedState, Sequence[Damage]]:
     if RaftDisk.exists(member_files.directory):
         loaded = RaftDisk.load(
             member_files.directory,
@@ -107,7 +107,7 @@ def new_raft_id(entropy: Entropy) -> int:
     return (int.from_bytes(entropy.token(8), "big") >> 1) + 1
 
 
-def _found(member_files: MemberFiles, entropy: Entropy) -> Opened:
+def _found(member_files: MemberFiles, entropy: Entropy) -> OpenedState:
     """Create a cluster: a log with one committed entry, which adds this member."""
     raft_id = new_raft_id(entropy)
     member = raft_member(raft_id, member_files.node_id, member_files.addr)
@@ -133,10 +133,10 @@ def _found(member_files: MemberFiles, entropy: Entropy) -> Opened:
     storage = MemoryStorage()
     storage.append([first])
     storage.set_hard_state(state)
-    return Opened(disk, raft_id, storage, Members(), None, 0, may_campaign=True)
+    return OpenedState(disk, raft_id, storage, Members(), None, 0, may_campaign=True)
 
 
-def _join(member_files: MemberFiles, joined: api.JoinResponse) -> Opened:
+def _join(member_files: MemberFiles, joined: api.JoinResponse) -> OpenedState:
     """Create an empty log; entries and configuration will come from the leader."""
     member = raft_member(joined.raft_id, member_files.node_id, member_files.addr)
     disk = RaftDisk.create(
@@ -149,10 +149,10 @@ def _join(member_files: MemberFiles, joined: api.JoinResponse) -> Opened:
     members = Members()
     for other in joined.members:
         members.add(other)
-    return Opened(disk, joined.raft_id, MemoryStorage(), members, None, 0, may_campaign=False)
+    return OpenedState(disk, joined.raft_id, MemoryStorage(), members, None, 0, may_campaign=False)
 
 
-def _resume(member_files: MemberFiles, loaded: Loaded) -> Opened:
+def _resume(member_files: MemberFiles, loaded: LoadedState) -> OpenedState:
     if loaded.member.node_id != member_files.node_id:
         raise FailedPrecondition(
             f"the raft state in {member_files.directory} belongs to node {loaded.member.node_id}, "
@@ -169,7 +169,7 @@ def _resume(member_files: MemberFiles, loaded: Loaded) -> Opened:
     storage.set_hard_state(loaded.hard_state)
     members.expect(loaded.entries)
     _note_removals(members, loaded)
-    return Opened(
+    return OpenedState(
         loaded.disk,
         loaded.member.raft_id,
         storage,
@@ -180,7 +180,7 @@ def _resume(member_files: MemberFiles, loaded: Loaded) -> Opened:
     )
 
 
-def _alone(member_files: MemberFiles, loaded: Loaded, entropy: Entropy) -> Loaded:
+def _alone(member_files: MemberFiles, loaded: LoadedState, entropy: Entropy) -> LoadedState:
     """Remove all other members from a loaded state, and write the result to disk."""
     own = raft_member(loaded.member.raft_id, member_files.node_id, member_files.addr)
     at_snapshot = api.ClusterSnapshot()
@@ -208,7 +208,7 @@ def _alone(member_files: MemberFiles, loaded: Loaded, entropy: Entropy) -> Loade
     return replace(now, disk=disk)
 
 
-def _note_removals(members: Members, loaded: Loaded) -> None:
+def _note_removals(members: Members, loaded: LoadedState) -> None:
     """Remove members whose removal is committed in the log, so that they are never dialled."""
     for entry in loaded.entries:
         if entry.Index > loaded.hard_state.commit or entry.Type != raftpb.EntryConfChange:

@@ -29,28 +29,28 @@ from swarmd.cluster.ca.envelope import Encryptor
 from swarmd.cluster.model.quorum import Member
 from swarmd.cluster.raft import NONE, Config, ProposalDropped, RawNode, Ready, Role
 from swarmd.cluster.store import Store, StoreError
-from swarmd.manager.raft.node.activity import Leaving, PeerActivity
+from swarmd.manager.raft.node.activity import PeerActivity, RemovalGrace
 from swarmd.manager.raft.node.bootstrap import (
     MemberFiles,
-    Opened,
+    OpenedState,
     decode_snapshot,
     open_member_files,
 )
 from swarmd.manager.raft.node.checkpoint import Checkpoint
 from swarmd.manager.raft.node.errors import ChangeRefused, LogBehind, NodeStopped, NotMember
 from swarmd.manager.raft.node.members import Members
-from swarmd.manager.raft.node.persistence import Saver
+from swarmd.manager.raft.node.persistence import LogWriter
 from swarmd.manager.raft.node.proposals import (
+    PendingProposals,
     Proposal,
     RequestIds,
-    Waiting,
     encode_request,
     request_number,
 )
 from swarmd.manager.raft.node.readindex import Confirmation, ReadIndexer
 from swarmd.manager.raft.node.snapshotting import SnapshotSource, Snapshotter, current_config
 from swarmd.manager.raft.node.timers import PARTS, STOCK_ELECTION, STOCK_HEARTBEAT, RaftTimers
-from swarmd.manager.raft.node.transport import Alone, Transport
+from swarmd.manager.raft.node.transport import NoTransport, Transport
 from swarmd.manager.raft.wal.segments import Damage
 
 log = logging.getLogger(__name__)
@@ -62,7 +62,7 @@ SLOW_DISK_TICKS = 5 * PARTS
 # Maximum number of entries applied in a row. After that, other tasks of the loop get a turn.
 APPLY_RUN_MAX = 500
 # Loop turns until a queued message is written to the socket: link wakes, calls, writes.
-SENDING_TURNS = 3
+SENDING_ITERATIONS = 3
 
 _applied_entries = metrics.counter("raft_entries_applied", "Log entries applied to the store")
 _dropped_entries = metrics.counter("raft_entries_dropped", "Log entries that the store refused")
@@ -90,11 +90,11 @@ class RaftNode:
         self.store = store
         self._clock = clock
         self._entropy = entropy
-        self._transport = transport or Alone()
+        self._transport = transport or NoTransport()
         self._tick_seconds = tick_seconds
         self._ids = RequestIds(clock)
-        self._waiting = Waiting()
-        self._confirming = ReadIndexer()
+        self._waiting = PendingProposals()
+        self._read_indexer = ReadIndexer()
         self._wake = asyncio.Event()
         self._members = Members()
         self._listeners = Listeners[[]]()
@@ -105,8 +105,8 @@ class RaftNode:
         self._lead = NONE
         self._role = Role.FOLLOWER
         self._signalled = False
-        self._leaving = Leaving()
-        self._answers = PeerActivity()
+        self._removal_grace = RemovalGrace()
+        self._activity = PeerActivity()
         self._behind: LogBehind | None = None
         self._may_campaign = False
         self._leaderless_ticks = 0
@@ -142,7 +142,7 @@ class RaftNode:
     @property
     def leaving(self) -> bool:
         """True once this member knows that it was removed. It still votes for a while."""
-        return self._leaving.begun
+        return self._removal_grace.begun
 
     @property
     def term(self) -> int:
@@ -178,7 +178,7 @@ class RaftNode:
 
     def _reaches(self, raft_id: int) -> bool:
         """Whether messages reach a member. Between leader and follower, one must have come back."""
-        heard = self._role is not Role.LEADER or self._answers.recent(raft_id)
+        heard = self._role is not Role.LEADER or self._activity.recent(raft_id)
         silent = raft_id == self._lead and self._timers.misses_leader(self._raw)
         return heard and not silent and self._transport.active(raft_id)
 
@@ -240,7 +240,7 @@ class RaftNode:
         Raises `NotLeader`, `NodeStopped`.
         """
         raw = self._leading()
-        self._confirming.ask(raw, who)
+        self._read_indexer.ask(raw, who)
         self._send_heartbeats(raw)
 
     def _leading(self) -> RawNode:
@@ -272,11 +272,11 @@ class RaftNode:
             self._behind = LogBehind(end, message.commit)
             self._wake.set()
             return
-        self._timers.hear(message, self._term)
+        self._timers.observe(message, self._term)
         raw.step(message)
-        if raw.leading and self._answers.hear(message, self._term):
+        if raw.leading and self._activity.observe(message, self._term):
             self._listeners.call()
-        if self._confirming.hear(raw):
+        if self._read_indexer.observe(raw):
             self._send_heartbeats(raw)
         self._tune(raw)
         self._wake.set()
@@ -294,9 +294,9 @@ class RaftNode:
     def report_removed(self, peer: int) -> None:
         """Note that `peer` answered that this member was removed; it may never see that entry.
 
-        `run` ends with `NotMember` when `Leaving` allows it.
+        `run` ends with `NotMember` when `RemovalGrace` allows it.
         """
-        self._leaving.hear(peer, self._members.known_ids() - {self.id})
+        self._removal_grace.observe(peer, self._members.known_ids() - {self.id})
         self._listeners.call()
         self._wake.set()
 
@@ -312,16 +312,16 @@ class RaftNode:
 
     # Start, run, stop
 
-    def joined(self, answer: api.JoinResponse) -> None:
+    def joined(self, response: api.JoinResponse) -> None:
         """Use the raft id, members and address in a leader's answer to this node's Join request.
 
         Call it before `run`, unless an interrupted join left this member running with an empty log.
         """
-        own = next((m.addr for m in answer.members if m.raft_id == answer.raft_id), "")
+        own = next((m.addr for m in response.members if m.raft_id == response.raft_id), "")
         former = self._member_files
-        self._member_files = replace(former, joined=answer, addr=own or former.addr)
+        self._member_files = replace(former, joined=response, addr=own or former.addr)
         if self._raw is not None:
-            for member in answer.members:
+            for member in response.members:
                 self._members.add(member)
             self._listeners.call()
 
@@ -333,13 +333,13 @@ class RaftNode:
         `NotMember` once this member is removed.
         """
         executor = SerialExecutor("raft-log")
-        held: list[Opened] = []
+        held: list[OpenedState] = []
         try:
             damage = await executor.run(partial(self._open, held))
             for item in damage:
                 log.warning("raft state repaired: %s", item)
             try:
-                self._saver = Saver(held[0], executor, self._clock)
+                self._saver = LogWriter(held[0], executor, self._clock)
                 await self._run_on(held[0], executor, ready)
             finally:
                 await executor.run(self._saver.close)
@@ -348,12 +348,14 @@ class RaftNode:
             for opened in held:  # release the lock on the files, also when cancelled
                 opened.disk.close()
 
-    def _open(self, held: list[Opened]) -> Sequence[Damage]:
+    def _open(self, held: list[OpenedState]) -> Sequence[Damage]:
         opened, damage = open_member_files(self._member_files, self._entropy)
         held.append(opened)
         return damage
 
-    async def _run_on(self, opened: Opened, executor: SerialExecutor, ready: asyncio.Event) -> None:
+    async def _run_on(
+        self, opened: OpenedState, executor: SerialExecutor, ready: asyncio.Event
+    ) -> None:
         self._start(opened)
         self._opened, self._executor = opened, executor
         self._snapshotter = Snapshotter(opened.disk, opened.storage, executor, opened.log_bytes)
@@ -370,7 +372,7 @@ class RaftNode:
             self._stop(reason)
             self._snapshotter.close()
 
-    def _start(self, opened: Opened) -> None:
+    def _start(self, opened: OpenedState) -> None:
         storage = opened.storage
         index = storage.snapshot().metadata.index
         if opened.snapshot is not None:
@@ -400,11 +402,11 @@ class RaftNode:
                 self._leaderless_ticks += 1
             raw = self._core()
             self._timers.tick()
-            self._answers.tick()
-            self._leaving.tick()
+            self._activity.tick()
+            self._removal_grace.tick()
             self._tune(raw)
             raw.tick()
-            self._confirming.tick()
+            self._read_indexer.tick()
             self._persisting_ticks += 1 if self._persisting else 0
             self._send_heartbeats(raw)
             self._wake.set()
@@ -427,7 +429,7 @@ class RaftNode:
     async def _loop(self, ready: asyncio.Event) -> None:
         raw = self._core()
         while True:
-            if self._leaving.over:
+            if self._removal_grace.over:
                 raise NotMember
             if self._behind is not None:
                 raise self._behind
@@ -456,14 +458,14 @@ class RaftNode:
         if ready.committed and len(ready.messages) > ready.early:
             # The leader waits for the acknowledgement of new entries: send it before applying old
             # ones.
-            for _ in range(SENDING_TURNS):
+            for _ in range(SENDING_ITERATIONS):
                 await asyncio.sleep(0)
         for count, entry in enumerate(ready.committed):
             if count % APPLY_RUN_MAX == APPLY_RUN_MAX - 1:
                 await asyncio.sleep(0)
             self._apply(raw, entry)
         raw.advance()
-        self._confirming.hear(raw, ready.read_states)
+        self._read_indexer.observe(raw, ready.read_states)
         if ready.committed and raw.has_ready():  # otherwise `_loop` looks before it waits
             self._snapshot_when_due(raw)
 
@@ -488,7 +490,7 @@ class RaftNode:
             self._leaderless_ticks = 0
         lost = self._role is Role.LEADER and soft.role is not Role.LEADER
         if soft.role is Role.LEADER and self._role is not Role.LEADER:
-            self._answers.begin()
+            self._activity.begin()
         self._role = soft.role
         self._timers.on_state(soft.role, soft.leader)
         self._tune(self._core())
@@ -500,7 +502,7 @@ class RaftNode:
     def _resign(self) -> None:
         self._signalled = False
         self._waiting.fail_all(NotLeader)
-        self._confirming.end(NotLeader)
+        self._read_indexer.end(NotLeader)
 
     def _apply(self, raw: RawNode, entry: raftpb.Entry) -> None:
         if entry.Type == raftpb.EntryConfChange:
@@ -509,10 +511,12 @@ class RaftNode:
             self._apply_request(entry)
         self._applied = entry.Index
         is_first, self._applied_term = entry.Term > self._applied_term, entry.Term
-        if self._leaving.begun and is_first and not self._members.is_removed(self.id):
-            self._leaving = Leaving()  # the group goes on with this member: it was told wrongly
+        if self._removal_grace.begun and is_first and not self._members.is_removed(self.id):
+            self._removal_grace = (
+                RemovalGrace()
+            )  # the group goes on with this member: it was told wrongly
             self._listeners.call()
-        leads = self._role is Role.LEADER and not self._leaving.begun
+        leads = self._role is Role.LEADER and not self._removal_grace.begun
         if leads and not self._signalled and entry.Term == self._term:
             log.info("raft: %x leads at term %d", self.id, self._term)
             self._signalled = True
@@ -539,7 +543,7 @@ class RaftNode:
         raw.apply_conf_change(change)
         gone = change.node_id if change.type == raftpb.ConfChangeRemoveNode else NONE
         if gone == self.id:
-            self._leaving.removed()
+            self._removal_grace.removed()
         elif gone != NONE and gone == self._lead:
             raw.campaign()  # the leader was removed: elect another one
         proposal = self._waiting.take(change.id) if change.id else None
@@ -556,7 +560,7 @@ class RaftNode:
         self.store.restore(state.store)
         self._members.restore(state.membership)
         if self._members.is_removed(self.id):
-            self._leaving.removed()
+            self._removal_grace.removed()
         self._applied = snapshot.metadata.index
         self._listeners.call()
 
@@ -575,10 +579,10 @@ class RaftNode:
         if not self._snapshotter.due(self._applied, config):
             return
         members, store = self._members.save(), self.store.save()
-        moment = SnapshotSource(
+        source = SnapshotSource(
             self._applied, raw.conf_state(), members, store, config, self._snapshotter.log_bytes
         )
-        self._tasks.spawn(self._snapshotter.take(moment), "raft-snapshot")
+        self._tasks.spawn(self._snapshotter.take(source), "raft-snapshot")
 
     async def rotate(self, encryptor: Encryptor, done: Callable[[], None]) -> None:
         """Use a new key for the log; call `done` (on the loop) when no file needs the old one.
@@ -599,5 +603,5 @@ class RaftNode:
         self._signalled = False
         self._lead, self._role = NONE, Role.FOLLOWER
         self._waiting.fail_all(lambda: NodeStopped(reason))
-        self._confirming.end(lambda: NodeStopped(reason))
+        self._read_indexer.end(lambda: NodeStopped(reason))
         self._listeners.call()

@@ -37,7 +37,7 @@ class Log(Struct, frozen=True):
     voters: Sequence[int] = ()
 
 
-class Forced(Struct, frozen=True):
+class ForcedLog(Struct, frozen=True):
     """A log after `--force-new-cluster`: the entries `kept`, followed by the new ones in `changes`.
 
     All of them are committed.
@@ -59,7 +59,7 @@ class Forced(Struct, frozen=True):
         return f"{removed} other members removed, {dropped} uncommitted entries dropped"
 
 
-def force_alone(log: Log, own: api.RaftMember, new_id: int) -> Forced:
+def force_alone(log: Log, own: api.RaftMember, new_id: int) -> ForcedLog:
     """Compute the changes that leave `own` as the only member, under the raft id `new_id`.
 
     Raises `FailedPrecondition` when `own` was removed before, or the log holds no cluster.
@@ -90,7 +90,7 @@ def force_alone(log: Log, own: api.RaftMember, new_id: int) -> Forced:
         for number, change in enumerate(changes, 1)
     )
     state = raftpb.HardState(term=term, vote=0, commit=commit + len(entries))
-    return Forced(kept, entries, member, state, others, len(log.entries) - len(kept))
+    return ForcedLog(kept, entries, member, state, others, len(log.entries) - len(kept))
 
 
 def _members_at_snapshot(log: Log) -> Members:

@@ -12,13 +12,13 @@ from swarmd.base import metrics
 from swarmd.base.aio import SerialExecutor
 from swarmd.base.clock import Clock
 from swarmd.cluster.raft import Ready
-from swarmd.manager.raft.node.bootstrap import Opened
+from swarmd.manager.raft.node.bootstrap import OpenedState
 from swarmd.manager.raft.node.snapshotting import Snapshotter
 
 _sync_seconds = metrics.histogram("raft_sync_seconds", "Time to write log entries to disk")
 
 
-class Saver:
+class LogWriter:
     """Writes one member's log; all writes run in the log's thread.
 
     A changed commit index alone is not written immediately, but with the next entries. Losing it
@@ -26,7 +26,7 @@ class Saver:
     sole voter.
     """
 
-    def __init__(self, opened: Opened, executor: SerialExecutor, clock: Clock) -> None:
+    def __init__(self, opened: OpenedState, executor: SerialExecutor, clock: Clock) -> None:
         self._disk = opened.disk
         self._storage = opened.storage
         self._executor = executor

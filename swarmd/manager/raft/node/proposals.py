@@ -60,7 +60,7 @@ class Proposal(Struct):
         return cls(committed, failed)
 
 
-class Waiting:
+class PendingProposals:
     """Proposals of this member that are in the log but not applied yet."""
 
     def __init__(self) -> None:

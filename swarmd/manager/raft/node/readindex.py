@@ -72,7 +72,7 @@ class ReadIndexer:
         if self._ticks is None:
             self._begin(raw)
 
-    def hear(self, raw: RawNode, found: Sequence[ReadState] = ()) -> bool:
+    def observe(self, raw: RawNode, found: Sequence[ReadState] = ()) -> bool:
         """Call back who waits for the current round of heartbeats, if a quorum has answered it.
 
         The core reports that by a `ReadState`, either in `found` or not yet taken from the core. If
@@ -113,7 +113,7 @@ class ReadIndexer:
         self._number += 1
         self._asked, self._waiting, self._ticks = self._waiting, [], 0
         raw.read_index(self._context())
-        self.hear(raw)  # the only member has its answer already
+        self.observe(raw)  # the only member has its answer already
 
     def _fail(self, error: Callable[[], Exception]) -> None:
         """Fail all waiting callers.

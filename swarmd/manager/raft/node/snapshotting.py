@@ -106,20 +106,20 @@ class Snapshotter:
             return True
         return applied - newest >= config.snapshot_interval
 
-    def take(self, moment: SnapshotSource) -> Coroutine[None, None, None]:
+    def take(self, source: SnapshotSource) -> Coroutine[None, None, None]:
         """Return the coroutine that takes the snapshot. Until it has ended, `due` returns False."""
         self._asked = True
-        return self._take(moment)
+        return self._take(source)
 
-    async def _take(self, moment: SnapshotSource) -> None:
+    async def _take(self, source: SnapshotSource) -> None:
         try:
             async with self.busy:
                 with _SECONDS.time():
-                    await self._write(moment)
+                    await self._write(source)
         finally:
             self._asked = False
 
-    async def _write(self, moment: SnapshotSource) -> None:
+    async def _write(self, source: SnapshotSource) -> None:
         """Write the snapshot, then delete what it makes superfluous, in memory and on disk.
 
         If the snapshot cannot be written, that is logged and tried again after the next entry, then
@@ -127,13 +127,13 @@ class Snapshotter:
         everything. Raises `DiskFailed` if the log itself cannot be written.
         """
         data = await self._files_executor.run(
-            partial(encode_snapshot, moment.members, moment.store)
+            partial(encode_snapshot, source.members, source.store)
         )
-        if moment.index <= self._storage.snapshot().metadata.index:
+        if source.index <= self._storage.snapshot().metadata.index:
             return  # a snapshot from the leader came meanwhile
-        term = self._storage.term(moment.index)
+        term = self._storage.term(source.index)
         metadata = raftpb.SnapshotMetadata(
-            conf_state=moment.conf_state, index=moment.index, term=term
+            conf_state=source.conf_state, index=source.index, term=term
         )
         snapshot = raftpb.Snapshot(data=data, metadata=metadata)
         try:
@@ -141,22 +141,22 @@ class Snapshotter:
             await self._files_executor.run(partial(self._disk.write_snapshot, snapshot))
         except OSError as error:
             self._gap = min(2 * self._gap, GAP_ENTRIES_MAX) or 1
-            self._not_before = moment.index + self._gap
-            log.error("raft snapshot at index %d not written: %s", moment.index, error)
+            self._not_before = source.index + self._gap
+            log.error("raft snapshot at index %d not written: %s", source.index, error)
             return
         self._gap = 0
-        self._forget(moment, data)
-        self.log_bytes = max(0, self.log_bytes - moment.log_bytes)
+        self._forget(source, data)
+        self.log_bytes = max(0, self.log_bytes - source.log_bytes)
         self._snapshot_bytes = len(data)
-        await self._executor.run(partial(self._disk.purge, moment.config.keep_old_snapshots))
+        await self._executor.run(partial(self._disk.purge, source.config.keep_old_snapshots))
         self._rotation_index = self._disk.rotation_index
 
-    def _forget(self, moment: SnapshotSource, data: bytes) -> None:
-        if moment.index <= self._storage.snapshot().metadata.index:
+    def _forget(self, source: SnapshotSource, data: bytes) -> None:
+        if source.index <= self._storage.snapshot().metadata.index:
             return
-        self._storage.create_snapshot(moment.index, moment.conf_state, data)
-        kept = moment.index - moment.config.log_entries_for_slow_followers
-        if self._move_index <= moment.index:
+        self._storage.create_snapshot(source.index, source.conf_state, data)
+        kept = source.index - source.config.log_entries_for_slow_followers
+        if self._move_index <= source.index:
             kept = max(kept, self._move_index)
         if kept >= self._storage.first_index():
             self._storage.compact(kept)

@@ -125,7 +125,7 @@ class RaftTimers:
             self._eager = EAGER_TICKS
         self._voters = voters
 
-    def hear(self, message: raftpb.Message, term: int) -> None:
+    def observe(self, message: raftpb.Message, term: int) -> None:
         """Note what the sender of a message tells about shorter timeouts.
 
         A follower tells that it supports them, the leader whether to use them. `term` is this

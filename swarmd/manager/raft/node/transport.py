@@ -25,7 +25,7 @@ class Transport(Protocol):
         ...
 
 
-class Alone:
+class NoTransport:
     """The transport of an only member: there is no other one to reach."""
 
     def send(self, messages: Sequence[raftpb.Message]) -> None:

@@ -27,15 +27,15 @@ def requests_for(
         return
     data = message.snapshot.data
     # Measured with the full length, so the pieces' own length fields can only be shorter.
-    room = bytes_max - (size - len(data))
-    if room <= 0:
+    capacity = bytes_max - (size - len(data))
+    if capacity <= 0:
         yield whole
         return
     del whole
     frame = raftpb.Message()
     frame.CopyFrom(message)
     frame.snapshot.data = b""
-    for start in range(0, len(data), room):
+    for start in range(0, len(data), capacity):
         request = api.StreamRaftMessageRequest(message=frame)
-        request.message.snapshot.data = data[start : start + room]
+        request.message.snapshot.data = data[start : start + capacity]
         yield request

@@ -11,9 +11,11 @@ _Status = api.HealthCheckResponse.ServingStatus
 _NAMES: dict[int, str] = {number: name for name, number in _Status.items()}
 
 
-async def check_health(caller: RpcClient, timeout: float) -> None:
-    """Return if the manager behind `caller` serves Raft; raises `SwarmError` if not."""
+async def check_health(client: RpcClient, timeout: float) -> None:
+    """Return if the manager behind `client` serves Raft; raises `SwarmError` if not."""
     request = api.HealthCheckRequest(service="Raft")
-    answer = await caller.unary("Health/Check", request, timeout=timeout)
-    if answer.status != _Status.SERVING:
-        raise SwarmError(f"health check returned status {_NAMES.get(answer.status, answer.status)}")
+    response = await client.unary("Health/Check", request, timeout=timeout)
+    if response.status != _Status.SERVING:
+        raise SwarmError(
+            f"health check returned status {_NAMES.get(response.status, response.status)}"
+        )

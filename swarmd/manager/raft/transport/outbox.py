@@ -46,10 +46,10 @@ class Outbox:
 
         The next entries can carry that index.
         """
-        return len(self._queue) == 1 and _is_news(self._queue[0])
+        return len(self._queue) == 1 and _is_informative(self._queue[0])
 
 
-def _is_news(message: raftpb.Message) -> bool:
+def _is_informative(message: raftpb.Message) -> bool:
     return message.type == raftpb.MsgApp and not message.entries
 
 

@@ -24,7 +24,7 @@ from swarmd.manager.interfaces import Dial
 from swarmd.manager.raft.transport.chunks import requests_for
 from swarmd.manager.raft.transport.health import check_health
 from swarmd.manager.raft.transport.outbox import Outbox
-from swarmd.rpc.peer import ClosedHere, Disconnected, RpcClient
+from swarmd.rpc.peer import ClosedLocally, Disconnected, RpcClient
 
 log = logging.getLogger(__name__)
 
@@ -36,7 +36,7 @@ QUEUE_MESSAGES_MAX = 4096
 SEND_SECONDS = 2.0  # limit without progress: per piece of a snapshot, and per answer
 # Maximum seconds that a lone commit index waits for entries to travel with. Under load this halves
 # the number of calls. The followers of an idle leader learn of a commit later by this time.
-NEWS_SECONDS = 0.05
+COMMIT_NOTICE_SECONDS = 0.05
 IDLE_SECONDS = 5.0  # interval of checks for an unreachable peer without messages
 REDIAL = Backoff(base_seconds=0.1, cap_seconds=1.0)
 
@@ -45,7 +45,7 @@ _sent = metrics.counter("raft_messages_sent", "Raft messages sent to other manag
 _lost = metrics.counter("raft_messages_lost", "Raft messages that could not be delivered")
 
 
-class Reports(Struct, frozen=True):
+class PeerCallbacks(Struct, frozen=True):
     """The callbacks by which a link reports about its messages; each gets the peer's raft id."""
 
     unreachable: Callable[[int], None]
@@ -61,7 +61,7 @@ class PeerConnection:
     """
 
     def __init__(
-        self, raft_id: int, addr: str, dial: Dial, reports: Reports, entropy: Entropy
+        self, raft_id: int, addr: str, dial: Dial, reports: PeerCallbacks, entropy: Entropy
     ) -> None:
         self.raft_id = raft_id
         self.addr = addr
@@ -73,7 +73,7 @@ class PeerConnection:
         self._queue = Outbox(QUEUE_MESSAGES_MAX)
         self._wake = asyncio.Event()
         self._retired = False
-        self._caller: RpcClient | None = None
+        self._client: RpcClient | None = None
         self._unary_only = False
         self._failures = 0
         # Held during one connection attempt, which has a time limit and needs no other lock.
@@ -139,7 +139,7 @@ class PeerConnection:
                 await self.look()
         if self._queue.may_wait and not self._retired:
             self._wake.clear()
-            await until(self._wake, NEWS_SECONDS)
+            await until(self._wake, COMMIT_NOTICE_SECONDS)
         return True
 
     async def look(self) -> None:
@@ -175,22 +175,22 @@ class PeerConnection:
 
     async def _send(self, message: raftpb.Message) -> None:
         snapshot = message.type == raftpb.MsgSnap
-        if self._caller is not None and not snapshot:
+        if self._client is not None and not snapshot:
             # The usual case, with no timer except that of the call.
-            await _process(self._caller, message, SEND_SECONDS)
+            await _process(self._client, message, SEND_SECONDS)
             return
         async with asyncio.timeout(SEND_SECONDS) as limit:
-            caller = await self._connection()
+            client = await self._connection()
             # Only snapshots are streamed. Every manager also supports the call for a whole message,
             # which costs half as much as a stream.
             if snapshot and not self._unary_only:
                 try:
                     pieces = _timed(requests_for(message), limit)
-                    await caller.client_stream("Raft/StreamRaftMessage", pieces)
+                    await client.client_stream("Raft/StreamRaftMessage", pieces)
                     return
                 except Unimplemented:
                     self._unary_only = True
-            await _process(caller, message, None)
+            await _process(client, message, None)
 
     async def _failed(self, message: raftpb.Message, error: SwarmError | TimeoutError) -> None:
         log.debug("raft message to %x at %s is lost: %r", self.raft_id, self.addr, error)
@@ -200,7 +200,7 @@ class PeerConnection:
             # A slow snapshot is no reason to close the connection, which other messages use, too.
             self._failures += 1
             await self._drop()
-        if not isinstance(error, ClosedHere):  # after `refresh`: it says nothing about the peer
+        if not isinstance(error, ClosedLocally):  # after `refresh`: it says nothing about the peer
             self._silent(error)
         self._lose(message)
 
@@ -229,21 +229,21 @@ class PeerConnection:
 
     async def _connection(self) -> RpcClient:
         async with self._dialling:
-            if self._caller is None:
+            if self._client is None:
                 self._unary_only = False
-                self._caller = await self._dial(self.addr)
-            return self._caller
+                self._client = await self._dial(self.addr)
+            return self._client
 
     async def _drop(self) -> None:
-        caller, self._caller = self._caller, None
-        if caller is not None:
-            await caller.close()
+        client, self._client = self._client, None
+        if client is not None:
+            await client.close()
 
 
-async def _process(caller: RpcClient, message: raftpb.Message, timeout: float | None) -> None:
+async def _process(client: RpcClient, message: raftpb.Message, timeout: float | None) -> None:
     """Send one message in a single request, within `timeout` seconds; None: without a limit."""
     request = api.ProcessRaftMessageRequest(message=message)
-    await caller.unary("Raft/ProcessRaftMessage", request, timeout=timeout)
+    await client.unary("Raft/ProcessRaftMessage", request, timeout=timeout)
 
 
 async def _timed(

@@ -184,7 +184,7 @@ class RaftService:
         if member is not None and member.node_id != peer.node_id:
             raise PermissionDenied(f"node {peer.node_id} is not raft member {raft_id:x}")
         if member is not None:
-            self._peers.heard_from(member, peer.remote_addr)
+            self._peers.received_from(member, peer.remote_addr)
         elif not self._is_manager(peer.node_id):
             if self._node.leader() is not None:
                 raise PermissionDenied(f"node {peer.node_id} is not a manager any more")

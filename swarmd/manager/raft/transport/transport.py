@@ -17,7 +17,12 @@ from swarmd.base.entropy import Entropy
 from swarmd.base.errors import DeadlineExceeded, SwarmError, Unavailable
 from swarmd.manager.raft.node import RaftNode
 from swarmd.manager.raft.transport.health import check_health
-from swarmd.manager.raft.transport.peer import IDLE_SECONDS, SEND_SECONDS, PeerConnection, Reports
+from swarmd.manager.raft.transport.peer import (
+    IDLE_SECONDS,
+    SEND_SECONDS,
+    PeerCallbacks,
+    PeerConnection,
+)
 from swarmd.rpc.address import join, split
 from swarmd.rpc.peer import RpcClient
 
@@ -25,10 +30,10 @@ log = logging.getLogger(__name__)
 
 DialNode = Callable[[str, str], Awaitable[RpcClient]]
 
-STRANGERS_MAX = 16  # maximum number of unlisted members that are looked up at the same time
+UNKNOWN_PEERS_MAX = 16  # maximum number of unlisted members that are looked up at the same time
 
 
-class _Found(Struct):
+class _MovedPeer(Struct):
     """A member that answered at another address than the member list says."""
 
     listed: str
@@ -46,11 +51,11 @@ class Peers:
         """
         self._dial = dial
         self._entropy = entropy
-        self._reports = Reports(self._report_unreachable, self._report_snapshot, removed)
-        self._links: dict[int, PeerConnection] = {}
-        self._strangers: set[int] = set()
+        self._reports = PeerCallbacks(self._report_unreachable, self._report_snapshot, removed)
+        self._connections: dict[int, PeerConnection] = {}
+        self._unknown_peers: set[int] = set()
         self._sought: set[int] = set()
-        self._found: dict[int, _Found] = {}
+        self._found: dict[int, _MovedPeer] = {}
         self._node: RaftNode | None = None
         self._tasks: Tasks | None = None
 
@@ -66,7 +71,7 @@ class Peers:
         finally:
             unsubscribe()
             self._tasks = None
-            self._links.clear()
+            self._connections.clear()
 
     def follow(self) -> None:
         """Add links to new members, end those to removed ones, replace those to moved ones."""
@@ -74,14 +79,16 @@ class Peers:
         if node is None or tasks is None or not node.id:
             return
         wanted = {m.raft_id: m for m in node.membership.all() if m.raft_id != node.id}
-        for raft_id, link in list(self._links.items()):
-            if raft_id not in wanted or wanted[raft_id].addr != link.addr:
-                del self._links[raft_id]
-                link.retire()
+        for raft_id, connection in list(self._connections.items()):
+            if raft_id not in wanted or wanted[raft_id].addr != connection.addr:
+                del self._connections[raft_id]
+                connection.retire()
         for raft_id, member in wanted.items():
-            if raft_id not in self._links:
-                self._links[raft_id] = link = self._link(raft_id, member.addr, member.node_id)
-                tasks.spawn(link.run(), f"raft-peer-{raft_id:x}")
+            if raft_id not in self._connections:
+                self._connections[raft_id] = connection = self._new_connection(
+                    raft_id, member.addr, member.node_id
+                )
+                tasks.spawn(connection.run(), f"raft-peer-{raft_id:x}")
 
     def address(self, member: api.RaftMember) -> str:
         """Return where a member is dialled: its listed address, unless it was found elsewhere."""
@@ -96,12 +103,12 @@ class Peers:
         """
         if self.address(member) != addr:
             log.info("raft peer %x is at %s now, not at %s", member.raft_id, addr, member.addr)
-            self._found[member.raft_id] = _Found(member.addr, addr, member.addr)
-            if (link := self._links.pop(member.raft_id, None)) is not None:
-                link.retire()
+            self._found[member.raft_id] = _MovedPeer(member.addr, addr, member.addr)
+            if (connection := self._connections.pop(member.raft_id, None)) is not None:
+                connection.retire()
             self.follow()
 
-    def heard_from(self, member: api.RaftMember, remote_addr: str) -> None:
+    def received_from(self, member: api.RaftMember, remote_addr: str) -> None:
         """Look for an unreachable member at the IP address from which its message came.
 
         It may have moved while this manager was away. The entry with its new address then arrives
@@ -121,7 +128,7 @@ class Peers:
                 self.found_at(member, addr)
         self._sought.discard(member.raft_id)
 
-    def _link(self, raft_id: int, addr: str, node_id: str) -> PeerConnection:
+    def _new_connection(self, raft_id: int, addr: str, node_id: str) -> PeerConnection:
         """Create the link to a member. Only the node `node_id` may answer at its address.
 
         A host that was set up again may still have the address of the member that it was before.
@@ -145,19 +152,19 @@ class Peers:
     def send(self, messages: Sequence[raftpb.Message]) -> None:
         """Queue messages and return immediately. Losses are reported to the node, never raised."""
         for message in messages:
-            link = self._links.get(message.to)
-            if link is None:
+            connection = self._connections.get(message.to)
+            if connection is None:
                 self.follow()
-                link = self._links.get(message.to)
-            if link is None:
-                self._send_to_stranger(message)
-            elif not link.put(message):
+                connection = self._connections.get(message.to)
+            if connection is None:
+                self._send_to_unknown_peer(message)
+            elif not connection.put(message):
                 self._lost(message)
 
     def active(self, raft_id: int) -> bool:
         """True if the last attempt to reach this member succeeded."""
-        link = self._links.get(raft_id)
-        return link is not None and link.active
+        connection = self._connections.get(raft_id)
+        return connection is not None and connection.active
 
     async def health_check(self, raft_id: int) -> None:
         """Ask a member, within 2 s, whether it serves. Raises `SwarmError`.
@@ -165,18 +172,18 @@ class Peers:
         If it is missing in the member list, another manager is asked for its address: the change
         that adds it may be on its way.
         """
-        link = self._links.get(raft_id)
-        if link is not None:
-            await link.check()
+        connection = self._connections.get(raft_id)
+        if connection is not None:
+            await connection.check()
             return
         try:
             async with asyncio.timeout(SEND_SECONDS):
                 addr, node_id = await self._resolve(raft_id)
-                caller = await self._dial(addr, node_id)
+                client = await self._dial(addr, node_id)
                 try:
-                    await check_health(caller, SEND_SECONDS)
+                    await check_health(client, SEND_SECONDS)
                 finally:
-                    await caller.close()
+                    await client.close()
         except TimeoutError:
             raise DeadlineExceeded(f"member {raft_id:x} did not answer in time") from None
 
@@ -187,45 +194,48 @@ class Peers:
         sent to it between elections.
         """
         async with Tasks() as tasks:
-            looks = [tasks.spawn(link.look(), "raft-look") for link in self._links.values()]
+            looks = [
+                tasks.spawn(connection.look(), "raft-look")
+                for connection in self._connections.values()
+            ]
             if looks:
                 await asyncio.wait(looks)
 
     async def refresh(self) -> None:
         """Replace all connections, because our certificate or roots have changed."""
-        for link in list(self._links.values()):
-            await link.refresh()
+        for connection in list(self._connections.values()):
+            await connection.refresh()
 
     # Members that are not in the member list (yet)
 
-    def _send_to_stranger(self, message: raftpb.Message) -> None:
+    def _send_to_unknown_peer(self, message: raftpb.Message) -> None:
         raft_id, node, tasks = message.to, self._node, self._tasks
         if (
             node is None
             or tasks is None
             or node.membership.is_removed(raft_id)
-            or raft_id in self._strangers
-            or len(self._strangers) >= STRANGERS_MAX
+            or raft_id in self._unknown_peers
+            or len(self._unknown_peers) >= UNKNOWN_PEERS_MAX
         ):
             self._lost(message)
             return
-        self._strangers.add(raft_id)
-        tasks.spawn(self._find_stranger(message), f"raft-stranger-{raft_id:x}")
+        self._unknown_peers.add(raft_id)
+        tasks.spawn(self._find_unknown_peer(message), f"raft-stranger-{raft_id:x}")
 
-    async def _find_stranger(self, message: raftpb.Message) -> None:
+    async def _find_unknown_peer(self, message: raftpb.Message) -> None:
         """Send a message to a member that our list lacks, at the address that others know."""
         raft_id = message.to
         try:
             async with asyncio.timeout(3 * SEND_SECONDS):
-                link = self._link(raft_id, *await self._resolve(raft_id))
-                link.put(message)
-                link.retire()
-                await link.run()
+                connection = self._new_connection(raft_id, *await self._resolve(raft_id))
+                connection.put(message)
+                connection.retire()
+                await connection.run()
         except (SwarmError, TimeoutError) as error:
             log.debug("raft message to unknown member %x is lost: %s", raft_id, error)
             self._lost(message)
         finally:
-            self._strangers.discard(raft_id)
+            self._unknown_peers.discard(raft_id)
 
     async def _resolve(self, raft_id: int) -> tuple[str, str]:
         """Find a member that is missing in our member list: in the log, or by asking a manager.
@@ -235,16 +245,18 @@ class Peers:
         expected = self._node.membership.expected(raft_id) if self._node is not None else None
         if expected is not None:
             return expected.addr, expected.node_id
-        link = next((link for link in self._links.values() if link.active), None)
-        if link is None:
+        connection = next(
+            (connection for connection in self._connections.values() if connection.active), None
+        )
+        if connection is None:
             raise Unavailable("no manager can be reached")
-        caller = await self._dial(link.addr, "")
+        client = await self._dial(connection.addr, "")
         try:
             request = api.ResolveAddressRequest(raft_id=raft_id)
-            answer = await caller.unary("Raft/ResolveAddress", request, timeout=SEND_SECONDS)
+            response = await client.unary("Raft/ResolveAddress", request, timeout=SEND_SECONDS)
         finally:
-            await caller.close()
-        return str(answer.addr), ""
+            await client.close()
+        return str(response.addr), ""
 
     # Reports
 

@@ -35,7 +35,7 @@ ASIDE_DIR = WAL_DIR + ".before"
 LEGACY_DIRS = (("wal-v3", "snap-v3"), ("wal", "snap"))
 
 
-class Loaded(Struct, frozen=True):
+class LoadedState(Struct, frozen=True):
     """A member's raft state, decrypted, and the disk to continue with."""
 
     disk: RaftDisk
@@ -137,7 +137,7 @@ class RaftDisk:
     def rewrite(
         cls,
         directory: Path,
-        state: Loaded,
+        state: LoadedState,
         encryptor: Encryptor,
         *,
         files: Files,
@@ -171,7 +171,7 @@ class RaftDisk:
         *,
         files: Files | None = None,
         segment_bytes: int = SEGMENT_BYTES,
-    ) -> Loaded:
+    ) -> LoadedState:
         """Open the state in `directory`, and repair a write that was interrupted at the end.
 
         Raises `DiskDamaged` (file and offset) when acknowledged data cannot be read, `DiskFailed`
@@ -193,7 +193,7 @@ class RaftDisk:
         except BaseException:
             wal.close()
             raise
-        return Loaded(
+        return LoadedState(
             loaded.disk,
             loaded.member,
             loaded.hard_state,
@@ -339,7 +339,7 @@ def _choose(wal: Wal, snapshots: SnapshotFiles) -> _Choice:
     return _Choice(content, None, damage, broken)
 
 
-def _open(disk: RaftDisk, choice: _Choice, decryptor: Decryptor) -> Loaded:
+def _open(disk: RaftDisk, choice: _Choice, decryptor: Decryptor) -> LoadedState:
     """Decrypt the chosen state and check that it is complete."""
     content = choice.content
     snapshot = None
@@ -370,10 +370,10 @@ def _open(disk: RaftDisk, choice: _Choice, decryptor: Decryptor) -> Loaded:
         member = api.RaftMember.FromString(content.metadata)
     except DecodeError as error:
         raise DiskDamaged(str(disk._wal.tail_path), None, f"member: {error}") from error
-    return Loaded(disk, member, state, entries, snapshot)
+    return LoadedState(disk, member, state, entries, snapshot)
 
 
-class _Clear:
+class _Unencrypted:
     """Leaves data as it is: logs of older engines (`LEGACY_DIRS`) are not encrypted."""
 
     def encrypt(self, data: bytes) -> bytes:
@@ -401,7 +401,7 @@ def _migrate(
         with contextlib.closing(wal):
             snapshots = SnapshotFiles(directory / snapshot_name, files)
             choice = _choose(wal, snapshots)
-            old = _open(RaftDisk(wal, snapshots, _Clear()), choice, _Clear())
+            old = _open(RaftDisk(wal, snapshots, _Unencrypted()), choice, _Unencrypted())
             torn = wal.torn
         shutil.rmtree(directory / SNAPSHOT_DIR, ignore_errors=True)
         RaftDisk.create(

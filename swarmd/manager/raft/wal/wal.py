@@ -402,10 +402,10 @@ def _take(content: LogContent, record: LogRecord) -> None:
 
 
 def _take_entry(content: LogContent, entry: raftpb.Entry) -> None:
-    place = entry.Index - content.start.index - 1
-    if place < 0:
+    position = entry.Index - content.start.index - 1
+    if position < 0:
         return
-    if place > len(content.entries):
+    if position > len(content.entries):
         raise Malformed(f"entry {entry.Index} follows entry {content.last_index}: some are missing")
-    del content.entries[place:]  # a new leader has replaced the entries from here on
+    del content.entries[position:]  # a new leader has replaced the entries from here on
     content.entries.append(entry)

@@ -78,7 +78,7 @@ def answer(**fields: object) -> bytes:
 
 
 def test_a_certificate_in_the_answer() -> None:
-    assert external.parse_answer(200, answer(result={"certificate": "PEM"})) == b"PEM"
+    assert external.parse_response(200, answer(result={"certificate": "PEM"})) == b"PEM"
 
 
 @pytest.mark.parametrize(
@@ -95,7 +95,7 @@ def test_a_certificate_in_the_answer() -> None:
 )
 def test_answers_after_which_asking_again_may_help(status: int, body: bytes, text: str) -> None:
     with pytest.raises(ExternalCAUnavailable) as caught:
-        external.parse_answer(status, body)
+        external.parse_response(status, body)
     assert str(caught.value) == text
 
 
@@ -117,12 +117,12 @@ def test_answers_after_which_asking_again_may_help(status: int, body: bytes, tex
 )
 def test_answers_that_are_final(body: bytes, text: str) -> None:
     with pytest.raises(ExternalCAError) as caught:
-        external.parse_answer(200, body)
+        external.parse_response(200, body)
     assert str(caught.value) == text
 
 
 def test_long_refusals_are_cut() -> None:
     errors = [{"code": 1, "message": "x" * 5000}] * 20
     with pytest.raises(ExternalCAError) as caught:
-        external.parse_answer(200, answer(success=False, errors=errors))
+        external.parse_response(200, answer(success=False, errors=errors))
     assert len(str(caught.value)) <= 1024

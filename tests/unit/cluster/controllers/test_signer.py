@@ -14,7 +14,7 @@ from swarmd.cluster.ca.chains import Subject, verify
 from swarmd.cluster.ca.errors import ExternalCAError
 from swarmd.cluster.ca.root import new_root
 from swarmd.cluster.controllers import signer
-from swarmd.cluster.controllers.signer import RETRY_SECONDS, Signer, SignExternally, Tried
+from swarmd.cluster.controllers.signer import RETRY_SECONDS, Signer, SignExternally, SigningAttempt
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.planning import Plan, PlanContext, Update
 from swarmd.cluster.store import Action, Event
@@ -179,7 +179,7 @@ def test_external_ca_comes_first_and_keeps_its_distance() -> None:
     assert effect.urls == (URL, "https://second")
     assert effect.subject == Subject("n1", CLUSTER_ID, (WORKER_ROLE,))
     assert (effect.csr, effect.trust_pem, effect.intermediates) == (CSR, world.root.pem, b"")
-    assert isinstance(found.memo, Tried)
+    assert isinstance(found.memo, SigningAttempt)
     soon = plan(world, at=moment(NOW + 3, found.memo))
     assert (soon.effects, soon.wake_at, soon.memo) == ((), NOW + RETRY_SECONDS, found.memo)
     later = plan(world, at=moment(NOW + RETRY_SECONDS, found.memo))

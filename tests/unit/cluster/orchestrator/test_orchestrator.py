@@ -38,7 +38,7 @@ def test_a_number_that_a_stock_manager_stored_does_not_fill_the_memory(
 def test_further_tasks_are_created_when_the_first_have_a_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(replicated, "HOMELESS_MAX", 3)
+    monkeypatch.setattr(replicated, "UNASSIGNED_MAX", 3)
     spec = api.ServiceSpec(replicated=api.ReplicatedService(replicas=5))
     store, planner = store_of(api.Service(id="web", spec=spec)), Orchestrator()
     carry_out(store, planner.plan(store.view(), "web", a_moment()))

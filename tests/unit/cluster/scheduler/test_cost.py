@@ -49,13 +49,13 @@ class Lab:
             ]
         )
         self.checks = 0
-        real = planner.first_refusal
+        real = planner.first_failing_filter
 
         def counted(filters: list[planner.Filter], info: planner.NodeInfo) -> object:
             self.checks += 1
             return real(filters, info)
 
-        monkeypatch.setattr(planner, "first_refusal", counted)
+        monkeypatch.setattr(planner, "first_failing_filter", counted)
         self.memo: object | None = None
         self.version = 100
 

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from swarmd import api
-from swarmd.cluster.scheduler.filters import filters_for, first_refusal
+from swarmd.cluster.scheduler.filters import filters_for, first_failing_filter
 from swarmd.cluster.scheduler.nodes import NodeInfo
 from swarmd.cluster.scheduler.volumes import Volumes
 from swarmd.cluster.store import Store
@@ -34,7 +34,7 @@ def a_node(*plugins: tuple[str, str]) -> NodeInfo:
 )
 def test_a_log_driver_must_be_there(plugins: list[tuple[str, str]], fits: bool) -> None:
     task = api.Task(log_driver=api.Driver(name="fluentd"))
-    refusal = first_refusal(filters_for(task, Volumes(Store().view())), a_node(*plugins))
+    refusal = first_failing_filter(filters_for(task, Volumes(Store().view())), a_node(*plugins))
     assert (refusal is None) == fits
     assert refusal is None or refusal.name == "plugins"
 
@@ -44,5 +44,5 @@ def test_a_node_with_thousands_of_plugins_costs_no_more_per_task() -> None:
     info = a_node(*[("Volume", f"{n}") for n in range(4000)])
     begun = time.process_time()
     for _ in range(3000):
-        assert first_refusal(filters, info) is None
+        assert first_failing_filter(filters, info) is None
     assert time.process_time() - begun < 0.5  # takes 3 s if all plugins are checked

@@ -252,7 +252,7 @@ async def garbled(_: dict[str, Any]) -> web.StreamResponse:
 
 
 async def endless(_: dict[str, Any]) -> web.StreamResponse:
-    return web.Response(body=b'"' + b"x" * (external.ANSWER_BYTES_MAX + 10))
+    return web.Response(body=b'"' + b"x" * (external.RESPONSE_BYTES_MAX + 10))
 
 
 async def elsewhere(_: dict[str, Any]) -> web.StreamResponse:

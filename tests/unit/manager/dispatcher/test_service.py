@@ -26,7 +26,7 @@ from swarmd.base.errors import (
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model.nodes import STOPPING_LABEL
 from swarmd.cluster.store import Batch, Store, edit
-from swarmd.manager.batches import PORTION_OBJECTS_MAX
+from swarmd.manager.batches import BATCH_OBJECTS_MAX
 from swarmd.manager.dispatcher import Dispatcher, dispatcher, hub, writes
 from swarmd.manager.dispatcher import leaderstate as leader_state
 from swarmd.worker.agent.describe import describe
@@ -593,7 +593,7 @@ async def test_the_period_of_the_spec_is_followed_live(world: World) -> None:
 
 
 async def test_many_silent_nodes_go_down_in_few_writes(world: World) -> None:
-    world.put(*[a_node(f"n{i:04}") for i in range(PORTION_OBJECTS_MAX + 100)])
+    world.put(*[a_node(f"n{i:04}") for i in range(BATCH_OBJECTS_MAX + 100)])
     async with world.leading():
         before = world.committer.commits
         await world.pass_seconds(40)
@@ -798,7 +798,7 @@ async def test_foreign_unknown_and_empty_reports(world: World) -> None:
 async def test_many_reports_are_cut_into_entries(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("swarmd.manager.batches.PORTION_OBJECTS_MAX", 500)
+    monkeypatch.setattr("swarmd.manager.batches.BATCH_OBJECTS_MAX", 500)
     monkeypatch.setattr("swarmd.manager.dispatcher.budgets.REPORTS_PER_WRITE_MAX", 1020)
     world.put(*[a_task(f"t{i:04}") for i in range(1020)])
     async with world.leading():
@@ -1097,7 +1097,7 @@ async def turns() -> None:
 async def test_labels_are_told_at_once_and_then_no_more_for_a_while(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hub, "IDLE_NEWS_SECONDS", 3600.0)
+    monkeypatch.setattr(hub, "IDLE_UPDATE_SECONDS", 3600.0)
     async with world.leading(), told_of(world) as told:
         await turns()
         relabel(world, "1")
@@ -1118,7 +1118,7 @@ async def test_labels_are_told_at_once_and_then_no_more_for_a_while(
 async def test_a_change_of_the_spec_alone_waits_only_if_it_is_one_of_labels(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hub, "IDLE_NEWS_SECONDS", 3600.0)
+    monkeypatch.setattr(hub, "IDLE_UPDATE_SECONDS", 3600.0)
     active, drain = api.NodeSpec.Availability.ACTIVE, api.NodeSpec.Availability.DRAIN
     async with world.leading(), told_of(world) as told:
         for rack, availability in (("1", active), ("2", active), ("3", drain)):
@@ -1138,7 +1138,7 @@ async def test_a_change_of_the_spec_alone_waits_only_if_it_is_one_of_labels(
 async def test_labels_that_waited_are_told_in_the_end(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(hub, "IDLE_NEWS_SECONDS", 0.05)
+    monkeypatch.setattr(hub, "IDLE_UPDATE_SECONDS", 0.05)
     async with world.leading():
         stream, _ = await world.register()
         relabel(world, "1")
@@ -1197,7 +1197,7 @@ async def racks_told_after(world: World, change: Edit) -> list[str]:
 async def test_what_a_node_acts_upon_never_waits(
     world: World, monkeypatch: pytest.MonkeyPatch, what: str
 ) -> None:
-    monkeypatch.setattr(hub, "IDLE_NEWS_SECONDS", 3600.0)
+    monkeypatch.setattr(hub, "IDLE_UPDATE_SECONDS", 3600.0)
     assert await racks_told_after(world, ACTED_UPON[what]) == ["1", "9"]
 
 
@@ -1205,5 +1205,5 @@ async def test_what_a_node_acts_upon_never_waits(
 async def test_what_a_node_does_nothing_about_waits_with_its_labels(
     world: World, monkeypatch: pytest.MonkeyPatch, what: str
 ) -> None:
-    monkeypatch.setattr(hub, "IDLE_NEWS_SECONDS", 3600.0)
+    monkeypatch.setattr(hub, "IDLE_UPDATE_SECONDS", 3600.0)
     assert await racks_told_after(world, NOT_ACTED_UPON[what]) == ["1"]

@@ -84,7 +84,7 @@ def test_a_manager_with_a_leader_believes_the_leader_alone(
     stop = removal.follow()
     for leader in leaders:
         raft.led_by(leader, ticks)
-    removal.hear(says)
+    removal.observe(says)
     assert raft.leaving == believed
     stop()
     assert not raft.callbacks
@@ -94,7 +94,7 @@ def test_a_manager_that_knows_of_its_removal_believes_anybody() -> None:
     raft = FakeRaft()
     raft.led_by(OWN)
     raft.leaving = True
-    OwnRemoval(raft).hear(OTHER)
+    OwnRemoval(raft).observe(OTHER)
     assert raft.reported == {OTHER}
 
 
@@ -103,9 +103,9 @@ def test_a_manager_without_a_leader_believes_those_that_it_would_need_for_one() 
     raft = FakeRaft()
     removal = OwnRemoval(raft)
     for _ in range(2):  # this could be the manager of a forced cluster, which repeats itself
-        removal.hear(LEADER)
+        removal.observe(LEADER)
         assert not raft.leaving, "with the third member this one has a quorum"
-    removal.hear(OTHER)
+    removal.observe(OTHER)
     assert raft.reported == {LEADER, OTHER}
 
 
@@ -121,7 +121,7 @@ def test_members_that_only_the_end_of_the_log_adds_count_for_the_quorum() -> Non
     )
     entry = raftpb.Entry(Type=raftpb.EntryConfChange, Data=change.SerializeToString())
     raft.membership.expect([entry])
-    OwnRemoval(raft).hear(LEADER)
+    OwnRemoval(raft).observe(LEADER)
     assert not raft.leaving, "the third may be alive"
 
 

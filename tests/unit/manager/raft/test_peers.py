@@ -23,12 +23,12 @@ from swarmd.manager.raft.node import NotMember
 from swarmd.manager.raft.node.members import Members, raft_member
 from swarmd.manager.raft.transport import REMOVED, Peers, requests_for
 from swarmd.manager.raft.transport.peer import (
-    NEWS_SECONDS,
+    COMMIT_NOTICE_SECONDS,
     QUEUE_MESSAGES_MAX,
+    PeerCallbacks,
     PeerConnection,
-    Reports,
 )
-from swarmd.rpc.peer import ClosedHere, Disconnected
+from swarmd.rpc.peer import ClosedLocally, Disconnected
 from tests.harness.virtual import run_virtual
 
 SERVING = api.HealthCheckResponse.ServingStatus.SERVING
@@ -143,11 +143,11 @@ class Told:
     snapshots: list[tuple[int, bool]] = field(default_factory=list)
     removed: int = 0
 
-    def reports(self) -> Reports:
+    def reports(self) -> PeerCallbacks:
         def removed(peer: int) -> None:
             self.removed += 1
 
-        return Reports(
+        return PeerCallbacks(
             self.unreachable.append, lambda id, ok: self.snapshots.append((id, ok)), removed
         )
 
@@ -239,13 +239,13 @@ def test_a_commit_index_waits_a_moment_for_entries_to_go_with() -> None:
     async def work(link: PeerConnection) -> None:
         await asyncio.sleep(0.1)
         link.put(append(7, commit=7))
-        await asyncio.sleep(NEWS_SECONDS / 2)
+        await asyncio.sleep(COMMIT_NOTICE_SECONDS / 2)
         assert far.got == []
         link.put(append(7, 8, 9, commit=7))
         await asyncio.sleep(0.001)
         assert [len(got.entries) for _, got in far.got] == [2]
         link.put(append(9, commit=9))
-        await asyncio.sleep(NEWS_SECONDS * 2)
+        await asyncio.sleep(COMMIT_NOTICE_SECONDS * 2)
         assert far.commits() == [7, 9], "nothing came: it went alone"
 
     with_link(far, told, work)
@@ -740,7 +740,7 @@ def test_an_unreachable_member_is_sought_where_it_calls_from(up: set[str], diall
         node.set(2, "b:1")
         member = node.membership.all()[0]
         for _ in range(100):
-            peers.heard_from(member, "c:50123")
+            peers.received_from(member, "c:50123")
         await asyncio.sleep(10)
         assert (peers.address(member), peers.active(2)) == (dialled, bool(up))
         assert len(net.far["c:1"].dials) <= 2
@@ -769,7 +769,7 @@ def test_a_peer_is_not_called_unreachable_when_we_close_the_connection(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def closed(way: str, got: raftpb.Message) -> None:
-        raise ClosedHere("closing")
+        raise ClosedLocally("closing")
 
     far, told = Far(take=closed), Told()
 

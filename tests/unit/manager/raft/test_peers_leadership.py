@@ -155,14 +155,14 @@ async def test_the_connection_to_the_leader_is_kept_until_something_changes() ->
         return lines[-1]
 
     leadership = RaftLeadership(raft, dial)
-    first = await leadership.leader_caller()
-    assert await leadership.leader_caller() is first
+    first = await leadership.leader_client()
+    assert await leadership.leader_client() is first
     await leadership.refresh()  # new certificates require a new connection
-    second = await leadership.leader_caller()
+    second = await leadership.leader_client()
     assert second is not first and lines[0].retired
     assert not lines[0].closed, "a call under way there would have failed"
     raft.addr = "10.0.0.9:2377"
-    third: Any = await leadership.leader_caller()
+    third: Any = await leadership.leader_client()
     assert third.addr == "10.0.0.9:2377" and not lines[1].closed
     await leadership.close()
     assert [line.closed for line in lines] == [False, True, True]
@@ -203,7 +203,7 @@ def test_calls_wait_for_a_leader_that_is_coming_up() -> None:
         leadership = RaftLeadership(raft, dial)
         raft.lead = 0
         async with asyncio.TaskGroup() as group:
-            waiting = group.create_task(leadership.leader_caller())
+            waiting = group.create_task(leadership.leader_client())
             await asyncio.sleep(0.1)
             assert not dialled
             raft.lead = 2
@@ -225,10 +225,10 @@ def test_news_of_a_leader_are_not_waited_out() -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
         leadership = RaftLeadership(raft, dial)
-        await leadership.news(0.5)
+        await leadership.wait_for_change(0.5)
         assert loop.time() == pytest.approx(0.5)
         async with asyncio.TaskGroup() as group:
-            group.create_task(leadership.news(0.5))
+            group.create_task(leadership.wait_for_change(0.5))
             await asyncio.sleep(0.125)
             raft.changed()
         assert loop.time() == pytest.approx(0.625)
@@ -247,18 +247,18 @@ def test_no_leader_and_a_leader_that_is_not_ready() -> None:
         leadership = RaftLeadership(raft, dial)
         raft.lead = 1  # elected, but its log is not applied yet: it must not call itself
         with pytest.raises(Unavailable):
-            await leadership.leader_caller()
+            await leadership.leader_client()
         raft.leads = True
         with pytest.raises(SwarmError, match="this manager leads"):
-            await leadership.leader_caller()
+            await leadership.leader_client()
         raft.leads = False
         raft.lead = 0
         raft.ticks = LEADER_WAIT_TICKS_MAX
         with pytest.raises(Unavailable):
-            await leadership.leader_caller()
+            await leadership.leader_client()
         raft.ticks += 1
         with pytest.raises(NotLeader) as caught:
-            await leadership.leader_caller()
+            await leadership.leader_client()
         assert caught.value.message == NO_LEADER
         assert not raft.callbacks
 
@@ -319,14 +319,14 @@ def test_a_leader_that_was_replaced_is_left_after_a_moment() -> None:
         leadership = RaftLeadership(raft, dial)
         running = asyncio.get_running_loop().create_task(leadership.run())
         await asyncio.sleep(0)
-        await leadership.leader_caller()
+        await leadership.leader_client()
         raft.lead = 0
         raft.changed()
         await asyncio.sleep(5)
         assert not lines[0].closed, "it may still be the leader"
         raft.lead, raft.addr = 2, "10.0.0.9:2377"
         raft.changed()
-        second: Any = await leadership.leader_caller()
+        second: Any = await leadership.leader_client()
         assert second is not lines[0] and not lines[0].closed, "it may be about to answer"
         await asyncio.sleep(LEAVE_SECONDS + 0.1)
         assert lines[0].closed and not lines[1].closed

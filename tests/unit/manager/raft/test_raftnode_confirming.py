@@ -42,10 +42,10 @@ class Asked:
             ),
         )
 
-    def hear(self) -> bool:
+    def observe(self) -> bool:
         """Check for answers, as the driver does after a message and after a `Ready`."""
         found, self.peer.read_states = self.peer.read_states, []
-        return self.confirming.hear(self.raw, found)
+        return self.confirming.observe(self.raw, found)
 
 
 def heartbeats(messages: list[raftpb.Message]) -> int:
@@ -73,14 +73,14 @@ def test_a_quorum_answers_and_those_who_come_later_share_the_next_round() -> Non
     asked.ask("d")
     group.deliver(1)
     assert asked.told == []
-    assert asked.hear(), "the others are asked anew"
+    assert asked.observe(), "the others are asked anew"
     # Only `a` began a round. b, c and d came during it.
     assert asked.told == ["a"]
     assert heartbeats(group.process(1)) == 2
     group.deliver(3)  # both rounds together
     group.process(3)
     group.deliver(1)
-    assert not asked.hear()
+    assert not asked.observe()
     assert asked.told == ["a", "b", "c", "d"]
 
 
@@ -92,14 +92,14 @@ def test_a_lost_round_is_repeated_by_the_next_heartbeat() -> None:
     group.process(1)
     group.drop(2)
     group.drop(3)
-    asked.hear()
+    asked.observe()
     assert asked.told == []
     group.tick(1, group[1].config.heartbeat_ticks)
     group.process(1)
     group.deliver(2)
     group.process(2)
     group.deliver(1)
-    asked.hear()
+    asked.observe()
     assert asked.told == ["a"]
 
 
@@ -119,11 +119,11 @@ def test_answers_to_an_earlier_leadership_confirm_nothing() -> None:
     asked.confirming.end(NotLeader)
     group[3].node.transfer_leadership(1)
     group.stabilize()
-    asked.hear()
+    asked.observe()
     asked.ask("new")
     group.isolate(1)
     group.process(1)
-    asked.hear()
+    asked.observe()
     assert asked.told == [f"old: {NotLeader()}"]
     group.mend()
     group.tick(1, group[1].config.heartbeat_ticks)
@@ -131,7 +131,7 @@ def test_answers_to_an_earlier_leadership_confirm_nothing() -> None:
     group.deliver(3)
     group.process(3)
     group.deliver(1)
-    asked.hear()
+    asked.observe()
     assert asked.told[1:] == ["new"]
 
 
@@ -156,13 +156,13 @@ def test_nobody_waits_for_ever_for_a_quorum() -> None:
     group.deliver(2)
     group.process(2)
     group.deliver(1)
-    assert not asked.hear()
+    assert not asked.observe()
     asked.ask("c")
     group.process(1)
     group.deliver(2)
     group.process(2)
     group.deliver(1)
-    asked.hear()
+    asked.observe()
     assert asked.told[2:] == ["c"]
 
 
@@ -179,7 +179,7 @@ def test_a_member_removed_meanwhile_is_not_waited_for() -> None:
     group.deliver(1)
     group.isolate(1)
     group.process(1)  # the removal is committed and applied
-    asked.hear()
+    asked.observe()
     assert asked.told == ["a"]
 
 

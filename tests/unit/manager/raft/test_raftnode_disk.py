@@ -13,7 +13,7 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca.envelope import decryptor, secretbox
 from swarmd.cluster.ca.errors import CannotDecrypt
 from swarmd.manager.raft.wal import DiskDamaged
-from swarmd.manager.raft.wal.disk import SNAPSHOT_DIR, WAL_DIR, Loaded, RaftDisk
+from swarmd.manager.raft.wal.disk import SNAPSHOT_DIR, WAL_DIR, LoadedState, RaftDisk
 from swarmd.manager.raft.wal.files import Files
 from swarmd.manager.raft.wal.frames import SnapshotMark
 from swarmd.manager.raft.wal.snapshots import SnapshotFiles
@@ -32,7 +32,7 @@ def create(directory: Path) -> RaftDisk:
     return RaftDisk.create(directory, MEMBER, box(), segment_bytes=SEGMENT_BYTES)
 
 
-def load(directory: Path, *keys: bytes) -> Loaded:
+def load(directory: Path, *keys: bytes) -> LoadedState:
     loaded = RaftDisk.load(
         directory, box(), decryptor(*(keys or (OLD,))), segment_bytes=SEGMENT_BYTES
     )
@@ -205,7 +205,7 @@ def test_a_change_of_key_ends_when_nothing_under_the_old_one_is_left(tmp_path: P
         assert path.name.endswith(f"-{10:016x}.wal") or int(path.name[17:33], 16) > 10
 
 
-def load_copy(directory: Path, *keys: bytes) -> Loaded:
+def load_copy(directory: Path, *keys: bytes) -> LoadedState:
     """Load a copy of the directory, as after a crash at this moment."""
     copy = directory.parent / f"copy-{len(list(directory.parent.iterdir()))}"
     shutil.copytree(directory, copy)

@@ -525,7 +525,7 @@ async def test_a_told_member_stops_when_most_of_the_others_know(group: Group) ->
     assert seen == [True] and two.task is not None
     with pytest.raises(NotMember):
         async with asyncio.timeout(10):
-            assert two.node._leaving.over
+            assert two.node._removal_grace.over
             await two.task
 
 

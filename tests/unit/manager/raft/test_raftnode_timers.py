@@ -42,7 +42,7 @@ def leading(*answers: raftpb.Message, voters: tuple[int, ...]) -> RaftTimers:
     timers = RaftTimers(True)
     timers.on_state(Role.LEADER, 1)
     for one in answers:
-        timers.hear(one, 5)
+        timers.observe(one, 5)
     timers.on_members(voters)
     return timers
 
@@ -90,7 +90,7 @@ def test_a_leader_is_fast_where_no_stock_vote_is_needed_to_replace_it(
 def test_the_last_answer_of_a_member_counts() -> None:
     timers = leading(answer(2, HELLO), answer(3, HELLO), voters=(1, 2, 3))
     for mark, fast in ((0, False), (HELLO, True)):  # another program with the state of 3
-        timers.hear(answer(3, mark), 5)
+        timers.observe(answer(3, mark), 5)
         timers.on_members((1, 2, 3))
         assert timers.fast == fast
 
@@ -98,7 +98,7 @@ def test_the_last_answer_of_a_member_counts() -> None:
 def test_heartbeats_stay_fast_while_the_followers_learn_to_wait_longer() -> None:
     timers = leading(voters=(1, 2, 3))
     wait(timers, 2 * EAGER_TICKS, (1, 2, 3))
-    timers.hear(answer(3, 0), 5)
+    timers.observe(answer(3, 0), 5)
     wait(timers, EAGER_TICKS - 1, (1, 2, 3))
     assert (marked(timers, raftpb.MsgHeartbeat), timers.now()) == (HELLO, QUICK_LEADER)
     wait(timers, 1, (1, 2, 3))
@@ -129,18 +129,18 @@ def test_a_follower_waits_less_only_while_its_leader_says_so(kind: raftpb.Messag
         (HELLO, 4, FAST_FOLLOWER),  # from an old leader
         (0, 6, STOCK),  # from a stock leader
     ):
-        timers.hear(raftpb.Message(type=kind, term=term, rejectHint=mark), 5)
+        timers.observe(raftpb.Message(type=kind, term=term, rejectHint=mark), 5)
         timers.on_state(Role.FOLLOWER, 2)
         assert timers.now() == timing
 
 
 def test_a_follower_stays_fast_from_one_fast_leader_to_the_next() -> None:
     timers = RaftTimers(True)
-    timers.hear(heartbeat(FAST), 5)
+    timers.observe(heartbeat(FAST), 5)
     timers.on_state(Role.FOLLOWER, 2)
     timers.on_state(Role.PRE_CANDIDATE, 0)
     assert timers.now() == FAST_FOLLOWER
-    timers.hear(raftpb.Message(type=raftpb.MsgApp, term=6, rejectHint=FAST), 5)
+    timers.observe(raftpb.Message(type=raftpb.MsgApp, term=6, rejectHint=FAST), 5)
     timers.on_state(Role.FOLLOWER, 3)
     assert timers.now() == FAST_FOLLOWER
 
@@ -148,7 +148,7 @@ def test_a_follower_stays_fast_from_one_fast_leader_to_the_next() -> None:
 def test_long_without_a_leader_all_is_stock_again() -> None:
     timers = RaftTimers(True)
     timers.on_state(Role.FOLLOWER, 2)
-    timers.hear(heartbeat(FAST), 5)
+    timers.observe(heartbeat(FAST), 5)
     timers.on_state(Role.PRE_CANDIDATE, 0)
     for _ in range(LEADERLESS_TICKS_MAX):
         timers.tick()
@@ -160,7 +160,7 @@ def test_long_without_a_leader_all_is_stock_again() -> None:
 @pytest.mark.parametrize(("greeting", "mark"), [(0, 0), (HELLO, HELLO), (FAST, HELLO)])
 def test_only_a_leader_that_knows_marks_gets_one(greeting: int, mark: int) -> None:
     timers = RaftTimers(True)
-    timers.hear(heartbeat(greeting), 5)
+    timers.observe(heartbeat(greeting), 5)
     response = answer(1, 0)
     timers.mark(response)
     assert response.rejectHint == mark
@@ -168,7 +168,7 @@ def test_only_a_leader_that_knows_marks_gets_one(greeting: int, mark: int) -> No
 
 def test_nothing_happens_where_it_is_not_allowed() -> None:
     timers = RaftTimers(False)
-    timers.hear(heartbeat(FAST), 5)
+    timers.observe(heartbeat(FAST), 5)
     sent, response = heartbeat(0), answer(1, 0)
     timers.mark(sent)
     timers.mark(response)

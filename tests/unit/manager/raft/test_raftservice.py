@@ -58,7 +58,7 @@ class Checks:
         self.asked: list[int] = []
         self.healthy = True
 
-    def heard_from(self, member: api.RaftMember, remote_addr: str) -> None:
+    def received_from(self, member: api.RaftMember, remote_addr: str) -> None:
         """Do nothing: no member has moved."""
 
     async def health_check(self, raft_id: int) -> None:

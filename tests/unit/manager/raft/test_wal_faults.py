@@ -15,7 +15,7 @@ from swarmd.api import raftpb
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca.envelope import decryptor, secretbox
 from swarmd.manager.raft.wal import DiskFailed
-from swarmd.manager.raft.wal.disk import WAL_DIR, Loaded, RaftDisk
+from swarmd.manager.raft.wal.disk import WAL_DIR, LoadedState, RaftDisk
 from swarmd.manager.raft.wal.files import Files
 from tests.harness.lab.lan import missing
 
@@ -72,7 +72,7 @@ def create(directory: Path, files: Files, segment_bytes: int = 8192) -> RaftDisk
     return RaftDisk.create(directory, MEMBER, box, files=files, segment_bytes=segment_bytes)
 
 
-def load(directory: Path, files: Files | None = None) -> Loaded:
+def load(directory: Path, files: Files | None = None) -> LoadedState:
     box = secretbox(KEY, SeededEntropy(2))
     return RaftDisk.load(directory, box, decryptor(KEY), files=files, segment_bytes=8192)
 

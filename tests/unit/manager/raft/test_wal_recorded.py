@@ -13,7 +13,7 @@ from swarmd.base import varint
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca.envelope import decryptor, secretbox
 from swarmd.cluster.store import Store
-from swarmd.manager.raft.wal.disk import SNAPSHOT_DIR, WAL_DIR, Loaded, RaftDisk
+from swarmd.manager.raft.wal.disk import SNAPSHOT_DIR, WAL_DIR, LoadedState, RaftDisk
 from swarmd.manager.raft.wal.files import Files
 from swarmd.manager.raft.wal.frames import (
     Malformed,
@@ -32,7 +32,7 @@ RECORDED = Path(__file__).resolve().parents[3] / "fixtures" / "raft" / "stock-20
 
 
 @pytest.fixture
-def loaded(tmp_path: Path) -> Loaded:
+def loaded(tmp_path: Path) -> LoadedState:
     shutil.copytree(RECORDED, tmp_path / "raft")
     dek = bytes.fromhex((RECORDED / "dek.hex").read_text())
     box = secretbox(dek, SeededEntropy(1))
@@ -41,7 +41,7 @@ def loaded(tmp_path: Path) -> Loaded:
     return loaded
 
 
-def test_the_recorded_state_is_read_whole(loaded: Loaded) -> None:
+def test_the_recorded_state_is_read_whole(loaded: LoadedState) -> None:
     node_id = (RECORDED / "node-id").read_text().strip()
     assert loaded.damage == ()
     assert loaded.member.node_id == node_id

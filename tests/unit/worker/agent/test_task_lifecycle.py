@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmd import api
-from swarmd.worker.agent.lifecycle import Act, decide, status_after
+from swarmd.worker.agent.lifecycle import Action, decide, status_after
 from swarmd.worker.executor import Container, Health, Phase
 
 S = api.TaskState
@@ -51,21 +51,21 @@ REPORTS = [
 ]
 
 ACTS = [
-    (S.PREPARING, S.READY, None, Act.PREPARE),
-    (S.STARTING, S.RUNNING, CREATED, Act.START),
-    (S.STARTING, S.RUNNING, WAITING, Act.WATCH),
-    (S.STARTING, S.RUNNING, SICK, Act.STOP),
-    (S.RUNNING, S.RUNNING, RUNNING, Act.WATCH),
-    (S.RUNNING, S.RUNNING, WAITING, Act.WATCH),
-    (S.RUNNING, S.RUNNING, SICK, Act.STOP),
-    (S.RUNNING, S.SHUTDOWN, RUNNING, Act.STOP),
-    (S.STARTING, S.REMOVE, RUNNING, Act.STOP),
-    (S.READY, S.READY, CREATED, Act.REST),
-    (S.COMPLETE, S.RUNNING, ENDED, Act.REST),
-    (S.COMPLETE, S.SHUTDOWN, None, Act.REST),
-    (S.FAILED, S.REMOVE, RUNNING, Act.STOP),
-    (S.REJECTED, S.SHUTDOWN, RUNNING, Act.STOP),
-    (S.REJECTED, S.RUNNING, None, Act.REST),
+    (S.PREPARING, S.READY, None, Action.PREPARE),
+    (S.STARTING, S.RUNNING, CREATED, Action.START),
+    (S.STARTING, S.RUNNING, WAITING, Action.WATCH),
+    (S.STARTING, S.RUNNING, SICK, Action.STOP),
+    (S.RUNNING, S.RUNNING, RUNNING, Action.WATCH),
+    (S.RUNNING, S.RUNNING, WAITING, Action.WATCH),
+    (S.RUNNING, S.RUNNING, SICK, Action.STOP),
+    (S.RUNNING, S.SHUTDOWN, RUNNING, Action.STOP),
+    (S.STARTING, S.REMOVE, RUNNING, Action.STOP),
+    (S.READY, S.READY, CREATED, Action.REST),
+    (S.COMPLETE, S.RUNNING, ENDED, Action.REST),
+    (S.COMPLETE, S.SHUTDOWN, None, Action.REST),
+    (S.FAILED, S.REMOVE, RUNNING, Action.STOP),
+    (S.REJECTED, S.SHUTDOWN, RUNNING, Action.STOP),
+    (S.REJECTED, S.RUNNING, None, Action.REST),
 ]
 
 
@@ -76,7 +76,7 @@ def a_task(state: int, desired: int) -> api.Task:
 @pytest.mark.parametrize(("state", "desired", "seen", "then", "message", "error"), REPORTS)
 def test_a_status_moves_one_state_at_a_time(state, desired, seen, then, message, error) -> None:
     step = decide(a_task(state, desired), seen)
-    assert (step.act, step.state, step.message, step.error) == (Act.REPORT, then, message, error)
+    assert (step.act, step.state, step.message, step.error) == (Action.REPORT, then, message, error)
 
 
 @pytest.mark.parametrize(("state", "desired", "seen", "act"), ACTS)
@@ -99,9 +99,9 @@ def test_a_task_told_to_stop_is_stopped_from_every_state() -> None:
             task, now = a_task(state, S.SHUTDOWN), seen
             for _ in range(10):
                 step = decide(task, now)
-                if step.act is Act.REST:
+                if step.act is Action.REST:
                     break
-                if step.act is Act.STOP:
+                if step.act is Action.STOP:
                     now = ENDED
                 else:
                     assert step.state > task.status.state

@@ -1,6 +1,6 @@
 """The page about the swarm with 200 nodes and 5,000 tasks: how fast it is, and what it costs.
 
-    python -m bench.page [--rounds 5] [--only swarmd,engine] [--quick] [--json FILE]
+    python -m bench.ui [--rounds 5] [--only swarmd,engine] [--quick] [--json FILE]
 
 A real browser shows a manager with simulated workers. Measured are the time until the page shows
 the swarm, the time until a change at the manager is visible, and the manager's processor time for
@@ -201,13 +201,13 @@ def measure(kind: Kind, sizes: Sizes, figures: Figures) -> None:
 
 def main(arguments: list[str]) -> int:
     """Measure and print. Returns the exit status."""
-    options = program.Options("bench.page", __doc__)
+    options = program.Options("bench.ui", __doc__)
     options.add_rounds(5)
     options.add_names("--only", KINDS, ["swarmd"])
     given = options.parse_args(arguments)
-    program.require_managers("bench.page")
+    program.require_managers("bench.ui")
     if chromium() is None:
-        print("bench.page: cannot measure here: chromium is not installed", file=sys.stderr)
+        print("bench.ui: cannot measure here: chromium is not installed", file=sys.stderr)
         return program.CANNOT_MEASURE
     noted = Figures()
     sizes = QUICK if given.quick else Sizes(rounds=given.rounds)
