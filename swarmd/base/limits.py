@@ -9,7 +9,7 @@ MIB = 1 << 20
 ENTRY_BYTES_MAX = 3 * MIB // 2
 BATCH_BYTES_MAX = ENTRY_BYTES_MAX * 3 // 4
 # Stock managers begin a new entry at 200 changes. Each entry has costs of its own (a transaction, a
-# disk write, an answer to every waiting loop), which thousands of task changes multiply.
+# disk write, a response to every waiting loop), which thousands of task changes multiply.
 CHANGES_PER_ENTRY_MAX = 2048
 
 # Maximum bytes of one gRPC message that a manager receives. Stock managers split snapshots into

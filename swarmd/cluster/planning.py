@@ -153,7 +153,7 @@ class Planner(Protocol):
     sees_tasks: bool = True
     """False if changes of tasks do not matter to it. In a busy swarm, nearly all changes are."""
     quiet_seconds: float = QUIET_SECONDS
-    """Seconds without events before a key is planned; 0 means in the next turn of the loop."""
+    """Seconds without events before a key is planned; 0 means in the next iteration of the loop."""
     burst_seconds: float = BURST_SECONDS_MAX
     """Maximum seconds from the first event to planning, even if events keep coming."""
 

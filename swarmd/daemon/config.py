@@ -11,7 +11,7 @@ from swarmd.base.errors import SwarmError
 
 
 class TLSFiles(Struct, frozen=True):
-    """Files for the REST API over TCP and for the page, which always use mutual TLS."""
+    """Files for the REST API over TCP and for the web UI, which always use mutual TLS."""
 
     ca_cert: Path
     cert: Path
@@ -28,7 +28,7 @@ class Discovery(Struct, frozen=True):
 
 
 class UIOptions(Struct, frozen=True):
-    """Where to serve the page that shows the swarm, and whether it may change the swarm."""
+    """Where to serve the web UI that shows the swarm, and whether it may change the swarm."""
 
     listen: str
     changes: bool = False

@@ -61,7 +61,7 @@ class DockerEngine:
         """What about the engine rules out overlay networks, as of the last `describe`; or ""."""
 
     async def describe(self) -> api.NodeDescription | None:
-        """Return the engine's part of the node's description; None while no engine answers.
+        """Return the engine's part of the node's description; None while no engine responds.
 
         Only for a node that is in a swarm: it warns, once, if the engine is in a swarm too.
         """
@@ -98,9 +98,9 @@ def _overlay_obstacle(info: dict[str, Any]) -> str:
 
 
 def description_of(info: dict[str, Any]) -> api.NodeDescription:
-    """Convert the engine's answer to GET /info to a node description.
+    """Convert the engine's response to GET /info to a node description.
 
-    For a malformed answer it raises `LookupError`, `TypeError`, `AttributeError` or `ValueError`.
+    For a malformed response it raises `LookupError`, `TypeError`, `AttributeError` or `ValueError`.
     """
     description = api.NodeDescription()
     found = description.engine

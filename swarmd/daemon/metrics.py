@@ -37,8 +37,8 @@ class MetricsServer:
             host, port = split(addr)
             factory = limited(self._server, READERS_MAX, READERS_MAX)
             loop = asyncio.get_running_loop()
-            # The backlog is also the number of connections accepted in one turn, before they are
-            # counted.
+            # The backlog is also the number of connections accepted in one loop iteration, before
+            # they are counted.
             opened = await loop.create_server(factory, host or None, port, backlog=READERS_MAX)
             # On a network address, Prometheus may use any name of this host.
             self._origin_check = OriginCheck(

@@ -184,7 +184,7 @@ def resolve(options: dict[str, Any]) -> DaemonConfig:
 
 
 def resolve_ui(options: dict[str, Any], *, has_tls: bool) -> UIOptions | None:
-    """Return the settings of the web page, or None if it is not served.
+    """Return the settings of the web UI, or None if it is not served.
 
     Raises `click.UsageError` if they are unsafe.
     """

@@ -76,7 +76,7 @@ def main(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) -> None:
 
 
 async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) -> None:
-    """Run the node, the REST API and the metrics page until a signal arrives."""
+    """Run the node, the REST API and the metrics endpoint until a signal arrives."""
     stop, hangup = asyncio.Event(), asyncio.Event()
     handle_signals(config, stop, hangup)
     task_socket = TaskSocket(
@@ -100,8 +100,8 @@ async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) ->
         if config.ui is not None and config.tls is not None:
             above.spawn(serve_ui(config.ui, config.tls, rest_api.api, ui_ready), "page")
             await ui_ready.wait()
-        # The REST API starts last: scripts take its first answer as a sign that the whole daemon is
-        # ready.
+        # The REST API starts last: scripts take its first response as a sign that the whole daemon
+        # is ready.
         above.spawn(rest_api.run(api_ready), "rest-api")
         await api_ready.wait()
         log.info("swarmd %s is ready on %s", VERSION, ", ".join(config.hosts))

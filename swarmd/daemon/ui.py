@@ -1,6 +1,6 @@
-"""Serves the web page that shows the swarm, with mutual TLS.
+"""Serves the web UI that shows the swarm, with mutual TLS.
 
-The page gets its data from this daemon's own REST API.
+The web UI gets its data from this daemon's own REST API.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ log = logging.getLogger("swarmd")
 
 
 class InProcessDialer(Dialer):
-    """Connects the page with the REST API in this process, through a pair of sockets."""
+    """Connects the web UI with the REST API in this process, through a pair of sockets."""
 
     def __init__(self, api: EngineAPI) -> None:
         super().__init__("this daemon", "the REST API")
@@ -48,7 +48,7 @@ class InProcessDialer(Dialer):
 async def serve_ui(
     options: UIOptions, files: TLSFiles, api: EngineAPI, ready: asyncio.Event
 ) -> None:
-    """Serve the page until cancelled. Raises `SwarmError` if it cannot listen.
+    """Serve the web UI until cancelled. Raises `SwarmError` if it cannot listen.
 
     Raises `OSError` if a TLS file cannot be used.
     """

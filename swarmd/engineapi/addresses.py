@@ -293,7 +293,7 @@ def _is_global_unicast(address: Address) -> bool:
 
 
 def system_address(around: HostNetwork) -> Address:
-    """Return the address of the only interface that has one. Raises a `HTTPError` for several.
+    """Return the address of the only interface that has one. Raises an `HTTPError` for several.
 
     Physical devices are tried first. If none has an address, as in containers and network
     namespaces, every interface that is up counts, except those in the engine's own subnets.

@@ -90,7 +90,7 @@ class Context(Struct):
             raise plain(error) from error
 
     async def ask(self, method: str, request: Message) -> Any:
-        """Call a gRPC method of the manager, such as `Control/GetNode`, and return its answer.
+        """Call a gRPC method of the manager, such as `Control/GetNode`, and return its response.
 
         The time limit is that of stock engines.
         """

@@ -28,7 +28,7 @@ NETWORK_PRUNE_KEYS = frozenset({"label", "label!", "until"})
 def parse_filters(text: str, *, old_status: int | None = None) -> Filters:
     """Parse the `filters` query value.
 
-    Raises a `HTTPError` for invalid text: status 400, or `old_status` and the message of Go's JSON
+    Raises an `HTTPError` for invalid text: status 400, or `old_status` and the message of Go's JSON
     decoder, as engines before 23.0 answer.
     """
     try:

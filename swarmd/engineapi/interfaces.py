@@ -1,7 +1,7 @@
 """The machine's network interfaces and their addresses, read from the kernel by netlink.
 
 Nothing simpler shows every address: SIOCGIFADDR knows one per interface, but a
-refusal may have to name two.
+rejection may have to name two.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ Interfaces = Callable[[], list[Interface]]
 def system_interfaces() -> list[Interface]:
     """Return all interfaces in the kernel's order.
 
-    Raises OSError when the kernel does not answer.
+    Raises OSError when the kernel does not respond.
     """
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as channel:
         channel.settimeout(_REPLY_SECONDS_MAX)

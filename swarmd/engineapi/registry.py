@@ -27,7 +27,7 @@ from swarmd.http.origin import is_loopback
 
 Json = dict[str, Any]
 
-# Maximum bytes of a manifest or image config. A larger answer is an error.
+# Maximum bytes of a manifest or image config. A larger response is an error.
 RESPONSE_BYTES_MAX = 1 << 20
 REDIRECTS_MAX = 3
 _HUB_HOST = "registry-1.docker.io"
@@ -58,7 +58,7 @@ def credentials(header: str) -> dict[str, str]:
 async def describe_apart(image: ImageReference, auth: Mapping[str, str]) -> Json:
     """Run `describe` in a process of its own, and return its result.
 
-    A registry can keep its client busy with useless answers. A manager that is busy for seconds
+    A registry can keep its client busy with useless responses. A manager that is busy for seconds
     loses its leadership.
     """
     process = await asyncio.create_subprocess_exec(
@@ -85,7 +85,7 @@ async def describe_apart(image: ImageReference, auth: Mapping[str, str]) -> Json
 async def describe(image: ImageReference, auth: Mapping[str, str]) -> Json:
     """Return an image's descriptor and platforms, as engines answer `GET /distribution/NAME/json`.
 
-    Raises a `HTTPError` if the registry refuses or cannot be reached. Sets no time limit.
+    Raises an `HTTPError` if the registry refuses or cannot be reached. Sets no time limit.
     """
     host = _HUB_HOST if image.domain == HUB else image.domain
     limit = aiohttp.ClientTimeout(total=None)

@@ -10,7 +10,7 @@ class BadMessage(SwarmError):
 
 
 class Undecryptable(BadMessage):
-    """No key of the ring decrypts a gossip message.
+    """No key of the keyring decrypts a gossip message.
 
     Perhaps it comes from another cluster, uses an old key, or is no gossip at all.
     """

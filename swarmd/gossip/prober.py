@@ -1,6 +1,6 @@
 """Pings one member after the other to find failed ones. No I/O.
 
-If a member does not answer, it gets a second ping over TCP, and a few other members are asked to
+If a member does not respond, it gets a second ping over TCP, and a few other members are asked to
 ping it, because only our connection to it may be broken. If that fails, too, it is suspected.
 """
 
@@ -56,7 +56,7 @@ class Prober:
     def tick(self, now: float) -> Suspect | None:
         """Continue the current probe, or start the next one.
 
-        Returns the message that a member is suspected, if it did not answer.
+        Returns the message that a member is suspected, if it did not respond.
         """
         self._expire_indirect(now)
         probe = self._probe

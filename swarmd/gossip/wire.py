@@ -69,7 +69,7 @@ class Ack(Struct, frozen=True):
 
 
 class Nack(Struct, frozen=True):
-    """The response to an `IndirectPing` whose node did not answer."""
+    """The response to an `IndirectPing` whose node did not respond."""
 
     sequence: int
 

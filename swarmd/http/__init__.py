@@ -1,1 +1,1 @@
-"""HTTP code that several packages share: a client for engines, raw streams, error answers."""
+"""HTTP code that several packages share: a client for engines, raw streams, error responses."""

@@ -30,7 +30,7 @@ _PIECE_BYTES_MAX = 1 << 16
 # Maximum size in bytes of a body that is read as a whole (lists, info). An engine with thousands of
 # objects sends far less. A larger body is an error.
 _BODY_BYTES_MAX = 1 << 26
-# Maximum size in bytes of the body of an error answer, which holds one message.
+# Maximum size in bytes of the body of an error response, which holds one message.
 _ERROR_BODY_BYTES_MAX = 1 << 20
 _STATUS = re.compile(r"[1-9][0-9]{2}")
 _PORT = re.compile(r"[0-9]{1,5}")
@@ -114,9 +114,9 @@ class Connection:
         self.writer.write(("\r\n".join(lines) + "\r\n\r\n").encode("latin-1"))
 
     async def head(self) -> Head:
-        """Read the status line and headers of the answer.
+        """Read the status line and headers of the response.
 
-        Interim answers (status 100) are skipped.
+        Interim responses (status 100) are skipped.
         """
         while True:
             try:
@@ -213,7 +213,7 @@ class Dialer(abc.ABC):
     async def open(self) -> Connection:
         """Connect to the engine within `CONNECT_SECONDS`.
 
-        Raises `Unreachable` if the engine does not answer.
+        Raises `Unreachable` if the engine does not respond.
         """
         try:
             async with asyncio.timeout(CONNECT_SECONDS):
@@ -223,7 +223,7 @@ class Dialer(abc.ABC):
         return Connection(reader, writer, self.noun)
 
     def gone(self, why: str) -> Unreachable:
-        """Return the error to raise when the engine does not answer, with the reason `why`."""
+        """Return the error to raise when the engine does not respond, with the reason `why`."""
         return Unreachable(f"{self.noun} cannot be reached at {self.address}: {why}")
 
 
@@ -290,9 +290,9 @@ class UnixClient(Dialer):
         headers: Mapping[str, str] | None = None,
         reply_seconds: float = REPLY_SECONDS,
     ) -> tuple[Head, bytes]:
-        """Send a request, and return head and body of the answer.
+        """Send a request, and return head and body of the response.
 
-        Raises `Unreachable` if the engine does not answer within `reply_seconds`.
+        Raises `Unreachable` if the engine does not respond within `reply_seconds`.
         """
         fields = {**(headers or {}), **({"Content-Type": content_type} if content_type else {})}
         try:
@@ -305,12 +305,12 @@ class UnixClient(Dialer):
             raise self.gone("no answer in time") from error
 
     async def get_json(self, target: str) -> Any:
-        """Send GET and return the decoded answer. An error answer is raised as a `HTTPError`."""
+        """Send GET and return the decoded response. Raises `HTTPError` for an error status."""
         head, data = await self.call("GET", target)
         return self.decode(head, data)
 
     def decode(self, head: Head, data: bytes) -> Any:
-        """Return the JSON of a successful answer. An error answer is raised as a `HTTPError`."""
+        """Return the JSON of a successful response. Raises `HTTPError` for an error status."""
         try:
             value = json.loads(data) if data.strip() else None
         except (ValueError, RecursionError):

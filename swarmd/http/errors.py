@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class HTTPError(Exception):
-    """An error that the client gets as an answer with this HTTP status and text.
+    """An error that the client gets as a response with this HTTP status and text.
 
     The text is sent as it is, without the prefix of gRPC errors.
     """
@@ -16,7 +16,7 @@ class HTTPError(Exception):
 
 
 class Unreachable(HTTPError):
-    """The container engine does not answer.
+    """The container engine does not respond.
 
     Clients get status 503, unless the caller catches this.
     """

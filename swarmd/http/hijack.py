@@ -28,15 +28,15 @@ _UPGRADE = re.compile(rb"\r\nupgrade:", re.I)
 _LENGTH = re.compile(rb"\r\ncontent-length: *([0-9]+)", re.I)
 # Maximum seconds that a client may keep sending after the engine has ended its side.
 LINGER_SECONDS = 30.0
-# Clients such as `nc` end their direction right after the request, and then read the answer. That
-# looks like a client that has gone, so the answer gets only so many seconds from the request on.
+# Clients such as `nc` end their direction right after the request, and then read the response. That
+# looks like a client that has gone, so the response gets only so many seconds from the request on.
 HALF_CLOSED_SECONDS = 2.0
 
 
 class Handler(web.RequestHandler):
     """A client connection that can become a raw stream, and that reports when it is lost.
 
-    Bytes after a request for an upgrade are held back until the engine has answered: aiohttp's
+    Bytes after a request for an upgrade are held back until the engine has responded: aiohttp's
     parser would take them for the next request, or drop them. If the engine accepts, they belong to
     the raw stream, otherwise to the next request.
     """
@@ -108,7 +108,7 @@ class Handler(web.RequestHandler):
         """Go on after a request was handled.
 
         aiohttp gets what came after an upgrade request, if the engine refused it. If the client
-        has sent its last request, the connection ends with the answer.
+        has sent its last request, the connection ends with the response.
         """
         held, self._held = self._held, None
         if held is not None and self.raw is None and self.transport is not None:
@@ -130,7 +130,7 @@ class Handler(web.RequestHandler):
             self.transport.resume_reading()
 
     def eof_received(self) -> Any:
-        """Keep the connection open for a raw stream, or for an answer that is about to begin."""
+        """Keep the connection open for a raw stream, or for a response that is about to begin."""
         if self.raw is not None:
             self.raw.feed_eof()
             return True
@@ -248,7 +248,8 @@ def when_lost(request: web.BaseRequest, callback: Callable[[], None]) -> Iterato
 
 
 async def join(request: web.BaseRequest, engine: Connection, head: Head) -> web.StreamResponse:
-    """Send the engine's answer `head` to the client, and then copy bytes between client and engine.
+    """Send the engine's response `head` to the client, and then copy bytes between client and
+    engine.
 
     Returns when both have finished sending, or the connection to one of them is lost.
     """

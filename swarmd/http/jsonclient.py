@@ -20,7 +20,7 @@ _LINE_BYTES_MAX = 1 << 22
 class JsonClient:
     """Sends requests to the API of one engine.
 
-    An error answer is raised as `HTTPError`; a request without an answer raises `Unreachable`.
+    An error response is raised as `HTTPError`; a request without a response raises `Unreachable`.
     """
 
     def __init__(self, client: UnixClient) -> None:
@@ -32,13 +32,13 @@ class JsonClient:
         return f"{path}?{urlencode(pairs)}" if pairs else path
 
     async def get(self, path: str, **query: Any) -> Any:
-        """Send a GET request; return the decoded JSON of the answer."""
+        """Send a GET request; return the decoded JSON of the response."""
         return self.client.decode(*await self.client.call("GET", self.target(path, **query)))
 
     async def post(
         self, path: str, body: Any = None, headers: dict[str, str] | None = None, **query: Any
     ) -> Any:
-        """Send a POST request with `body` as JSON; return the decoded JSON of the answer."""
+        """Send a POST request with `body` as JSON; return the decoded JSON of the response."""
         data = b"" if body is None else json.dumps(body).encode()
         kind = "" if body is None else "application/json"
         head, response = await self.client.call(
@@ -47,16 +47,16 @@ class JsonClient:
         return self.client.decode(head, response)
 
     async def delete(self, path: str, **query: Any) -> Any:
-        """Send a DELETE request; return the decoded JSON of the answer."""
+        """Send a DELETE request; return the decoded JSON of the response."""
         return self.client.decode(*await self.client.call("DELETE", self.target(path, **query)))
 
     async def lines(
         self, method: str, target: str, headers: dict[str, str] | None = None
     ) -> AsyncGenerator[dict[str, Any], None]:
-        """Send a request, and iterate over the JSON objects of the answer as they arrive.
+        """Send a request, and iterate over the JSON objects of the response as they arrive.
 
-        Raises `Unreachable` if the engine does not answer or the connection breaks. The iteration
-        ends when the engine ends the answer.
+        Raises `Unreachable` if the engine does not respond or the connection breaks. The iteration
+        ends when the engine ends the response.
         """
         async with aclosing(self.pieces(method, target, headers)) as pieces:
             async for line in _split(pieces):
@@ -65,9 +65,9 @@ class JsonClient:
     async def pieces(
         self, method: str, target: str, headers: dict[str, str] | None = None
     ) -> AsyncGenerator[bytes, None]:
-        """Send a request, and iterate over the bytes of the answer as they arrive.
+        """Send a request, and iterate over the bytes of the response as they arrive.
 
-        Raises `Unreachable` if the engine does not answer or the connection breaks.
+        Raises `Unreachable` if the engine does not respond or the connection breaks.
         """
         async with self.client.request(method, target, headers=headers) as response:
             if response.status >= 400:
@@ -76,9 +76,10 @@ class JsonClient:
                 yield piece
 
     async def response_lines(self, connection: Connection) -> AsyncGenerator[dict[str, Any], None]:
-        """Iterate over the JSON objects of an answer; its request was already sent on `connection`.
+        """Iterate over the JSON objects of a response; its request was already sent on
+        `connection`.
 
-        Raises `HTTPError` for an error answer, and `Unreachable` when the connection breaks.
+        Raises `HTTPError` for an error response, and `Unreachable` when the connection breaks.
         """
         async for line in _split(self._response(connection)):
             yield line

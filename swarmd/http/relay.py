@@ -1,8 +1,8 @@
-"""Sends a client's request to an engine, and returns the answer unchanged.
+"""Sends a client's request to an engine, and returns the response unchanged.
 
 Bodies are streamed in both directions at the same time, because a build answers while its context
 is still being sent. Some requests end in a raw stream, which `hijack` handles: those that ask for
-an upgrade, and those on certain paths whose answer has no length.
+an upgrade, and those on certain paths whose response has no length.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ async def relay(
     target: str = "",
     on_head: OnHead | None = None,
 ) -> web.StreamResponse:
-    """Send a client's `request` to the engine behind `client`, and the engine's answer to the
+    """Send a client's `request` to the engine behind `client`, and the engine's response to the
     client.
 
     `body` is the request's body, if it was read already. `target` replaces the path and query of
-    the request. `on_head` is awaited with the head of the engine's answer, before the client gets
-    anything. Raises a `HTTPError` when the engine cannot be reached.
+    the request. `on_head` is awaited with the head of the engine's response, before the client gets
+    anything. Raises an `HTTPError` when the engine cannot be reached.
     """
     engine = await client.open()
     joined = False
@@ -68,11 +68,12 @@ async def _exchange(
     send_body: bool,
     on_head: OnHead | None,
 ) -> web.StreamResponse | Head:
-    """Pass the engine's answer to the client and, if `send_body`, the request's body to the engine.
+    """Pass the engine's response to the client and, if `send_body`, the request's body to the
+    engine.
 
-    Returns the finished answer. If `raw` is true and the engine begins a raw stream, only the head
-    of its answer is returned. Otherwise `on_head` is awaited with the head before the client gets
-    anything.
+    Returns the finished response. If `raw` is true and the engine begins a raw stream, only the
+    head of its response is returned. Otherwise `on_head` is awaited with the head before the client
+    gets anything.
     """
     failure: Exception
     async with Tasks() as tasks:
@@ -121,7 +122,7 @@ def _send_head(
     if upgrade is not None:
         headers += [("Connection", "Upgrade"), ("Upgrade", upgrade)]
     # No "Connection: close", although we make only one request: Go's server would not read a body
-    # that its handler ignores, and reset the connection before we have read the answer.
+    # that its handler ignores, and reset the connection before we have read the response.
     if length is None:
         length = request.content_length
     if length is not None:
@@ -150,7 +151,7 @@ async def _send_body(request: web.BaseRequest, engine: Connection) -> None:
             engine.writer.write(b"0\r\n\r\n")
             await engine.writer.drain()
     except OSError:
-        # The engine has closed early. It may have answered, so the task that reads decides.
+        # The engine has closed early. It may have responded, so the task that reads decides.
         return
     except web.RequestPayloadError:
         # The client has disconnected in the middle of its body.
@@ -158,7 +159,7 @@ async def _send_body(request: web.BaseRequest, engine: Connection) -> None:
 
 
 class _RelayedResponse(web.StreamResponse):
-    """An answer to the client. It has a `Server` header only if the engine's answer had one."""
+    """A response to the client. It has a `Server` header only if the engine's response had one."""
 
     async def _prepare_headers(self) -> None:
         named = "Server" in self.headers
@@ -170,7 +171,7 @@ class _RelayedResponse(web.StreamResponse):
 async def send_response(
     request: web.BaseRequest, engine: Connection, head: Head, headers: CIMultiDict[str]
 ) -> web.StreamResponse:
-    """Send the engine's answer to the client as it arrives, with `headers` instead of its own."""
+    """Send the engine's response to the client as it arrives, with `headers` instead of its own."""
     response = _RelayedResponse(status=head.status, reason=head.reason, headers=headers)
     empty = request.method == "HEAD" or head.status in (204, 304)
     if head.length is None and not empty and request.version >= (1, 1):
@@ -181,7 +182,7 @@ async def send_response(
             await response.write(piece)
         await response.write_eof()
     except OSError:
-        # It is too late for an error answer. The incomplete body tells the client.
+        # It is too late for an error response. The incomplete body tells the client.
         response.force_close()
         if request.transport is not None:
             request.transport.abort()

@@ -104,7 +104,7 @@ class TLSLayer(TlsConnection):
 class TLSTransport(asyncio.Transport):
     """The transport of the app, which reads and writes decrypted data.
 
-    Unlike asyncio's TLS transport, it can end only its output. It is also the partner of the
+    Unlike asyncio's TLS transport, it can end only its output. It is also the handler of the
     `TLSLayer`, whose calls it passes on to the app.
     """
 

@@ -9,8 +9,8 @@ from swarmd.base.limits import BATCH_BYTES_MAX, CHANGES_PER_ENTRY_MAX
 
 T = TypeVar("T")
 
-# Maximum bytes and objects of one portion: half an entry, the other half is for other writers.
-# An item that is larger gets a portion of its own.
+# Maximum bytes and objects of one batch: half an entry, the other half is for other writers.
+# An item that is larger gets a batch of its own.
 BATCH_BYTES_MAX = BATCH_BYTES_MAX // 2
 BATCH_OBJECTS_MAX = CHANGES_PER_ENTRY_MAX // 2
 

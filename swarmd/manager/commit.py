@@ -187,7 +187,7 @@ class Committer:
         """Begin a batch, or first wait for callers that are likely to queue another change soon.
 
         An entry costs every member far more than one change in it. So a batch waits until as many
-        changes are queued as for the last entry: the callers of that one first get their answers,
+        changes are queued as for the last entry: the callers of that one first get their responses,
         perhaps through another manager and a client. The wait ends when no change comes for as long
         as the last entry took. It is never longer than twice that, or `GATHER_SECONDS_MAX`.
 
@@ -236,7 +236,7 @@ class Committer:
     def _respond_to_unwritten(self, calls: Sequence[_Call]) -> None:
         """Answer calls that wrote nothing, once a quorum confirms that this member leads.
 
-        Without the confirmation, a leader that was replaced would answer from old state. Where an
+        Without the confirmation, a leader that was replaced would respond from old state. Where an
         entry is written, its commit is the confirmation.
         """
 

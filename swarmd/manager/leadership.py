@@ -212,7 +212,7 @@ class RaftLeadership:
         """Close the connections to earlier leaders, until cancelled.
 
         Calls in progress at a leader that was cut off would wait until their deadline. They get
-        half a second, because a leader that has only handed over still answers. Then they fail as
+        half a second, because a leader that has only handed over still responds. Then they fail as
         on a broken connection, and the leader proxy repeats them on the new leader.
         """
         with changes(self._raft.subscribe) as changed:

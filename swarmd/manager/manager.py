@@ -358,7 +358,7 @@ class Manager:
     async def _start_raft(self, tasks: Tasks) -> None:
         """Start the Raft member and port 2377; join the other managers if necessary.
 
-        A member opens its log before the port. A new member has no log yet: it must answer on the
+        A member opens its log before the port. A new member has no log yet: it must respond on the
         port before it can join.
         """
         joiner = self._config.joiner

@@ -70,7 +70,7 @@ class Removals:
         error = PermissionDenied(f"Permission denied: node {node_id} {reason}")
         self._server.end_streams(is_its, error)
         # A manager can claim to forward for any node, so these streams end, too. They get no
-        # refusal: a node that really is behind one must try another manager.
+        # rejection: a node that really is behind one must try another manager.
         self._server.end_streams(lambda method, peer: peer.forwarded_by == node_id)
 
 

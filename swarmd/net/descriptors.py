@@ -2,8 +2,8 @@
 
 Without a free file descriptor the daemon can neither accept a connection nor write a snapshot. So
 the manager port, the REST API and the discovery service have a share for each kind of client. A
-sixteenth is left for files, outgoing connections and the metrics page. `swarm manage` is a program
-of its own, with its own open files.
+sixteenth is left for files, outgoing connections and the metrics endpoint. `swarm manage` is a
+program of its own, with its own open files.
 """
 
 from __future__ import annotations

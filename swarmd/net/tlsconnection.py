@@ -28,7 +28,7 @@ RECORD_BYTES_MAX = RECORD_HEAD_BYTES + PIECE_BYTES + 256
 # other data behind the handshake.
 HANDSHAKE_BYTES_MAX = PIECE_BYTES + 8 * 1024
 LINGER_SECONDS = 5.0
-# Maximum bytes of OpenSSL's own answers, as to a peer that asks for new keys, which wait for that
+# Maximum bytes of OpenSSL's own responses, as to a peer that asks for new keys, which wait for that
 # peer to read them. At the limit the connection is closed.
 UNREAD_BYTES_MAX = 1 << 20
 # Seconds until the kernel probes an idle peer, and between two probes; Go's defaults. A dead peer
@@ -46,7 +46,7 @@ class TlsHandler(Protocol):
     def send(self, data: bytes) -> None:
         """Take `data` that the connection has received.
 
-        If the partner is a connection itself, it sends the data on.
+        If the handler is a connection itself, it sends the data on.
         """
         ...
 
@@ -61,7 +61,7 @@ class TlsHandler(Protocol):
     def finish(self) -> None:
         """Clean up, because the connection has ended.
 
-        If the partner is a connection itself, it writes what is left, and closes.
+        If the handler is a connection itself, it writes what is left, and closes.
         """
         ...
 
@@ -351,7 +351,7 @@ class TlsConnection(TransportConnection, abc.ABC):
                 check.note_step(self.tls)
 
     def _drain(self) -> None:
-        """Decrypt all received data and pass it to `handler`. Without a partner, keep it."""
+        """Decrypt all received data and pass it to `handler`. Without a handler, keep it."""
         if self.handler is None:
             return
         pieces = []

@@ -1,6 +1,6 @@
 """Learns the ids and addresses of all managers, before this node asks one to make it a manager.
 
-That one may die or move after this node has become a member, and before its answer arrives. Then
+That one may die or move after this node has become a member, and before its response arrives. Then
 the others may need this node's vote, so it must know them (decision 0022).
 """
 
@@ -27,7 +27,7 @@ async def meet_managers(
     """Return the managers that the first message of a session lists; none if there is no session.
 
     `required`: this node knows no manager's id yet. Then the attempt is repeated, and the last
-    failure raises `CannotJoin`. A refusal is not repeated: the request to join reports it.
+    failure raises `CannotJoin`. A rejection is not repeated: the request to join reports it.
     """
     pauses = list(AGAIN_SECONDS)
     while True:

@@ -1,8 +1,8 @@
 """This manager's part in the gossip by which the nodes connect overlay networks.
 
-The nodes that take part are called the ring. A worker enters it through the addresses of the
-managers, once, when it joins the swarm. The port is fixed. If another program uses it, this manager
-does without gossip and tries again later.
+The nodes that take part are called the gossip cluster. A worker enters it through the addresses of
+the managers, once, when it joins the swarm. The port is fixed. If another program uses it, this
+manager does without gossip and tries again later.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class ManagerGossip:
         self._keys = KeyRing(entropy)
         self._changed = asyncio.Event()
         self.cluster: GossipCluster | None = None
-        """The node in the ring, while there is one."""
+        """The node in the gossip cluster, while there is one."""
         self.error = OFF if listen == "none" else ""
         """Why this manager takes no part; empty when it takes part or is about to."""
         self._others_respond = True
@@ -97,7 +97,7 @@ class ManagerGossip:
                 await self._take_part(own)
 
     async def _look_for_others(self) -> None:
-        """While this manager has no gossip, test whether other managers answer on the gossip port.
+        """While this manager has no gossip, test whether other managers respond on the gossip port.
 
         Our own address is tested, too: the port may belong to a stock engine on this host.
         """

@@ -285,7 +285,7 @@ class IdentityClient:
         )
         certificate = response.certificate
         if certificate.csr != csr:
-            return None  # the answer to an earlier request
+            return None  # the response to an earlier request
         if response.status.state == api.IssuanceStatus.State.FAILED:
             log.warning("the certificate is refused: %s", response.status.err)
         if response.status.state not in _FINAL:

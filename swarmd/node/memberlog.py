@@ -1,6 +1,6 @@
 """The files of this node's Raft member: created before a join, kept or deleted after a removal.
 
-When a node asks to join, the leader may make it a voter even if the answer is lost. So the disk
+When a node asks to join, the leader may make it a voter even if the response is lost. So the disk
 space for the log is reserved, and the attempt written down, before the first request. If only
 another manager says that this member was removed, its log is moved away, not deleted: a single
 manager may be wrong, for example that of a forced new cluster.
@@ -92,7 +92,7 @@ class MemberLog:
             raise StateError(f"the list of managers was not written down: {error}") from error
 
     async def has_asked(self) -> bool:
-        """True if an earlier attempt to join ended without a clear answer."""
+        """True if an earlier attempt to join ended without a clear response."""
         return (await self._executor.run(self._state.raft_ids))[-1:] == [0]
 
     async def prepare(self) -> Collection[int]:
@@ -116,7 +116,7 @@ class MemberLog:
     async def accept(self, raft_id: int) -> None:
         """If the log of the member `raft_id` was moved away, use it again.
 
-        Called with the id in the leader's answer to a join. If it is an old one, that member was
+        Called with the id in the leader's response to a join. If it is an old one, that member was
         not removed.
         """
         await self._executor.run(partial(self._take_back, raft_id))

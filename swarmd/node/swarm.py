@@ -134,7 +134,7 @@ class SwarmNode:
         """Continue from the state on disk, set `ready`, then accept commands until cancelled.
 
         A manager serves before `ready` is set. The node may still be looking for a leader
-        then, and the REST API must answer meanwhile. A state that cannot be read is not
+        then, and the REST API must respond meanwhile. A state that cannot be read is not
         changed, and this node shows the state "error".
         """
         try:

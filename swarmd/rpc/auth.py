@@ -21,9 +21,9 @@ from swarmd.rpc.peer import Authorizer, Peer
 
 _DENIED = "Permission denied: "
 REMOVED = "was removed from swarm"
-"""In the refusal of a removed node, also by stock managers."""
+"""In the rejection of a removed node, also by stock managers."""
 BAD_FORWARDER = "unauthorized forwarder role"
-"""In the refusal of a manager that forwards a call, also by stock managers."""
+"""In the rejection of a manager that forwards a call, also by stock managers."""
 
 
 def authorize(
@@ -157,7 +157,7 @@ class _RoleCheck:
 
 
 def _wrapped(what: str, inner: PermissionDenied) -> PermissionDenied:
-    """Return a refusal whose text is `what` and then `inner`, formatted as by stock managers."""
+    """Return a rejection whose text is `what` and then `inner`, formatted as by stock managers."""
     return PermissionDenied(
         f"{_DENIED}{what}: rpc error: code = PermissionDenied desc = {inner.message}"
     )

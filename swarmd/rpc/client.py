@@ -24,7 +24,7 @@ from swarmd.rpc.tunnel import Tunnel, open_tls_connection, unreachable
 __all__ = ["RpcClient", "GrpcClient", "Metadata", "dial"]
 
 _NEVER_MS = 2**31 - 1
-# Maximum size in bytes of an answer from a manager that is not verified: a few root certificates.
+# Maximum size in bytes of a response from a manager that is not verified: a few root certificates.
 _UNVERIFIED_BYTES_MAX = 1 << 20
 _UNLIMITED = -1
 _UP = (grpc.ChannelConnectivity.READY, grpc.ChannelConnectivity.CONNECTING)
@@ -61,7 +61,7 @@ class GrpcClient(Reconnecting["_Connection"]):
         timeout: float | None = None,
         metadata: Metadata = (),
     ) -> Any:
-        """Send one message and return the answer."""
+        """Send one message and return the response."""
         found = methods.find(method)
         async with self._under_way():
             connection, call = await self._start(found, timeout, metadata, request)
@@ -76,7 +76,7 @@ class GrpcClient(Reconnecting["_Connection"]):
         timeout: float | None = None,
         metadata: Metadata = (),
     ) -> AsyncIterator[Any]:
-        """Send one message and iterate over the answers; `aclose()` cancels the call."""
+        """Send one message and iterate over the responses; `aclose()` cancels the call."""
         found = methods.find(method)
         async with self._under_way():
             connection, call = await self._start(found, timeout, metadata, request)
@@ -100,9 +100,9 @@ class GrpcClient(Reconnecting["_Connection"]):
         timeout: float | None = None,
         metadata: Metadata = (),
     ) -> Any:
-        """Send all of `requests` and return the one answer.
+        """Send all of `requests` and return the one response.
 
-        If the server answers early, the rest is not sent.
+        If the server responds early, the rest is not sent.
         """
         found = methods.find(method)
         async with self._under_way():

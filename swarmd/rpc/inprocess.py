@@ -69,7 +69,7 @@ class InProcess:
         timeout: float | None = None,
         metadata: Metadata = (),
     ) -> Any:
-        """Send one message and return the answer."""
+        """Send one message and return the response."""
         bound = self._find(method)
         local = bound.handler
         if not bound.method.proxied_in_process or self._proxy.responds_at_once(bound.method):
@@ -90,7 +90,7 @@ class InProcess:
         timeout: float | None = None,
         metadata: Metadata = (),
     ) -> AsyncIterator[Any]:
-        """Send one message and iterate over the answers; `aclose()` ends the call."""
+        """Send one message and iterate over the responses; `aclose()` ends the call."""
         bound, origin = self._find(method), _origin(timeout, metadata)
         local = bound.handler
         if bound.method.proxied_in_process:
@@ -116,7 +116,7 @@ class InProcess:
         timeout: float | None = None,
         metadata: Metadata = (),
     ) -> Any:
-        """Send all of `requests` and return the one answer."""
+        """Send all of `requests` and return the one response."""
         bound, origin = self._find(method), _origin(timeout, metadata)
         local = bound.handler
         async with aclosing(as_generator(requests)) as sent:

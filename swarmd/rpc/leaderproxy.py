@@ -1,4 +1,4 @@
-"""Forwards calls that only the leader can answer, together with the identity of the caller.
+"""Forwards calls that only the leader can respond, together with the identity of the caller.
 
 A follower repeats the call on its own connection to the leader and adds the caller's identity as
 metadata. For callers without a certificate these fields are empty, but present: otherwise the

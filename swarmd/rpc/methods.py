@@ -67,7 +67,7 @@ class Method(Struct, frozen=True):
     """True when the method only shows the cluster's state, which must then be current."""
 
     def parse(self, raw: bytes | None) -> Any:
-        """Decode an answer. Raises `Internal` if it is not valid, or missing (None)."""
+        """Decode a response. Raises `Internal` if it is not valid, or missing (None)."""
         if raw is None:
             # A stock manager ends PublishLogs like this when it was told to `close`: OK, but no
             # message.

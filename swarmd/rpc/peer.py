@@ -65,7 +65,7 @@ class RpcClient(Protocol):
         timeout: float | None = None,
         metadata: Metadata = (),
     ) -> Any:
-        """Send one message and return the answer."""
+        """Send one message and return the response."""
         ...
 
     def server_stream(
@@ -76,7 +76,7 @@ class RpcClient(Protocol):
         timeout: float | None = None,
         metadata: Metadata = (),
     ) -> AsyncIterator[Any]:
-        """Send one message and iterate over the answers; `aclose()` cancels the call."""
+        """Send one message and iterate over the responses; `aclose()` cancels the call."""
         ...
 
     async def client_stream(
@@ -87,7 +87,7 @@ class RpcClient(Protocol):
         timeout: float | None = None,
         metadata: Metadata = (),
     ) -> Any:
-        """Send all of `requests` and return the one answer."""
+        """Send all of `requests` and return the one response."""
         ...
 
     async def close(self) -> None:
@@ -123,7 +123,7 @@ class Leadership(Protocol):
     """What a manager must know about Raft to answer calls or forward them to the leader."""
 
     def is_leader(self) -> bool:
-        """True when this manager answers the calls that only the leader can answer."""
+        """True when this manager answers the calls that only the leader can respond."""
         ...
 
     def is_certain(self) -> bool:

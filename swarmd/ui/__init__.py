@@ -1,1 +1,1 @@
-"""A web page that shows the swarm, and the server between the page and a daemon."""
+"""A web UI that shows the swarm, and the server between the web UI and a daemon."""

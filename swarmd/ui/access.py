@@ -1,4 +1,4 @@
-"""Protects the web page's server from other web pages, and from other users of the machine.
+"""Protects the web UI's server from other web pages, and from other users of the machine.
 
 Any web page can make a browser send requests, also to loopback. There are two ways: the page calls
 us directly (the header `Origin` or `Sec-Fetch-Site` says so), or it makes its own name resolve to
@@ -20,7 +20,7 @@ from swarmd.http.errors import HTTPError
 
 HTTP_PORT = 80
 # Random bytes in a key and in a token. Nobody can guess that many, so wrong guesses need no limit,
-# and a stranger who guesses cannot lock the user out.
+# and an attacker who guesses cannot lock the user out.
 SECRET_BYTES = 32
 # Seconds in which a key must be used.
 KEY_SECONDS = 300.0

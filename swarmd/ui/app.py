@@ -1,4 +1,4 @@
-"""Answers the requests of a browser: the page's files, its session, and calls to the daemon.
+"""Answers the requests of a browser: the web UI's files, its session, and calls to the daemon.
 
 Start reading at `UIApp.handle`.
 """
@@ -37,7 +37,7 @@ _FILE = {**SECURITY, "Cache-Control": "no-cache", "Vary": "Accept-Encoding"}
 
 
 class UIInfo(NamedTuple):
-    """Facts that the server tells the page, about itself and the daemon."""
+    """Facts that the server tells the web UI, about itself and the daemon."""
 
     daemon: str  # the address of the daemon, for people
     version: str
@@ -46,7 +46,7 @@ class UIInfo(NamedTuple):
 
 
 class UIApp:
-    """Answers the browser's requests for the page that shows one daemon's swarm."""
+    """Answers the browser's requests for the web UI that shows one daemon's swarm."""
 
     def __init__(
         self, daemon: Daemon, facts: UIInfo, host_check: HostCheck, sessions: Sessions, clock: Clock
@@ -118,7 +118,7 @@ class UIApp:
 
 
 def _bearer(request: web.BaseRequest) -> str:
-    """Return the key or token that the page sends; "" if there is none."""
+    """Return the key or token that the web UI sends; "" if there is none."""
     kind, _, secret = request.headers.get("Authorization", "").partition(" ")
     return secret if kind == "Bearer" else ""
 

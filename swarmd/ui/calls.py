@@ -1,4 +1,4 @@
-"""Decides which calls of the web page reach the daemon, and removes secrets from the answers."""
+"""Decides which calls of the web UI reach the daemon, and removes secrets from the responses."""
 
 from __future__ import annotations
 
@@ -48,21 +48,21 @@ CHANGES = frozenset(
     }
 )
 # No percent sign, no empty segment and no leading dot: the daemon cannot read another path from it.
-# Only a ping needs no version, because its answer tells the daemon's.
+# Only a ping needs no version, because its response tells the daemon's.
 _PATH = re.compile(r"/v1\.[0-9]{2}((?:/[A-Za-z0-9_][A-Za-z0-9_.:-]{0,255}){1,9})|/_ping")
 # An image's name may have slashes.
 _IMAGE = re.compile(r"(?<=^/distribution/).+(?=/json$)")
 _QUERY = re.compile(r"[!-~]*")
 _WITH_TOKENS = "/swarm"
 _HIDDEN = ("JoinTokens", "UnlockKey")
-# Headers of the daemon's answer that the page gets.
+# Headers of the daemon's response that the web UI gets.
 _PASSED = ("Api-Version", "Content-Length", "Content-Type", "Swarm")
 
 
 def target_of(method: str, raw: str, *, changes: bool) -> str:
     """Return the daemon's path and query for `raw`, the request's target below /api.
 
-    Raises a `HTTPError` for calls that the page does not need. Without `changes`, only `READS`
+    Raises an `HTTPError` for calls that the web UI does not need. Without `changes`, only `READS`
     are allowed.
     """
     path, mark, query = raw.partition("?")
@@ -94,7 +94,7 @@ def _shapes(path: str) -> frozenset[str]:
 
 
 def _has_tokens(target: str) -> bool:
-    """Whether the answer to this GET contains join tokens."""
+    """Whether the response to this GET contains join tokens."""
     path = target.partition("?")[0]
     return path.endswith(_WITH_TOKENS) and path.count("/") == 2
 
@@ -110,11 +110,11 @@ def without_tokens(data: bytes) -> bytes:
 async def pass_on(
     request: web.BaseRequest, daemon: Daemon, target: str, changes: bool, common: Mapping[str, str]
 ) -> web.StreamResponse:
-    """Send a call to the daemon, and the daemon's answer to the browser as it arrives.
+    """Send a call to the daemon, and the daemon's response to the browser as it arrives.
 
-    The browser's headers are not sent on, and the answer also gets the `common` headers. Without
-    `changes`, join tokens are removed from the answer. Raises a 503 `HTTPError` if the daemon does
-    not answer.
+    The browser's headers are not sent on, and the response also gets the `common` headers. Without
+    `changes`, join tokens are removed from the response. Raises a 503 `HTTPError` if the daemon
+    does not respond.
     """
     reads, dialer = request.method == "GET", daemon.dialer
     fields = [("Host", dialer.host), ("User-Agent", "swarmd-page")]

@@ -1,4 +1,4 @@
-"""The connections from the web page's server to the daemon.
+"""The connections from the web UI's server to the daemon.
 
 Connections are used again: through ssh a new one starts a program on the other host, which takes
 half a second there, and with TLS it costs a handshake.
@@ -19,7 +19,7 @@ _NOUN = "the daemon"
 
 
 class DaemonAddress(NamedTuple):
-    """The address of the daemon behind the page: `unix://PATH` or `tcp://HOST:PORT`.
+    """The address of the daemon behind the web UI: `unix://PATH` or `tcp://HOST:PORT`.
 
     With `tls`, TCP connections use TLS. If `dial` is given, it opens each connection instead.
     """
@@ -53,15 +53,15 @@ class SocketDialer(Dialer):
 class PooledConnection(Connection):
     """A connection to the daemon that may serve several calls.
 
-    `is_free` is true when the last answer was read to its end, so that another call can follow.
+    `is_free` is true when the last response was read to its end, so that another call can follow.
     """
 
     is_free = False
 
     async def body(self, head: Head, *, empty: bool = False) -> AsyncIterator[bytes]:
-        """Iterate over the body of an answer as it arrives. Raises ConnectionError.
+        """Iterate over the body of a response as it arrives. Raises ConnectionError.
 
-        At the end, sets `is_free`. `empty`: the answer has no body, whatever its head says.
+        At the end, sets `is_free`. `empty`: the response has no body, whatever its head says.
         """
         async for piece in super().body(head, empty=empty):
             yield piece
@@ -74,7 +74,7 @@ class PooledConnection(Connection):
 
 
 class Daemon:
-    """The daemon behind the page, with the idle connections to it."""
+    """The daemon behind the web UI, with the idle connections to it."""
 
     def __init__(self, dialer: Dialer) -> None:
         self.dialer = dialer

@@ -1,4 +1,4 @@
-"""The page's own files, which contain no secrets: markup, style sheet and scripts."""
+"""The web UI's own files, which contain no secrets: markup, style sheet and scripts."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _TYPES = {
     ".js": "text/javascript; charset=utf-8",
     ".svg": "image/svg+xml",
 }
-# Maximum number of files kept in memory. The page has fewer.
+# Maximum number of files kept in memory. The web UI has fewer.
 FILES_KEPT_MAX = 64
 
 

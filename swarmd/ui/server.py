@@ -1,4 +1,4 @@
-"""Serves the page: on loopback with a key (`swarmctl ui`), or on any address with mutual TLS."""
+"""Serves the web UI: on loopback with a key (`swarmctl ui`), or on any address with mutual TLS."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from swarmd.ui.daemon import Daemon, DaemonAddress
 # without a request is closed.
 BROWSERS_MAX = 128
 # Connections that are accepted before the requests of earlier ones are read. If there were as many
-# as `BROWSERS_MAX`, a stranger who connects all the time could have each new connection closed.
+# as `BROWSERS_MAX`, an attacker who connects all the time could have each new connection closed.
 ACCEPTED_AT_ONCE = 8
 # Maximum connections that the kernel keeps until they are accepted.
 WAITING_MAX = 1024
 
 
 class UIAddress(NamedTuple):
-    """The address on which the page is served.
+    """The address on which the web UI is served.
 
     Port 0 takes a free one. Without TLS, `host` must be a loopback address.
     """
@@ -43,7 +43,7 @@ class UIAddress(NamedTuple):
 
 
 class RunningUI(NamedTuple):
-    """A running server of the page: its port, and a function that returns a key for one session."""
+    """A running web UI: its port, and a function that returns a key for one session."""
 
     port: int
     new_key: Callable[[], str]
@@ -51,7 +51,7 @@ class RunningUI(NamedTuple):
 
 @asynccontextmanager
 async def serving(dialer: Dialer, facts: UIInfo, address: UIAddress) -> AsyncIterator[RunningUI]:
-    """Serve the page for the daemon behind `dialer` until the block ends. Raises `OSError`."""
+    """Serve the web UI for the daemon behind `dialer` until the block ends. Raises `OSError`."""
     clock, sessions = SystemClock(), Sessions(SystemEntropy())
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
     # Bound before the server is made, which must know the port to recognize its own address.
@@ -78,12 +78,12 @@ async def serving(dialer: Dialer, facts: UIInfo, address: UIAddress) -> AsyncIte
 async def serve_locally(
     daemon: DaemonAddress, host: str, port: int, *, changes: bool, announce: Callable[[str], None]
 ) -> None:
-    """Serve the page until SIGINT, SIGTERM or SIGHUP. Raises `OSError` if it cannot listen.
+    """Serve the web UI until SIGINT, SIGTERM or SIGHUP. Raises `OSError` if it cannot listen.
 
-    `changes`: the page may change the swarm. `announce` is called with the address to open in a
+    `changes`: the web UI may change the swarm. `announce` is called with the address to open in a
     browser. The address works only once.
     """
-    logs.setup("warn", "text")  # also limits what strangers can make us log
+    logs.setup("warn", "text")  # also limits what unauthenticated clients can make us log
     stop = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)

@@ -79,7 +79,7 @@ class ClassicCall:
     def container(self, wanted: str | None = None) -> tuple[Engine, EngineContainer]:
         """Return the container that the path (or `wanted`) names, on a healthy engine.
 
-        Raises a 404 `HTTPError`, or a 500 one when the container's node does not answer.
+        Raises a 404 `HTTPError`, or a 500 one when the container's node does not respond.
         """
         name = self.names["name"] if wanted is None else wanted
         found = self.cluster.container(name)
@@ -109,10 +109,10 @@ class ClassicCall:
         body: bytes | None = None,
         refresh: Refresh | None = None,
     ) -> web.StreamResponse:
-        """Send the request to `engine` at `path`, and the engine's answer back to the client.
+        """Send the request to `engine` at `path`, and the engine's response back to the client.
 
         `pairs` and `body` replace the request's own query and body. Unless the engine refuses,
-        `refresh` reads what has changed from the engine before the client gets the answer.
+        `refresh` reads what has changed from the engine before the client gets the response.
         """
 
         async def on_head(head: Head) -> None:
@@ -179,7 +179,7 @@ def as_error(status: int, message: str) -> web.Response:
 
 
 async def streaming(request: web.BaseRequest) -> web.StreamResponse:
-    """Begin a JSON answer by sending its headers. The caller writes the body to the result."""
+    """Begin a JSON response by sending its headers. The caller writes the body to the result."""
     response = web.StreamResponse(
         headers={"Content-Type": "application/json", "Api-Version": API_VERSION}
     )

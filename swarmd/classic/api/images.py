@@ -154,7 +154,7 @@ def _engine_with(call: ClassicCall, name: str) -> Engine:
 async def _wherever(
     call: ClassicCall, method: str, path: str, query: str, nowhere: str
 ) -> list[Any]:
-    """Send the same request to every engine that has the image and return the answers.
+    """Send the same request to every engine that has the image and return the responses.
 
     Raises `NotFound` with the text `nowhere` when no engine has the image. If engines refuse,
     raises one `HTTPError` with all their texts, and with the status of the first one.

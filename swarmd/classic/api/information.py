@@ -22,7 +22,7 @@ Pairs = list[tuple[str, str]]
 
 
 def info(cluster: Cluster, now: float) -> dict[str, Any]:
-    """Return the answer to `docker info` about the whole cluster."""
+    """Return the response to `docker info` about the whole cluster."""
     members = cluster.members()
     states = [container.state for _, container in cluster.containers()]
     paused = sum(bool(state.get("Paused")) for state in states)
@@ -108,7 +108,7 @@ def _container_counts(engine: Engine) -> str:
 
 
 def version() -> dict[str, Any]:
-    """Return the answer to `docker version`."""
+    """Return the response to `docker version`."""
     return {
         "Platform": {"Name": "Docker Swarm - Community"},
         "Version": SWARM_VERSION,

@@ -42,8 +42,8 @@ NO_HUB = (
 # Minimum seconds that a look-up may take, however short the heartbeat is.
 FETCH_TIMEOUT_SECONDS = 10.0
 _FILE_BYTES_MAX = 1 << 20
-# Maximum members taken from one answer; further ones are ignored. Our own service allows 1,000 in a
-# cluster.
+# Maximum members taken from one response; further ones are ignored. Our own service allows 1,000 in
+# a cluster.
 ENTRIES_MAX = 10_000
 
 
@@ -141,7 +141,7 @@ class HubClient:
     async def register(self, token: str, address: str, ttl_seconds: int) -> None:
         """Register `address` as a member of the cluster with this token, for `ttl_seconds`.
 
-        Raises `SwarmError`, also for an answer with an error status, which stock clients ignore.
+        Raises `SwarmError`, also for a response with an error status, which stock clients ignore.
         """
         target = f"/clusters/{quote(token)}?ttl={ttl_seconds}"
         head, data = await self._call("POST", target, address.encode(), "application/json")

@@ -27,7 +27,7 @@ class ConnectionLimits(Struct, frozen=True):
     per_address_max: int = 512  # IPv6: counted per /64
     request_seconds_max: float = 15.0  # until the first request's head has arrived, with TLS
     body_seconds_max: float = 10.0
-    stalled_seconds_max: float = 15.0  # while the client does not read its answer
+    stalled_seconds_max: float = 15.0  # while the client does not read its response
 
 
 def granted(limits: ConnectionLimits) -> ConnectionLimits:

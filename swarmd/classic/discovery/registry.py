@@ -69,7 +69,8 @@ class TokenRegistry:
         """Open or make the file (0600). Raises `SwarmError` when it cannot be used."""
         try:
             self.path.touch(mode=0o600)
-            # All calls come from the lane's thread. In tests the file may be opened by another one.
+            # All calls come from the executor's thread. In tests the file may be opened by another
+            # one.
             db = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
             self._db = db
             db.execute("PRAGMA journal_mode=WAL")

@@ -134,7 +134,7 @@ class DiscoveryServer:
             await self._sweep(executor)
             yield executor
         finally:
-            # Closed in the lane's own thread, after the calls that are still queued.
+            # Closed in the executor's own thread, after the calls that are still queued.
             await executor.run(self._registry.close)
             executor.close()
 

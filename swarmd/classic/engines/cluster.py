@@ -104,7 +104,7 @@ class Cluster:
     # Searching
 
     def members(self) -> list[Engine]:
-        """Return the engines that have answered at least once, sorted by name.
+        """Return the engines that have responded at least once, sorted by name.
 
         Some may be unhealthy now.
         """
@@ -158,7 +158,7 @@ class Cluster:
         return [by_id[node.id] for node in self.scheduler.select(config, self.nodes())]
 
     def any_engine(self) -> Engine:
-        """Return a healthy engine, for a request that every engine can answer. Raises `NoNode`."""
+        """Return a healthy engine, for a request that every engine can respond. Raises `NoNode`."""
         return self.select(ContainerConfig({}))[0]
 
     # Events

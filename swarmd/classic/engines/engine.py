@@ -54,7 +54,7 @@ _HARMLESS = frozenset(
 def reads_responses(
     refresh: Callable[Concatenate[Engine, P], Awaitable[None]],
 ) -> Callable[Concatenate[Engine, P], Awaitable[None]]:
-    """Decorate a method so that a malformed answer of the engine raises a `HTTPError`.
+    """Decorate a method so that a malformed response of the engine raises an `HTTPError`.
 
     A broken or hostile engine is then shown with an error, and the others are served as before.
     """
@@ -130,7 +130,7 @@ class Engine:
 
     @property
     def healthy(self) -> bool:
-        """Whether the engine answers."""
+        """Whether the engine responds."""
         return self.status is EngineStatus.HEALTHY
 
     @property
@@ -274,7 +274,7 @@ class Engine:
 
     @asynccontextmanager
     async def checked(self) -> AsyncIterator[EngineCalls]:
-        """Within a `with` block, make requests to the engine, and note whether it answers.
+        """Within a `with` block, make requests to the engine, and note whether it responds.
 
         Yields the client for the requests. Errors in the block are raised again.
         """
@@ -303,7 +303,7 @@ class Engine:
         if self.status is EngineStatus.UNHEALTHY:
             self.status = EngineStatus.HEALTHY
             log.info("Engine %s came back to life", self.name)
-            # Anything may have changed while the engine did not answer.
+            # Anything may have changed while the engine did not respond.
             self._full = True
             self._stale.set()
             self._emit("engine_reconnect")

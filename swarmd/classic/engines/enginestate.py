@@ -24,7 +24,7 @@ _FACTS = {
 
 
 class EngineState(Struct):
-    """An engine's properties and objects, as of its last answers."""
+    """An engine's properties and objects, as of its last responses."""
 
     address: str
     overcommit: float = DEFAULT_OVERCOMMIT
@@ -61,7 +61,7 @@ class EngineState(Struct):
         return sum(container.config.cpus for container in self.containers.values())
 
     def take_specs(self, info: dict[str, Any], version: dict[str, Any], now: float) -> None:
-        """Store the engine's properties from its answers to /info and /version.
+        """Store the engine's properties from its responses to /info and /version.
 
         Raises `SwarmError` when the engine cannot be a member of the cluster.
         """

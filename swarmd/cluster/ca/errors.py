@@ -11,7 +11,7 @@ CAError                    plain text, code UNKNOWN (REST 500), as the engine's 
 │   └── CertificateExpired outside its time of validity
 ├── NoSigner               the root's key is not here; another manager or a later root may sign
 ├── ExternalCAError        an external CA refused; a retry does not help
-├── ExternalCAUnavailable  an external CA did not answer; retry later
+├── ExternalCAUnavailable  an external CA did not respond; retry later
 ├── CannotDecrypt          no key opens the sealed record
 └── InvalidKEK             the key file is locked with another key
 """
@@ -78,7 +78,7 @@ class ExternalCAError(CAError):
 
 
 class ExternalCAUnavailable(CAError):
-    """An external CA could not be reached or gave no valid answer; retry later."""
+    """An external CA could not be reached or gave no valid response; retry later."""
 
 
 class CannotDecrypt(CAError):

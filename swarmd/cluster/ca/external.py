@@ -139,7 +139,7 @@ def _request(
 
 
 def parse_response(status: int, body: bytes) -> bytes:
-    """Return the certificate in an external CA's answer, as PEM.
+    """Return the certificate in an external CA's response, as PEM.
 
     Raises `ExternalCAUnavailable` where a retry may help, `ExternalCAError` where the CA has
     refused.

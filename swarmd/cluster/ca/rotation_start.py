@@ -30,7 +30,7 @@ class ExternalCAs(Protocol):
         ...
 
     async def sign(self, urls: Sequence[str], request: bytes, roots_pem: bytes) -> bytes:
-        """Send a signing request to the first URL that answers. Returns PEM. Raises `CAError`."""
+        """Send a signing request to the first URL that responds. Returns PEM. Raises `CAError`."""
         ...
 
 
@@ -73,8 +73,8 @@ async def start_root_rotation(
 
     It is always a new message; it equals the current one when there is nothing to do. The caller
     must check the cluster's version again in its transaction, since external CAs take time to
-    answer. Without `externals`, no external CA can be reached. Raises `InvalidArgument`, `Internal`
-    or `CAError` with the stock texts.
+    respond. Without `externals`, no external CA can be reached. Raises `InvalidArgument`,
+    `Internal` or `CAError` with the stock texts.
     """
     config = spec.ca_config
     if _nothing_requested(cluster.root_ca, config):

@@ -2,7 +2,7 @@
 
 A key is a node id. A node gets a certificate if its certificate status is RENEW, or PENDING and it
 was accepted. An external CA signs it if one is configured for the wanted root, otherwise the local
-key. After a temporary problem (no key, no answer from the external CA) the node stays as it is,
+key. After a temporary problem (no key, no response from the external CA) the node stays as it is,
 with a retry every 10 s. After a permanent one its state becomes FAILED, with the reason.
 
 See docs/reference/protocol.md#issuing-certificates.
@@ -30,7 +30,7 @@ _ACCEPTED = api.NodeSpec.Membership.ACCEPTED
 
 
 class SignExternally(Confidential, Effect, frozen=True):
-    """Have an external CA sign this request, then write the answer with `issued` or `failed`.
+    """Have an external CA sign this request, then write the response with `issued` or `failed`.
 
     `trust_pem` contains the roots for the TLS certificate of the CA's server; `intermediates` are
     appended to the new certificate.
@@ -66,7 +66,7 @@ def needs_signing(node: api.Node) -> bool:
 
 
 def is_final(status: api.IssuanceStatus) -> bool:
-    """True when a request for a certificate needs no further answer: ISSUED, FAILED or ROTATE."""
+    """True when a request for a certificate needs no further response: ISSUED, FAILED or ROTATE."""
     return status.state in (_State.ISSUED, _State.FAILED, _State.ROTATE)
 
 
@@ -98,9 +98,9 @@ def subject_for(node: api.Node, cluster_id: str) -> chains.Subject:
 
 
 def check_external(effect: SignExternally, chain_pem: bytes) -> bytes:
-    """Check the answer of an external CA. Returns the certificate chain to store for the node.
+    """Check the response of an external CA. Returns the certificate chain to store for the node.
 
-    Raises `ExternalCAError` when the answer is not a certificate for this request. If it were
+    Raises `ExternalCAError` when the response is not a certificate for this request. If it were
     stored, the node would repeat its request for ever, and no log would say why.
     """
     try:

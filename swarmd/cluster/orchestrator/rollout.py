@@ -268,7 +268,7 @@ def _begin(changes: ServiceChanges, slots: TasksBySlot) -> Rollout | None:
 
 
 def _capacity(changes: ServiceChanges, slots: TasksBySlot) -> int:
-    """Return how many places had a running task when the update began.
+    """Return how many slots had a running task when the update began.
 
     After a change of leader that is not known, so all count but those known to have had no node.
     """
@@ -325,7 +325,7 @@ def _replaced(changes: ServiceChanges) -> dict[SlotOrNode, tuple[str, float | No
 def is_past(service: api.Service, run: Rollout | None) -> bool:
     """True if the update to the current spec is over, or has listed the slots or nodes to update.
 
-    Out-of-date tasks in other places, such as nodes that return later, are not part of the update.
+    Out-of-date tasks in other slots, such as nodes that return later, are not part of the update.
     """
     if run is not None:
         return run.spec == service.spec
@@ -353,7 +353,7 @@ def is_planned(run: Rollout | None, slot_or_node: SlotOrNode) -> bool:
 def _is_dirty(changes: ServiceChanges, tasks: Sequence[api.Task]) -> bool:
     """True if a slot or node has a task that is out of date, or several tasks.
 
-    Once the update has ended, it does not return to places where it has tolerated a failure. There
+    Once the update has ended, it does not return to slots where it has tolerated a failure. There
     the restart policy decides whether the new spec is tried again.
     """
     if len(tasks) == 1 and is_clean(changes, tasks[0]):

@@ -90,7 +90,7 @@ def count_own_vote(raft: Raft, term: int, pre: bool) -> None:
 
 
 def on_vote_response(raft: Raft, message: raftpb.Message) -> None:
-    """Count the vote in an answer to a vote request of the current term."""
+    """Count the vote in a response to a vote request of the current term."""
     count_vote(raft, sender(message), not message.reject)
 
 

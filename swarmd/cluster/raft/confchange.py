@@ -73,7 +73,7 @@ def track(
     """Return the leader's `Progress` for every member, in order of id. Those in `known` are kept.
 
     A new member counts as active at once: otherwise the leader would step down at the next quorum
-    check before the member could answer.
+    check before the member could respond.
     """
     tracked: dict[int, Progress] = {}
     for id in sorted(membership.voters + membership.learners):

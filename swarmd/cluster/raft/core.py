@@ -122,7 +122,7 @@ class Raft:
     def reply(
         self, kind: raftpb.MessageType, to: int, index: int = 0, context: bytes = b""
     ) -> None:
-        """Queue an answer that carries this member's term."""
+        """Queue a response that carries this member's term."""
         self.send(new_message(kind, to, index=index, context=context))
 
     # -- roles -----------------------------------------------------------------------------

@@ -54,7 +54,7 @@ def guard_conf_change(raft: Raft) -> None:
     """Raise `ConfChangeInFlight` unless every change up to now is applied.
 
     One change at a time keeps successive quorums overlapping (thesis 4.1). etcd appends an empty
-    entry instead of the change; a refusal tells the proposer at once.
+    entry instead of the change; a rejection tells the proposer at once.
     """
     if raft.pending_conf_index > raft.log.applied:
         raise ConfChangeInFlight(
@@ -87,7 +87,7 @@ def send_append(raft: Raft, to: int, progress: Progress, *, even_if_empty: bool 
     if previous_term is None:
         return send_snapshot(raft, to, progress)
     entries: list[raftpb.Entry] | None = []
-    # With a full window only empty appends go out, at the pace of heartbeat answers.
+    # With a full window only empty appends go out, at the pace of heartbeat responses.
     if progress.state is not ProgressState.REPLICATE or not progress.inflights.is_full():
         last = log.last_index()
         entries = log.slice(progress.next, last + 1, raft.config.size_per_message_max)
@@ -218,7 +218,7 @@ def _check_quorum(raft: Raft) -> bool:
 
 
 def on_append_response(raft: Raft, message: raftpb.Message) -> None:
-    """Process a member's answer to an append or a snapshot: it was accepted or rejected."""
+    """Process a member's response to an append or a snapshot: it was accepted or rejected."""
     id = sender(message)
     progress = raft.progress.get(id)
     if progress is None:
@@ -288,7 +288,7 @@ def on_heartbeat_response(raft: Raft, message: raftpb.Message) -> None:
 def report_snapshot(raft: Raft, id: int, ok: bool) -> None:
     """Record whether the member `id` got a snapshot.
 
-    It gets further entries after its next answer.
+    It gets further entries after its next response.
     """
     progress = raft.progress.get(id)
     if progress is None or progress.state is not ProgressState.SNAPSHOT:

@@ -236,7 +236,7 @@ class RawNode:
             follower.forward_transfer(self._raft, to)
 
     def read_index(self, context: bytes) -> None:
-        """Ask the leader to confirm a read. The answer is a `ReadState` with the same `context`.
+        """Ask the leader to confirm a read. The response is a `ReadState` with the same `context`.
 
         Request and answer may get lost, so callers need a timeout.
         """

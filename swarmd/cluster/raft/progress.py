@@ -78,7 +78,7 @@ class Progress:
         self.pending_snapshot = 0
         # Heard from within the current check-quorum period.
         self.recent_active = False
-        # Set after a probe or a full window, cleared by the next heartbeat answer.
+        # Set after a probe or a full window, cleared by the next heartbeat response.
         self.flow_paused = False
         # Highest commit index told to the member; saves empty appends that tell nothing new.
         self.sent_commit = 0
@@ -123,7 +123,7 @@ class Progress:
             if count:
                 self.next += count
                 self.inflights.add(self.next - 1)
-            # A full window pauses the flow; a heartbeat answer then lets one empty append out,
+            # A full window pauses the flow; a heartbeat response then lets one empty append out,
             # so that losing the whole window cannot stall the member for good.
             self.flow_paused = self.inflights.is_full()
         elif self.state is ProgressState.PROBE:

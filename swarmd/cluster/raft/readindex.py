@@ -1,6 +1,6 @@
 """Linearizable reads without log entries (thesis 6.4): which reads wait for a quorum.
 
-A heartbeat round carries the position of the newest waiting read. A voter's answer to it
+A heartbeat round carries the position of the newest waiting read. A voter's response to it
 confirms every read up to that position, so reads of different members may use equal contexts.
 """
 
@@ -27,7 +27,7 @@ class PendingRead(Struct, frozen=True):
 class ReadOnly:
     """The reads that wait until a majority has confirmed the leader, in order.
 
-    Each leader starts with an empty queue. Late answers to heartbeats of an earlier term are
+    Each leader starts with an empty queue. Late responses to heartbeats of an earlier term are
     ignored, so they confirm nothing here.
     """
 

@@ -49,7 +49,7 @@ def _on_higher_term(raft: Raft, message: raftpb.Message) -> bool:
         # A pre-candidate asks for the next term, without being in it yet.
         return True
     if kind == raftpb.MsgPreVoteResp and not message.reject:
-        # Granted for the term we would campaign in; a refusal carries the voter's own term.
+        # Granted for the term we would campaign in; a rejection carries the voter's own term.
         return True
     leads = sender(message) if kind in _FROM_LEADER else NONE
     waited = raft.election_elapsed
@@ -76,8 +76,8 @@ def _on_lower_term(raft: Raft, message: raftpb.Message) -> None:
     """Ignore a message of an old term, except where the sender has to learn of the newer one.
 
     This member may have returned with a higher term than its leader has. The others ignore its vote
-    requests while they hear the leader, so it could never catch up. Its answer makes the leader
-    step down. A member that asks for pre-votes gets an answer, too.
+    requests while they hear the leader, so it could never catch up. Its response makes the leader
+    step down. A member that asks for pre-votes gets a response, too.
     """
     kind = message.type
     guarded = raft.config.check_quorum or raft.config.pre_vote
@@ -106,7 +106,7 @@ def _on_vote_request(raft: Raft, message: raftpb.Message) -> None:
     granted = free and raft.log.is_up_to_date(message.index, message.logTerm)
     answer = raftpb.MsgPreVoteResp if pre else raftpb.MsgVoteResp
     # A grant carries the requested term: in a pre-vote this member's own may be lower, and the
-    # answer would be ignored. A refusal carries this member's own term.
+    # answer would be ignored. A rejection carries this member's own term.
     response = new_message(answer, id, term=message.term if granted else raft.term)
     response.reject = not granted
     commits.tell(raft, response)

@@ -335,7 +335,7 @@ class _Work:
         return others
 
     def _fits_instead_of(self, task: api.Task, old: api.Task) -> bool:
-        """Ask only once for equal tasks on a node: each answer reads all tasks of the node."""
+        """Ask only once for equal tasks on a node: each response reads all tasks of the node."""
         key = (version_of(task), version_of(old), old.node_id, *(each.id for each in old.volumes))
         if key not in self._fits:
             self._fits[key] = fits_instead_of(self._view, task, old)

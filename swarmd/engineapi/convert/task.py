@@ -56,7 +56,7 @@ def task_json(task: api.Task, version: tuple[int, int], spec: Json | None = None
 
 
 def task_row(task: api.Task) -> tuple[object, ...]:
-    """Return what the web page shows of a task. `row` in its objects.ts reads this.
+    """Return what the web UI shows of a task. `row` in its objects.ts reads this.
 
     Times are milliseconds since 1970. A worker can report a time that is no date; that becomes 0.
     """

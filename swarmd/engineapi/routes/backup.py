@@ -1,7 +1,7 @@
 """Back up, restore, and describe a recovery. Paths of swarmd that stock engines do not have.
 
-The answer contains the backup unencrypted, as a bundle of `base.archive`; the command line encrypts
-it. A client with access to this API can read every secret of the cluster anyway.
+The response contains the backup unencrypted, as a bundle of `base.archive`; the command line
+encrypts it. A client with access to this API can read every secret of the cluster anyway.
 """
 
 from __future__ import annotations

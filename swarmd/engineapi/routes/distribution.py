@@ -35,7 +35,7 @@ async def look_up(context: Context, image: str, auth: str) -> Any:
     """Return the digest and the platforms of an image.
 
     The engine of this node is asked first, because it knows its mirrors and private registries.
-    Without an engine this program asks the registry itself. Raises a `HTTPError`.
+    Without an engine this program asks the registry itself. Raises an `HTTPError`.
     """
     reference = images.parse(image)
     if reference is None:

@@ -70,7 +70,7 @@ def _fits(shape: list[str], parts: list[str]) -> bool:
 
 
 # The error of an engine that does not have the object. `docker inspect` tries one kind after
-# another, until an answer is not 404.
+# another, until a response is not 404.
 _MISSING = {
     "/containers/*/json": "No such container: {}",
     "/images/*/json": "No such image: {}",

@@ -62,7 +62,7 @@ _IN_USE = re.compile(r"network [0-9A-Za-z]+ is in use")
 
 
 async def list_networks(context: Context, call: RestCall) -> web.StreamResponse:
-    """Return the cluster's networks, if a manager answers, and the engine's other networks."""
+    """Return the cluster's networks, if a manager responds, and the engine's other networks."""
     wanted = NetworkFilter(call.filters())
     networks = {one.network.id: one.network for one in _attachments(context)}
     networks |= {network.id: network for network in await _cluster_networks(context)}

@@ -30,7 +30,7 @@ from swarmd.gocompat.strconv import parse_bool
 _POOL_SINCE = (1, 39)
 _DATA_PATH_PORT_SINCE = (1, 40)
 # Time limit in seconds for asking the manager about its peers before it leaves. Without a quorum it
-# may not answer.
+# may not respond.
 _STATS_SECONDS = 5.0
 
 

@@ -75,7 +75,7 @@ async def version(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 def _raise_minimum(version: Json) -> None:
-    """Change the engine's answer to /version: the minimum API version is at least ours.
+    """Change the engine's response to /version: the minimum API version is at least ours.
 
     Clients below our minimum are refused, even if the engine would accept them.
     """

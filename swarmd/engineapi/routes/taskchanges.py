@@ -3,10 +3,10 @@
 Stock engines send no events for tasks. The changes come from this manager's own copy of the state,
 so followers answer too, and readers cost the leader nothing.
 
-With `events=SECONDS` the answer also has the swarm's events since that time, as GET /events sends
+With `events=SECONDS` the response also has the swarm's events since that time, as GET /events sends
 them. Browsers allow few connections, so a page must get everything with one.
 
-With `list=1` the answer begins with all tasks, as short rows. They take a fraction of the time of
+With `list=1` the response begins with all tasks, as short rows. They take a fraction of the time of
 GET /tasks to write and to read.
 """
 
@@ -40,7 +40,7 @@ ROWS_PER_LINE = 500
 async def task_changes(context: Context, call: RestCall) -> web.StreamResponse:
     """Send one JSON object per change, each on a line, until the client must list all tasks again.
 
-    Watching begins before the head of the answer is sent. A client that lists the tasks after it
+    Watching begins before the head of the response is sent. A client that lists the tasks after it
     got the head misses no change.
     """
     local = context.backend.local()
@@ -104,7 +104,7 @@ async def _send_list(response: web.StreamResponse, watch: TaskWatch) -> None:
 async def _send_events(
     response: web.StreamResponse, past: list[Json], channel: Channel[Json], watch: TaskWatch
 ) -> None:
-    """Send events until the channel ends or the client is gone. Then the whole answer ends."""
+    """Send events until the channel ends or the client is gone. Then the whole response ends."""
     lines = b"".join(map(encode_json, past))
     with contextlib.suppress(ChannelClosed):
         while await _write(response, lines):

@@ -1,7 +1,7 @@
 """Join tokens that expire, below /swarmd/tokens. Stock engines do not have these paths.
 
 They are stored with stock Control calls, so they can also be managed while a stock manager leads.
-But a stock leader refuses nodes that join with such a token; `Warnings` in the answers say so.
+But a stock leader refuses nodes that join with such a token; `Warnings` in the responses say so.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from swarmd.engineapi.routes import Table
 async def create(context: Context, call: RestCall) -> web.StreamResponse:
     """Create a join token with limits.
 
-    Only this answer contains the token itself, because only a hash of its secret is stored.
+    Only this response contains the token itself, because only a hash of its secret is stored.
     """
     fields = await call.fields("swarmd.JoinToken")
     cluster = await context.cluster()

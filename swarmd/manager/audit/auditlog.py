@@ -180,7 +180,7 @@ class AuditLog:
         entries, before, followed = tuple(self._pending), self._written, self._followed
 
         def write() -> bool:
-            # An earlier call that was still in the lane may have written the first of them.
+            # An earlier call that was still in the executor may have written the first of them.
             return _write_now(files, entries[files.last.number - before :], followed)
 
         done = await executor.run(write)
@@ -192,7 +192,7 @@ class AuditLog:
         self._written = files.last.number
 
     def _on_events(self, batch: Batch) -> None:
-        """Keep a change for `_make_entries`, so that its callers get their answers first."""
+        """Keep a change for `_make_entries`, so that its callers get their responses first."""
         if not self._heard:
             asyncio.get_running_loop().call_soon(self._make_entries)
         index, now = self._applied() + 1, self._clock.now()

@@ -1,8 +1,8 @@
 """Sends signing requests to external CAs (cfssl over HTTPS).
 
 `CfsslClient` makes the requests. `ExternalSigner` is called when the control loop for certificates
-wants one to be signed, and stores the answer. URLs are tried in the order of the list until one
-signs. Each has 5 s for its answer, which may have 256 KiB.
+wants one to be signed, and stores the response. URLs are tried in the order of the list until one
+signs. Each has 5 s for its response, which may have 256 KiB.
 
 See docs/reference/protocol.md#external-cas.
 """
@@ -118,7 +118,7 @@ class CfsslClient:
 
 
 async def _body(response: aiohttp.ClientResponse) -> bytes:
-    """Return the body of an answer. Raises `ExternalCAUnavailable` if it is too long."""
+    """Return the body of a response. Raises `ExternalCAUnavailable` if it is too long."""
     body = b""
     async for chunk in response.content.iter_any():
         body += chunk

@@ -28,7 +28,7 @@ _AVAILABILITIES = {
 }
 
 
-# Reasons of refusals, in the metrics and the audit log; others are the states of a token.
+# Reasons of rejections, in the metrics and the audit log; others are the states of a token.
 WRONG, NONE, DENIED = "wrong token", "no token", "permanent tokens denied"
 OTHER_NETWORK, OTHER_HOST = "other network", "other host name"
 

@@ -17,11 +17,11 @@ from swarmd.net.limits import network_of
 _joins = metrics.counter("joins", "Nodes that asked to join the swarm", "result", "reason")
 
 # Wrong join tokens from one address that are answered at once; then one per `GUESS_SECONDS`.
-# Above the limit the answer is delayed by `GUESS_WAIT_SECONDS`. Right tokens are never delayed.
+# Above the limit the response is delayed by `GUESS_WAIT_SECONDS`. Right tokens are never delayed.
 GUESSES_BURST = 20
 GUESS_SECONDS = 10.0
 GUESS_WAIT_SECONDS = 3.0
-# Maximum delayed answers at the same time. Above the limit, answers are not delayed.
+# Maximum delayed responses at the same time. Above the limit, answers are not delayed.
 WAITING_MAX = 1000
 # Refused joins that get an entry in the audit log at once; after these, one per `ENTRY_SECONDS`.
 # Above the limit they are counted in the next entry, so that they do not displace other entries.
@@ -44,7 +44,7 @@ class RejectedJoins:
         self._waiting = 0
 
     async def take(self, error: JoinRefused, address: str) -> None:
-        """Record a refused join, and wait before the answer if `address` guesses tokens."""
+        """Record a refused join, and wait before the response if `address` guesses tokens."""
         now = asyncio.get_running_loop().time()
         self._write_down(error.reason, f"{error.reason} {error.token}".rstrip(), address)
         if error.reason != WRONG:
@@ -65,7 +65,7 @@ class RejectedJoins:
 
     def _write_down(self, reason: str, detail: str, address: str, node_id: str = "") -> None:
         _joins.labels("refused", reason).inc()
-        # Strangers cannot use up the budget of nodes that had a valid token.
+        # Unauthenticated clients cannot use up the budget of nodes that had a valid token.
         kind, now = "node" if node_id else "stranger", asyncio.get_running_loop().time()
         taken = self._entries.take(kind, detail, now, address)
         if taken is not None:

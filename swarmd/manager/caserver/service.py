@@ -197,7 +197,7 @@ class NodeCA:
         if self._is_member(peer, cluster):
             return await self._renew(peer.node_id, request.csr)
         try:
-            # A wrong token costs no quorum. The error keeps it in memory while the answer waits.
+            # A wrong token costs no quorum. The error keeps it in memory while the response waits.
             presented_token(self._server.store.view(), request.token[:_TOKEN_CHARACTERS_MAX])
             return await self._admit(request, peer)
         except JoinRefused as error:
@@ -250,7 +250,7 @@ class NodeCA:
             token = presented_token(tx, request.token)
             wanted = self._id_for(request, tx, cluster)
             if (known := tx.get(api.Node, wanted)) is not None:
-                return known, False  # asked again: the answer to the first request was lost
+                return known, False  # asked again: the response to the first request was lost
             node = _new_node(wanted, request, token.role, cluster.VXLANUDPPort)
             token.admit(tx, node, peer.remote_addr)
             callers.enter_context(self._server.audit.asking(node.id, peer))
@@ -291,7 +291,7 @@ class NodeCA:
         """Return the state of a node's certificate once it is final (ISSUED, FAILED, ROTATE).
 
         Waits without limit; the caller's deadline ends the call. Everybody may call this, because
-        the certificate in the answer is not secret.
+        the certificate in the response is not secret.
         """
         with self._server.watching(request.node_id) as moved:
             while (status := self._final_status(request)) is None:

@@ -1,6 +1,6 @@
 """The service Dispatcher: sessions, heartbeats, assignments and reports of the nodes.
 
-Only the leader answers. On other managers, and while a leadership begins, every call fails with
+Only the leader responds. On other managers, and while a leadership begins, every call fails with
 Aborted, `dispatcher is stopped`. One `LeaderState` object holds the state of one leadership.
 """
 
@@ -182,7 +182,7 @@ class Dispatcher:
     async def update_task_status(
         self, request: api.UpdateTaskStatusRequest, peer: Peer
     ) -> api.UpdateTaskStatusResponse:
-        """Receive a node's reports on its tasks. The answer is sent before they are written."""
+        """Receive a node's reports on its tasks. The response is sent before they are written."""
         leader_state = self._require()
         leader_state.table.check(peer.node_id, request.session_id)
         leader_state.admit_updates(peer.node_id, len(request.updates))

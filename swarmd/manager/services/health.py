@@ -1,8 +1,8 @@
 """The service Health: before managers trust a new member, they call it and ask here.
 
 `Raft` is ready once this manager accepts Raft messages. The empty name stands for the server
-itself, which is ready if it answers. A manager that knows the name `swarmd.join-token` accepts join
-tokens with limits; stock managers refuse them. One that knows `swarmd.relay` forwards control
+itself, which is ready if it responds. A manager that knows the name `swarmd.join-token` accepts
+join tokens with limits; stock managers refuse them. One that knows `swarmd.relay` forwards control
 calls.
 
 See docs/reference/protocol.md#members.

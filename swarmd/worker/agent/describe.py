@@ -19,7 +19,7 @@ class LocalEngine(Protocol):
     async def describe(self) -> api.NodeDescription | None:
         """Return the engine's version, labels and plugins, and its generic resources.
 
-        None while the engine does not answer.
+        None while the engine does not respond.
         """
         ...
 

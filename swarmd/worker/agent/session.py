@@ -187,6 +187,6 @@ class Session:
                 tasks.spawn(self._owner.collect_logs(message, batcher), "agent-collect")
                 await self._client.client_stream("LogBroker/PublishLogs", batcher.messages())
         except* SwarmError as group:
-            # Two harmless errors: stock managers end this call without an answer, and the client
+            # Two harmless errors: stock managers end this call without a response, and the client
             # may have disconnected. The session continues.
             log.debug("log subscription %s: %s", message.id, first_of(group))

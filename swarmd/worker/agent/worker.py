@@ -31,7 +31,7 @@ RETRY = Backoff(base_seconds=0.5, cap_seconds=10.0)
 LOOK_SECONDS = 30.0
 # Seconds to wait before the executor is asked to repeat the same step.
 REPEAT_SECONDS = 1.0
-# Seconds without an answer of the container engine, after which a task has failed. Managers then
+# Seconds without a response of the container engine, after which a task has failed. Managers then
 # replace it on another node, as they do when a stock engine is away.
 ENGINE_SECONDS_MAX = 30.0
 ENGINE_AWAY = "the container engine of this node does not answer"
@@ -137,7 +137,7 @@ class Worker:
                 await self.executor.follow(self._on_event)
             except SwarmError as error:
                 log.debug("no events of containers: %s", error)
-            except Exception:  # no answer of an engine may end the daemon
+            except Exception:  # no response of an engine may end the daemon
                 log.exception("following the events of containers")
             self._on_container("")
             attempt = 0 if self.clock.monotonic() - began > RETRY.cap_seconds else attempt + 1
@@ -163,7 +163,7 @@ class Worker:
                         log.info("removing the container of task %s, no longer assigned", task_id)
                         self._start(task_id)
                 attempt, pause = 0, SWEEP_INTERVAL_SECONDS
-            except Exception as error:  # no answer of an engine may end the daemon
+            except Exception as error:  # no response of an engine may end the daemon
                 log.debug("leftover containers cannot be listed: %r", error)
                 attempt, pause = attempt + 1, RETRY.delay(attempt, self.entropy)
             await asyncio.sleep(pause)

@@ -59,7 +59,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 NOUN = "the container engine of this node"
 SOCKET_LOST = "the Docker socket of this task was lost while swarmd was away"
-# Maximum seconds to wait for an engine's answer that a container has stopped. Then it is asked
+# Maximum seconds to wait for an engine's response that a container has stopped. Then it is asked
 # again.
 STOP_SECONDS_MAX = 3600.0
 # An engine finishes a container even if its client has gone. So a cancelled preparation waits
@@ -124,7 +124,7 @@ class EngineExecutor:
     async def check(self, task: api.Task) -> None:
         """Refuse tasks that only a stock swarm engine can run, and tasks whose templates fail.
 
-        While no engine answers, refuse every task, so that managers run it on another node.
+        While no engine responds, refuse every task, so that managers run it on another node.
         """
         if self._find() is None:
             raise TaskFailed(NO_EXECUTOR)
@@ -466,7 +466,7 @@ def _path(container: Json) -> str:
 
 @contextmanager
 def translated(prefix: str = "", *, gone_is_fine: bool = False) -> Iterator[None]:
-    """Convert errors of the engine, and malformed answers, in a `with` block to our exceptions.
+    """Convert errors of the engine, and malformed responses, in a `with` block to our exceptions.
 
     `prefix` is put before the engine's text. With `gone_is_fine`, a missing container is not an
     error.

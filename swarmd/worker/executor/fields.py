@@ -1,7 +1,7 @@
 """Finds fields of a spec that an engine would drop without an error. Pure functions.
 
 Every field takes effect, or its task fails and says why. An engine ignores names that it does not
-know, and answers with a mere warning where the kernel lacks a limit.
+know, and responds with a mere warning where the kernel lacks a limit.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ _PROTOCOLS = {
 
 
 def container_of(info: Mapping[str, Any]) -> Container:
-    """Create a Container from the answer to GET /containers/<name>/json."""
+    """Create a Container from the response to GET /containers/<name>/json."""
     state = info.get("State") or {}
     phase = _phase(str(state.get("Status") or ""))
     return Container(

@@ -37,7 +37,7 @@ RETRY = Backoff(base_seconds=1.0, cap_seconds=60.0)
 class AddressTaken(AlreadyExists):
     """An operator wants an address that belongs to another member.
 
-    Stock managers do not check which manager answers there: messages for both would reach only one
+    Stock managers do not check which manager responds there: messages for both would reach only one
     of them.
     """
 

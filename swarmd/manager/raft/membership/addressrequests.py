@@ -49,9 +49,9 @@ class AddressRequests:
     async def ask(self, via: str, addr: str) -> None:
         """Ask the manager at `via` to change this manager's address to `addr`.
 
-        Raises the error with which that manager answers. Without a leader, the answer may contain
-        new addresses of other members, which are then used immediately: perhaps only this manager
-        and those members together can elect a leader.
+        Raises the error with which that manager responds. Without a leader, the response may
+        contain new addresses of other members, which are then used immediately: perhaps only this
+        manager and those members together can elect a leader.
         """
         response = await ask_to_join(self._dial, via, addr)
         for member in response.members:

@@ -61,7 +61,7 @@ class Joiner(StoredManagers, Protocol):
         ...
 
     async def has_asked(self) -> bool:
-        """True if an earlier attempt to join ended without a clear answer."""
+        """True if an earlier attempt to join ended without a clear response."""
         ...
 
     async def prepare(self) -> Collection[int]:
@@ -117,7 +117,7 @@ async def join_group(
     that missed the removal of such a member returns its id again. Then that member is removed
     first, and this node joins under another id.
 
-    Raises `CannotJoin` when this node is not a member. After a request without a clear answer it
+    Raises `CannotJoin` when this node is not a member. After a request without a clear response it
     may be one: the leader may have died after the commit, and the others then wait for this node's
     vote. So it asks until it knows, however long that takes. `unsure`: there was such a request
     before a restart. With `stored`, a swarmd leader adds this node only once all members are in
@@ -150,9 +150,9 @@ async def join_group(
 
 
 def _ends(error: SwarmError, unsure: bool) -> bool:
-    """True if the answer proves that this node is not a member and will not become one.
+    """True if the response proves that this node is not a member and will not become one.
 
-    `unsure`: an earlier request may have succeeded although its answer was lost.
+    `unsure`: an earlier request may have succeeded although its response was lost.
     """
     if isinstance(error, LogLost) or error.code is Code.PERMISSION_DENIED:
         return True  # only said to nodes that are not members

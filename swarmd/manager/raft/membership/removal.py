@@ -20,7 +20,7 @@ from swarmd.rpc.peer import RpcClient
 log = logging.getLogger(__name__)
 
 LOOK_SECONDS = 5.0  # between two looks at the roles of all members
-LEAVE_SECONDS = 25.0  # for the leader's answer, as for a join
+LEAVE_SECONDS = 25.0  # for the leader's response, as for a join
 
 
 class OwnRemoval:
@@ -45,9 +45,10 @@ class OwnRemoval:
             self._leader = leader.raft_id
 
     def observe(self, raft_id: int) -> None:
-        """Handle the news from the member `raft_id` that this manager was removed from the group.
+        """Handle the report from the member `raft_id` that this manager was removed from the group.
 
-        If the news can be believed, the member leaves; see docs/decisions/0036-after-a-removal.md.
+        If the report can be believed, the member leaves; see
+        docs/decisions/0036-after-a-removal.md.
         """
         is_new, raft = raft_id not in self._told, self._raft
         self._told.add(raft_id)

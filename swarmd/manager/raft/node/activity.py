@@ -27,14 +27,14 @@ class PeerActivity:
 
     def __init__(self) -> None:
         self._now = 0
-        self._heard: dict[int, int] = {}  # raft id -> tick of its last answer
+        self._heard: dict[int, int] = {}  # raft id -> tick of its last response
 
     def tick(self) -> None:
         """Count one tick of the Raft core's clock."""
         self._now += 1
 
     def begin(self) -> None:
-        """Forget all earlier answers, because this member has just become leader."""
+        """Forget all earlier responses, because this member has just become leader."""
         self._heard = {}
 
     def observe(self, message: raftpb.Message, term: int) -> bool:
@@ -50,7 +50,7 @@ class PeerActivity:
         return is_new
 
     def recent(self, raft_id: int) -> bool:
-        """True if the member has answered recently: within a stock manager's election timeout."""
+        """True if the member has responded recently: within a stock manager's election timeout."""
         heard = self._heard.get(raft_id)
         return heard is not None and self._now - heard < STOCK_ELECTION
 

@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 class MemberFiles(Struct, frozen=True):
     """Where a member keeps its raft state, its identity, and the keys for the files.
 
-    `joined`: the leader's answer to Join; if it is None and there is no state, a new cluster is
+    `joined`: the leader's response to Join; if it is None and there is no state, a new cluster is
     created. `alone`: make the member of an existing state its cluster's only one (`forcing`).
     `opened` is called in the log's thread with this member's raft id, once its log is on disk and
     before the member votes or acknowledges anything.

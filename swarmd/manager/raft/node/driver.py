@@ -61,7 +61,7 @@ TICK_SECONDS = 1.0
 SLOW_DISK_TICKS = 5 * PARTS
 # Maximum number of entries applied in a row. After that, other tasks of the loop get a turn.
 APPLY_RUN_MAX = 500
-# Loop turns until a queued message is written to the socket: link wakes, calls, writes.
+# Loop iterations until a queued message is written to the socket: connection wakes, calls, writes.
 SENDING_ITERATIONS = 3
 
 _applied_entries = metrics.counter("raft_entries_applied", "Log entries applied to the store")
@@ -313,7 +313,7 @@ class RaftNode:
     # Start, run, stop
 
     def joined(self, response: api.JoinResponse) -> None:
-        """Use the raft id, members and address in a leader's answer to this node's Join request.
+        """Use the raft id, members and address in a leader's response to this node's Join request.
 
         Call it before `run`, unless an interrupted join left this member running with an empty log.
         """

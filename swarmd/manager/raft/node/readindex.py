@@ -17,7 +17,7 @@ from swarmd.cluster.raft import RawNode, ReadState
 from swarmd.manager.raft.node.timers import PARTS
 
 # Maximum duration of a round, in core ticks (10 s). After that, all waiting and all new callers are
-# told that there is no leader, until a quorum answers again. Calls elsewhere wait equally long for
+# told that there is no leader, until a quorum responds again. Calls elsewhere wait equally long for
 # a leader.
 ROUND_TICKS_MAX = 10 * PARTS
 
@@ -62,7 +62,7 @@ class ReadIndexer:
         """Call `who` back when a quorum has answered heartbeats that were sent after this call.
 
         Raises `NotLeader` immediately if the core does not lead any more, or if earlier heartbeats
-        have had no answer for too long. The caller must then send the heartbeats that are due.
+        have had no response for too long. The caller must then send the heartbeats that are due.
         """
         if not raw.leading:
             raise NotLeader
@@ -81,7 +81,7 @@ class ReadIndexer:
         """
         for state in (*found, *raw.take_read_states()):
             if self._ticks is None or state.context != self._context():
-                continue  # an answer to an earlier leadership
+                continue  # a response to an earlier leadership
             done, self._asked, self._ticks = self._asked, [], None
             for who in done:
                 who.on_confirm()
@@ -91,7 +91,7 @@ class ReadIndexer:
         return False
 
     def tick(self) -> None:
-        """Count one tick of the core; fail all callers if a quorum does not answer for too long."""
+        """Count one tick of the core; fail all callers if a quorum is silent for too long."""
         if self._ticks is not None:
             self._ticks += 1
             if self._stuck:
@@ -113,12 +113,12 @@ class ReadIndexer:
         self._number += 1
         self._asked, self._waiting, self._ticks = self._waiting, [], 0
         raw.read_index(self._context())
-        self.observe(raw)  # the only member has its answer already
+        self.observe(raw)  # the only member has its response already
 
     def _fail(self, error: Callable[[], Exception]) -> None:
         """Fail all waiting callers.
 
-        The current round of heartbeats goes on: the next one can only begin after an answer to it.
+        The current round of heartbeats goes on: the next one can only begin after a response to it.
         """
         failed = self._asked + self._waiting
         self._asked, self._waiting = [], []

@@ -64,7 +64,7 @@ class Snapshotter:
     ) -> None:
         self._disk = disk
         self._storage = storage
-        self._executor = executor  # the log's own lane
+        self._executor = executor  # the log's own executor
         self._files_executor = SerialExecutor("raft-snapshot")
         self._rotation_index: int | None = None
         self._move_index = 0  # of the last entry that changed a member's address
@@ -170,7 +170,7 @@ class Snapshotter:
         """Plan a snapshot that replaces the log up to entry `index`, which changes an address.
 
         A new stock manager that is sent the earlier entries applies the leader's old address, and
-        sends its answers there. So it would never get the entry with the new one.
+        sends its responses there. So it would never get the entry with the new one.
         """
         self._move_index = index
 

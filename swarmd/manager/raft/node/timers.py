@@ -2,8 +2,8 @@
 
 Stock managers send a heartbeat every second, and wait at least ten seconds without one before an
 election. (A second is one tick of the cluster's settings and ten ticks of the Raft core.) Only the
-leader decides whether its group is faster. Swarmd members put a mark on their answers to it; a
-member that answers without one is a stock manager. While the other members without the stock ones
+leader decides whether its group is faster. Swarmd members put a mark on their responses to it; a
+member that responds without one is a stock manager. While the other members without the stock ones
 are a majority of the group, the leader marks its messages "fast". A follower uses the shorter
 timeout only while the last message of a leader had that mark. A stock leader sends no marks and
 gets none, so under it all timing is stock.
@@ -60,7 +60,7 @@ class RaftTimers:
     def __init__(self, allowed: bool) -> None:
         """`allowed`: support shorter timeouts than stock, and tell the other members so."""
         self._allowed = allowed
-        self._stock: set[int] = set()  # as leader: members whose last answer had no mark
+        self._stock: set[int] = set()  # as leader: members whose last response had no mark
         self._enough = False  # as leader: the others could replace it without a stock vote
         self._voters: Collection[int] = ()  # as leader: the voters at the last look
         self._eager = 0  # as leader: for so many ticks it sends fast heartbeats
@@ -147,7 +147,7 @@ class RaftTimers:
                 self._stock.add(sender)
 
     def mark(self, message: raftpb.Message) -> None:
-        """Write into a message of a leader, or the answer to a heartbeat, that this is swarmd.
+        """Write into a message of a leader, or the response to a heartbeat, that this is swarmd.
 
         The messages of a leader also tell whether to use the shorter timeouts.
         """

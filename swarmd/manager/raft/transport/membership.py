@@ -1,6 +1,6 @@
 """The service RaftMembership: managers join and leave the Raft group.
 
-Only the leader answers; other managers forward the calls to it. Without a leader, any manager
+Only the leader responds; other managers forward the calls to it. Without a leader, any manager
 answers a node that is already a member: perhaps there is no leader just because that node's vote is
 missing.
 
@@ -34,7 +34,7 @@ DIAL_BACK_SECONDS = 5.0
 CANNOT_DIAL_BACK = (
     "could not connect to prospective new cluster member using its advertised address"
 )
-# Begins the refusal of a node that does not know all members. A node id and an address follow.
+# Begins the rejection of a node that does not know all members. A node id and an address follow.
 UNKNOWN_MANAGER = "the joining node does not know this manager yet: "
 
 CheckAddress = Callable[[str, float, str], Awaitable[None]]
@@ -75,7 +75,7 @@ class RaftMembershipService:
         A repeated call does no harm: a member keeps its id, and gets the new address. If there is
         no leader, that address is used immediately, and the member list follows later.
 
-        The caller itself must answer at the address. Stock managers accept an answer from any
+        The caller itself must respond at the address. Stock managers accept a response from any
         manager: if a new manager names the address of another one, they add a voter that can never
         be reached.
 
@@ -118,7 +118,7 @@ class RaftMembershipService:
     def _admit_now(self, peer: Peer) -> None:
         """Check a new member just before it is proposed, while the member list cannot change.
 
-        If this manager dies before it answers, the node must be able to ask each of the others.
+        If this manager dies before it responds, the node must be able to ask each of the others.
         """
         self._admit(peer)
         if peer.known_managers is None:

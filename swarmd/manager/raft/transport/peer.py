@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 REMOVED = "raft: member was removed from the cluster"
 
 QUEUE_MESSAGES_MAX = 4096
-SEND_SECONDS = 2.0  # limit without progress: per piece of a snapshot, and per answer
+SEND_SECONDS = 2.0  # limit without progress: per piece of a snapshot, and per response
 # Maximum seconds that a lone commit index waits for entries to travel with. Under load this halves
 # the number of calls. The followers of an idle leader learn of a commit later by this time.
 COMMIT_NOTICE_SECONDS = 0.05
@@ -46,7 +46,7 @@ _lost = metrics.counter("raft_messages_lost", "Raft messages that could not be d
 
 
 class PeerCallbacks(Struct, frozen=True):
-    """The callbacks by which a link reports about its messages; each gets the peer's raft id."""
+    """Callbacks for the results of a connection's messages; each gets the peer's raft id."""
 
     unreachable: Callable[[int], None]
     snapshot: Callable[[int, bool], None]
@@ -143,7 +143,7 @@ class PeerConnection:
         return True
 
     async def look(self) -> None:
-        """Ask the peer, within 2 s, whether it serves Raft, and set `active` to the answer."""
+        """Ask the peer, within 2 s, whether it serves Raft, and set `active` to the response."""
         try:
             await self.check()
         except SwarmError as error:

@@ -1,7 +1,7 @@
 """The service Raft: receives messages from other members, and tells the addresses of members.
 
-A successful answer means "received", not "accepted": errors of Raft are not returned to the sender.
-The only exception: a member that was removed gets an error, on which its manager stops.
+A successful response means "received", not "accepted": errors of Raft are not returned to the
+sender. The only exception: a member that was removed gets an error, on which its manager stops.
 
 See docs/reference/protocol.md#raft-messages.
 """
@@ -165,7 +165,7 @@ class RaftService:
             self._searches -= Counter([peer.node_id])  # also deletes an entry of zero
 
     async def _take_when_open(self, message: raftpb.Message) -> None:
-        # The leader's first messages may arrive before its answer to Join. If they were lost, it
+        # The leader's first messages may arrive before its response to Join. If they were lost, it
         # would repeat them only after a heartbeat.
         if not self._opened.is_set():
             await until(self._opened, OPENING_SECONDS)

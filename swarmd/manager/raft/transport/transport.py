@@ -1,4 +1,4 @@
-"""`Peers`: sends the messages of the Raft member, with one link to each other member."""
+"""`Peers`: sends the messages of the Raft member, with one connection to each other member."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ UNKNOWN_PEERS_MAX = 16  # maximum number of unlisted members that are looked up 
 
 
 class _MovedPeer(Struct):
-    """A member that answered at another address than the member list says."""
+    """A member that responded at another address than the member list says."""
 
     listed: str
     now: str  # where it is dialled next
@@ -60,7 +60,7 @@ class Peers:
         self._tasks: Tasks | None = None
 
     async def run(self, ready: asyncio.Event, node: RaftNode) -> None:
-        """Send messages of `node` until cancelled; links are added and removed with its members."""
+        """Send messages of `node` until cancelled; connections follow its member list."""
         self._node = node
         unsubscribe = node.subscribe(self.follow)
         try:
@@ -74,7 +74,7 @@ class Peers:
             self._connections.clear()
 
     def follow(self) -> None:
-        """Add links to new members, end those to removed ones, replace those to moved ones."""
+        """Connect to new members, disconnect from removed ones, and reconnect to moved ones."""
         node, tasks = self._node, self._tasks
         if node is None or tasks is None or not node.id:
             return
@@ -98,7 +98,7 @@ class Peers:
     def found_at(self, member: api.RaftMember, addr: str) -> None:
         """Dial a member at `addr` from now on, until the member list changes its address.
 
-        Only for a member that has answered there with its own certificate. A change of the list
+        Only for a member that has responded there with its own certificate. A change of the list
         needs a leader, and to elect one may need the vote of this member.
         """
         if self.address(member) != addr:
@@ -120,7 +120,7 @@ class Peers:
         self._tasks.spawn(self._seek(member, remote_addr), f"raft-seek-{member.raft_id:x}")
 
     async def _seek(self, member: api.RaftMember, remote_addr: str) -> None:
-        await asyncio.sleep(IDLE_SECONDS)  # the link tries the known address first
+        await asyncio.sleep(IDLE_SECONDS)  # the connection tries the known address first
         with suppress(SwarmError):
             addr = join(split(remote_addr)[0], split(member.addr)[1])
             if not self.active(member.raft_id) and addr != self.address(member):
@@ -129,7 +129,7 @@ class Peers:
         self._sought.discard(member.raft_id)
 
     def _new_connection(self, raft_id: int, addr: str, node_id: str) -> PeerConnection:
-        """Create the link to a member. Only the node `node_id` may answer at its address.
+        """Create the connection to a member. Only the node `node_id` may respond at its address.
 
         A host that was set up again may still have the address of the member that it was before.
         Without this check it would count as that member, and as reachable.
@@ -143,7 +143,7 @@ class Peers:
             return await self._dial(addr, node_id)
         try:
             return await self._dial(found.now, node_id)
-        except BaseException:  # also when cancelled: a link waits less long than a dial
+        except BaseException:  # also when cancelled: a connection waits less long than a dial
             found.now, found.other = found.other, found.now
             raise
 
