@@ -26,7 +26,8 @@ class TokenBucket:
     def take(self, now: float, key: str = "", amount: float = 1) -> bool:
         """Take `amount` tokens; return False and take none if there is not even one.
 
-        `amount` may be more than there are. The debt is paid before the next token is given.
+        `amount` may be more than there are. The debt is paid before the next token is given. `now`
+        is in seconds.
         """
         tokens = self._tokens(now, key)
         if tokens < 1:

@@ -149,7 +149,10 @@ class NodeBackend:
         return await self._node.backup()
 
     def known_unlock_key(self) -> bytes:
-        """Return the unlock key in the state of this node's manager; empty without autolock."""
+        """Return the unlock key in the state of this node's manager; empty without autolock.
+
+        Raises `Unavailable` while the manager is not ready.
+        """
         membership = self._node.membership
         manager = membership.manager if membership is not None else None
         cluster = manager.store.view().cluster() if manager is not None else None
@@ -171,7 +174,10 @@ class NodeBackend:
         return await self._node.restore(request.data, settings)
 
     def addresses(self) -> ResolvedAddresses:
-        """Return where this node's manager listens, and the address that other managers know."""
+        """Return where this node's manager listens, and the address that other managers know.
+
+        Raises `Unavailable` while the manager is not ready.
+        """
         membership, settings = self._node.membership, self._node.settings
         if membership is None or membership.manager is None:
             raise Unavailable(texts.MANAGER_PREPARING)
@@ -206,7 +212,10 @@ class NodeBackend:
             return ""
 
     def explain(self, reference: str) -> TaskExplanation:
-        """Return a task and the reasons why it waits, from this manager's own copy of the store."""
+        """Return a task and the reasons why it waits, from this manager's own copy of the store.
+
+        Raises `HTTPError`: 404 if no task matches `reference`, 400 if several do.
+        """
         view = self._manager().store.view()
         task = view.get(api.Task, reference)
         if task is None:
@@ -230,7 +239,10 @@ class NodeBackend:
         return [GossipNode(one.hostname, one.ip, one.state, one.networks) for one in found]
 
     async def check_network(self, reference: str) -> list[NetworkFinding]:
-        """Test one overlay network, or with "" all, from this node."""
+        """Test one overlay network, or with "" all, from this node.
+
+        Raises `Unavailable` if the node has no network service.
+        """
         if self._network is None:
             raise Unavailable("this node has no network service")
         view = None

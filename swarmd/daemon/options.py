@@ -32,7 +32,10 @@ from swarmd.rpc.address import split
 
 
 def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> str | None:
-    """Use the values in the TOML file `path` as defaults. Unknown keys are an error."""
+    """Use the values in the TOML file `path` as defaults. Unknown keys are an error.
+
+    Raises `click.BadParameter` for those, and for a file that cannot be read.
+    """
     if path is None:
         return None
     try:

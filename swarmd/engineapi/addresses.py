@@ -100,7 +100,10 @@ def with_defaults(text: str, name: str) -> str:
 
 
 def resolve_listen(text: str, interfaces: Sequence[Interface]) -> tuple[str, str]:
-    """Return the host (an IP) and port to listen on. `text` may name an interface."""
+    """Return the host (an IP) and port to listen on. `text` may name an interface.
+
+    Raises `HTTPError` (400) for an address that cannot be used.
+    """
     parts = _parts(text)
     if parts is None:
         raise bad_request(f"could not parse listen address {text}")
@@ -163,7 +166,7 @@ def resolve_update(
 
     `known`: the addresses before the change. Without a port in `text`, the advertised port stays.
     Without `listen_text` the listen address stays too, except that a host or port equal to the
-    advertised one changes with it.
+    advertised one changes with it. Raises `HTTPError` (400) for an address that cannot be used.
     """
     if not text:
         raise bad_request(f"invalid AdvertiseAddr {quote(text)}: invalid empty address")
@@ -191,7 +194,10 @@ def resolve_update(
 
 
 def check_pool(pool: Sequence[str] | None, subnet_bits: int) -> None:
-    """Refuse address pools that cannot be cut into subnets of `subnet_bits` (0: the default)."""
+    """Refuse address pools that cannot be cut into subnets of `subnet_bits` (0: the default).
+
+    Raises `HTTPError` (500).
+    """
     if pool is None:
         return
     bits = subnet_bits or SUBNET_BITS
@@ -213,7 +219,7 @@ def check_pool_hosts(pool: Sequence[str] | None, own: ResolvedAddresses, data_pa
     """Refuse pools that contain an address of this node.
 
     The default pool, 10.0.0.0/8, is accepted all the same: the allocator never chooses a subnet
-    that contains a node's address.
+    that contains a node's address. Raises `HTTPError` (400).
     """
     hosts = (own.local, split_host_port(own.advertise)[0], data_path)
     for text in pool or ():
@@ -229,7 +235,10 @@ def check_pool_hosts(pool: Sequence[str] | None, own: ResolvedAddresses, data_pa
 
 
 def data_path_port(port: int) -> int:
-    """Return the UDP port for VXLAN: `port`, or 4789 for 0. Refuses ports out of range."""
+    """Return the UDP port for VXLAN: `port`, or 4789 for 0. Refuses ports out of range.
+
+    Raises `HTTPError` (500).
+    """
     if port == 0:
         return DATA_PATH_PORT
     if not 1024 <= port <= 49151:

@@ -106,7 +106,7 @@ class RestCall:
     def checked_flag(self, name: str) -> bool:
         """Return the query value `name` as a boolean, which must be spelled as Go does.
 
-        Absent or empty is false; other words are refused.
+        Absent or empty is false; other words are refused. Raises `HTTPError` (400) for those.
         """
         value = self.query.get(name, "")
         try:
@@ -117,7 +117,8 @@ class RestCall:
     def object_version(self, noun: str) -> int:
         """Return the `version` query value: the object version that a change is based on.
 
-        `noun` names the type of the object in error texts.
+        `noun` names the type of the object in error texts. Raises `HTTPError` (400) unless the
+        value is a valid number.
         """
         text = self.query.get("version", "")
         try:
@@ -141,7 +142,10 @@ class RestCall:
         return fields_of(await self.body_json(), type_name)
 
     async def body_json(self) -> Any:
-        """Return the decoded request body. Old clients need not declare it as JSON."""
+        """Return the decoded request body. Old clients need not declare it as JSON.
+
+        Raises `HTTPError` (400) for a wrong Content-Type.
+        """
         content_type = self.request.headers.get("Content-Type", "")
         body = await self.body()
         strict = self.version >= STRICT_SINCE
@@ -158,7 +162,8 @@ class RestCall:
     def old_json_check(self) -> None:
         """Check the Content-Type as engine 20.10 does.
 
-        Used only when a network is created: that engine does not check other cluster calls.
+        Used only when a network is created: that engine does not check other cluster calls. Raises
+        `HTTPError` (400) for a wrong Content-Type.
         """
         content_type = self.request.headers.get("Content-Type", "")
         if self.version >= STRICT_SINCE or not self.request.can_read_body:

@@ -97,7 +97,10 @@ class Context(Struct):
         return await self.control().unary(method, request, timeout=CALL_SECONDS)
 
     async def cluster(self) -> api.Cluster:
-        """Return the cluster object. A cluster has exactly one."""
+        """Return the cluster object. A cluster has exactly one.
+
+        Raises `HTTPError` (503) if the manager lists none.
+        """
         reply = await self.ask("Control/ListClusters", api.ListClustersRequest())
         if not reply.clusters:
             raise unavailable(texts.NO_SWARM)

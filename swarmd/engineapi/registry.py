@@ -59,7 +59,8 @@ async def describe_apart(image: ImageReference, auth: Mapping[str, str]) -> Json
     """Run `describe` in a process of its own, and return its result.
 
     A registry can keep its client busy with useless responses. A manager that is busy for seconds
-    loses its leadership.
+    loses its leadership. Raises `HTTPError` as `describe` does, and with 503 if the process gives
+    no result.
     """
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-P", "-m", __name__),

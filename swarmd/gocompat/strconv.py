@@ -41,7 +41,10 @@ def _quoted(char: str) -> str:
 
 
 def parse_bool(text: str) -> bool:
-    """Read `true`, `T`, `1`, ... and their opposites."""
+    """Read `true`, `T`, `1`, ... and their opposites.
+
+    Raises `ValueError` with the message of Go's strconv for any other text.
+    """
     if text in ("1", "t", "T", "TRUE", "true", "True"):
         return True
     if text in ("0", "f", "F", "FALSE", "false", "False"):
@@ -55,6 +58,7 @@ def parse_int(
     """Read a whole number from `low` to `high`. A sign is allowed if `low` is negative.
 
     `literal` also accepts the forms of Go source code: `0x1f`, `0b11`, `0o17`, and `017` as octal.
+    Raises `ValueError` with the message of Go's strconv for any other text.
     """
     plain = not literal and text.isascii() and text.isdigit() and len(text) <= _DIGITS_MAX
     if plain and low <= (number := int(text)) <= high:
@@ -73,7 +77,10 @@ def parse_int(
 
 
 def parse_float(text: str) -> float:
-    """Read a decimal number, optionally with an exponent."""
+    """Read a decimal number, optionally with an exponent.
+
+    Raises `ValueError` with the message of Go's strconv for any other text.
+    """
     if not re.fullmatch(_FLOAT, text):
         raise _syntax_error("ParseFloat", text, "invalid syntax")
     return float(text)

@@ -262,7 +262,7 @@ class SwarmNode:
         """Make this manager the only one of its cluster; return the node's id.
 
         The others leave the quorum; nodes, certificates and all other objects stay. If this
-        fails, the node continues as before.
+        fails, the node continues as before. Raises `WrongNodeState` if this node is not a manager.
         """
         async with self._command:
             if not self.is_manager or self.local_state is LocalNodeState.LOCKED:

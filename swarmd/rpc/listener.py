@@ -170,7 +170,8 @@ class TlsListener:
     def identify(self, connection: _Connection) -> None:
         """Read the client's certificate after the handshake, and start to relay.
 
-        ALPN is not required: an engine 20.10 offers none after its certificate was renewed.
+        ALPN is not required: an engine 20.10 offers none after its certificate was renewed. Raises
+        `ValueError` if the certificate's root was dropped during the handshake.
         """
         client = connection.client
         if der := connection.tls.getpeercert(binary_form=True):

@@ -160,7 +160,8 @@ def bind(service_objects: Sequence[object]) -> dict[str, Bound]:
     """Match service objects with the method table; returns the methods by path.
 
     Each object names its service in `SERVICE` and must have every method of that service, so that a
-    missing one is noticed at start.
+    missing one is noticed at start. Raises `InvariantViolation` if a method is missing or served
+    twice.
     """
     bound: dict[str, Bound] = {}
     for item in service_objects:

@@ -65,7 +65,11 @@ class RpcClient(Protocol):
         timeout: float | None = None,
         metadata: Metadata = (),
     ) -> Any:
-        """Send one message and return the response."""
+        """Send one message and return the response.
+
+        `method` is "Service/Method", such as "Control/ListNodes". `timeout` is in seconds. Raises
+        the `SwarmError` that matches the call's gRPC status.
+        """
         ...
 
     def server_stream(
@@ -76,7 +80,11 @@ class RpcClient(Protocol):
         timeout: float | None = None,
         metadata: Metadata = (),
     ) -> AsyncIterator[Any]:
-        """Send one message and iterate over the responses; `aclose()` cancels the call."""
+        """Send one message and iterate over the responses; `aclose()` cancels the call.
+
+        `method` is "Service/Method", such as "Control/ListNodes". `timeout` is in seconds. Raises
+        the `SwarmError` that matches the call's gRPC status.
+        """
         ...
 
     async def client_stream(
@@ -87,7 +95,11 @@ class RpcClient(Protocol):
         timeout: float | None = None,
         metadata: Metadata = (),
     ) -> Any:
-        """Send all of `requests` and return the one response."""
+        """Send all of `requests` and return the one response.
+
+        `method` is "Service/Method", such as "Control/ListNodes". `timeout` is in seconds. Raises
+        the `SwarmError` that matches the call's gRPC status.
+        """
         ...
 
     async def close(self) -> None:

@@ -131,7 +131,8 @@ def image_lines(
 ) -> list[dict[str, Any]]:
     """Return the entries of `docker images`, newest first.
 
-    An image on several engines has one entry with all its names.
+    An image on several engines has one entry with all its names. Raises `HTTPError` (400) for an
+    invalid filter value.
     """
     found = [(engine, image) for engine in engines for image in engine.engine_state.images]
     before, since = (
@@ -198,7 +199,8 @@ def _glob(pattern: str, text: str) -> bool:
 def network_lines(found: list[FoundNetwork], filters: Filters) -> list[dict[str, Any]]:
     """Return the entries of `docker network ls`.
 
-    A network of several engines has one entry; those of a single engine are named NODE/NAME.
+    A network of several engines has one entry; those of a single engine are named NODE/NAME. Raises
+    `HTTPError` (400) for an invalid filter value.
     """
     for wanted in filters.get("type"):
         if wanted not in ("custom", "builtin"):

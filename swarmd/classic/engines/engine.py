@@ -145,7 +145,11 @@ class Engine:
         return self.engine_state.node(self.health)
 
     def describe(self) -> dict[str, Any]:
-        """Return this engine's facts, which inspections of its containers show as `Node`."""
+        """Return this engine's facts, which inspections of its containers show as `Node`.
+
+        The keys are those of Swarm v1: `ID`, `IP`, `Addr`, `Name`, `Cpus`, `Memory` (bytes),
+        `Labels`.
+        """
         engine_state = self.engine_state
         return {
             "ID": engine_state.id,

@@ -69,6 +69,7 @@ class Reservations:
         """Return the next free subnet with prefix length `bits` from `pools`, without taking it.
 
         Subnets that contain a node's own address are left out: containers could not reach the node.
+        Raises `CannotAllocate` if no subnet is free.
         """
         hosts = self._ledger.hosts
         subnet = next_subnet(

@@ -72,7 +72,8 @@ class RaftLog:
     def append(self, entries: Sequence[raftpb.Entry]) -> int:
         """Append `entries`. Existing entries from the first new index on are replaced.
 
-        Returns the last index of the log.
+        Returns the last index of the log. Raises `InvariantViolation` if that would replace
+        committed entries.
         """
         if not entries:
             return self.last_index()
@@ -91,6 +92,7 @@ class RaftLog:
         """Append a leader's entries if this log has the entry before them, (index, term).
 
         Returns the index of the last of them, or None if the log does not match there (paper, 5.3).
+        Raises `InvariantViolation` if one conflicts with a committed entry.
         """
         if not self.matches(index, term):
             return None
@@ -153,7 +155,8 @@ class RaftLog:
     def slice(self, lo: int, hi: int, bytes_max: int | None) -> list[raftpb.Entry] | None:
         """Return entries from `lo` to before `hi`, as many as fit into `bytes_max`, at least one.
 
-        None if the first of them is compacted away.
+        None if the first of them is compacted away. Raises `InvariantViolation` if the range goes
+        beyond the last entry.
         """
         if lo >= hi:
             return []
@@ -193,7 +196,10 @@ class RaftLog:
         return self.committed > self.applying and self.unstable.snapshot is None
 
     def applied_to(self, index: int) -> None:
-        """Record that the driver has applied all entries up to `index`."""
+        """Record that the driver has applied all entries up to `index`.
+
+        Raises `InvariantViolation` if it is before the applied index or beyond the committed one.
+        """
         if index < self.applied or index > self.committed:
             raise InvariantViolation(
                 f"raft: applied {index} outside [{self.applied}, {self.committed}]"

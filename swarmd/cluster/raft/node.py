@@ -124,7 +124,8 @@ class RawNode:
         """Start a new group that consists of `peers` (id, context). The storage must be empty.
 
         As stock does: one AddNode entry per peer at term 1, committed from the start; the next
-        `Ready` hands them out for persisting and applying.
+        `Ready` hands them out for persisting and applying. Raises `InvalidArgument` if the storage
+        is not empty or `peers` is.
         """
         raft = self._raft
         if raft.log.last_index() != 0 or raft.term != 0:
@@ -185,7 +186,8 @@ class RawNode:
     def apply_conf_change(self, change: raftpb.ConfChange) -> raftpb.ConfState:
         """Switch to the configuration that a committed `change` leads to, and return it.
 
-        Call it for every change in `Ready.committed`; with `node_id` 0 it changes nothing.
+        Call it for every change in `Ready.committed`; with `node_id` 0 it changes nothing. Raises
+        `InvariantViolation` if the change is not valid for the current configuration.
         """
         raft = self._raft
         try:
@@ -287,7 +289,10 @@ class RawNode:
         )
 
     def ready(self) -> Ready:
-        """Return what the driver must do now. It must call `advance` before the next `ready()`."""
+        """Return what the driver must do now. It must call `advance` before the next `ready()`.
+
+        Raises `InvariantViolation` if it has not.
+        """
         if self._pending is not None:
             raise InvariantViolation("raft: two Ready values taken without advance")
         raft, log = self._raft, self._raft.log
@@ -371,7 +376,8 @@ class RawNode:
         """Acknowledge the `Ready` taken last: persisted, sent and applied.
 
         Only now do this member's own vote and its own copy of new entries count. The entries of a
-        sole voter are therefore committed in the next `Ready`, with `must_sync` False.
+        sole voter are therefore committed in the next `Ready`, with `must_sync` False. Raises
+        `InvariantViolation` if no `Ready` was taken.
         """
         pending = self._pending
         if pending is None:

@@ -90,7 +90,10 @@ class Unstable:
         self.snapshot_in_progress = False
 
     def append(self, entries: Sequence[raftpb.Entry]) -> None:
-        """Append `entries`. Existing entries from the first new index on are replaced."""
+        """Append `entries`. Existing entries from the first new index on are replaced.
+
+        Raises `InvariantViolation` if they would leave a gap in the log.
+        """
         first = entries[0].Index
         position = first - self.offset
         if position == len(self.entries):

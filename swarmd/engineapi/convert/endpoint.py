@@ -50,7 +50,10 @@ def endpoint_json(endpoint: api.Endpoint) -> Json:
 
 
 def fill_endpoint(fields: Fields, spec: api.EndpointSpec) -> None:
-    """Copy the endpoint spec of a request into `spec`."""
+    """Copy the endpoint spec of a request into `spec`.
+
+    Raises `HTTPError` (400) for an unknown resolution mode.
+    """
     mode = fields.text("Mode")
     if mode not in ("", "vip", "dnsrr"):
         raise bad_request(f"invalid resolution mode: {quote(mode)}")

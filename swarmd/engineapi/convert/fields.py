@@ -47,7 +47,10 @@ class Fields:
         )
 
     def text(self, name: str) -> str:
-        """Return the string in the field `name`; "" if absent."""
+        """Return the string in the field `name`; "" if absent.
+
+        Raises `WrongType` for another type.
+        """
         value = self.get(name)
         if value is None:
             return ""
@@ -60,7 +63,10 @@ class Fields:
         return self.maybe_flag(name) is True
 
     def maybe_flag(self, name: str) -> bool | None:
-        """Return the boolean in the field `name`, or None if absent."""
+        """Return the boolean in the field `name`, or None if absent.
+
+        Raises `WrongType` for another type.
+        """
         value = self.get(name)
         if value is None or isinstance(value, bool):
             return value
@@ -76,7 +82,7 @@ class Fields:
     def maybe_number(self, name: str, kind: str = "int64") -> int | None:
         """Return the integer in the field `name`, or None if absent.
 
-        It must be in the range of Go's type `kind`.
+        It must be in the range of Go's type `kind`. Raises `WrongType` for any other value.
         """
         value = self.get(name)
         if value is None:
@@ -92,7 +98,10 @@ class Fields:
         return value
 
     def real(self, name: str) -> float:
-        """Return the floating point number in the field `name`; 0 if absent."""
+        """Return the floating point number in the field `name`; 0 if absent.
+
+        Raises `WrongType` for another type.
+        """
         value = self.get(name)
         if value is None:
             return 0.0
@@ -103,7 +112,10 @@ class Fields:
         return float(value)
 
     def strings(self, name: str) -> list[str] | None:
-        """Return the list of strings in the field `name`, or None if absent."""
+        """Return the list of strings in the field `name`, or None if absent.
+
+        Raises `WrongType` for another type.
+        """
         value = self.get(name)
         if value is None:
             return None
@@ -116,7 +128,10 @@ class Fields:
         return texts
 
     def mapping(self, name: str) -> dict[str, str]:
-        """Return the map of strings in the field `name`; empty if absent."""
+        """Return the map of strings in the field `name`; empty if absent.
+
+        Raises `WrongType` for another type.
+        """
         value = self.get(name)
         if value is None:
             return {}
@@ -134,7 +149,10 @@ class Fields:
         return self.maybe_child(name) or Fields({}, f"{self.path}.{name}")
 
     def maybe_child(self, name: str) -> Fields | None:
-        """Return the object in the field `name`, or None if absent."""
+        """Return the object in the field `name`, or None if absent.
+
+        Raises `WrongType` for another type.
+        """
         value = self.get(name)
         if value is None:
             return None
@@ -145,7 +163,7 @@ class Fields:
     def children(self, name: str) -> list[Fields]:
         """Return the list of objects in the field `name`; empty if absent.
 
-        A null item is an object without fields.
+        A null item is an object without fields. Raises `WrongType` for another type.
         """
         value = self.get(name)
         if value is None:
@@ -158,7 +176,8 @@ class Fields:
 def fields_of(raw: object, type_name: str) -> Fields:
     """Return a whole request body as `Fields`.
 
-    If it is no JSON object, the error text names `type_name`, the Go type with its package.
+    If it is no JSON object, the error text names `type_name`, the Go type with its package. That
+    error is a `WrongType`.
     """
     if raw is not None and not isinstance(raw, dict):
         raise WrongType(f"json: cannot unmarshal {kind_of(raw)} into Go value of type {type_name}")

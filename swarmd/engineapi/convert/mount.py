@@ -66,7 +66,7 @@ def _tmpfs_options(text: str) -> Any:
 
 
 def fill_mount(fields: Fields, mount: api.Mount) -> None:
-    """Copy one mount of a request into `mount`."""
+    """Copy one mount of a request into `mount`. Raises `HTTPError` (400) for an unknown type."""
     mount.target = fields.text("Target")
     mount.source = fields.text("Source")
     mount.readonly = fields.flag("ReadOnly")

@@ -136,7 +136,8 @@ def generic_json(resources: Any) -> list[Json]:
 def node_spec(fields: Fields) -> api.NodeSpec:
     """Return the NodeSpec from POST /nodes/{id}/update, which must have a role and an availability.
 
-    Membership is not in the JSON and stays zero, as stock engines send it.
+    Membership is not in the JSON and stays zero, as stock engines send it. Raises `HTTPError` (400)
+    for an unknown role or availability.
     """
     role = fields.text("Role")
     availability = fields.text("Availability")

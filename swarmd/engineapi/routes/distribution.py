@@ -58,7 +58,10 @@ async def look_up(context: Context, image: str, auth: str) -> Any:
 
 
 async def pinned(context: Context, image: str, auth: str) -> str:
-    """Add the digest to a reference. Image ids, and references with a digest, are unchanged."""
+    """Add the digest to a reference. Image ids, and references with a digest, are unchanged.
+
+    Raises `HTTPError` if no digest can be had.
+    """
     reference = images.pullable(image)
     if reference is None or reference.digest:
         return image

@@ -93,7 +93,10 @@ def missing_text(method: str, path: str) -> str:
 
 
 async def pass_on(context: Context, call: RestCall) -> web.StreamResponse:
-    """Handle a path that is not about the cluster: pass it to the engine, if there is one."""
+    """Handle a path that is not about the cluster: pass it to the engine, if there is one.
+
+    Raises `HTTPError` (404 or 503) if there is none.
+    """
     if call.request.method == "OPTIONS":
         return call.replies.empty()
     if context.engine is not None:

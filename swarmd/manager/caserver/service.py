@@ -160,6 +160,7 @@ class CA:
         """Return the key that locks the managers' key files; empty when autolock is off.
 
         Its version is that of the cluster object; a key file stores the version it was locked with.
+        Raises `Aborted` while the CA is starting.
         """
         cluster = self._server.store.view().cluster()
         if cluster is None:

@@ -18,7 +18,7 @@ class ExtensionCalls(ObjectCalls):
     async def create_extension(
         self, request: api.CreateExtensionRequest, peer: object
     ) -> api.CreateExtensionResponse:
-        """Store a new extension."""
+        """Store a new extension. Raises `InvalidArgument` if it has no name."""
         annotations = request.annotations
         if not annotations.name:
             raise InvalidArgument("extension name must be provided")

@@ -17,7 +17,10 @@ class ResourceCalls(ObjectCalls):
     async def create_resource(
         self, request: api.CreateResourceRequest, peer: object
     ) -> api.CreateResourceResponse:
-        """Store a new resource. Its type must exist as an extension."""
+        """Store a new resource. Its type must exist as an extension.
+
+        Raises `InvalidArgument` if it does not, or if the name is missing.
+        """
         if not request.annotations.name:
             raise InvalidArgument("Resource must have a name")
         if not request.kind:

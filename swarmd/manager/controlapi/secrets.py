@@ -69,7 +69,7 @@ class SecretCalls(ObjectCalls):
 
 
 def check_unused(tx: Transaction, payload: api.Secret | api.Config) -> None:
-    """Refuse to remove a secret or config that services still use."""
+    """Refuse to remove a secret or config that services still use. Raises `InvalidArgument`."""
     kind = "secret" if isinstance(payload, api.Secret) else "config"
     names = [service.spec.annotations.name for service in tx.by(api.Service, kind, payload.id)]
     if names:

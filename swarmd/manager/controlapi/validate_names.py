@@ -13,7 +13,10 @@ PAYLOAD_NAME_LENGTH_MAX = 64
 
 
 def check_dns_name(annotations: api.Annotations) -> None:
-    """Check the name of a service or network. The length is checked last, as in stock managers."""
+    """Check the name of a service or network. The length is checked last, as in stock managers.
+
+    Raises `InvalidArgument`.
+    """
     name = annotations.name
     if not name:
         raise InvalidArgument("meta: name must be provided")
@@ -31,7 +34,7 @@ def _looks_like_dns(name: str) -> bool:
 
 
 def check_payload_name(annotations: api.Annotations) -> None:
-    """Check the name of a secret or config."""
+    """Check the name of a secret or config. Raises `InvalidArgument`."""
     name = annotations.name
     if not name:
         raise InvalidArgument("name must be provided")

@@ -20,7 +20,11 @@ _Address = IPv4Address | IPv6Address
 
 
 def check_network_spec(spec: api.NetworkSpec) -> None:
-    """Check everything in a network spec that does not depend on other networks."""
+    """Check everything in a network spec that does not depend on other networks.
+
+    Raises `InvalidArgument`; `PermissionDenied` for the label of predefined networks;
+    `Unimplemented` for an ingress network with another driver than overlay.
+    """
     if spec.attachable and spec.ingress:
         raise InvalidArgument("ingress network cannot be attachable")
     check_dns_name(spec.annotations)
@@ -79,7 +83,7 @@ def _check_addresses(config: api.IPAMConfig) -> None:
 def check_hosts(spec: api.NetworkSpec, nodes: Iterable[api.Node]) -> None:
     """Refuse subnets of an overlay network that contain a node's own address.
 
-    The containers of the network could not reach that node.
+    The containers of the network could not reach that node. Raises `InvalidArgument`.
     """
     if spec.driver_config.name not in ("", "overlay"):
         return

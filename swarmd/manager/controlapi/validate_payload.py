@@ -16,7 +16,10 @@ CONFIG_BYTES_LIMIT = 1000 * 1024
 
 
 def check_secret_spec(spec: api.SecretSpec) -> None:
-    """Check a secret: it has data, or a driver that will fetch the data."""
+    """Check a secret: it has data, or a driver that will fetch the data.
+
+    Raises `InvalidArgument`.
+    """
     check_payload_name(spec.annotations)
     if spec.HasField("driver"):
         if not spec.driver.name:
@@ -29,7 +32,7 @@ def check_secret_spec(spec: api.SecretSpec) -> None:
 
 
 def check_config_spec(spec: api.ConfigSpec) -> None:
-    """Check a config: it must have data."""
+    """Check a config: it must have data. Raises `InvalidArgument`."""
     check_payload_name(spec.annotations)
     if not 1 <= len(spec.data) < CONFIG_BYTES_LIMIT:
         raise InvalidArgument(
@@ -42,7 +45,7 @@ def check_labels_only(
 ) -> None:
     """Refuse changes of anything but labels.
 
-    `wanted` may contain the stored data again, or no data.
+    `wanted` may contain the stored data again, or no data. Raises `InvalidArgument`.
     """
     same_data = not wanted.data or hmac.compare_digest(wanted.data, stored.data)
     if wanted.annotations.name != stored.annotations.name or not same_data:

@@ -34,7 +34,10 @@ def is_job(spec: api.ServiceSpec) -> bool:
 
 
 def check_service_spec(spec: api.ServiceSpec) -> None:
-    """Check everything in a spec that does not depend on other objects."""
+    """Check everything in a spec that does not depend on other objects.
+
+    Raises `InvalidArgument`.
+    """
     check_dns_name(spec.annotations)
     check_task_spec(spec.task)
     _check_mode(spec)
@@ -52,7 +55,10 @@ def check_service_spec(spec: api.ServiceSpec) -> None:
 
 
 def check_no_cycle(view: View, spec: api.ServiceSpec) -> None:
-    """Refuse a service that would wait for itself, directly or through stored services."""
+    """Refuse a service that would wait for itself, directly or through stored services.
+
+    Raises `InvalidArgument`.
+    """
     name = spec.annotations.name
     paths, seen = [([name], spec)], set()
     while paths:
@@ -119,7 +125,10 @@ def _key(port: api.PortConfig) -> _Port:
 
 
 def check_networks(view: View, spec: api.ServiceSpec) -> None:
-    """Refuse a service that names the ingress network. Unknown networks are no error here."""
+    """Refuse a service that names the ingress network. Unknown networks are no error here.
+
+    Raises `InvalidArgument`.
+    """
     for attachment in spec.task.networks:
         network = view.get(api.Network, attachment.target)
         if network is not None and is_ingress(network):
@@ -166,7 +175,10 @@ def _check_against(
 
 
 def check_ingress_present(view: View, spec: api.ServiceSpec) -> None:
-    """Refuse ports in ingress mode while there is no ingress network."""
+    """Refuse ports in ingress mode while there is no ingress network.
+
+    Raises `FailedPrecondition`.
+    """
     if needs_ingress(spec) and not any(map(is_ingress, view.all(api.Network))):
         raise FailedPrecondition("service needs ingress network, but no ingress network is present")
 
@@ -198,14 +210,17 @@ def _refuse_missing(kind: str, names: list[str]) -> None:
 
 
 def check_networks_migrate(stored: api.ServiceSpec, wanted: api.ServiceSpec) -> None:
-    """Refuse to change the deprecated `spec.networks`, unless `spec.task.networks` changes, too."""
+    """Refuse to change the deprecated `spec.networks`, unless `spec.task.networks` changes, too.
+
+    Raises `Unimplemented`.
+    """
     changed = list(wanted.networks) != list(stored.networks)
     if changed and list(wanted.task.networks) == list(stored.task.networks):
         raise Unimplemented("networks must be migrated to TaskSpec before being changed")
 
 
 def check_same_service(stored: api.ServiceSpec, wanted: api.ServiceSpec) -> None:
-    """Refuse an update that changes a service's mode or name."""
+    """Refuse an update that changes a service's mode or name. Raises `Unimplemented`."""
     if stored.WhichOneof("mode") != wanted.WhichOneof("mode"):
         raise Unimplemented("service mode change is not allowed")
     if stored.annotations.name != wanted.annotations.name:

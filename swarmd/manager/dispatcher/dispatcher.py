@@ -134,7 +134,10 @@ class Dispatcher:
     async def session(
         self, request: api.SessionRequest, peer: Peer
     ) -> AsyncIterator[api.SessionMessage]:
-        """Register the node, then send it changes of its node object and the list of managers."""
+        """Register the node, then send it changes of its node object and the list of managers.
+
+        Raises `Aborted` when the node must disconnect.
+        """
         leader_state = self._require()
         node_id = peer.node_id
         session_id = await self._enter(leader_state, request, peer)
@@ -182,7 +185,10 @@ class Dispatcher:
     async def update_task_status(
         self, request: api.UpdateTaskStatusRequest, peer: Peer
     ) -> api.UpdateTaskStatusResponse:
-        """Receive a node's reports on its tasks. The response is sent before they are written."""
+        """Receive a node's reports on its tasks. The response is sent before they are written.
+
+        Raises `PermissionDenied` for a task of another node.
+        """
         leader_state = self._require()
         leader_state.table.check(peer.node_id, request.session_id)
         leader_state.admit_updates(peer.node_id, len(request.updates))

@@ -195,7 +195,7 @@ class Reconciler:
     def look_again(self, name: str, key: Key | None = None) -> None:
         """After a change outside the store, let the planner `name` plan `key` again.
 
-        If `key` is None, it plans all its keys.
+        If `key` is None, it plans all its keys. Raises `InvariantViolation` for an unknown `name`.
         """
         queue = next((queue for queue in self._queues if queue.planner.name == name), None)
         if queue is None:

@@ -249,7 +249,10 @@ class LogBroker:
     async def listen_subscriptions(
         self, request: api.ListenSubscriptionsRequest, peer: Peer
     ) -> AsyncIterator[api.SubscriptionMessage]:
-        """Stream clients' requests for logs of tasks on the caller's node: open ones, then new."""
+        """Stream clients' requests for logs of tasks on the caller's node: open ones, then new.
+
+        Raises `ResourceExhausted` if the caller reads too slowly.
+        """
         term = self._broker.require()
         node_id = peer.node_id
         feed = Feed()

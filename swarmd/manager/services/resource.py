@@ -81,7 +81,10 @@ class ResourceAllocator:
     async def attach_network(
         self, request: api.AttachNetworkRequest, peer: Peer
     ) -> api.AttachNetworkResponse:
-        """Create the attachment task; its id is the attachment id."""
+        """Create the attachment task; its id is the attachment id.
+
+        Raises `InvalidArgument` for an incomplete request, or one larger than `ATTACH_BYTES_MAX`.
+        """
         if not request.HasField("config"):
             raise InvalidArgument(INVALID_ARGUMENT)  # a stock manager would crash here
         size = request.ByteSize()
@@ -101,7 +104,10 @@ class ResourceAllocator:
     async def detach_network(
         self, request: api.DetachNetworkRequest, peer: Peer
     ) -> api.DetachNetworkResponse:
-        """Delete an attachment task of the caller's own node."""
+        """Delete an attachment task of the caller's own node.
+
+        Raises `InvalidArgument` for an incomplete request.
+        """
         attachment_id = request.attachment_id
         if not attachment_id:
             raise InvalidArgument(INVALID_ARGUMENT)

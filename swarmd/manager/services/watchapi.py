@@ -64,7 +64,7 @@ def replay(history: History, resume_from: int, wanted: Wanted) -> list[tuple[int
 
 
 def past_event(action: api.StoreAction) -> Event:
-    """Convert one logged store action to an event."""
+    """Convert one logged store action to an event. Raises `SwarmError` for an unknown action."""
     target = action.WhichOneof("target")
     if target is None or action.action not in KINDS:
         raise SwarmError("unrecognized action type")
@@ -97,7 +97,10 @@ class Watch:
     async def watch(
         self, request: api.WatchRequest, peer: object
     ) -> AsyncIterator[api.WatchMessage]:
-        """Stream changes from now on, or from an earlier version, until the caller ends this."""
+        """Stream changes from now on, or from an earlier version, until the caller ends this.
+
+        Raises `ResourceExhausted` if the caller reads too slowly.
+        """
         wanted = compile_entries(request.entries)
         with StoreWatch(self._store, wanted) as changes:
             # The watch has already begun, and there is no await before the past is read. So no

@@ -166,7 +166,10 @@ class ContainerAttacher:
         return True
 
     async def connect(self, network: str, container: str, settings: Json) -> bool:
-        """Connect a container to a network. False if that is not the swarm's."""
+        """Connect a container to a network. False if that is not the swarm's.
+
+        Raises `HTTPError`: 404 for an unknown container, 403 if it is already connected.
+        """
         target = _swarm_target(network, await self._calls().get("/networks"))
         if not target:
             return False

@@ -157,7 +157,7 @@ class NoExecutor:
         await asyncio.Event().wait()
 
     async def check(self, task: api.Task) -> None:
-        """Refuse the task, so that managers run it on another node."""
+        """Refuse the task, so that managers run it on another node. Always raises `TaskFailed`."""
         raise TaskFailed(NO_EXECUTOR)
 
     async def look(self, task: api.Task) -> Container | None:

@@ -124,7 +124,8 @@ class EngineExecutor:
     async def check(self, task: api.Task) -> None:
         """Refuse tasks that only a stock swarm engine can run, and tasks whose templates fail.
 
-        While no engine responds, refuse every task, so that managers run it on another node.
+        While no engine responds, refuse every task, so that managers run it on another node. Raises
+        `TaskFailed` with the reason.
         """
         if self._find() is None:
             raise TaskFailed(NO_EXECUTOR)
@@ -159,7 +160,10 @@ class EngineExecutor:
             return await self._networks.observe(task, partial(self._spec, task), seen)
 
     async def prepare(self, task: api.Task, payloads: Payloads) -> None:
-        """Pull the image, write secrets and configs to memory, create volumes and the container."""
+        """Pull the image, write secrets and configs to memory, create volumes and the container.
+
+        Raises `TaskFailed` if a step fails.
+        """
         spec = await self._spec(task)
         files = []
         if spec.secrets or spec.configs:
@@ -469,7 +473,8 @@ def translated(prefix: str = "", *, gone_is_fine: bool = False) -> Iterator[None
     """Convert errors of the engine, and malformed responses, in a `with` block to our exceptions.
 
     `prefix` is put before the engine's text. With `gone_is_fine`, a missing container is not an
-    error.
+    error. Raises `Unavailable` if the engine is unreachable, otherwise `TaskFailed` or one of its
+    subclasses.
     """
     try:
         yield

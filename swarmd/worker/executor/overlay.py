@@ -40,7 +40,10 @@ def has_overlay(task: api.Task) -> bool:
 
 
 def network_of(network: api.Network) -> Network:
-    """Return an overlay network with its IPv4 subnets, each with the VXLAN id allocated for it."""
+    """Return an overlay network with its IPv4 subnets, each with the VXLAN id allocated for it.
+
+    Raises `ValueError` if it has no such subnet, or if its MTU is not a number.
+    """
     name, options = network.spec.annotations.name, network.driver_state.options
     configs = [one for one in network.ipam.configs if ip_network(one.subnet, False).version == 4]
     vnis = [int(vni) for vni in options.get(VNI_OPTION, "").split(",") if vni.isdecimal()]

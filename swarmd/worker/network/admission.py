@@ -22,7 +22,11 @@ def check_networks(
     others: Collection[TaskConfig],
     host_addresses: Collection[tuple[str, IPv4Interface]],
 ) -> None:
-    """Check the task's networks against the host's subnets and the networks already in use here."""
+    """Check the task's networks against the host's subnets and the networks already in use here.
+
+    Raises `InvalidArgument` for a conflict, and `Unavailable` while the node lacks its address in
+    a network or the keys of an encrypted one.
+    """
     own = {attachment.network.id: attachment.network for attachment in node.attachments}
     for attachment in task.attachments:
         _check_options(attachment.network)
@@ -40,7 +44,11 @@ def check_networks(
 
 
 def check_ports(task: TaskConfig, others: Iterable[TaskConfig], mesh: Collection[HostPort]) -> None:
-    """Check the task's ports against the other tasks' host-mode ports and those of the mesh."""
+    """Check the task's ports against the other tasks' host-mode ports and those of the mesh.
+
+    Raises `InvalidArgument` for a conflict, or `Unavailable` if the task that holds the port is
+    draining.
+    """
     holders = {
         HostPort(port.protocol, port.published): other
         for other in others

@@ -153,7 +153,10 @@ class NetworkService:
         await self._settle()
 
     async def leave(self) -> None:
-        """Leave the gossip cluster, and remove all that was made."""
+        """Leave the gossip cluster, and remove all that was made.
+
+        Raises `Unavailable` if devices cannot be removed.
+        """
         async with self._passing:
             self._has_left = True
             self.member.leave()

@@ -12,7 +12,10 @@ _NAMES: dict[int, str] = {number: name for name, number in _Status.items()}
 
 
 async def check_health(client: RpcClient, timeout: float) -> None:
-    """Return if the manager behind `client` serves Raft; raises `SwarmError` if not."""
+    """Return if the manager behind `client` serves Raft; raises `SwarmError` if not.
+
+    `timeout` is in seconds.
+    """
     request = api.HealthCheckRequest(service="Raft")
     response = await client.unary("Health/Check", request, timeout=timeout)
     if response.status != _Status.SERVING:

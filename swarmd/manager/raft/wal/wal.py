@@ -196,7 +196,8 @@ class Wal:
     def attach(self, content: LogContent) -> list[Damage]:
         """Prepare the log for appending, after `read` has returned `content`.
 
-        Removes an interrupted write at the end, and returns a report about it.
+        Removes an interrupted write at the end, and returns a report about it. Raises `DiskDamaged`
+        if the last segment ends with its head.
         """
         tail = self._segments[-1]
         segment = self._read[tail.sequence]
