@@ -116,7 +116,8 @@ class Connection:
     async def head(self) -> Head:
         """Read the status line and headers of the response.
 
-        Interim responses (status 100) are skipped. Raises `HTTPError` (502) if the connection ends before them.
+        Interim responses (status 100) are skipped. Raises `HTTPError` (502) if the connection ends
+        before them.
         """
         while True:
             try:

@@ -24,8 +24,8 @@ def check_networks(
 ) -> None:
     """Check the task's networks against the host's subnets and the networks already in use here.
 
-    Raises `InvalidArgument` for a conflict, and `Unavailable` while the node lacks its address in
-    a network or the keys of an encrypted one.
+    Raises `InvalidArgument` for a conflict, or `Unavailable` if the obstacle may pass: for example
+    while the node lacks its address in a network or the keys of an encrypted one.
     """
     own = {attachment.network.id: attachment.network for attachment in node.attachments}
     for attachment in task.attachments:
