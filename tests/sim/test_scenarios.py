@@ -14,7 +14,7 @@ from tests.harness.services.traces import differences
 
 SCENARIOS = Path(__file__).parents[1] / "fixtures" / "orchestration"
 NAMES = sorted(path.stem for path in SCENARIOS.glob("*.json") if ".trace" not in path.name)
-# The accepted differences with their reasons (docs/decisions/0032).
+# The accepted differences with their reasons (docs/reference/control-loops.md).
 OURS: dict[str, Any] = json.loads((SCENARIOS.parent / "orchestration-ours.json").read_text())
 
 

@@ -130,7 +130,10 @@ def test_a_way_back_starts_global_tasks_again_that_had_ended() -> None:
 
 
 def test_a_way_back_that_fails_is_not_called_complete() -> None:
-    """A stock manager would write `update completed` after these states (docs/decisions/0032)."""
+    """A stock manager would write `update completed` after these states.
+
+    See docs/reference/control-loops.md.
+    """
 
     async def script(swarm: SimSwarm) -> Watched:
         spec = service(failure_action=_Action.ROLLBACK)
