@@ -79,6 +79,22 @@ def test_our_tasks_see_the_client_through_the_mesh(lab: Lab) -> None:
     assert seen.count(client.ip) == 2, "the stock task sees the entry node"
 
 
+def test_a_udp_port_leads_through_the_mesh_to_the_task(lab: Lab) -> None:
+    lab.service("udp", "--network=back", "--publish=5300:53/udp", on="w")
+    lab.wait_running("udp")
+    query = f"busybox timeout 1 busybox nslookup anything {lab.manager.ip}:5300"
+    # busybox has no UDP server, but the task's kernel counts datagrams to closed ports.
+    counter = "awk '/^Udp: [0-9]/ { print $3 }' /proc/net/snmp"
+    assert lab.inside("w", "udp", counter).stdout == "0\n"
+
+    def arrived() -> bool:
+        lab.lan.host("client").run(query.split(), check=False)
+        return int(lab.inside("w", "udp", counter).stdout) > 0
+
+    wait_until("a datagram has arrived", arrived)
+    lab.manager.docker("service", "rm", "udp")
+
+
 def test_a_host_port_is_chosen_and_reported(lab: Lab) -> None:
     lab.service("free", "--network=back", "--publish=mode=host,target=80", on="w")
     [task] = lab.wait_running("free")
