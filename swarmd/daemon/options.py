@@ -109,10 +109,8 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
 @click.option("--tlscacert", type=click.Path(path_type=Path), help="CA of TCP clients.")
 @click.option("--tlscert", type=click.Path(path_type=Path), help="Certificate for TCP.")
 @click.option("--tlskey", type=click.Path(path_type=Path), help="Key for TCP.")
-@click.option(
-    "--ui-listen", default="", help="ADDR:PORT of a page that shows the swarm, with mutual TLS."
-)
-@click.option("--ui-allow-changes", is_flag=True, help="Let this page change the swarm.")
+@click.option("--ui-listen", default="", help="ADDR:PORT of the web UI, with mutual TLS.")
+@click.option("--ui-allow-changes", is_flag=True, help="Let the web UI change the swarm.")
 @click.option(
     "--discovery-listen", default="", help="ADDR:PORT of a discovery service for Swarm v1."
 )

@@ -63,6 +63,6 @@ async def serve_ui(
             text = f"--ui-listen {options.listen}: {error.strerror or error}"
             raise SwarmError(text) from error
         name = f"[{host}]" if ":" in host else host
-        log.info("the page is at https://%s:%d", name, ui.port)
+        log.info("the web UI is at https://%s:%d", name, ui.port)
         ready.set()
         await asyncio.Event().wait()

@@ -20,7 +20,7 @@ from swarmd.http.tls import TLSLayer, secured
 from swarmd.net.limits import ConnectionLimiter, network_of, peer_of
 
 # At most one line a minute, even if a client takes all connections on purpose.
-log = logging.getLogger("http.guests")
+log = logging.getLogger("http.connlimit")
 log.addFilter(LogThrottle())
 
 

@@ -185,7 +185,7 @@ class ManagerGossip:
                 ready = asyncio.Event()
                 tasks.spawn(server.run(ready, self._listen), "gossip-port")
                 await ready.wait()
-                log.info("gossip: this manager is in the ring as %s", own.ip)
+                log.info("gossip: this manager is in the gossip cluster as %s", own.ip)
                 self.cluster, self.error = cluster, ""
                 while self._own() == own:
                     server.expect_managers(self._others())

@@ -18,7 +18,7 @@ from swarmd.ui.calls import pass_on, target_of
 from swarmd.ui.daemon import Daemon
 from swarmd.ui.files import StaticFile, find_file
 
-log = logging.getLogger("page")
+log = logging.getLogger("ui")
 
 API = "/api"
 SECURITY = {

@@ -207,7 +207,7 @@ def test_each_node_says_why_it_refuses_a_task(scene: Scene) -> None:
         assert not list(faults_of(scene.page, "why"))
 
 
-def test_a_service_is_scaled_with_the_page(scene: Scene) -> None:
+def test_a_service_is_scaled_with_the_ui(scene: Scene) -> None:
     with scene.service("web") as web:
         main = scene.view(f"services/{web}")
         main.get_by_label("Number of tasks").fill("2")

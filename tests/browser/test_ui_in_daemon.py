@@ -61,7 +61,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
                 yield Scene(manager, authority, browser, workstation)
 
 
-def test_the_page_goes_on_when_its_daemon_has_restarted(scene: Scene) -> None:
+def test_the_ui_goes_on_when_its_daemon_has_restarted(scene: Scene) -> None:
     with scene.serve() as server:
         page = scene.browser.open(server.address)
         scene.manager.kill()
@@ -128,7 +128,7 @@ def test_the_loss_of_a_majority_is_said_first(scene: Scene) -> None:
             expect(notice).to_contain_text("more than half of the managers", timeout=SOON)
 
 
-def test_the_daemon_serves_the_page_to_those_with_a_certificate(scene: Scene) -> None:
+def test_the_daemon_serves_the_ui_to_those_with_a_certificate(scene: Scene) -> None:
     address = f"https://{scene.manager.ip}:{PORT}"
     files = scene.authority.issue("client")
     known = {"origin": address, "certPath": files.cert, "keyPath": files.key}
@@ -167,7 +167,7 @@ def test_a_new_tab_gets_the_session_of_an_open_one(scene: Scene) -> None:
         expect(second.locator("main")).to_contain_text("m1", timeout=SOON)
 
 
-def test_the_page_is_shown_even_if_the_browser_makes_no_frames(scene: Scene) -> None:
+def test_the_ui_is_shown_even_if_the_browser_makes_no_frames(scene: Scene) -> None:
     with scene.serve() as server:
         profile = scene.browser.profile()
         profile.add_init_script("window.requestAnimationFrame = () => 0;")

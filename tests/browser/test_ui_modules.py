@@ -197,7 +197,7 @@ def test_tasks_are_known_again_when_their_node_is_back(page: Page) -> None:
         ("m2", ["m1"], True, "swarmctl node demote m2 && swarmctl node rm m2"),
     ],
 )
-def test_a_page_that_may_only_read_names_the_command_that_removes_a_node(
+def test_a_ui_that_may_only_read_names_the_command_that_removes_a_node(
     page: Page, name: str, others: list[str], manager: bool, command: str
 ) -> None:
     node = {"id": "id1", "name": name, "state": "down", "manager": manager}

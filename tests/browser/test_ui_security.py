@@ -143,7 +143,7 @@ def test_a_name_that_was_rebound_to_loopback_is_refused(
     browser.open(server.address)
 
 
-def test_a_stranger_at_the_port_of_an_ended_server_is_not_believed(
+def test_another_process_at_the_port_of_an_ended_server_is_not_believed(
     workstation: tuple[Host, Swarmd], browser: Browser
 ) -> None:
     heard = []

@@ -146,7 +146,7 @@ def whose_reader_waits(pipe: Path) -> int | None:
         return None
 
 
-def test_strangers_get_little(tmp_path: Path) -> None:
+def test_anonymous_clients_get_little(tmp_path: Path) -> None:
     with hub(tmp_path) as service:
         with socket.create_connection((service.ip, service.port), timeout=30) as plain:
             plain.sendall(b"POST /v1/clusters HTTP/1.1\r\nHost: hub\r\nContent-Length: 0\r\n\r\n")

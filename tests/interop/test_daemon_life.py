@@ -82,7 +82,7 @@ def test_command_line_beats_environment_beats_file(place: Path) -> None:
         assert json.loads(line)["level"] in ("info", "debug")
 
 
-def test_text_log_lines_carry_time_level_and_room(place: Path) -> None:
+def test_text_log_lines_carry_time_level_and_logger(place: Path) -> None:
     with Daemon(place / "m") as daemon:
         wait_until("it says that it is ready", lambda: "is ready on unix://" in daemon.log)
     stamp, level, room, *_ = daemon.log.splitlines()[-1].split()
@@ -303,7 +303,7 @@ def first_answer(daemon: Daemon) -> dict[str, str]:
     return found
 
 
-def test_the_first_answer_after_a_restart_is_that_of_a_manager(place: Path) -> None:
+def test_the_first_response_after_a_restart_is_that_of_a_manager(place: Path) -> None:
     with Daemon(place / "m") as manager:
         manager.init()
         for _ in range(5):

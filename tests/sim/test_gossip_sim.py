@@ -68,7 +68,7 @@ def test_all_agree_soon_after_the_faults(seed: int) -> None:
     agree_after_faults(seed)
 
 
-def test_a_large_ring_is_formed_within_seconds() -> None:
+def test_a_large_gossip_cluster_is_formed_within_seconds() -> None:
     sim = Simulation(7)
     for _ in range(50):
         sim.add(managers=MANAGERS)

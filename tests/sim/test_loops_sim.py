@@ -128,7 +128,7 @@ def run_seed(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(SEEDS))
-def test_trouble_with_one_object_holds_up_no_other(seed):
+def test_an_error_with_one_object_holds_up_no_other(seed):
     run_seed(seed)
 
 

@@ -21,7 +21,7 @@ OWN = [
     for path in sorted((ROOT / folder).rglob("*.py"))
     if "/api/" not in str(path)
 ]
-ROOMS_WITHOUT_README = {"swarmd", "swarmd/api/pb", "swarmctl/commands"}
+PACKAGES_WITHOUT_README = {"swarmd", "swarmd/api/pb", "swarmctl/commands"}
 
 
 @pytest.mark.parametrize("path", OWN, ids=lambda p: str(p.relative_to(ROOT)))
@@ -35,13 +35,13 @@ def test_public_names_are_documented(path: Path) -> None:
             assert ast.get_docstring(node), f"{path}:{node.lineno} {node.name} has no docstring"
 
 
-def test_every_room_has_a_page() -> None:
-    rooms = {path.parent for path in OWN if str(path.relative_to(ROOT)).startswith("swarm")}
+def test_every_package_has_a_readme() -> None:
+    packages = {path.parent for path in OWN if str(path.relative_to(ROOT)).startswith("swarm")}
     missing = [
-        str(room.relative_to(ROOT))
-        for room in sorted(rooms)
-        if str(room.relative_to(ROOT)) not in ROOMS_WITHOUT_README
-        and not (room / "README.md").exists()
+        str(package.relative_to(ROOT))
+        for package in sorted(packages)
+        if str(package.relative_to(ROOT)) not in PACKAGES_WITHOUT_README
+        and not (package / "README.md").exists()
     ]
     assert not missing, f"rooms without a README.md: {missing}"
 

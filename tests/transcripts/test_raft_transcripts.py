@@ -34,7 +34,7 @@ def test_a_changed_output_is_noticed(tmp_path):
     assert "1 term 2 leader: leads" in rewritten(path)
 
 
-def test_refusals_are_printed():
+def test_rejections_are_printed():
     script = Script()
     script.run("members 3")
     assert script.run("propose 1 x").startswith("ProposalDropped: ")

@@ -20,7 +20,7 @@ from swarmd.engineapi.convert.secret import config_spec, secret_spec
 from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer
 from swarmd.rpc.peer import Peer
-from tests.harness.manager.controlapi import FakeMember, Room, a_cluster, a_node
+from tests.harness.manager.controlapi import ControlHarness, FakeMember, a_cluster, a_node
 from tests.unit.engineapi.test_convert import cluster_of, network_of, node_of, with_meta
 from tests.unit.engineapi.test_services import log_messages_of, service_of, task_of
 
@@ -91,11 +91,11 @@ class Replay:
     """One command, on a cluster with the objects that the recorded answers show."""
 
     def __init__(self, exchanges: list[Any]) -> None:
-        self.room = Room()
+        self.harness = ControlHarness()
         self.exchanges = exchanges
         self.ids: dict[str, str] = {}  # of objects made by the command: recorded -> now
         self._start_cluster()
-        self.room.add(ingress_network("i" * 25))
+        self.harness.add(ingress_network("i" * 25))
         self.made = {
             exchange["response"]["body"].get("ID") or exchange["response"]["body"]["Id"]
             for exchange in exchanges
@@ -103,13 +103,13 @@ class Replay:
         }
         for kind, body in self._shown():
             id = body.get("ID") or body["Id"]
-            if id not in self.made and self.room.get(type(BUILDERS[kind](body)), id) is None:
-                self.room.add(self._with_data(BUILDERS[kind](body)))
+            if id not in self.made and self.harness.get(type(BUILDERS[kind](body)), id) is None:
+                self.harness.add(self._with_data(BUILDERS[kind](body)))
         self._add_what_is_used()
 
     def _start_cluster(self) -> None:
         """Store a cluster with the recorded settings and a root CA of its own."""
-        draft = edit(a_cluster(self.room))
+        draft = edit(a_cluster(self.harness))
         shown = {e["request"]["path"]: e["response"].get("body") for e in self.exchanges}
         if key := shown.get("/v1.41/swarm/unlockkey"):
             draft.spec.encryption_config.auto_lock_managers = True
@@ -120,7 +120,7 @@ class Replay:
             self._set_cluster(draft, cluster)
         if not draft.spec.encryption_config.auto_lock_managers:
             draft.ClearField("unlock_keys")
-        self.room.committer.write(lambda tx: tx.update(draft))
+        self.harness.committer.write(lambda tx: tx.update(draft))
 
     def _set_cluster(self, draft: api.Cluster, body: Any) -> None:
         shown = cluster_of(body)
@@ -137,30 +137,30 @@ class Replay:
 
     def services(self) -> list[object]:
         """Return the services of the manager that the commands talk to."""
-        room = self.room
-        audit = AuditLog(None, room.store)
-        ca = CA(CAServer(room.store, room.committer, "cluster1", audit))
-        return [room.control, ca, RecordedLogs(self.exchanges)]
+        harness = self.harness
+        audit = AuditLog(None, harness.store)
+        ca = CA(CAServer(harness.store, harness.committer, "cluster1", audit))
+        return [harness.control, ca, RecordedLogs(self.exchanges)]
 
     def note_made(self, recorded: str, id: str) -> None:
         """Note the id of an object that the command made. Gives its tasks to a service."""
         self.ids[recorded] = id
-        for task in self.room.store.view().all(api.Task):
+        for task in self.harness.store.view().all(api.Task):
             if task.service_id == recorded:
                 draft = edit(task)
                 draft.service_id = id
-                self.room.committer.write(lambda tx, draft=draft: tx.update(draft))
+                self.harness.committer.write(lambda tx, draft=draft: tx.update(draft))
 
     def add_nodes(self, swarm: Any) -> None:
         """Create nodes until there are as many as the Swarm section of /info tells."""
         managers = [remote["NodeID"] for remote in swarm["RemoteManagers"] or ()]
         for id in managers:
-            if self.room.get(api.Node, id) is None:
-                a_node(self.room, id, manager=True)
-        for number in range(len(self.room.store.view().all(api.Node)), swarm.get("Nodes", 0)):
-            a_node(self.room, f"worker{number}")
+            if self.harness.get(api.Node, id) is None:
+                a_node(self.harness, id, manager=True)
+        for number in range(len(self.harness.store.view().all(api.Node)), swarm.get("Nodes", 0)):
+            a_node(self.harness, f"worker{number}")
         members = [FakeMember(number, id) for number, id in enumerate(managers)]
-        self.room.membership.listed = [*members]
+        self.harness.membership.listed = [*members]
 
     def _shown(self) -> Iterator[tuple[str, Any]]:
         for exchange in self.exchanges:
@@ -189,12 +189,12 @@ class Replay:
             self._add_once(api.Network(id=id), id)
 
     def _add_once(self, obj: Any, name: str) -> None:
-        view = self.room.store.view()
+        view = self.harness.store.view()
         if obj.id in self.made:
             return
         if view.get(type(obj), obj.id) is None and view.named(type(obj), name) is None:
             obj.spec.annotations.name = name
-            self.room.add(obj)
+            self.harness.add(obj)
 
     def ours(self, recorded: Any) -> Any:
         """Return recorded JSON with the ids of this run."""
@@ -208,9 +208,9 @@ class Replay:
         path = str(self.ours(path))
         found = re.match(r"/v1\.41/(\w+)/(\w+)/update", path)
         if found is not None:
-            stored = self.room.there(KINDS[found[1]], found[2])
+            stored = self.harness.there(KINDS[found[1]], found[2])
         elif path.startswith("/v1.41/swarm/update"):
-            stored = self.room.there(api.Cluster, "cluster1")
+            stored = self.harness.there(api.Cluster, "cluster1")
         else:
             return path
         version = stored.meta.version.index

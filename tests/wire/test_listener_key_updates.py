@@ -51,7 +51,7 @@ async def test_answers_nobody_reads_are_not_kept_without_end(
             client.close()
 
 
-async def test_a_connection_reads_nothing_before_it_has_a_partner() -> None:
+async def test_a_connection_reads_nothing_before_it_has_a_handler() -> None:
     root = Root()
     async with serving(dummy_services([]), root.issue(role="swarm-manager")) as server:
         addr = f"127.0.0.1:{server.port}"

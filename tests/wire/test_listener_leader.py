@@ -471,7 +471,7 @@ async def test_a_leader_shows_its_state_once_a_quorum_confirmed_it() -> None:
         assert at.leadership.doubted == 1 and len(at.at_follower) == 4
 
 
-async def test_no_quorum_means_no_answer() -> None:
+async def test_no_quorum_means_no_response() -> None:
     async with cluster() as at, dialled(at.follower, at.root.issue("m3", "swarm-manager")) as one:
         own = InProcess(dummy_services(at.at_follower), Peer("m2", local=True), at.leadership)
         at.leadership.leads = True

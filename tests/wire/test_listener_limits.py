@@ -262,7 +262,7 @@ async def test_a_client_without_alpn_is_served() -> None:
         writer.close()
 
 
-async def test_a_crowd_of_silent_clients_does_not_delay_others() -> None:
+async def test_many_silent_clients_do_not_delay_others() -> None:
     async with house(Limits(handshake_seconds=30)) as at:
         crowd = [await at.raw() for _ in range(100)]
         async with asyncio.timeout(5), dialled(at.server, at.root.issue("w1")) as caller:
@@ -440,7 +440,7 @@ def test_limits_follow_the_open_files_granted() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-async def test_refusals_are_not_logged_without_end(caplog: pytest.LogCaptureFixture) -> None:
+async def test_rejections_are_not_logged_without_end(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     async with house() as at:
         for _ in range(20):
@@ -449,7 +449,7 @@ async def test_refusals_are_not_logged_without_end(caplog: pytest.LogCaptureFixt
     assert len(lines) == 1, "the same host for the same reason"
 
 
-async def test_unknown_methods_get_the_stock_answer() -> None:
+async def test_unknown_methods_get_the_stock_response() -> None:
     import grpc
 
     root = Root()

@@ -136,7 +136,7 @@ def test_a_wildcard_serves_ipv4_and_ipv6(run: Run, wildcard: str) -> None:
     run(work())
 
 
-def test_a_stranger_on_the_port_is_not_shared_with(run: Run) -> None:
+def test_another_process_on_the_port_is_not_shared_with(run: Run) -> None:
     async def work() -> None:
         async with manager("127.0.0.1") as (server, worker):
             first = f"127.0.0.1:{server.port}"

@@ -43,7 +43,7 @@ async def replaced(caller: Any) -> None:
     await eventually(lambda: not caller.connected)
 
 
-async def test_a_removed_manager_has_the_limits_of_a_stranger(tmp_path: Path) -> None:
+async def test_a_removed_manager_has_the_limits_of_an_anonymous_client(tmp_path: Path) -> None:
     size = Limits().anonymous.message_bytes_max
     async with as_m2(tmp_path) as (manager, caller):
         await send(caller, size)

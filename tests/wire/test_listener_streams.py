@@ -82,7 +82,7 @@ async def pair(overrides: dict[str, Callable[..., Any]]) -> AsyncIterator[tuple[
 
 
 @pytest.mark.parametrize("megabytes", [1, 16])
-async def test_large_answers(megabytes: int) -> None:
+async def test_large_responses(megabytes: int) -> None:
     data = bytes(range(256)) * (megabytes * MIB // 256)
 
     async def certificate(request: Any, peer: Peer) -> Any:

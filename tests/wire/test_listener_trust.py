@@ -237,7 +237,9 @@ async def test_intermediates_no_root_vouches_for_are_refused_before_a_byte_is_sa
     assert not seen
 
 
-async def test_a_stranger_with_certificates_nobody_can_read_is_refused_as_any_other() -> None:
+async def test_an_anonymous_client_with_certificates_nobody_can_read_is_refused_as_any_other() -> (
+    None
+):
     """For these certificates the library raised another exception, which ended the calling task."""
     old, new = Root(), Root()
     shown = new.issue("m1", "swarm-manager", chain=_signed_in_an_unknown_way(old, new))

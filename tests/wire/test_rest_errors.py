@@ -24,7 +24,13 @@ from swarmd.base.errors import (
 from swarmd.engineapi import HTTPError, LocalState, texts
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
-from tests.harness.manager.controlapi import FakeMember, Room, a_cluster, a_node, a_service_spec
+from tests.harness.manager.controlapi import (
+    ControlHarness,
+    FakeMember,
+    a_cluster,
+    a_node,
+    a_service_spec,
+)
 from tests.wire.rest_kit import (
     INACTIVE,
     LOCKED,
@@ -51,15 +57,15 @@ DIAL = (
 FINGERPRINT = "0000009a12965db7dcaa82380c21a207abccc282410a130bf5773a362bcd919b"
 
 
-def a_room(se2: str = SE2, *, manager: bool = True) -> Room:
+def a_harness(se2: str = SE2, *, manager: bool = True) -> ControlHarness:
     """Return a cluster of two nodes with a used network, routing mesh and predefined networks."""
-    room = Room()
-    a_cluster(room)
-    a_node(room, NODE_ID, manager=True, hostname="se1")
-    a_node(room, se2, manager=manager, hostname="se2")
-    room.membership.listed = [FakeMember(1, NODE_ID, leader=True)]
+    harness = ControlHarness()
+    a_cluster(harness)
+    a_node(harness, NODE_ID, manager=True, hostname="se1")
+    a_node(harness, se2, manager=manager, hostname="se2")
+    harness.membership.listed = [FakeMember(1, NODE_ID, leader=True)]
     if manager:
-        room.membership.listed.append(FakeMember(2, se2))
+        harness.membership.listed.append(FakeMember(2, se2))
     for id, name, labels in (
         (NET1, "net1", {}),
         (INGRESS, "ingress", {}),
@@ -70,16 +76,16 @@ def a_room(se2: str = SE2, *, manager: bool = True) -> Room:
         network.spec.annotations.labels.update(labels)
         network.spec.ingress = name == "ingress"
         network.driver_state.name = "overlay"
-        room.add(network)
+        harness.add(network)
     spec = a_service_spec("full")
     spec.task.networks.add(target=NET1)
-    room.add(api.Service(id=SERVICE, spec=spec))
-    return room
+    harness.add(api.Service(id=SERVICE, spec=spec))
+    return harness
 
 
-def over(room: Room, state: LocalState = MANAGER) -> FakeBackend:
-    """Return a node whose manager calls reach `room`."""
-    return FakeBackend(state, InProcess([room.control], Peer(local=True), None))
+def over(harness: ControlHarness, state: LocalState = MANAGER) -> FakeBackend:
+    """Return a node whose manager calls reach `harness`."""
+    return FakeBackend(state, InProcess([harness.control], Peer(local=True), None))
 
 
 def failing(error: Exception, *methods: str) -> FakeBackend:
@@ -102,11 +108,11 @@ def inactive() -> FakeBackend:
 
 def alone() -> FakeBackend:
     """Return the only manager of a swarm."""
-    room = Room()
-    a_cluster(room)
-    a_node(room, NODE_ID, manager=True)
-    room.membership.listed = [FakeMember(1, NODE_ID, leader=True)]
-    return over(room)
+    harness = ControlHarness()
+    a_cluster(harness)
+    a_node(harness, NODE_ID, manager=True)
+    harness.membership.listed = [FakeMember(1, NODE_ID, leader=True)]
+    return over(harness)
 
 
 def demotion() -> FakeBackend:
@@ -114,12 +120,12 @@ def demotion() -> FakeBackend:
 
     The other one is unreachable, so no quorum remains without this one.
     """
-    room = a_room()
-    room.membership.listed = [
+    harness = a_harness()
+    harness.membership.listed = [
         FakeMember(1, NODE_ID, leader=True),
         FakeMember(2, SE2, reachable=False),
     ]
-    return over(room)
+    return over(harness)
 
 
 NODE_SPEC = {"Labels": {}, "Role": "worker", "Availability": "active"}
@@ -169,7 +175,7 @@ CASES: dict[str, tuple[Any, ...]] = {
         {**INIT, "DefaultAddrPool": ["10.10.0.0/16"], "SubnetSize": 30},
     ),
     "init-badexpiry": (
-        lambda: dataclasses.replace(over(a_room(), INACTIVE), becomes=MANAGER),
+        lambda: dataclasses.replace(over(a_harness(), INACTIVE), becomes=MANAGER),
         {**INIT, "Spec": {"CAConfig": {"NodeCertExpiry": 600 * 10**9}}},
     ),
     "init-port-in-use": (
@@ -202,7 +208,7 @@ CASES: dict[str, tuple[Any, ...]] = {
         JOIN,
     ),
     "leave-last": (alone, None),
-    "leave-mgr2": (lambda: over(a_room()), None),
+    "leave-mgr2": (lambda: over(a_harness()), None),
     "leave-nosw": (inactive, None),
     "leave-nosw-f": (inactive, None),
     "locked-init": (lambda: FakeBackend(LOCKED), INIT),
@@ -213,26 +219,26 @@ CASES: dict[str, tuple[Any, ...]] = {
     ),
     "locked-unlock-malformed": (lambda: FakeBackend(LOCKED), {"UnlockKey": "junk"}),
     "net-badsubnet": (
-        lambda: over(a_room()),
+        lambda: over(a_harness()),
         {**NETWORK, "IPAM": {"Config": [{"Subnet": "foo"}]}},
     ),
     "net-create-worker": (lambda: FakeBackend(WORKER), NETWORK),
-    "net-ingress-2": (lambda: over(a_room()), {**NETWORK, "Name": "ing2", "Ingress": True}),
-    "net-inuse": (lambda: over(a_room()), None),
+    "net-ingress-2": (lambda: over(a_harness()), {**NETWORK, "Name": "ing2", "Ingress": True}),
+    "net-inuse": (lambda: over(a_harness()), None),
     "net-nosw": (inactive, NETWORK),
-    "net-predef": (lambda: over(a_room()), {**NETWORK, "Name": "bridge"}),
-    "network-dup": (lambda: over(a_room()), {**NETWORK, "Name": "net1"}),
-    "network-nf": (lambda: over(a_room()), None),
-    "node-inspect-nf": (lambda: over(a_room()), None),
-    "node-rm-notfound": (lambda: over(a_room()), None),
-    "node-rm-manager": (lambda: over(a_room()), None),
-    "node-rm-manager-f": (lambda: over(a_room()), None),
+    "net-predef": (lambda: over(a_harness()), {**NETWORK, "Name": "bridge"}),
+    "network-dup": (lambda: over(a_harness()), {**NETWORK, "Name": "net1"}),
+    "network-nf": (lambda: over(a_harness()), None),
+    "node-inspect-nf": (lambda: over(a_harness()), None),
+    "node-rm-notfound": (lambda: over(a_harness()), None),
+    "node-rm-manager": (lambda: over(a_harness()), None),
+    "node-rm-manager-f": (lambda: over(a_harness()), None),
     "node-rm-ready": (
-        lambda: over(a_room("patq0564de1mdd4uzni1u4454", manager=False)),
+        lambda: over(a_harness("patq0564de1mdd4uzni1u4454", manager=False)),
         None,
     ),
-    "node-update-badavail": (lambda: over(a_room()), {**NODE_SPEC, "Availability": "foo"}),
-    "node-update-badrole": (lambda: over(a_room()), {**NODE_SPEC, "Role": "foo"}),
+    "node-update-badavail": (lambda: over(a_harness()), {**NODE_SPEC, "Availability": "foo"}),
+    "node-update-badrole": (lambda: over(a_harness()), {**NODE_SPEC, "Role": "foo"}),
 }
 CONCERNED = ("/swarm", "/nodes", "/networks")
 
@@ -250,7 +256,7 @@ def test_every_recorded_row_that_concerns_us_is_tried() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(CASES))
-async def test_recorded_refusal(tmp_path: Path, name: str) -> None:
+async def test_recorded_rejection(tmp_path: Path, name: str) -> None:
     make, body, *rest_of_case = CASES[name]
     interfaces = rest_of_case[0] if rest_of_case else ONE_INTERFACE
     backend = make()

@@ -84,7 +84,7 @@ async def test_another_process_asks_and_trusts_the_systems_certificates(
             await registry_client.describe_apart(image._replace(tag="2"), PASSWORD)
 
 
-async def test_refusals_of_a_registry_are_shown(tmp_path: Path) -> None:
+async def test_rejections_of_a_registry_are_shown(tmp_path: Path) -> None:
     async with serving_registry() as registry, serving(tmp_path) as rest:
         registry.add("box", "1", {"config": 5})
         box = f"{registry.host}/box"

@@ -484,7 +484,7 @@ def answer_as_go(listener: socket.socket) -> None:
             connection.sendall(b"HTTP/1.1 204 No Content\r\nApi-Version: 1.41\r\n\r\n")
 
 
-async def test_a_body_the_engine_does_not_read_does_not_lose_its_answer(tmp_path: Path) -> None:
+async def test_a_body_the_engine_does_not_read_does_not_lose_its_response(tmp_path: Path) -> None:
     path = str(tmp_path / "engine.sock")
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(path)

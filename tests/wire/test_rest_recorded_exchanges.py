@@ -79,12 +79,12 @@ def shown(reply: Reply, wanted: Any) -> Any:
 async def test_recorded_exchange(tmp_path: Path, name: str) -> None:
     replay = Replay(CASES[name])
     if name == "service-rm":
-        replay.room.add(api.Service(id="s", spec=a_service_spec("fg")))
+        replay.harness.add(api.Service(id="s", spec=a_service_spec("fg")))
     if name == "node-rm":
-        replay.room.add(api.Node(id=CASES[name][1]["request"]["path"].rpartition("/")[2]))
+        replay.harness.add(api.Node(id=CASES[name][1]["request"]["path"].rpartition("/")[2]))
     if name == "node-demote":
         members = enumerate((NODE_ID, CASES[name][1]["response"]["body"]["ID"]))
-        replay.room.membership.listed = [FakeMember(number, id) for number, id in members]
+        replay.harness.membership.listed = [FakeMember(number, id) for number, id in members]
     control = InProcess(replay.services(), Peer(local=True), None)
     backend = FakeBackend(STATES.get(name, MANAGER), control, becomes=MANAGER)
     async with serving(tmp_path, backend) as rest:

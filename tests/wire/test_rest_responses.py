@@ -68,7 +68,7 @@ async def test_an_old_client_is_answered_in_its_version(
     assert whole.count(b"HTTP/1.0 404 ") == 1 + len(headers)
 
 
-async def test_a_long_answer_comes_whole(tmp_path: Path) -> None:
+async def test_a_long_response_comes_whole(tmp_path: Path) -> None:
     backend = FakeBackend()
     nodes = [api.Node(id=f"{number:025d}") for number in range(3000)]
     backend.caller.answers["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes)

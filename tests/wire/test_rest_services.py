@@ -19,7 +19,7 @@ from swarmd.engineapi.engine import EngineClient
 from swarmd.engineapi.routes import logs
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
-from tests.harness.manager.controlapi import Room, a_cluster, a_service_spec
+from tests.harness.manager.controlapi import ControlHarness, a_cluster, a_service_spec
 from tests.wire.rest_kit import MANAGER, WORKER, FakeBackend, FakeControl, recorded, serving
 from tests.wire.test_rest_errors import CASES as ELSEWHERE
 
@@ -30,27 +30,27 @@ IMAGE = "sha256:4d91494f54a45065b54f266677711c860ba01662e805a100a8355ad08a99faba
 _SINCE = "could not parse since timestamp: strconv.ParseInt: parsing"
 
 
-def a_manager(room: Room) -> FakeBackend:
-    """Return a node whose manager calls reach `room`."""
-    return FakeBackend(MANAGER, InProcess([room.control], Peer(local=True), None))
+def a_manager(harness: ControlHarness) -> FakeBackend:
+    """Return a node whose manager calls reach `harness`."""
+    return FakeBackend(MANAGER, InProcess([harness.control], Peer(local=True), None))
 
 
-def a_room() -> Room:
+def a_harness() -> ControlHarness:
     """Return a cluster with a service, its task, a used secret and the routing mesh."""
-    room = Room()
-    a_cluster(room)
+    harness = ControlHarness()
+    a_cluster(harness)
     network = api.Network(id="rhshi4c22goeui4a9hyvivm47")
     network.spec.annotations.name = "ingress"
     network.spec.ingress = True
-    room.add(network)
+    harness.add(network)
     secret = api.Secret(id="labsib5pmvtoamkco28w999ng")
     secret.spec.annotations.name = "sec1"
     secret.spec.data = b"s3cr3t"
-    room.add(secret)
+    harness.add(secret)
     config = api.Config(id="17phgoeaf00pekg3ohqbmilms")
     config.spec.annotations.name = "cfg1"
     config.spec.data = b"conf\n"
-    room.add(config)
+    harness.add(config)
     spec = a_service_spec("full")
     used = spec.task.container.secrets.add(secret_id=secret.id, secret_name="sec1")
     used.file.name = "sec1"
@@ -61,13 +61,13 @@ def a_room() -> Room:
     full = api.Service(id="nkwjatyd91hktsf925ipwxkhy", spec=spec)
     full.endpoint.spec.CopyFrom(spec.endpoint)
     full.endpoint.ports.extend(spec.endpoint.ports)
-    room.add(full)
-    room.add(api.Service(id="3hapwc89ooxaa85kfcu1exuv8", spec=a_service_spec("min")))
+    harness.add(full)
+    harness.add(api.Service(id="3hapwc89ooxaa85kfcu1exuv8", spec=a_service_spec("min")))
     task = api.Task(id="task1", service_id=full.id, slot=1, desired_state=api.TaskState.RUNNING)
     task.spec.CopyFrom(spec.task)
     task.service_annotations.name = "full"
-    room.add(task)
-    return room
+    harness.add(task)
+    return harness
 
 
 def body(**changes: Any) -> Any:
@@ -138,7 +138,7 @@ REFUSED: dict[str, Any] = {
 }
 
 
-def test_every_recorded_refusal_of_these_commands_is_tried() -> None:
+def test_every_recorded_rejection_of_these_commands_is_tried() -> None:
     wanted = {
         name
         for name, row in ROWS.items()
@@ -148,10 +148,10 @@ def test_every_recorded_refusal_of_these_commands_is_tried() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(REFUSED))
-async def test_recorded_refusal(tmp_path: Path, name: str) -> None:
-    room = a_room()
-    version = room.there(api.Service, "3hapwc89ooxaa85kfcu1exuv8").meta.version.index
-    async with serving(tmp_path, a_manager(room)) as rest:
+async def test_recorded_rejection(tmp_path: Path, name: str) -> None:
+    harness = a_harness()
+    version = harness.there(api.Service, "3hapwc89ooxaa85kfcu1exuv8").meta.version.index
+    async with serving(tmp_path, a_manager(harness)) as rest:
         for method, path, status, message in ROWS[name]["http"]:
             target = path
             if name == "svc-rollback-none":
@@ -161,8 +161,8 @@ async def test_recorded_refusal(tmp_path: Path, name: str) -> None:
 
 
 async def test_a_service_lives(tmp_path: Path) -> None:
-    room = a_room()
-    async with serving(tmp_path, a_manager(room)) as rest:
+    harness = a_harness()
+    async with serving(tmp_path, a_manager(harness)) as rest:
         created = await rest.call("POST", "/v1.50/services/create", body(Name="web"))
         assert (created.status, list(created.json)) == (201, ["ID"])
         shown = await rest.get("/services/web?insertDefaults=false")
@@ -186,11 +186,11 @@ async def test_a_service_lives(tmp_path: Path) -> None:
 
 
 async def test_services_are_listed_filtered_and_counted(tmp_path: Path) -> None:
-    room = a_room()
+    harness = a_harness()
     spec = a_service_spec("everywhere")
     getattr(spec, "global").SetInParent()
-    room.add(api.Service(id="global1", spec=spec))
-    async with serving(tmp_path, a_manager(room)) as rest:
+    harness.add(api.Service(id="global1", spec=spec))
+    async with serving(tmp_path, a_manager(harness)) as rest:
 
         async def names(filters: dict[str, list[str]]) -> list[str]:
             listed = await rest.get(f"/services?filters={quote(json.dumps(filters))}")
@@ -209,7 +209,7 @@ async def test_services_are_listed_filtered_and_counted(tmp_path: Path) -> None:
 
 
 async def test_tasks_are_listed_by_service_and_state(tmp_path: Path) -> None:
-    async with serving(tmp_path, a_manager(a_room())) as rest:
+    async with serving(tmp_path, a_manager(a_harness())) as rest:
 
         async def ids(filters: dict[str, list[str]]) -> list[str]:
             listed = await rest.get(f"/tasks?filters={quote(json.dumps(filters))}")
@@ -238,7 +238,7 @@ async def test_tasks_are_listed_by_service_and_state(tmp_path: Path) -> None:
 
 
 async def test_secrets_and_configs_live(tmp_path: Path) -> None:
-    async with serving(tmp_path, a_manager(a_room())) as rest:
+    async with serving(tmp_path, a_manager(a_harness())) as rest:
         for noun, data in (("secrets", None), ("configs", "c2VjcmV0")):
             sent = {"Name": "new", "Labels": {"a": "b"}, "Data": "c2VjcmV0"}
             created = await rest.call("POST", f"/{noun}/create", sent)
@@ -262,7 +262,7 @@ async def test_secrets_and_configs_live(tmp_path: Path) -> None:
 
 
 async def test_clients_too_old_for_secrets_and_templates(tmp_path: Path) -> None:
-    async with serving(tmp_path, a_manager(a_room())) as rest:
+    async with serving(tmp_path, a_manager(a_harness())) as rest:
         for target, text in (
             ("/v1.24/secrets", "GET /secrets requires minimum API version 1.25"),
             ("/v1.29/configs/x", "GET /configs/{id} requires minimum API version 1.30"),
@@ -411,7 +411,7 @@ async def test_old_clients_see_networks_where_they_know_them(tmp_path: Path) -> 
                 assert spec["TaskTemplate"]["Networks"] == [{"Target": "n1"}]
 
 
-async def test_a_service_on_a_network_that_is_missing_answers_500(tmp_path: Path) -> None:
+async def test_a_service_on_a_network_that_is_missing_responses_500(tmp_path: Path) -> None:
     control = FakeControl()
     control.answers["Control/ListNetworks"] = api.ListNetworksResponse()
     none = "could not find the corresponding predefined swarm network: network none not found"

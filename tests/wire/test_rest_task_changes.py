@@ -99,7 +99,7 @@ async def test_a_worker_cannot_answer(tmp_path: Path) -> None:
         assert "not a swarm manager" in reply.message
 
 
-async def test_a_page_gets_events_in_the_same_answer(tmp_path: Path) -> None:
+async def test_a_page_gets_events_in_the_same_response(tmp_path: Path) -> None:
     """Past and new ones. Browsers allow few connections, so each page must need only one."""
     backend, at = FakeBackend(), 1795278433
     async with asyncio.timeout(20), serving(tmp_path, backend) as rest:

@@ -16,20 +16,22 @@ from swarmd.cluster.store import edit
 from swarmd.engineapi import texts
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
-from tests.harness.manager.controlapi import Room, a_cluster
+from tests.harness.manager.controlapi import ControlHarness, a_cluster
 from tests.wire.rest_kit import WORKER, FakeBackend, Rest, serving
 
 HOUR = 3600 * 10**9
 
 
 @asynccontextmanager
-async def a_manager(tmp_path: Path, stock_leader: str = "") -> AsyncIterator[tuple[Room, Rest]]:
-    room = Room()
-    a_cluster(room)
-    caller = InProcess([room.control], Peer("m1", local=True), None)
+async def a_manager(
+    tmp_path: Path, stock_leader: str = ""
+) -> AsyncIterator[tuple[ControlHarness, Rest]]:
+    harness = ControlHarness()
+    a_cluster(harness)
+    caller = InProcess([harness.control], Peer("m1", local=True), None)
     backend = FakeBackend(caller=caller, stock_leader=stock_leader)
     async with serving(tmp_path, backend) as rest:
-        yield room, rest
+        yield harness, rest
 
 
 async def made(rest: Rest, **asked: Any) -> Any:
@@ -39,10 +41,12 @@ async def made(rest: Rest, **asked: Any) -> Any:
 
 
 async def test_a_token_is_shown_once_and_kept_as_a_hash(tmp_path: Path) -> None:
-    async with a_manager(tmp_path) as (room, rest):
+    async with a_manager(tmp_path) as (harness, rest):
         first, second = await made(rest), await made(rest, Description="again")
         token = tokens.parse_token(first["Token"])
-        (resource,) = [one for one in room.store.view().all(api.Resource) if one.id == first["ID"]]
+        (resource,) = [
+            one for one in harness.store.view().all(api.Resource) if one.id == first["ID"]
+        ]
         assert token.secret.encode() not in resource.SerializeToString()
         grant = admission.decode(resource.payload)
         assert grant.is_for(token.secret) and not grant.is_for(token.secret[::-1])
@@ -56,30 +60,30 @@ async def test_a_token_is_shown_once_and_kept_as_a_hash(tmp_path: Path) -> None:
 
 
 async def test_a_token_says_whether_it_still_admits_nodes(tmp_path: Path) -> None:
-    async with a_manager(tmp_path) as (room, rest):
+    async with a_manager(tmp_path) as (harness, rest):
         id = (await made(rest, TTL=HOUR))["ID"]
         assert (await rest.get(f"/swarmd/tokens/{id}"))["State"] == "valid"
-        cluster = edit(room.there(api.Cluster, "cluster1"))
+        cluster = edit(harness.there(api.Cluster, "cluster1"))
         old, cluster.root_ca.ca_cert = cluster.root_ca.ca_cert, b"another root"
-        room.committer.write(lambda tx: tx.update(cluster))
+        harness.committer.write(lambda tx: tx.update(cluster))
         assert (await rest.get(f"/swarmd/tokens/{id}"))["State"] == "old root"
-        cluster = edit(room.there(api.Cluster, "cluster1"))
+        cluster = edit(harness.there(api.Cluster, "cluster1"))
         cluster.root_ca.ca_cert = old
-        room.committer.write(lambda tx: tx.update(cluster))
+        harness.committer.write(lambda tx: tx.update(cluster))
         rest.clock.advance(3601)
         assert (await rest.get(f"/swarmd/tokens/{id}"))["State"] == "expired"
 
 
 async def test_a_revoked_token_is_gone_and_no_other_resource(tmp_path: Path) -> None:
-    async with a_manager(tmp_path) as (room, rest):
+    async with a_manager(tmp_path) as (harness, rest):
         id = (await made(rest))["ID"]
-        room.add(api.Extension(id="e", annotations=api.Annotations(name="other")))
-        room.add(api.Resource(id="r", annotations=api.Annotations(name="r"), kind="other"))
+        harness.add(api.Extension(id="e", annotations=api.Annotations(name="other")))
+        harness.add(api.Resource(id="r", annotations=api.Annotations(name="r"), kind="other"))
         for target, status in ((id, 204), (id, 404), ("r", 404)):
             reply = await rest.call("DELETE", f"/swarmd/tokens/{target}")
             assert reply.status == status, reply.body
         assert reply.message == "join token r not found"
-        assert [one.id for one in room.store.view().all(api.Resource)] == ["r"]
+        assert [one.id for one in harness.store.view().all(api.Resource)] == ["r"]
 
 
 @pytest.mark.parametrize(
@@ -99,10 +103,10 @@ async def test_a_revoked_token_is_gone_and_no_other_resource(tmp_path: Path) -> 
 async def test_what_no_token_can_be_is_refused(
     tmp_path: Path, asked: dict[str, Any], text: str
 ) -> None:
-    async with a_manager(tmp_path) as (room, rest):
+    async with a_manager(tmp_path) as (harness, rest):
         reply = await rest.call("POST", "/swarmd/tokens", asked)
         assert reply.status == 400 and reply.message.startswith(text)
-        assert room.store.view().count(api.Resource) == 0
+        assert harness.store.view().count(api.Resource) == 0
 
 
 async def test_answers_say_that_a_stock_manager_leads(tmp_path: Path) -> None:

@@ -126,14 +126,14 @@ async def test_reads_of_hosts_containers_and_keys_are_refused(browser: Browser, 
 
 
 @pytest.mark.parametrize("shape", sorted(READS))
-def test_the_page_makes_every_read_that_is_allowed(shape: str) -> None:
+def test_the_ui_makes_every_read_that_is_allowed(shape: str) -> None:
     called = re.escape(shape).replace(r"\*", r"\$\{[^}]+\}")
     source = "".join(path.read_text() for path in SOURCE.glob("*.ts"))
     assert re.search(rf"""["`](/api)?{called}["`]""", source)
 
 
 @pytest.mark.parametrize("changes", [False, True])
-async def test_only_the_changes_of_the_page_pass(tmp_path: Path, changes: bool) -> None:
+async def test_only_the_changes_of_the_ui_pass(tmp_path: Path, changes: bool) -> None:
     refused = [
         ("POST", "/containers/create"),
         ("POST", "/swarm/leave?force=1"),
@@ -194,7 +194,7 @@ async def test_absolute_addresses_and_second_hosts_are_refused(browser: Browser)
     assert browser.daemon.asked == []
 
 
-async def test_strangers_cannot_take_the_places_of_the_user(browser: Browser) -> None:
+async def test_anonymous_clients_cannot_take_the_connections_of_the_user(browser: Browser) -> None:
     head = f" HTTP/1.1\r\nHost: {browser.host}\r\n"
     starts = (
         "",

@@ -44,19 +44,19 @@ async def test_the_files_need_no_session_and_are_sent_once(browser: Browser) -> 
     assert (again.status, again.body) == (304, b"")
 
 
-def test_the_page_is_small_and_loads_nothing_from_elsewhere() -> None:
+def test_the_ui_is_small_and_loads_nothing_from_elsewhere() -> None:
     files = [find_file(f"/{path.name}") for path in FOLDER.iterdir()]
     assert sum(len(file.packed) for file in files if file) < 150_000
     for file in filter(None, files):
         assert not re.search(rb"""(src|href|from|import|url)[=( ]*["']?(https?:)?//""", file.plain)
 
 
-def test_the_page_is_one_script_and_one_style_sheet() -> None:
+def test_the_ui_is_one_script_and_one_style_sheet() -> None:
     """Each further file delays the first view."""
     assert sorted(path.suffix for path in FOLDER.iterdir()) == [".css", ".html", ".js", ".svg"]
 
 
-async def test_every_answer_keeps_scripts_of_others_out(browser: Browser) -> None:
+async def test_every_response_keeps_scripts_of_others_out(browser: Browser) -> None:
     for target in ("/", "/session", "/api/v1.41/nodes", "/nothing", "/api/v1.41/configs"):
         answer = await browser.ask(target)
         for name, value in SECURITY.items():
@@ -65,7 +65,7 @@ async def test_every_answer_keeps_scripts_of_others_out(browser: Browser) -> Non
             assert answer.headers["cache-control"] == "no-store"
 
 
-async def test_a_session_tells_the_page_what_it_may_do(browser: Browser) -> None:
+async def test_a_session_tells_the_ui_what_it_may_do(browser: Browser) -> None:
     facts = (await browser.ask("/session")).json
     assert facts == {
         "changes": False,
@@ -142,7 +142,7 @@ async def test_calls_share_a_connection_except_for_changes(tmp_path: Path) -> No
         assert len(browser.daemon.connections) == 2
 
 
-async def test_the_page_goes_on_when_the_daemon_has_restarted(tmp_path: Path) -> None:
+async def test_the_ui_goes_on_when_the_daemon_has_restarted(tmp_path: Path) -> None:
     path, daemon = str(tmp_path / "daemon.sock"), RecordingDaemon()
     async with asyncio.timeout(20), showing(path, daemon) as browser:
         for _ in range(2):
@@ -169,7 +169,7 @@ def test_the_oldest_session_makes_room() -> None:
         sessions.check(first)
 
 
-async def test_a_daemon_logs_where_its_page_is_or_names_the_option(
+async def test_a_daemon_logs_where_its_ui_is_or_names_the_option(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     authority, ready = Authority(tmp_path / "ca"), asyncio.Event()
@@ -184,7 +184,7 @@ async def test_a_daemon_logs_where_its_page_is_or_names_the_option(
         served = asyncio.ensure_future(serve(0))
         await ready.wait()
         await cancel_and_wait(served)
-    assert "the page is at https://127.0.0.1:" in caplog.text
+    assert "the web UI is at https://127.0.0.1:" in caplog.text
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(SwarmError, match=f"--ui-listen 127.0.0.1:{port}: Address already"):

@@ -40,7 +40,7 @@ class FakeMembership:
         return self.listed
 
 
-class Room:
+class ControlHarness:
     """One Control service, the store that it uses, and helpers to fill and read this store."""
 
     def __init__(self) -> None:
@@ -79,22 +79,22 @@ class Room:
         return api.Version(index=self.there(kind, obj.id).meta.version.index)
 
 
-def a_cluster(room: Room, **fields: Any) -> api.Cluster:
+def a_cluster(harness: ControlHarness, **fields: Any) -> api.Cluster:
     """Store and return the default cluster with a real root CA."""
-    root = new_root(room.clock.now(), room.entropy)
+    root = new_root(harness.clock.now(), harness.entropy)
     cluster = api.Cluster(
         id="cluster1",
         spec=api.ClusterSpec(annotations=api.Annotations(name="default")),
-        root_ca=new_root_object(root, room.entropy),
+        root_ca=new_root_object(root, harness.entropy),
         network_bootstrap_keys=[api.EncryptionKey(subsystem="networking:gossip", key=b"g" * 16)],
         encryption_key_lamport_clock=77,
         **fields,
     )
-    return room.add(cluster)
+    return harness.add(cluster)
 
 
 def a_node(
-    room: Room,
+    harness: ControlHarness,
     id: str,
     *,
     manager: bool = False,
@@ -118,7 +118,7 @@ def a_node(
     if hostname:
         node.description.hostname = hostname
         node.description.engine.engine_version = engine
-    return room.add(node)
+    return harness.add(node)
 
 
 def a_service_spec(name: str = "web", **fields: Any) -> api.ServiceSpec:
@@ -143,10 +143,10 @@ def a_port(published: int, *, host: bool = False, target: int = 80) -> api.PortC
     )
 
 
-def an_ingress(room: Room) -> api.Network:
+def an_ingress(harness: ControlHarness) -> api.Network:
     """Store and return the network of the routing mesh."""
     spec = api.NetworkSpec(annotations=api.Annotations(name="ingress"), ingress=True)
-    return room.add(api.Network(id="ingress1", spec=spec))
+    return harness.add(api.Network(id="ingress1", spec=spec))
 
 
 def told(error: SwarmError) -> tuple[str, str]:

@@ -8,38 +8,40 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
-from tests.harness.manager.controlapi import PEER, Room, told
+from tests.harness.manager.controlapi import PEER, ControlHarness, told
 
 
-async def create(room: Room, spec: api.ServiceSpec) -> api.Service:
+async def create(harness: ControlHarness, spec: api.ServiceSpec) -> api.Service:
     request = api.CreateServiceRequest(spec=spec)
-    return (await room.control.create_service(request, PEER)).service
+    return (await harness.control.create_service(request, PEER)).service
 
 
-async def refused(room: Room, spec: api.ServiceSpec) -> tuple[str, str]:
-    before = room.committer.commits
+async def refused(harness: ControlHarness, spec: api.ServiceSpec) -> tuple[str, str]:
+    before = harness.committer.commits
     with pytest.raises(SwarmError) as caught:
-        await create(room, spec)
-    assert room.committer.commits == before
+        await create(harness, spec)
+    assert harness.committer.commits == before
     return told(caught.value)
 
 
-def update_of(room: Room, id: str) -> api.UpdateServiceRequest:
-    stored = room.there(api.Service, id)
+def update_of(harness: ControlHarness, id: str) -> api.UpdateServiceRequest:
+    stored = harness.there(api.Service, id)
     return api.UpdateServiceRequest(
         service_id=id, service_version=stored.meta.version, spec=stored.spec
     )
 
 
-async def update(room: Room, message: api.UpdateServiceRequest) -> api.Service:
-    return (await room.control.update_service(message, PEER)).service
+async def update(harness: ControlHarness, message: api.UpdateServiceRequest) -> api.Service:
+    return (await harness.control.update_service(message, PEER)).service
 
 
-async def update_refused(room: Room, message: api.UpdateServiceRequest) -> tuple[str, str]:
-    before = room.committer.commits
+async def update_refused(
+    harness: ControlHarness, message: api.UpdateServiceRequest
+) -> tuple[str, str]:
+    before = harness.committer.commits
     with pytest.raises(SwarmError) as caught:
-        await update(room, message)
-    assert room.committer.commits == before
+        await update(harness, message)
+    assert harness.committer.commits == before
     return told(caught.value)
 
 

@@ -61,7 +61,7 @@ def test_what_is_broken_otherwise_stays_an_error(cut: int) -> None:
         parse(api.Node, b"\xff")
 
 
-def test_the_work_for_a_stranger_is_bounded() -> None:
+def test_the_work_for_an_anonymous_client_is_bounded() -> None:
     request = api.UpdateTaskStatusRequest()
     for number in range(3 * parsing.FIELDS_MAX):
         request.updates.add(task_id=f"{number}{MARK}")
@@ -81,7 +81,7 @@ def test_fields_that_take_longer_count_more(field: bytes, count: int) -> None:
     assert parsing.mend(api.HeartbeatRequest, field + raw, 100) == field + raw
 
 
-def test_an_answer_that_names_such_a_node_is_read() -> None:
+def test_a_response_that_names_such_a_node_is_read() -> None:
     answer = api.ListNodesResponse(nodes=[a_node(), api.Node(id="other")])
     read = methods.find("Control/ListNodes").parse(go_bytes(answer))
     assert [node.id for node in read.nodes] == ["n", "other"]

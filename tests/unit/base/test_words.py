@@ -136,7 +136,7 @@ async def test_leaving_tasks_ends_children_and_failures_come_out() -> None:
     assert caught.group_contains(NotFound)
 
 
-async def test_lane_runs_in_order() -> None:
+async def test_executor_runs_in_order() -> None:
     executor = SerialExecutor("test")
     order: list[int] = []
     await asyncio.gather(*(executor.run(lambda n=n: order.append(n)) for n in range(20)))
@@ -144,7 +144,7 @@ async def test_lane_runs_in_order() -> None:
     executor.close()
 
 
-async def test_a_lane_tells_what_went_wrong_and_goes_on() -> None:
+async def test_an_executor_tells_what_went_wrong_and_goes_on() -> None:
     executor = SerialExecutor("test")
     with pytest.raises(ZeroDivisionError):
         await executor.run(lambda: 1 // 0)
@@ -154,7 +154,7 @@ async def test_a_lane_tells_what_went_wrong_and_goes_on() -> None:
         await executor.run(lambda: 7)
 
 
-async def test_a_lane_skips_what_nobody_waits_for_and_finishes_what_it_began() -> None:
+async def test_an_executor_skips_what_nobody_waits_for_and_finishes_what_it_began() -> None:
     executor = SerialExecutor("test")
     begun, go, done = threading.Event(), threading.Event(), []
 

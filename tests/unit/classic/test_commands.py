@@ -109,7 +109,7 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("args", "text"), REFUSED, ids=lambda v: str(v)[:40])
-def test_refusals_have_the_references_words_and_status_one(args: list[str], text: str) -> None:
+def test_rejections_have_the_references_words_and_status_one(args: list[str], text: str) -> None:
     result = swarm(*args)
     assert result.exit_code == 1, result.output
     assert text in result.stderr

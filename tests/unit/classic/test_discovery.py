@@ -472,7 +472,7 @@ async def test_nodes_and_files_are_read_only(tmp_path: Path) -> None:
         await backends.backend_for(f"file://{tmp_path}/none", backends.DiscoverySettings()).fetch()
 
 
-async def test_a_watch_tells_changes_and_outlives_trouble() -> None:
+async def test_a_watch_tells_changes_and_outlives_errors() -> None:
     answers: list[list[str] | SwarmError] = [
         ["a:1"],
         ["a:1"],

@@ -104,7 +104,7 @@ def refuse(constant: str) -> None:
 
 
 @pytest.mark.parametrize(("path", "odd"), ODD, ids=[str(n) for n in range(len(ODD))])
-async def test_an_odd_answer_costs_only_its_engine(path: str, odd: Any) -> None:
+async def test_an_odd_response_costs_only_its_engine(path: str, odd: Any) -> None:
     async with (
         fake_engines("good") as (good,),
         managing(good) as it,
@@ -131,7 +131,7 @@ async def test_an_odd_answer_costs_only_its_engine(path: str, odd: Any) -> None:
         assert "internal error" not in engine.error
 
 
-def test_an_answer_is_taken_without_what_the_api_does_not_know() -> None:
+def test_a_response_is_taken_without_what_the_api_does_not_know() -> None:
     line = {"Id": "a", "id": 5, "Labels": None, "Names": [None], "x": {"deep": []}}
     assert objects([line], CONTAINER, "Id") == [{"Id": "a", "Labels": None, "Names": [""]}]
     assert objects(None, CONTAINER) == []

@@ -197,7 +197,7 @@ async def test_a_body_that_does_not_come_is_not_waited_for(tmp_path: Path) -> No
         assert await (await service.client()).ask(LIST, token) == (200, "[]")
 
 
-async def test_who_does_not_read_the_answers_loses_the_place(tmp_path: Path) -> None:
+async def test_who_does_not_read_the_responses_loses_the_place(tmp_path: Path) -> None:
     async with hub(tmp_path, ConnectionLimits(stalled_seconds_max=0.3)) as service:
         client = await service.client()
         _, token = await client.ask(CREATE)

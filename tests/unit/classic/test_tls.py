@@ -58,7 +58,7 @@ async def echo_behind_the_end(reader: asyncio.StreamReader, writer: asyncio.Stre
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 @pytest.mark.parametrize("size", [0, 5, 3_000_000])
-async def test_an_answer_comes_after_the_question_ended(
+async def test_a_response_comes_after_the_question_ended(
     tmp_path: Path, version: ssl.TLSVersion, size: int
 ) -> None:
     authority = Authority(tmp_path / "ca")
@@ -124,7 +124,7 @@ async def test_a_slow_reader_holds_the_sender_back(tmp_path: Path) -> None:
             writer.close()
 
 
-async def test_strangers_are_told_no(tmp_path: Path) -> None:
+async def test_anonymous_clients_are_told_no(tmp_path: Path) -> None:
     authority, other = Authority(tmp_path / "ca"), Authority(tmp_path / "other")
     context = server_context(authority)
     async with serving(context, echo_behind_the_end) as port:

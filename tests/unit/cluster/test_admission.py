@@ -72,7 +72,7 @@ def test_a_token_admits_as_many_nodes_as_it_says(uses: int, asks: int) -> None:
         (replace(GRANT, unknown=("moon",)), "", "has limits that the leader does not know: moon"),
     ],
 )
-def test_a_refusal_says_what_is_wrong(grant: Grant, address: str, text: str) -> None:
+def test_a_rejection_says_what_is_wrong(grant: Grant, address: str, text: str) -> None:
     assert rejection(grant, NOW, address) == (f"join token {text}" if text else "")
 
 

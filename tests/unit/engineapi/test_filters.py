@@ -209,7 +209,7 @@ async def test_then_the_name_then_the_prefix() -> None:
     assert (caught.value.status, caught.value.message) == (404, "node nosuch not found")
 
 
-async def test_the_last_lists_error_is_the_answer() -> None:
+async def test_the_last_lists_error_is_the_response() -> None:
     control = FakeControl()
     control.answers["Control/ListNetworks"] = SwarmError("no leader")
     with pytest.raises(SwarmError, match="no leader"):

@@ -118,7 +118,7 @@ def test_a_ping_for_another_member(cluster: GossipCluster) -> None:
     assert (A, Nack(2)) in sent(cluster)
 
 
-def test_older_news_change_nothing(cluster: GossipCluster) -> None:
+def test_older_updates_change_nothing(cluster: GossipCluster) -> None:
     cluster.receive_packet(7.0, Alive(5, "a", A), B)
     cluster.receive_packet(7.0, Suspect(4, "a", "b"), B)
     cluster.receive_packet(7.0, Dead(4, "a", "b"), B)

@@ -90,7 +90,7 @@ def test_what_is_written_can_be_read(message: object) -> None:
     assert read_packet(checked(compressed(compound([text, text])))) == [message, message]
 
 
-def test_a_ping_names_who_gets_the_answer() -> None:
+def test_a_ping_names_who_gets_the_response() -> None:
     fields = {"SeqNo": 5, "Node": "n", "SourceAddr": b"\x0a\x00\x00\x02", "SourcePort": 7946}
     text = b"\x00" + msgpack.packb(fields, use_bin_type=False)
     assert read_packet(text) == [Ping(5, "n", Address("10.0.0.2", 7946))]

@@ -208,7 +208,7 @@ async def test_a_change_that_only_reads_needs_no_entry_but_a_quorum(scene: Scene
     assert scene.log.entries == []
 
 
-async def test_a_refusal_counts_only_from_a_manager_that_still_leads(scene: Scene) -> None:
+async def test_a_rejection_counts_only_from_a_manager_that_still_leads(scene: Scene) -> None:
     """A leader that is cut off would refuse by old state a change that the new state allows."""
     first = scene.ask(lambda tx: tx.delete(api.Config, "none"))
     await scene.turn()

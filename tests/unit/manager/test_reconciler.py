@@ -641,7 +641,7 @@ class TestTimers:
 
         with_rig([planner], script, nodes="a")
 
-    def test_a_clock_that_is_set_forward_brings_wishes_forward(self) -> None:
+    def test_a_clock_that_is_set_forward_brings_wakeups_forward(self) -> None:
         def until_tomorrow(view: View, key: Key, moment: PlanContext) -> Plan:
             return Plan(wake_at=LoopClock().start + 86_400)
 
@@ -674,7 +674,7 @@ class TestTimers:
 
         with_rig([planner], script, nodes="a")
 
-    def test_a_wish_in_the_past_does_not_spin(self) -> None:
+    def test_a_wakeup_in_the_past_does_not_spin(self) -> None:
         planner = Scripted(lambda view, key, moment: Plan(wake_at=moment.now - 5))
 
         async def script(rig: Rig) -> None:

@@ -345,7 +345,7 @@ def test_a_lost_connection_while_waiting_does_not_lose_the_request() -> None:
     play(test)
 
 
-def test_a_join_whose_answer_was_lost_makes_one_node() -> None:
+def test_a_join_whose_response_was_lost_makes_one_node() -> None:
     async def test(manager: Manager) -> None:
         answer = NodeCA(manager.server).issue_node_certificate
 
@@ -552,7 +552,7 @@ def test_a_new_root_is_not_believed_unless_it_vouches_for_the_old_certificate() 
     play(test)
 
 
-def test_a_strangers_root_beside_the_right_one_is_not_believed() -> None:
+def test_a_foreign_root_beside_the_right_one_is_not_believed() -> None:
     async def test(manager: Manager) -> None:
         first = await join(manager)
         evil = World(seed=9)

@@ -105,7 +105,7 @@ async def place_after_start(state: StateDir) -> LocalNodeState:
     return local_state
 
 
-async def test_killed_at_any_step_of_a_join_it_is_a_stranger_or_goes_on(
+async def test_killed_at_any_step_of_a_join_it_is_in_no_swarm_or_goes_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = World()
@@ -155,7 +155,7 @@ class Waiting:
         await asyncio.Event().wait()
 
 
-async def test_killed_at_any_step_of_an_init_it_is_a_stranger(
+async def test_killed_at_any_step_of_an_init_it_is_in_no_swarm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After each step a copy of the files on disk is started, as after a kill."""

@@ -374,7 +374,7 @@ def test_a_session_comes_back_to_the_own_manager_with_its_leader(tmp_path: Path)
         ("unauthorized forwarder role: node m2 is not a manager any more", False, False),
     ],
 )
-def test_a_new_worker_tells_its_own_refusal_from_that_of_a_forwarding_manager(
+def test_a_new_worker_tells_its_own_rejection_from_that_of_a_forwarding_manager(
     tmp_path: Path, text: str, refused: bool, removed: bool
 ) -> None:
     async def main() -> None:

@@ -74,7 +74,7 @@ def test_bind_finds_the_handlers() -> None:
     assert bound["/docker.swarmkit.v1.Health/Check"].handler == health.check
 
 
-def test_bind_refuses_forgotten_methods_strangers_and_doubles() -> None:
+def test_bind_refuses_forgotten_methods_unknown_and_duplicate_ones() -> None:
     class Half:
         SERVICE = "docker.swarmkit.v1.NodeCA"
 
@@ -98,6 +98,6 @@ def test_unknown_method_is_a_key_error() -> None:
 
 
 @pytest.mark.parametrize("module", ["peer", "methods", "auth", "leaderproxy", "inprocess"])
-def test_rooms_that_do_not_talk_do_not_pay_for_grpc(module: str) -> None:
+def test_packages_that_do_not_talk_do_not_pay_for_grpc(module: str) -> None:
     code = f"import sys, swarmd.rpc.{module}; sys.exit('grpc' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

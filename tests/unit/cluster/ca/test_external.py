@@ -77,7 +77,7 @@ def answer(**fields: object) -> bytes:
     return json.dumps({"success": True, "errors": [], "messages": [], **fields}).encode()
 
 
-def test_a_certificate_in_the_answer() -> None:
+def test_a_certificate_in_the_response() -> None:
     assert external.parse_response(200, answer(result={"certificate": "PEM"})) == b"PEM"
 
 
@@ -121,7 +121,7 @@ def test_answers_that_are_final(body: bytes, text: str) -> None:
     assert str(caught.value) == text
 
 
-def test_long_refusals_are_cut() -> None:
+def test_long_rejections_are_cut() -> None:
     errors = [{"code": 1, "message": "x" * 5000}] * 20
     with pytest.raises(ExternalCAError) as caught:
         external.parse_response(200, answer(success=False, errors=errors))

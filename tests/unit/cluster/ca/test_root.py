@@ -112,7 +112,7 @@ ED = ed25519.Ed25519PrivateKey.generate()
         ),
     ],
 )
-def test_refusals(cert: bytes, key: bytes, message: str) -> None:
+def test_rejections(cert: bytes, key: bytes, message: str) -> None:
     with pytest.raises(InvalidRoot) as caught:
         load(cert, key)
     assert str(caught.value) == message

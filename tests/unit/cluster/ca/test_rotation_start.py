@@ -202,7 +202,7 @@ RESIGNED = new_root(NOW, SeededEntropy(8))
         ),
     ],
 )
-async def test_refusals(cert: bytes, key: bytes, message: str) -> None:
+async def test_rejections(cert: bytes, key: bytes, message: str) -> None:
     world = World()
     with pytest.raises(InvalidArgument) as caught:
         await start(world.cluster, spec_of(world.cluster, cert=cert, key=key))

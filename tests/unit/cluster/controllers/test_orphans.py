@@ -17,7 +17,7 @@ from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX
 from swarmd.cluster.store import Batch, Store
 from swarmd.manager.controlapi import Control
 from swarmd.manager.leader.reconciler import Reconciler
-from tests.harness.manager.controlapi import PEER, Room, a_cluster, a_node
+from tests.harness.manager.controlapi import PEER, ControlHarness, a_cluster, a_node
 from tests.harness.manager.localstore import LocalCommitter
 from tests.harness.services.planners import settle, store_of
 from tests.harness.virtual import LoopClock, run_virtual
@@ -68,16 +68,18 @@ def test_a_new_replacement_on_a_missing_node_is_left_to_the_orchestrator() -> No
 @pytest.mark.parametrize(("count", "size"), [(4, 800_000), (CHANGES_PER_PLAN_MAX + 10, 10)])
 def test_a_node_is_removed_however_many_tasks_it_had(count: int, size: int) -> None:
     """The first leader ends after the first part of the tasks. The next leader does the rest."""
-    room = Room()
-    a_cluster(room)
-    a_node(room, "w1")
+    harness = ControlHarness()
+    a_cluster(harness)
+    a_node(harness, "w1")
     for number in range(count):
-        room.add(a_task(f"t{number:04}", "w1", size=size))
-    committer = LocalCommitter(room.store, room.clock, index=10_000)  # refuses too large entries
-    control = Control(replace(room.control.needs, committer=committer))
+        harness.add(a_task(f"t{number:04}", "w1", size=size))
+    committer = LocalCommitter(
+        harness.store, harness.clock, index=10_000
+    )  # refuses too large entries
+    control = Control(replace(harness.control.needs, committer=committer))
 
     async def lead(seconds: float) -> None:
-        runner = Reconciler([Orphans()], room.store, committer, LoopClock(), SeededEntropy(1))
+        runner = Reconciler([Orphans()], harness.store, committer, LoopClock(), SeededEntropy(1))
         async with Tasks() as tasks:
             tasks.spawn(runner.run(asyncio.Event()), "reconciler")
             await asyncio.sleep(seconds)
@@ -87,14 +89,14 @@ def test_a_node_is_removed_however_many_tasks_it_had(count: int, size: int) -> N
 
     async def main() -> None:
         await control.remove_node(api.RemoveNodeRequest(node_id="w1", force=True), PEER)
-        assert room.get(api.Node, "w1") is None
-        assert "w1" in room.there(api.Cluster, "cluster1").blacklisted_certificates
-        unsubscribe = room.store.subscribe(depose)
+        assert harness.get(api.Node, "w1") is None
+        assert "w1" in harness.there(api.Cluster, "cluster1").blacklisted_certificates
+        unsubscribe = harness.store.subscribe(depose)
         await lead(seconds=1)
-        assert set(states(room.store).values()) == {S.RUNNING, S.ORPHANED}
+        assert set(states(harness.store).values()) == {S.RUNNING, S.ORPHANED}
         unsubscribe()
         committer.failure = None
         await lead(seconds=1)
-        assert set(states(room.store).values()) == {S.ORPHANED}
+        assert set(states(harness.store).values()) == {S.ORPHANED}
 
     run_virtual(main())

@@ -282,7 +282,7 @@ def _with_both_roles(subject: Subject) -> x509.Name:
     )
 
 
-def test_an_external_answer_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_external_response_is_checked(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World()
     effect = effect_for(world)
 

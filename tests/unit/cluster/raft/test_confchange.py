@@ -112,7 +112,7 @@ def test_reads_are_confirmed_in_order_by_a_majority():
     assert reads.heartbeat_context() == b""
 
 
-def test_strangers_and_odd_contexts_confirm_nothing():
+def test_non_members_and_odd_contexts_confirm_nothing():
     reads = ReadOnly()
     reads.add(PendingRead(1, b"x", 5))
     context = reads.heartbeat_context()

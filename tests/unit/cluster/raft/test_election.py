@@ -286,14 +286,14 @@ def test_a_leader_of_a_lower_term_is_told_by_an_append_response(kind):
     assert (group[1].raft.role, group[1].raft.term) == (FOLLOWER, 9)
 
 
-def test_without_check_quorum_and_pre_vote_a_lower_term_gets_no_answer():
+def test_without_check_quorum_and_pre_vote_a_lower_term_gets_no_response():
     group = Group(3, pre_vote=False, check_quorum=False)
     group[3].raft.become_follower(9, 0)
     group[3].node.step(incoming(raftpb.MsgApp, 1, 3, term=2, index=2, log_term=2))
     assert answers(group, 3) == []
 
 
-def test_other_messages_of_a_lower_term_get_no_answer():
+def test_other_messages_of_a_lower_term_get_no_response():
     group = Group(3)
     group[3].raft.become_follower(9, 0)
     group.process()
@@ -381,7 +381,7 @@ def test_transfer_is_given_up_after_an_election_timeout():
 
 
 @pytest.mark.parametrize("to", [1, 99])
-def test_transfer_to_itself_or_a_stranger_does_nothing(to):
+def test_transfer_to_itself_or_a_non_member_does_nothing(to):
     group = Group(3)
     group.elect(1)
     group[1].node.transfer_leadership(to)

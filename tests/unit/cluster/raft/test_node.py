@@ -364,7 +364,7 @@ def test_kinds_that_never_travel_are_ignored(kind, term):
     "kind",
     [raftpb.MsgAppResp, raftpb.MsgVoteResp, raftpb.MsgHeartbeatResp, raftpb.MsgPreVoteResp],
 )
-def test_answers_of_strangers_are_ignored(kind):
+def test_responses_of_non_members_are_ignored(kind):
     group = Group(3)
     group.elect(1)
     before = group[1].node.status()

@@ -317,7 +317,7 @@ def about(node_id: str) -> api.NodeCertificateStatusRequest:
     return api.NodeCertificateStatusRequest(node_id=node_id)
 
 
-async def test_status_refusals() -> None:
+async def test_status_rejections() -> None:
     world = World()
     async with running(ca_server(world)) as service:
         with pytest.raises(InvalidArgument, match=r"^InvalidArgument$"):

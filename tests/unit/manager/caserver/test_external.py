@@ -221,7 +221,7 @@ async def refuse(_: dict[str, Any]) -> web.StreamResponse:
     return web.json_response(body)
 
 
-async def test_a_refusal_is_final(place: Place, tmp_path: Path) -> None:
+async def test_a_rejection_is_final(place: Place, tmp_path: Path) -> None:
     async with serving(CfsslServer(place.root), place.root.pem, tmp_path) as signer:
         signer.reply = refuse
         await place.doer(place.effect(signer.url))
@@ -260,7 +260,9 @@ async def elsewhere(_: dict[str, Any]) -> web.StreamResponse:
 
 
 @pytest.mark.parametrize("reply", [broken, garbled, endless, elsewhere])
-async def test_trouble_leaves_the_request_waiting(reply: Any, place: Place, tmp_path: Path) -> None:
+async def test_an_error_leaves_the_request_waiting(
+    reply: Any, place: Place, tmp_path: Path
+) -> None:
     before = place.world.node("n1")
     async with serving(CfsslServer(place.root), place.root.pem, tmp_path) as signer:
         signer.reply = reply
@@ -312,7 +314,7 @@ async def test_bad_urls_are_not_reachable(url: str, place: Place) -> None:
         await place.client.sign([url], b"{}", place.root.pem)
 
 
-async def test_an_answer_to_an_old_request_is_dropped(place: Place, tmp_path: Path) -> None:
+async def test_a_response_to_an_old_request_is_dropped(place: Place, tmp_path: Path) -> None:
     newer = new_key_and_csr()[1]
 
     async with serving(CfsslServer(place.root), place.root.pem, tmp_path) as signer:
@@ -331,7 +333,7 @@ async def test_an_answer_to_an_old_request_is_dropped(place: Place, tmp_path: Pa
     assert place.world.store.view().all(api.Node) == []
 
 
-async def test_an_answer_for_a_role_that_was_taken_away_is_dropped(
+async def test_a_response_for_a_role_that_was_taken_away_is_dropped(
     place: Place, tmp_path: Path
 ) -> None:
     async with serving(CfsslServer(place.root), place.root.pem, tmp_path) as signer:
@@ -370,7 +372,7 @@ async def test_rotation_away_from_the_external_ca(place: Place, tmp_path: Path) 
     assert verify(chain, place.root.pem, real_now())
 
 
-async def test_two_answers_at_once_do_not_pile_up(place: Place, tmp_path: Path) -> None:
+async def test_two_responses_at_once_do_not_pile_up(place: Place, tmp_path: Path) -> None:
     async with serving(CfsslServer(place.root), place.root.pem, tmp_path) as signer:
         await asyncio.gather(*(place.doer(place.effect(signer.url)) for _ in range(3)))
     assert place.certificate().status.state == State.ISSUED

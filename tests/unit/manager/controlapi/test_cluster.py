@@ -13,47 +13,49 @@ from swarmd.base.errors import Code, Conflict, SwarmError
 from swarmd.cluster.ca.root import new_root
 from swarmd.cluster.ca.tokens import parse_token
 from swarmd.cluster.model.names import MANAGER_KEYS
-from tests.harness.manager.controlapi import PEER, Room, a_cluster, told
+from tests.harness.manager.controlapi import PEER, ControlHarness, a_cluster, told
 
 
-def spec_of(room: Room) -> api.ClusterSpec:
+def spec_of(harness: ControlHarness) -> api.ClusterSpec:
     spec = api.ClusterSpec()
-    spec.CopyFrom(room.there(api.Cluster, "cluster1").spec)
+    spec.CopyFrom(harness.there(api.Cluster, "cluster1").spec)
     return spec
 
 
-def request(room: Room, spec: api.ClusterSpec | None = None) -> api.UpdateClusterRequest:
-    stored = room.there(api.Cluster, "cluster1")
+def request(
+    harness: ControlHarness, spec: api.ClusterSpec | None = None
+) -> api.UpdateClusterRequest:
+    stored = harness.there(api.Cluster, "cluster1")
     return api.UpdateClusterRequest(
         cluster_id=stored.id, cluster_version=stored.meta.version, spec=spec or stored.spec
     )
 
 
-async def update(room: Room, message: api.UpdateClusterRequest) -> api.Cluster:
-    return (await room.control.update_cluster(message, PEER)).cluster
+async def update(harness: ControlHarness, message: api.UpdateClusterRequest) -> api.Cluster:
+    return (await harness.control.update_cluster(message, PEER)).cluster
 
 
-async def refused(room: Room, message: api.UpdateClusterRequest) -> tuple[str, str]:
-    before = room.committer.index
+async def refused(harness: ControlHarness, message: api.UpdateClusterRequest) -> tuple[str, str]:
+    before = harness.committer.index
     with pytest.raises(SwarmError) as caught:
-        await room.control.update_cluster(message, PEER)
-    assert room.committer.index == before
+        await harness.control.update_cluster(message, PEER)
+    assert harness.committer.index == before
     return told(caught.value)
 
 
 async def test_no_key_ever_leaves() -> None:
-    room = Room()
-    a_cluster(room, fips=True)
-    spec = spec_of(room)
+    harness = ControlHarness()
+    a_cluster(harness, fips=True)
+    spec = spec_of(harness)
     spec.encryption_config.auto_lock_managers = True
     spec.ca_config.force_rotate = 1
-    updated = await update(room, request(room, spec))
-    stored = room.there(api.Cluster, "cluster1")
+    updated = await update(harness, request(harness, spec))
+    stored = harness.there(api.Cluster, "cluster1")
     keys = [stored.root_ca.ca_key, stored.root_ca.root_rotation.ca_key]
     keys += [key.key for key in (*stored.unlock_keys, *stored.network_bootstrap_keys)]
     assert len(keys) == 4 and all(keys)
-    got = await room.control.get_cluster(api.GetClusterRequest(cluster_id="cluster1"), PEER)
-    listed = await room.control.list_clusters(api.ListClustersRequest(), PEER)
+    got = await harness.control.get_cluster(api.GetClusterRequest(cluster_id="cluster1"), PEER)
+    listed = await harness.control.list_clusters(api.ListClustersRequest(), PEER)
     for shown in (updated, got.cluster, listed.clusters[0]):
         wire = shown.SerializeToString()
         assert not any(key in wire for key in keys)
@@ -64,15 +66,15 @@ async def test_no_key_ever_leaves() -> None:
 
 
 async def test_signing_certificate_and_key_are_cleared_from_the_shown_spec() -> None:
-    room = Room()
-    a_cluster(room)
-    other = new_root(room.clock.now(), room.entropy)
+    harness = ControlHarness()
+    a_cluster(harness)
+    other = new_root(harness.clock.now(), harness.entropy)
     assert other.signer is not None
-    spec = spec_of(room)
+    spec = spec_of(harness)
     spec.ca_config.signing_ca_cert = other.pem
     spec.ca_config.signing_ca_key = other.signer.key_pem
-    shown = await update(room, request(room, spec))
-    stored = room.there(api.Cluster, "cluster1")
+    shown = await update(harness, request(harness, spec))
+    stored = harness.there(api.Cluster, "cluster1")
     assert stored.spec.ca_config.signing_ca_key and stored.root_ca.root_rotation.ca_cert
     assert not shown.spec.ca_config.signing_ca_cert
     assert not shown.spec.ca_config.signing_ca_key
@@ -89,21 +91,21 @@ async def test_signing_certificate_and_key_are_cleared_from_the_shown_spec() -> 
 async def test_default_pool_is_shown_only_when_none_was_given(
     pool: list[str], size: int, port: int, shown: tuple[list[str], int, int]
 ) -> None:
-    room = Room()
-    a_cluster(room, defaultAddressPool=pool, subnetSize=size, VXLANUDPPort=port)
-    reply = await room.control.get_cluster(api.GetClusterRequest(cluster_id="cluster1"), PEER)
+    harness = ControlHarness()
+    a_cluster(harness, defaultAddressPool=pool, subnetSize=size, VXLANUDPPort=port)
+    reply = await harness.control.get_cluster(api.GetClusterRequest(cluster_id="cluster1"), PEER)
     cluster = reply.cluster
     assert (list(cluster.defaultAddressPool), cluster.subnetSize, cluster.VXLANUDPPort) == shown
-    assert list(room.there(api.Cluster, "cluster1").defaultAddressPool) == pool
+    assert list(harness.there(api.Cluster, "cluster1").defaultAddressPool) == pool
 
 
-async def test_get_cluster_refusals() -> None:
-    room = Room()
+async def test_get_cluster_rejections() -> None:
+    harness = ControlHarness()
     with pytest.raises(SwarmError) as caught:
-        await room.control.get_cluster(api.GetClusterRequest(), PEER)
+        await harness.control.get_cluster(api.GetClusterRequest(), PEER)
     assert told(caught.value) == ("INVALID_ARGUMENT", "invalid argument")
     with pytest.raises(SwarmError) as caught:
-        await room.control.get_cluster(api.GetClusterRequest(cluster_id="x"), PEER)
+        await harness.control.get_cluster(api.GetClusterRequest(cluster_id="x"), PEER)
     assert told(caught.value) == ("NOT_FOUND", "cluster x not found")
 
 
@@ -124,14 +126,14 @@ async def test_get_cluster_refusals() -> None:
     ],
 )
 async def test_list_filters(filters: dict[str, object], found: bool) -> None:
-    room = Room()
-    a_cluster(room)
-    spec = spec_of(room)
+    harness = ControlHarness()
+    a_cluster(harness)
+    spec = spec_of(harness)
     spec.annotations.labels["a"] = "1"
-    await update(room, request(room, spec))
+    await update(harness, request(harness, spec))
     message = api.ListClustersRequest()
     message.filters.CopyFrom(api.ListClustersRequest.Filters(**filters))
-    reply = await room.control.list_clusters(message, PEER)
+    reply = await harness.control.list_clusters(message, PEER)
     assert bool(reply.clusters) is found
 
 
@@ -159,79 +161,79 @@ BAD_SPECS = [
 
 @pytest.mark.parametrize(("fields", "text"), BAD_SPECS)
 async def test_bad_specs(fields: dict[str, object], text: str) -> None:
-    room = Room()
-    a_cluster(room)
+    harness = ControlHarness()
+    a_cluster(harness)
     spec = api.ClusterSpec(**{"annotations": {"name": "default"}, **fields})
-    assert await refused(room, request(room, spec)) == ("INVALID_ARGUMENT", text)
+    assert await refused(harness, request(harness, spec)) == ("INVALID_ARGUMENT", text)
 
 
 async def test_bcrypt_policies_and_exactly_one_hour_pass() -> None:
-    room = Room()
-    a_cluster(room)
-    spec = spec_of(room)
+    harness = ControlHarness()
+    a_cluster(harness)
+    spec = spec_of(harness)
     spec.acceptance_policy.policies.add().secret.alg = "BCrypt"
     spec.ca_config.node_cert_expiry.seconds = 3600
     spec.dispatcher.heartbeat_period.seconds = 0
-    await update(room, request(room, spec))
-    assert room.there(api.Cluster, "cluster1").spec == spec
+    await update(harness, request(harness, spec))
+    assert harness.there(api.Cluster, "cluster1").spec == spec
 
 
 async def test_incomplete_requests() -> None:
-    room = Room()
-    a_cluster(room)
+    harness = ControlHarness()
+    a_cluster(harness)
     for field in ("cluster_id", "cluster_version", "spec"):
-        message = request(room)
+        message = request(harness)
         message.ClearField(field)
-        assert await refused(room, message) == ("INVALID_ARGUMENT", "invalid argument")
-    message = request(room)
+        assert await refused(harness, message) == ("INVALID_ARGUMENT", "invalid argument")
+    message = request(harness)
     message.cluster_id = "other"
-    assert await refused(room, message) == ("NOT_FOUND", "cluster other not found")
+    assert await refused(harness, message) == ("NOT_FOUND", "cluster other not found")
 
 
 async def test_stale_version_is_refused_with_code_unknown() -> None:
-    room = Room()
-    a_cluster(room)
-    message = request(room)
+    harness = ControlHarness()
+    a_cluster(harness)
+    message = request(harness)
     message.cluster_version.index -= 1
-    assert await refused(room, message) == ("UNKNOWN", "update out of sequence")
+    assert await refused(harness, message) == ("UNKNOWN", "update out of sequence")
 
 
 async def test_tokens_rotate_one_by_one_and_keep_the_digest() -> None:
-    room = Room()
-    a_cluster(room)
-    before = room.there(api.Cluster, "cluster1").root_ca.join_tokens
-    message = request(room)
+    harness = ControlHarness()
+    a_cluster(harness)
+    before = harness.there(api.Cluster, "cluster1").root_ca.join_tokens
+    message = request(harness)
     message.rotation.worker_join_token = True
-    after = (await update(room, message)).root_ca.join_tokens
+    after = (await update(harness, message)).root_ca.join_tokens
     assert after.worker != before.worker and after.manager == before.manager
     assert parse_token(after.worker).digest == parse_token(before.worker).digest
-    message = request(room)
+    message = request(harness)
     message.rotation.manager_join_token = True
-    last = (await update(room, message)).root_ca.join_tokens
+    last = (await update(harness, message)).root_ca.join_tokens
     assert last.worker == after.worker and last.manager != after.manager
     assert not parse_token(last.manager).fips
 
 
 async def test_tokens_of_a_fips_cluster_say_so() -> None:
-    room = Room()
-    a_cluster(room, fips=True)
-    message = request(room)
+    harness = ControlHarness()
+    a_cluster(harness, fips=True)
+    message = request(harness)
     message.rotation.worker_join_token = True
-    worker = (await update(room, message)).root_ca.join_tokens.worker
+    worker = (await update(harness, message)).root_ca.join_tokens.worker
     assert worker.startswith("SWMTKN-2-1-") and parse_token(worker).fips
 
 
 async def test_unlock_key_lives_and_dies_with_autolock() -> None:
-    room = Room()
-    a_cluster(room)
+    harness = ControlHarness()
+    a_cluster(harness)
 
     async def step(locked: bool, rotate: bool = False) -> bytes:
-        spec = spec_of(room)
+        spec = spec_of(harness)
         spec.encryption_config.auto_lock_managers = locked
-        message = request(room, spec)
+        message = request(harness, spec)
         message.rotation.manager_unlock_key = rotate
-        await update(room, message)
-        keys = room.there(api.Cluster, "cluster1").unlock_keys
+        await update(harness, message)
+        keys = harness.there(api.Cluster, "cluster1").unlock_keys
         assert all(key.subsystem == MANAGER_KEYS and len(key.key) == 32 for key in keys)
         assert len(keys) == int(locked)
         return keys[0].key if keys else b""
@@ -246,55 +248,55 @@ async def test_unlock_key_lives_and_dies_with_autolock() -> None:
 
 
 async def test_keys_of_other_subsystems_stay() -> None:
-    room = Room()
+    harness = ControlHarness()
     other = api.EncryptionKey(subsystem="other", key=b"o")
-    a_cluster(room, unlock_keys=[other])
-    spec = spec_of(room)
+    a_cluster(harness, unlock_keys=[other])
+    spec = spec_of(harness)
     spec.encryption_config.auto_lock_managers = True
-    await update(room, request(room, spec))
-    assert other in room.there(api.Cluster, "cluster1").unlock_keys
+    await update(harness, request(harness, spec))
+    assert other in harness.there(api.Cluster, "cluster1").unlock_keys
     spec.encryption_config.auto_lock_managers = False
-    await update(room, request(room, spec))
-    assert list(room.there(api.Cluster, "cluster1").unlock_keys) == [other]
+    await update(harness, request(harness, spec))
+    assert list(harness.there(api.Cluster, "cluster1").unlock_keys) == [other]
 
 
 async def test_forced_rotation_starts_once_per_number() -> None:
-    room = Room()
-    a_cluster(room)
-    old = room.there(api.Cluster, "cluster1").root_ca
-    spec = spec_of(room)
+    harness = ControlHarness()
+    a_cluster(harness)
+    old = harness.there(api.Cluster, "cluster1").root_ca
+    spec = spec_of(harness)
     spec.ca_config.force_rotate = 3
-    first = await update(room, request(room, spec))
+    first = await update(harness, request(harness, spec))
     assert first.root_ca.last_forced_rotation == 3
     assert first.root_ca.ca_cert == old.ca_cert
     assert first.root_ca.root_rotation.ca_cert not in (b"", old.ca_cert)
     assert first.root_ca.join_tokens == old.join_tokens
-    again = await update(room, request(room, spec))
+    again = await update(harness, request(harness, spec))
     assert again.root_ca.root_rotation == first.root_ca.root_rotation
 
 
 async def test_the_present_root_aborts_a_rotation() -> None:
-    room = Room()
-    a_cluster(room)
-    root = room.there(api.Cluster, "cluster1").root_ca
+    harness = ControlHarness()
+    a_cluster(harness)
+    root = harness.there(api.Cluster, "cluster1").root_ca
     cert, key = root.ca_cert, root.ca_key
-    spec = spec_of(room)
+    spec = spec_of(harness)
     spec.ca_config.force_rotate = 1
-    await update(room, request(room, spec))
+    await update(harness, request(harness, spec))
     spec.ca_config.signing_ca_cert, spec.ca_config.signing_ca_key = cert, key
-    shown = await update(room, request(room, spec))
+    shown = await update(harness, request(harness, spec))
     assert not shown.root_ca.HasField("root_rotation")
-    assert room.there(api.Cluster, "cluster1").root_ca.ca_key == key
+    assert harness.there(api.Cluster, "cluster1").root_ca.ca_key == key
 
 
 async def test_a_cluster_without_key_and_external_ca_cannot_be_updated() -> None:
-    room = Room()
-    a_cluster(room)
+    harness = ControlHarness()
+    a_cluster(harness)
     cluster = api.Cluster()
-    cluster.CopyFrom(room.there(api.Cluster, "cluster1"))
+    cluster.CopyFrom(harness.there(api.Cluster, "cluster1"))
     cluster.root_ca.ca_key = b""
-    room.committer.write(lambda tx: tx.update(cluster))
-    assert await refused(room, request(room)) == (
+    harness.committer.write(lambda tx: tx.update(cluster))
+    assert await refused(harness, request(harness)) == (
         "INVALID_ARGUMENT",
         "there must be at least one valid, reachable external CA corresponding to the current "
         "CA certificate",
@@ -302,12 +304,12 @@ async def test_a_cluster_without_key_and_external_ca_cannot_be_updated() -> None
 
 
 async def test_an_unreadable_root_is_an_internal_error() -> None:
-    room = Room()
+    harness = ControlHarness()
     cluster = api.Cluster(
         id="cluster1", spec=api.ClusterSpec(annotations=api.Annotations(name="default"))
     )
-    room.add(cluster)
-    assert await refused(room, request(room)) == (
+    harness.add(cluster)
+    assert await refused(harness, request(harness)) == (
         "INTERNAL",
         "error loading cluster rootCA for update",
     )
@@ -315,9 +317,9 @@ async def test_an_unreadable_root_is_an_internal_error() -> None:
 
 async def test_cluster_that_moves_meanwhile_is_looked_at_again() -> None:
     """The caller's version does not match at first, but it does at commit time."""
-    room = Room()
-    a_cluster(room)
-    message = request(room)
+    harness = ControlHarness()
+    a_cluster(harness)
+    message = request(harness)
     message.rotation.worker_join_token = True
     looks = 0
 
@@ -326,29 +328,29 @@ async def test_cluster_that_moves_meanwhile_is_looked_at_again() -> None:
         looks += 1
         if looks == 1:
             cluster = api.Cluster()
-            cluster.CopyFrom(room.there(api.Cluster, "cluster1"))
+            cluster.CopyFrom(harness.there(api.Cluster, "cluster1"))
             cluster.encryption_key_lamport_clock += 1
-            room.committer.write(lambda tx: tx.update(cluster))
-            message.cluster_version.CopyFrom(room.version(cluster))
+            harness.committer.write(lambda tx: tx.update(cluster))
+            message.cluster_version.CopyFrom(harness.version(cluster))
 
-    room.committer.before = touch
-    await room.control.update_cluster(message, PEER)
+    harness.committer.before = touch
+    await harness.control.update_cluster(message, PEER)
     assert looks == 2
 
 
 async def test_cluster_that_never_rests_ends_in_a_conflict() -> None:
-    room = Room()
-    a_cluster(room)
-    message = request(room)
+    harness = ControlHarness()
+    a_cluster(harness)
+    message = request(harness)
 
     def touch() -> None:
         cluster = api.Cluster()
-        cluster.CopyFrom(room.there(api.Cluster, "cluster1"))
+        cluster.CopyFrom(harness.there(api.Cluster, "cluster1"))
         cluster.encryption_key_lamport_clock += 1
-        room.committer.write(lambda tx: tx.update(cluster))
-        message.cluster_version.CopyFrom(room.version(cluster))
+        harness.committer.write(lambda tx: tx.update(cluster))
+        message.cluster_version.CopyFrom(harness.version(cluster))
 
-    room.committer.before = touch
+    harness.committer.before = touch
     with pytest.raises(Conflict) as caught:
-        await room.control.update_cluster(message, PEER)
+        await harness.control.update_cluster(message, PEER)
     assert caught.value.code is Code.UNKNOWN

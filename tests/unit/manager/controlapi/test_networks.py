@@ -9,7 +9,14 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
-from tests.harness.manager.controlapi import PEER, Room, a_port, a_service_spec, an_ingress, told
+from tests.harness.manager.controlapi import (
+    PEER,
+    ControlHarness,
+    a_port,
+    a_service_spec,
+    an_ingress,
+    told,
+)
 
 PREDEFINED = "com.docker.swarm.predefined"
 
@@ -18,15 +25,15 @@ def ipam(**config: str) -> dict[str, object]:
     return {"ipam": {"driver": {"name": "default"}, "configs": [config]}}
 
 
-async def created(room: Room, **fields: object) -> api.Network:
+async def created(harness: ControlHarness, **fields: object) -> api.Network:
     spec = api.NetworkSpec(**{"annotations": {"name": "net1"}, **fields})
     request = api.CreateNetworkRequest(spec=spec)
-    return (await room.control.create_network(request, PEER)).network
+    return (await harness.control.create_network(request, PEER)).network
 
 
-async def removal(room: Room, id: str) -> tuple[str, str]:
+async def removal(harness: ControlHarness, id: str) -> tuple[str, str]:
     with pytest.raises(SwarmError) as caught:
-        await room.control.remove_network(api.RemoveNetworkRequest(network_id=id), PEER)
+        await harness.control.remove_network(api.RemoveNetworkRequest(network_id=id), PEER)
     return told(caught.value)
 
 
@@ -116,11 +123,11 @@ BAD_SPECS: list[tuple[dict[str, object], str, str]] = [
 
 @pytest.mark.parametrize(("fields", "code", "text"), BAD_SPECS)
 async def test_bad_specs(fields: dict[str, object], code: str, text: str) -> None:
-    room = Room()
+    harness = ControlHarness()
     with pytest.raises(SwarmError) as caught:
-        await created(room, **fields)
+        await created(harness, **fields)
     assert told(caught.value) == (code, text)
-    assert not room.committer.commits
+    assert not harness.committer.commits
 
 
 @pytest.mark.parametrize(
@@ -140,9 +147,9 @@ async def test_bad_specs(fields: dict[str, object], code: str, text: str) -> Non
     ],
 )
 async def test_good_specs_are_stored_unallocated(fields: dict[str, object]) -> None:
-    room = Room()
-    network = await created(room, **fields)
-    stored = room.there(api.Network, network.id)
+    harness = ControlHarness()
+    network = await created(harness, **fields)
+    stored = harness.there(api.Network, network.id)
     assert stored == network and len(network.id) == 25
     assert stored.spec == api.NetworkSpec(**{"annotations": {"name": "net1"}, **fields})
     assert not stored.HasField("driver_state") and not stored.HasField("ipam")
@@ -150,70 +157,70 @@ async def test_good_specs_are_stored_unallocated(fields: dict[str, object]) -> N
 
 
 async def test_overlapping_subnets_are_the_allocators_business() -> None:
-    room = Room()
-    await created(room, **ipam(subnet="10.9.0.0/24"))
-    await created(room, annotations={"name": "net2"}, **ipam(subnet="10.9.0.0/24"))
+    harness = ControlHarness()
+    await created(harness, **ipam(subnet="10.9.0.0/24"))
+    await created(harness, annotations={"name": "net2"}, **ipam(subnet="10.9.0.0/24"))
 
 
 async def test_overlay_networks_keep_clear_of_the_nodes_own_addresses() -> None:
-    room = Room()
-    room.add(api.Node(id="n1", status=api.NodeStatus(addr="10.9.0.7")))
+    harness = ControlHarness()
+    harness.add(api.Node(id="n1", status=api.NodeStatus(addr="10.9.0.7")))
     with pytest.raises(SwarmError) as caught:
-        await created(room, **ipam(subnet="10.9.0.0/24"))
+        await created(harness, **ipam(subnet="10.9.0.0/24"))
     text = "subnet 10.9.0.0/24 contains 10.9.0.7, the address of node n1"
     assert told(caught.value) == ("INVALID_ARGUMENT", f"ipam configuration: {text}")
-    assert not room.store.view().all(api.Network)
-    await created(room, **ipam(subnet="0.0.0.0/24"))
+    assert not harness.store.view().all(api.Network)
+    await created(harness, **ipam(subnet="0.0.0.0/24"))
     # Containers on a macvlan network are neighbours of the host.
     macvlan = {"name": "macvlan"}
     await created(
-        room, annotations={"name": "b"}, driver_config=macvlan, **ipam(subnet="10.9.0.0/24")
+        harness, annotations={"name": "b"}, driver_config=macvlan, **ipam(subnet="10.9.0.0/24")
     )
 
 
 async def test_names_are_unique_without_regard_to_case() -> None:
-    room = Room()
-    await created(room)
+    harness = ControlHarness()
+    await created(harness)
     with pytest.raises(SwarmError) as caught:
-        await created(room, annotations={"name": "NET1"})
+        await created(harness, annotations={"name": "NET1"})
     assert told(caught.value) == ("UNKNOWN", "name conflicts with an existing object")
 
 
 async def test_a_legacy_ingress_counts() -> None:
-    room = Room()
+    harness = ControlHarness()
     labels = {"com.docker.swarm.internal": "true"}
     annotations = api.Annotations(name="ingress", labels=labels)
-    room.add(api.Network(id="old", spec=api.NetworkSpec(annotations=annotations)))
+    harness.add(api.Network(id="old", spec=api.NetworkSpec(annotations=annotations)))
     with pytest.raises(SwarmError) as caught:
-        await created(room, ingress=True)
+        await created(harness, ingress=True)
     assert told(caught.value)[1] == "ingress network (old) is already present"
 
 
 async def test_empty_requests() -> None:
-    room = Room()
+    harness = ControlHarness()
     with pytest.raises(SwarmError) as caught:
-        await room.control.create_network(api.CreateNetworkRequest(), PEER)
+        await harness.control.create_network(api.CreateNetworkRequest(), PEER)
     assert told(caught.value) == ("INVALID_ARGUMENT", "invalid argument")
     with pytest.raises(SwarmError) as caught:
-        await room.control.get_network(api.GetNetworkRequest(name="by name"), PEER)
+        await harness.control.get_network(api.GetNetworkRequest(name="by name"), PEER)
     assert told(caught.value) == ("INVALID_ARGUMENT", "invalid argument")
     with pytest.raises(SwarmError) as caught:
-        await room.control.get_network(api.GetNetworkRequest(network_id="x"), PEER)
+        await harness.control.get_network(api.GetNetworkRequest(network_id="x"), PEER)
     assert told(caught.value) == ("NOT_FOUND", "network x not found")
-    assert await removal(room, "") == ("INVALID_ARGUMENT", "invalid argument")
-    assert await removal(room, "x") == ("NOT_FOUND", "network x not found")
+    assert await removal(harness, "") == ("INVALID_ARGUMENT", "invalid argument")
+    assert await removal(harness, "x") == ("NOT_FOUND", "network x not found")
 
 
 async def test_get_and_list() -> None:
-    room = Room()
-    one = await created(room)
-    two = await created(room, annotations={"name": "other", "labels": {"a": "1"}})
-    got = await room.control.get_network(api.GetNetworkRequest(network_id=one.id), PEER)
+    harness = ControlHarness()
+    one = await created(harness)
+    two = await created(harness, annotations={"name": "other", "labels": {"a": "1"}})
+    got = await harness.control.get_network(api.GetNetworkRequest(network_id=one.id), PEER)
     assert got.network == one
 
     async def found(**fields: object) -> list[str]:
         filters = api.ListNetworksRequest.Filters(**fields)
-        reply = await room.control.list_networks(api.ListNetworksRequest(filters=filters), PEER)
+        reply = await harness.control.list_networks(api.ListNetworksRequest(filters=filters), PEER)
         return [network.spec.annotations.name for network in reply.networks]
 
     assert sorted(await found()) == ["net1", "other"]
@@ -225,13 +232,13 @@ async def test_get_and_list() -> None:
 
 
 async def test_old_service_level_networks_count_when_the_task_names_none() -> None:
-    room = Room()
-    network = await created(room)
+    harness = ControlHarness()
+    network = await created(harness)
     spec = a_service_spec()
     spec.networks.add().target = network.id
-    room.add(api.Service(id="s1", spec=spec))
+    harness.add(api.Service(id="s1", spec=spec))
     answer = ("FAILED_PRECONDITION", f"network {network.id} is in use by service s1")
-    assert await removal(room, network.id) == answer
+    assert await removal(harness, network.id) == answer
 
 
 TASKS = [
@@ -249,51 +256,51 @@ TASKS = [
 async def test_only_tasks_that_will_run_hold_a_network(
     desired: int, state: int, holds: bool
 ) -> None:
-    room = Room()
-    network = await created(room)
+    harness = ControlHarness()
+    network = await created(harness)
     task = api.Task(id="t1", desired_state=desired, status=api.TaskStatus(state=state))
     task.spec.networks.add().target = network.id
-    room.add(task)
+    harness.add(task)
     if holds:
         answer = ("FAILED_PRECONDITION", f"network {network.id} is in use by task t1")
-        assert await removal(room, network.id) == answer
+        assert await removal(harness, network.id) == answer
         return
-    await room.control.remove_network(api.RemoveNetworkRequest(network_id=network.id), PEER)
-    assert room.get(api.Network, network.id) is None
+    await harness.control.remove_network(api.RemoveNetworkRequest(network_id=network.id), PEER)
+    assert harness.get(api.Network, network.id) is None
 
 
 async def test_a_task_without_its_service_does_not_hold_a_network() -> None:
     """The service was removed just now, and its tasks follow: `docker stack rm` does both."""
-    room = Room()
-    network = await created(room)
+    harness = ControlHarness()
+    network = await created(harness)
     task = api.Task(id="t1", service_id="gone", desired_state=api.TaskState.RUNNING)
     task.spec.networks.add().target = network.id
-    room.add(task)
-    await room.control.remove_network(api.RemoveNetworkRequest(network_id=network.id), PEER)
-    assert room.get(api.Network, network.id) is None
+    harness.add(task)
+    await harness.control.remove_network(api.RemoveNetworkRequest(network_id=network.id), PEER)
+    assert harness.get(api.Network, network.id) is None
 
 
 async def test_ingress_goes_only_when_no_service_needs_it() -> None:
-    room = Room()
-    an_ingress(room)
+    harness = ControlHarness()
+    an_ingress(harness)
     spec = a_service_spec(endpoint=api.EndpointSpec(ports=[a_port(80, host=True)]))
-    room.add(api.Service(id="host", spec=spec))
+    harness.add(api.Service(id="host", spec=spec))
     spec = a_service_spec("mesh", endpoint=api.EndpointSpec(ports=[a_port(0)]))
-    room.add(api.Service(id="mesh", spec=spec))
-    assert await removal(room, "ingress1") == (
+    harness.add(api.Service(id="mesh", spec=spec))
+    assert await removal(harness, "ingress1") == (
         "FAILED_PRECONDITION",
         "ingress network cannot be removed because service mesh depends on it",
     )
-    room.committer.write(lambda tx: tx.delete(api.Service, "mesh"))
-    await room.control.remove_network(api.RemoveNetworkRequest(network_id="ingress1"), PEER)
-    assert room.get(api.Network, "ingress1") is None
+    harness.committer.write(lambda tx: tx.delete(api.Service, "mesh"))
+    await harness.control.remove_network(api.RemoveNetworkRequest(network_id="ingress1"), PEER)
+    assert harness.get(api.Network, "ingress1") is None
 
 
 async def test_predefined_networks_stay() -> None:
-    room = Room()
+    harness = ControlHarness()
     annotations = api.Annotations(name="host", labels={PREDEFINED: "true"})
-    room.add(api.Network(id="h1", spec=api.NetworkSpec(annotations=annotations)))
-    assert await removal(room, "h1") == (
+    harness.add(api.Network(id="h1", spec=api.NetworkSpec(annotations=annotations)))
+    assert await removal(harness, "h1") == (
         "FAILED_PRECONDITION",
         "network h1 (host) is a swarm predefined network and cannot be removed",
     )

@@ -15,52 +15,61 @@ from swarmd.cluster.ca.chains import Subject
 from swarmd.cluster.ca.root import root_from_api
 from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.cluster.store import edit
-from tests.harness.manager.controlapi import PEER, FakeMember, Room, a_cluster, a_node, told
+from tests.harness.manager.controlapi import (
+    PEER,
+    ControlHarness,
+    FakeMember,
+    a_cluster,
+    a_node,
+    told,
+)
 
 DAY = 86400
 STATE = api.NodeStatus.State
 ROLE = api.NodeRole
 
 
-def demotion(room: Room, id: str) -> api.UpdateNodeRequest:
-    node = room.there(api.Node, id)
+def demotion(harness: ControlHarness, id: str) -> api.UpdateNodeRequest:
+    node = harness.there(api.Node, id)
     message = api.UpdateNodeRequest(node_id=id, node_version=node.meta.version, spec=node.spec)
     message.spec.desired_role = ROLE.WORKER
     return message
 
 
-async def refused_update(room: Room, message: api.UpdateNodeRequest) -> tuple[str, str]:
+async def refused_update(
+    harness: ControlHarness, message: api.UpdateNodeRequest
+) -> tuple[str, str]:
     with pytest.raises(SwarmError) as caught:
-        await room.control.update_node(message, PEER)
+        await harness.control.update_node(message, PEER)
     return told(caught.value)
 
 
-async def refused_removal(room: Room, id: str) -> tuple[str, str]:
-    before = room.committer.index
+async def refused_removal(harness: ControlHarness, id: str) -> tuple[str, str]:
+    before = harness.committer.index
     with pytest.raises(SwarmError) as caught:
-        await room.control.remove_node(api.RemoveNodeRequest(node_id=id), PEER)
-    assert room.committer.index == before
+        await harness.control.remove_node(api.RemoveNodeRequest(node_id=id), PEER)
+    assert harness.committer.index == before
     return told(caught.value)
 
 
 async def test_manager_status_comes_from_the_member_list_and_is_not_stored() -> None:
-    room = Room()
-    a_node(room, "m1", manager=True)
-    a_node(room, "w1")
-    room.membership.listed = [
+    harness = ControlHarness()
+    a_node(harness, "m1", manager=True)
+    a_node(harness, "w1")
+    harness.membership.listed = [
         FakeMember(1, "m1", "10.0.0.1:2377", leader=True),
         FakeMember(2, "gone", reachable=False),
     ]
-    reply = await room.control.get_node(api.GetNodeRequest(node_id="m1"), PEER)
+    reply = await harness.control.get_node(api.GetNodeRequest(node_id="m1"), PEER)
     status = reply.node.manager_status
     reachable = api.RaftMemberStatus.Reachability.REACHABLE
     assert (status.raft_id, status.addr, status.leader) == (1, "10.0.0.1:2377", True)
     assert status.reachability == reachable
-    listed = (await room.control.list_nodes(api.ListNodesRequest(), PEER)).nodes
+    listed = (await harness.control.list_nodes(api.ListNodesRequest(), PEER)).nodes
     assert [node.HasField("manager_status") for node in listed] == [True, False]
-    assert not room.there(api.Node, "m1").HasField("manager_status")
-    room.membership.listed = [FakeMember(1, "m1", reachable=False)]
-    reply = await room.control.get_node(api.GetNodeRequest(node_id="m1"), PEER)
+    assert not harness.there(api.Node, "m1").HasField("manager_status")
+    harness.membership.listed = [FakeMember(1, "m1", reachable=False)]
+    reply = await harness.control.get_node(api.GetNodeRequest(node_id="m1"), PEER)
     unreachable = api.RaftMemberStatus.Reachability.UNREACHABLE
     assert reply.node.manager_status.reachability == unreachable
 
@@ -87,75 +96,75 @@ async def test_manager_status_comes_from_the_member_list_and_is_not_stored() -> 
     ],
 )
 async def test_list_filters(filters: dict[str, object], found: str) -> None:
-    room = Room()
-    a_node(room, "a1", manager=True, hostname="alpha", labels={"zone": "east"})
-    node = a_node(room, "a2", hostname="alps")
+    harness = ControlHarness()
+    a_node(harness, "a1", manager=True, hostname="alpha", labels={"zone": "east"})
+    node = a_node(harness, "a2", hostname="alps")
     changed = api.Node()
     changed.CopyFrom(node)
     changed.description.engine.labels["disk"] = "ssd"
-    room.committer.write(lambda tx: tx.update(changed))
-    a_node(room, "b1", hostname="beta", labels={"zone": "west"})
-    a_node(room, "mute")
+    harness.committer.write(lambda tx: tx.update(changed))
+    a_node(harness, "b1", hostname="beta", labels={"zone": "west"})
+    a_node(harness, "mute")
     message = api.ListNodesRequest(filters=api.ListNodesRequest.Filters(**filters))
-    reply = await room.control.list_nodes(message, PEER)
+    reply = await harness.control.list_nodes(message, PEER)
     assert " ".join(node.id for node in reply.nodes) == found
 
 
-async def test_get_refusals() -> None:
-    room = Room()
+async def test_get_rejections() -> None:
+    harness = ControlHarness()
     for id, answer in (
         ("", ("INVALID_ARGUMENT", "invalid argument")),
         ("x", ("NOT_FOUND", "node x not found")),
     ):
         with pytest.raises(SwarmError) as caught:
-            await room.control.get_node(api.GetNodeRequest(node_id=id), PEER)
+            await harness.control.get_node(api.GetNodeRequest(node_id=id), PEER)
         assert told(caught.value) == answer
 
 
 async def test_update_replaces_the_spec_only() -> None:
-    room = Room()
-    node = a_node(room, "w1", hostname="alpha", labels={"old": "1"})
+    harness = ControlHarness()
+    node = a_node(harness, "w1", hostname="alpha", labels={"old": "1"})
     message = api.UpdateNodeRequest(node_id="w1", node_version=node.meta.version)
     message.spec.annotations.labels["new"] = "2"
     message.spec.availability = api.NodeSpec.Availability.DRAIN
-    reply = await room.control.update_node(message, PEER)
-    stored = room.there(api.Node, "w1")
+    reply = await harness.control.update_node(message, PEER)
+    stored = harness.there(api.Node, "w1")
     assert reply.node == stored
     assert stored.spec == message.spec
     assert stored.description == node.description
     assert stored.meta.version.index > node.meta.version.index
 
 
-async def test_update_refusals() -> None:
-    room = Room()
-    a_node(room, "w1")
+async def test_update_rejections() -> None:
+    harness = ControlHarness()
+    a_node(harness, "w1")
     for field in ("node_id", "node_version", "spec"):
-        message = demotion(room, "w1")
+        message = demotion(harness, "w1")
         message.ClearField(field)
-        assert await refused_update(room, message) == ("INVALID_ARGUMENT", "invalid argument")
-    message = demotion(room, "w1")
+        assert await refused_update(harness, message) == ("INVALID_ARGUMENT", "invalid argument")
+    message = demotion(harness, "w1")
     message.node_version.index += 5
-    assert await refused_update(room, message) == ("UNKNOWN", "update out of sequence")
+    assert await refused_update(harness, message) == ("UNKNOWN", "update out of sequence")
     message.node_id = "nobody"
-    assert await refused_update(room, message) == ("NOT_FOUND", "node nobody not found")
+    assert await refused_update(harness, message) == ("NOT_FOUND", "node nobody not found")
 
 
 async def test_the_last_manager_stays() -> None:
-    room = Room()
-    a_node(room, "m1", manager=True)
-    room.membership.listed = [FakeMember(1, "m1", leader=True)]
-    assert await refused_update(room, demotion(room, "m1")) == (
+    harness = ControlHarness()
+    a_node(harness, "m1", manager=True)
+    harness.membership.listed = [FakeMember(1, "m1", leader=True)]
+    assert await refused_update(harness, demotion(harness, "m1")) == (
         "FAILED_PRECONDITION",
         "attempting to demote the last manager of the swarm",
     )
 
 
 async def test_a_manager_outside_raft_cannot_be_demoted() -> None:
-    room = Room()
-    a_node(room, "m1", manager=True)
-    a_node(room, "m2", manager=True)
-    room.membership.listed = [FakeMember(1, "m1", leader=True)]
-    assert await refused_update(room, demotion(room, "m2")) == (
+    harness = ControlHarness()
+    a_node(harness, "m1", manager=True)
+    a_node(harness, "m2", manager=True)
+    harness.membership.listed = [FakeMember(1, "m1", leader=True)]
+    assert await refused_update(harness, demotion(harness, "m2")) == (
         "NOT_FOUND",
         "can't find manager in raft memberlist",
     )
@@ -179,44 +188,44 @@ async def test_a_manager_outside_raft_cannot_be_demoted() -> None:
 async def test_demotion_needs_a_reachable_majority_of_the_rest(
     reachable: str, who: int, allowed: bool
 ) -> None:
-    room = Room()
-    room.membership.listed = [
+    harness = ControlHarness()
+    harness.membership.listed = [
         FakeMember(number, f"m{number}", reachable=mark == "1")
         for number, mark in enumerate(reachable, 1)
     ]
-    for member in room.membership.listed:
-        a_node(room, member.node_id, manager=True)
-    message = demotion(room, f"m{who}")
+    for member in harness.membership.listed:
+        a_node(harness, member.node_id, manager=True)
+    message = demotion(harness, f"m{who}")
     if allowed:
-        reply = await room.control.update_node(message, PEER)
+        reply = await harness.control.update_node(message, PEER)
         assert reply.node.spec.desired_role == ROLE.WORKER
         assert reply.node.role == ROLE.MANAGER
         return
-    assert await refused_update(room, message) == (
+    assert await refused_update(harness, message) == (
         "FAILED_PRECONDITION",
         "can't remove member from the raft: this would result in a loss of quorum",
     )
 
 
 async def test_promotion_is_always_accepted() -> None:
-    room = Room()
-    node = a_node(room, "w1")
+    harness = ControlHarness()
+    node = a_node(harness, "w1")
     message = api.UpdateNodeRequest(node_id="w1", node_version=node.meta.version, spec=node.spec)
     message.spec.desired_role = ROLE.MANAGER
-    reply = await room.control.update_node(message, PEER)
+    reply = await harness.control.update_node(message, PEER)
     assert reply.node.spec.desired_role == ROLE.MANAGER and reply.node.role == ROLE.WORKER
 
 
-async def test_removal_refusals() -> None:
-    room = Room()
-    assert await refused_removal(room, "") == ("INVALID_ARGUMENT", "invalid argument")
-    assert await refused_removal(room, "x") == ("NOT_FOUND", "node x not found")
+async def test_removal_rejections() -> None:
+    harness = ControlHarness()
+    assert await refused_removal(harness, "") == ("INVALID_ARGUMENT", "invalid argument")
+    assert await refused_removal(harness, "x") == ("NOT_FOUND", "node x not found")
 
 
 async def test_removal_without_a_cluster_object_is_internal() -> None:
-    room = Room()
-    a_node(room, "w1", state=STATE.DOWN)
-    assert await refused_removal(room, "w1") == ("INTERNAL", "could not fetch cluster object")
+    harness = ControlHarness()
+    a_node(harness, "w1", state=STATE.DOWN)
+    assert await refused_removal(harness, "w1") == ("INTERNAL", "could not fetch cluster object")
 
 
 @pytest.mark.parametrize(
@@ -229,25 +238,25 @@ async def test_removal_without_a_cluster_object_is_internal() -> None:
     ],
 )
 async def test_removal_blacklists_and_deletes_in_one_entry(state: int, force: bool) -> None:
-    room = Room()
-    cluster = a_cluster(room)
-    a_node(room, "w1", state=state)
+    harness = ControlHarness()
+    cluster = a_cluster(harness)
+    a_node(harness, "w1", state=state)
     _, csr = new_key_and_csr()
-    expiry, now = 100 * DAY, room.clock.now()
+    expiry, now = 100 * DAY, harness.clock.now()
     subject = Subject("w1", "cluster1", (WORKER_ROLE,))
     root = root_from_api(cluster.root_ca, now)
     node = api.Node()
-    node.CopyFrom(room.there(api.Node, "w1"))
+    node.CopyFrom(harness.there(api.Node, "w1"))
     node.certificate.certificate = sign(
-        root, csr, subject, now=now, entropy=room.entropy, expiry=expiry
+        root, csr, subject, now=now, entropy=harness.entropy, expiry=expiry
     )
-    room.committer.write(lambda tx: tx.update(node))
-    before = room.committer.commits
-    await room.control.remove_node(api.RemoveNodeRequest(node_id="w1", force=force), PEER)
-    assert room.committer.commits == before + 1
-    assert room.get(api.Node, "w1") is None
-    entry = room.there(api.Cluster, "cluster1").blacklisted_certificates["w1"]
-    assert seconds(entry.expiry) == pytest.approx(room.clock.now() + expiry, abs=61)
+    harness.committer.write(lambda tx: tx.update(node))
+    before = harness.committer.commits
+    await harness.control.remove_node(api.RemoveNodeRequest(node_id="w1", force=force), PEER)
+    assert harness.committer.commits == before + 1
+    assert harness.get(api.Node, "w1") is None
+    entry = harness.there(api.Cluster, "cluster1").blacklisted_certificates["w1"]
+    assert seconds(entry.expiry) == pytest.approx(harness.clock.now() + expiry, abs=61)
 
 
 @pytest.mark.parametrize("pem", [b"", b"junk", b"-----BEGIN CERTIFICATE-----\nAAAA\n"])
@@ -256,26 +265,26 @@ async def test_a_removed_node_is_listed_for_as_long_as_certificates_live(
     pem: bytes, life_days: int, kept_days: int
 ) -> None:
     """The newest certificate does not decide alone: an older one may be valid for longer."""
-    room = Room()
-    cluster = a_cluster(room)
+    harness = ControlHarness()
+    cluster = a_cluster(harness)
     shortened = edit(cluster)
     shortened.spec.ca_config.node_cert_expiry.seconds = life_days * DAY
-    room.committer.write(lambda tx: tx.update(shortened))
-    room.add(api.Node(id="w1", certificate=api.Certificate(certificate=pem)))
-    await room.control.remove_node(api.RemoveNodeRequest(node_id="w1"), PEER)
-    entry = room.there(api.Cluster, "cluster1").blacklisted_certificates["w1"]
-    assert seconds(entry.expiry) == pytest.approx(room.clock.now() + kept_days * DAY)
+    harness.committer.write(lambda tx: tx.update(shortened))
+    harness.add(api.Node(id="w1", certificate=api.Certificate(certificate=pem)))
+    await harness.control.remove_node(api.RemoveNodeRequest(node_id="w1"), PEER)
+    entry = harness.there(api.Cluster, "cluster1").blacklisted_certificates["w1"]
+    assert seconds(entry.expiry) == pytest.approx(harness.clock.now() + kept_days * DAY)
 
 
 async def test_a_demoted_manager_still_in_raft_can_be_removed() -> None:
     """The role manager removes it from raft (stock behaviour), if the others are a quorum."""
-    room = Room()
-    a_cluster(room)
+    harness = ControlHarness()
+    a_cluster(harness)
     node = api.Node(id="m2", role=ROLE.MANAGER, status=api.NodeStatus(state=STATE.DOWN))
-    room.add(node)
-    room.membership.listed = [FakeMember(1, "m1"), FakeMember(2, "m2")]
-    code, text = await refused_removal(room, "m2")
+    harness.add(node)
+    harness.membership.listed = [FakeMember(1, "m1"), FakeMember(2, "m2")]
+    code, text = await refused_removal(harness, "m2")
     assert code == "FAILED_PRECONDITION" and "the quorum needs it" in text
-    room.membership.listed.append(FakeMember(3, "m3"))
-    await room.control.remove_node(api.RemoveNodeRequest(node_id="m2"), PEER)
-    assert room.get(api.Node, "m2") is None
+    harness.membership.listed.append(FakeMember(3, "m3"))
+    await harness.control.remove_node(api.RemoveNodeRequest(node_id="m2"), PEER)
+    assert harness.get(api.Node, "m2") is None

@@ -12,7 +12,7 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
-from tests.harness.manager.controlapi import PEER, Room, a_service_spec, told
+from tests.harness.manager.controlapi import PEER, ControlHarness, a_service_spec, told
 
 DATA = b"never to be seen again"
 
@@ -29,21 +29,25 @@ class Kind:
         plural = "s" if verb == "List" else ""
         return getattr(api, f"{verb}{self.word.capitalize()}{plural}Request")(**fields)
 
-    async def call(self, room: Room, verb: str, **fields: object) -> Any:
+    async def call(self, harness: ControlHarness, verb: str, **fields: object) -> Any:
         plural = "s" if verb == "List" else ""
-        method = getattr(room.control, f"{verb.lower()}_{self.word}{plural}")
+        method = getattr(harness.control, f"{verb.lower()}_{self.word}{plural}")
         reply = await method(self.message(verb, **fields), PEER)
         return getattr(reply, self.word + plural, None)
 
-    async def make(self, room: Room, name: str = "one", data: bytes = DATA, **more: Any) -> Any:
+    async def make(
+        self, harness: ControlHarness, name: str = "one", data: bytes = DATA, **more: Any
+    ) -> Any:
         spec = {"annotations": {"name": name, **more}, "data": data}
-        return await self.call(room, "Create", spec=spec)
+        return await self.call(harness, "Create", spec=spec)
 
-    async def refusal(self, room: Room, verb: str, **fields: object) -> tuple[str, str]:
-        before = room.committer.commits
+    async def rejection(
+        self, harness: ControlHarness, verb: str, **fields: object
+    ) -> tuple[str, str]:
+        before = harness.committer.commits
         with pytest.raises(SwarmError) as caught:
-            await self.call(room, verb, **fields)
-        assert room.committer.commits == before
+            await self.call(harness, verb, **fields)
+        assert harness.committer.commits == before
         return told(caught.value)
 
 
@@ -71,104 +75,104 @@ NAME_TEXT = (
 )
 async def test_bad_names(kind: Kind, name: str, text: str) -> None:
     spec = {"annotations": {"name": name}, "data": b"x"}
-    assert await kind.refusal(Room(), "Create", spec=spec) == ("INVALID_ARGUMENT", text)
+    assert await kind.rejection(ControlHarness(), "Create", spec=spec) == ("INVALID_ARGUMENT", text)
 
 
 @both
 @pytest.mark.parametrize("name", ["a", "a.b", "A-_.z", "0", "a" * 64])
 async def test_good_names(kind: Kind, name: str) -> None:
-    assert (await kind.make(Room(), name)).spec.annotations.name == name
+    assert (await kind.make(ControlHarness(), name)).spec.annotations.name == name
 
 
 @both
 async def test_sizes(kind: Kind) -> None:
-    room = Room()
+    harness = ControlHarness()
     text = f"{kind.word} data must be larger than 0 and less than {kind.limit} bytes"
     for size in (0, kind.limit, kind.limit + 1):
         spec = {"annotations": {"name": "a"}, "data": b"x" * size}
-        assert await kind.refusal(room, "Create", spec=spec) == ("INVALID_ARGUMENT", text)
-    await kind.make(room, "small", b"x")
-    await kind.make(room, "large", b"x" * (kind.limit - 1))
+        assert await kind.rejection(harness, "Create", spec=spec) == ("INVALID_ARGUMENT", text)
+    await kind.make(harness, "small", b"x")
+    await kind.make(harness, "large", b"x" * (kind.limit - 1))
 
 
 @both
 async def test_names_are_unique_without_regard_to_case(kind: Kind) -> None:
-    room = Room()
-    await kind.make(room)
+    harness = ControlHarness()
+    await kind.make(harness)
     spec = {"annotations": {"name": "ONE"}, "data": b"x"}
-    answer = await kind.refusal(room, "Create", spec=spec)
+    answer = await kind.rejection(harness, "Create", spec=spec)
     assert answer == ("ALREADY_EXISTS", f"{kind.word} ONE already exists")
 
 
 @both
 async def test_empty_requests(kind: Kind) -> None:
-    room = Room()
+    harness = ControlHarness()
     bad = ("INVALID_ARGUMENT", "invalid argument")
-    assert await kind.refusal(room, "Create") == bad
+    assert await kind.rejection(harness, "Create") == bad
     no_id = ("INVALID_ARGUMENT", f"{kind.word} ID must be provided")
-    assert await kind.refusal(room, "Get") == no_id
-    assert await kind.refusal(room, "Remove") == no_id
+    assert await kind.rejection(harness, "Get") == no_id
+    assert await kind.rejection(harness, "Remove") == no_id
     id = {f"{kind.word}_id": "x"}
     version = {f"{kind.word}_version": {"index": 1}}
-    assert await kind.refusal(room, "Update", **version, spec={}) == bad
-    assert await kind.refusal(room, "Update", **id, spec={}) == bad
-    assert await kind.refusal(room, "Update", **id, **version) == bad
+    assert await kind.rejection(harness, "Update", **version, spec={}) == bad
+    assert await kind.rejection(harness, "Update", **id, spec={}) == bad
+    assert await kind.rejection(harness, "Update", **id, **version) == bad
     missing = ("NOT_FOUND", f"{kind.word} x not found")
-    assert await kind.refusal(room, "Get", **id) == missing
-    assert await kind.refusal(room, "Update", **id, **version, spec={}) == missing
-    answer = await kind.refusal(room, "Remove", **id)
+    assert await kind.rejection(harness, "Get", **id) == missing
+    assert await kind.rejection(harness, "Update", **id, **version, spec={}) == missing
+    answer = await kind.rejection(harness, "Remove", **id)
     assert answer == ("NOT_FOUND", f"could not find {kind.word} x")
 
 
 @both
 async def test_only_labels_can_be_updated(kind: Kind) -> None:
-    room = Room()
-    made = await kind.make(room, labels={"old": "1"})
-    stored = room.there(kind.type, made.id)
+    harness = ControlHarness()
+    made = await kind.make(harness, labels={"old": "1"})
+    stored = harness.there(kind.type, made.id)
 
     def fields(**spec: object) -> dict[str, object]:
-        version = room.version(stored)
+        version = harness.version(stored)
         return {f"{kind.word}_id": made.id, f"{kind.word}_version": version, "spec": spec}
 
     only = ("INVALID_ARGUMENT", "only updates to Labels are allowed")
     renamed = fields(annotations={"name": "two"})
-    assert await kind.refusal(room, "Update", **renamed) == only
-    assert await kind.refusal(room, "Update", **fields(annotations={"name": "One"})) == only
+    assert await kind.rejection(harness, "Update", **renamed) == only
+    assert await kind.rejection(harness, "Update", **fields(annotations={"name": "One"})) == only
     changed = fields(annotations={"name": "one"}, data=b"other")
-    assert await kind.refusal(room, "Update", **changed) == only
+    assert await kind.rejection(harness, "Update", **changed) == only
     stale = fields(annotations={"name": "one"})
     stale[f"{kind.word}_version"] = {"index": 3}
-    assert await kind.refusal(room, "Update", **stale) == ("UNKNOWN", "update out of sequence")
+    assert await kind.rejection(harness, "Update", **stale) == ("UNKNOWN", "update out of sequence")
     same = fields(annotations={"name": "one", "labels": {"new": "2"}}, data=DATA)
-    reply = await kind.call(room, "Update", **same)
+    reply = await kind.call(harness, "Update", **same)
     assert dict(reply.spec.annotations.labels) == {"new": "2"}
     without = fields(annotations={"name": "one"}, templating={"name": "golang"})
-    await kind.call(room, "Update", **without)
-    last = room.there(kind.type, made.id).spec
+    await kind.call(harness, "Update", **without)
+    last = harness.there(kind.type, made.id).spec
     assert last.data == DATA and not last.annotations.labels
     assert not last.HasField("templating")
 
 
 @both
 async def test_removal_names_the_users(kind: Kind) -> None:
-    room = Room()
-    made = await kind.make(room)
+    harness = ControlHarness()
+    made = await kind.make(harness)
     for number in (1, 2):
         spec = a_service_spec(f"web{number}")
         reference = getattr(spec.task.container, f"{kind.word}s").add()
         setattr(reference, f"{kind.word}_id", made.id)
-        room.add(api.Service(id=f"s{number}", spec=spec))
+        harness.add(api.Service(id=f"s{number}", spec=spec))
     id = {f"{kind.word}_id": made.id}
-    answer = await kind.refusal(room, "Remove", **id)
+    answer = await kind.rejection(harness, "Remove", **id)
     text = f"{kind.word} 'one' is in use by the following services: web1, web2"
     assert answer == ("INVALID_ARGUMENT", text)
-    room.committer.write(lambda tx: tx.delete(api.Service, "s1"))
-    answer = await kind.refusal(room, "Remove", **id)
+    harness.committer.write(lambda tx: tx.delete(api.Service, "s1"))
+    answer = await kind.rejection(harness, "Remove", **id)
     text = f"{kind.word} 'one' is in use by the following service: web2"
     assert answer == ("INVALID_ARGUMENT", text)
-    room.committer.write(lambda tx: tx.delete(api.Service, "s2"))
-    await kind.call(room, "Remove", **id)
-    assert room.get(kind.type, made.id) is None
+    harness.committer.write(lambda tx: tx.delete(api.Service, "s2"))
+    await kind.call(harness, "Remove", **id)
+    assert harness.get(kind.type, made.id) is None
 
 
 @both
@@ -185,52 +189,52 @@ async def test_removal_names_the_users(kind: Kind) -> None:
     ],
 )
 async def test_lists(kind: Kind, filters: dict[str, object], names: str) -> None:
-    room = Room()
-    await kind.make(room, "alpha", labels={"x": "1"})
-    await kind.make(room, "alps")
-    made = await kind.make(room, "Beta")
-    listed = await kind.call(room, "List", filters=filters)
+    harness = ControlHarness()
+    await kind.make(harness, "alpha", labels={"x": "1"})
+    await kind.make(harness, "alps")
+    made = await kind.make(harness, "Beta")
+    listed = await kind.call(harness, "List", filters=filters)
     assert " ".join(sorted(entry.spec.annotations.name for entry in listed)) == names
-    listed = await kind.call(room, "List", filters={"id_prefixes": [made.id[:12]]})
+    listed = await kind.call(harness, "List", filters={"id_prefixes": [made.id[:12]]})
     assert [entry.id for entry in listed] == [made.id]
 
 
 async def test_no_reply_carries_secret_data() -> None:
-    room = Room()
-    made = await SECRET.make(room)
-    version = room.version(room.there(api.Secret, made.id))
+    harness = ControlHarness()
+    made = await SECRET.make(harness)
+    version = harness.version(harness.there(api.Secret, made.id))
     spec = {"annotations": {"name": "one"}, "data": DATA}
     replies = [
         made,
-        await SECRET.call(room, "Get", secret_id=made.id),
-        *(await SECRET.call(room, "List")),
-        await SECRET.call(room, "Update", secret_id=made.id, secret_version=version, spec=spec),
+        await SECRET.call(harness, "Get", secret_id=made.id),
+        *(await SECRET.call(harness, "List")),
+        await SECRET.call(harness, "Update", secret_id=made.id, secret_version=version, spec=spec),
     ]
     assert len(replies) == 4
     assert all(DATA not in reply.SerializeToString() for reply in replies)
-    assert room.there(api.Secret, made.id).spec.data == DATA
+    assert harness.there(api.Secret, made.id).spec.data == DATA
 
 
 async def test_config_data_is_shown() -> None:
-    room = Room()
-    made = await CONFIG.make(room)
-    assert (await CONFIG.call(room, "Get", config_id=made.id)).spec.data == DATA
-    assert (await CONFIG.call(room, "List"))[0].spec.data == DATA
+    harness = ControlHarness()
+    made = await CONFIG.make(harness)
+    assert (await CONFIG.call(harness, "Get", config_id=made.id)).spec.data == DATA
+    assert (await CONFIG.call(harness, "List"))[0].spec.data == DATA
 
 
 async def test_internal_secrets_are_not_listed() -> None:
-    room = Room()
+    harness = ControlHarness()
     spec = api.SecretSpec(annotations=api.Annotations(name="x"), data=b"x")
-    room.add(api.Secret(id="s", spec=spec, internal=True))
-    assert not await SECRET.call(room, "List")
-    assert (await SECRET.call(room, "Get", secret_id="s")).id == "s"
+    harness.add(api.Secret(id="s", spec=spec, internal=True))
+    assert not await SECRET.call(harness, "List")
+    assert (await SECRET.call(harness, "Get", secret_id="s")).id == "s"
 
 
 async def test_secret_drivers() -> None:
-    room = Room()
+    harness = ControlHarness()
     spec = {"annotations": {"name": "a"}, "driver": {}}
-    answer = await SECRET.refusal(room, "Create", spec=spec)
+    answer = await SECRET.rejection(harness, "Create", spec=spec)
     assert answer == ("INVALID_ARGUMENT", "secret driver must have a name")
     spec["driver"] = {"name": "vault"}
-    answer = await SECRET.refusal(room, "Create", spec=spec)
+    answer = await SECRET.rejection(harness, "Create", spec=spec)
     assert answer == ("UNKNOWN", 'plugin "vault" not found')

@@ -19,7 +19,7 @@ from swarmd.base.timestamps import seconds
 from tests.harness.manager.controlapi import (
     IMAGE,
     PEER,
-    Room,
+    ControlHarness,
     a_port,
     a_service_spec,
     an_ingress,
@@ -291,13 +291,13 @@ BAD: list[tuple[dict[str, Any], str, str]] = [
 
 @pytest.mark.parametrize(("fields", "code", "text"), BAD)
 async def test_refused(fields: dict[str, Any], code: str, text: str) -> None:
-    room = Room()
-    an_ingress(room)
+    harness = ControlHarness()
+    an_ingress(harness)
     spec = a_service_spec()
     for name, value in fields.items():
         spec.ClearField(name)
         spec.MergeFrom(api.ServiceSpec(**{name: value}))
-    assert await refused(room, spec) == (code, text)
+    assert await refused(harness, spec) == (code, text)
 
 
 GOOD: list[dict[str, Any]] = [
@@ -329,14 +329,14 @@ GOOD: list[dict[str, Any]] = [
 
 @pytest.mark.parametrize("fields", GOOD)
 async def test_accepted_and_stored_as_given(fields: dict[str, Any]) -> None:
-    room = Room()
-    an_ingress(room)
+    harness = ControlHarness()
+    an_ingress(harness)
     spec = a_service_spec()
     for name, value in fields.items():
         spec.ClearField(name)
         spec.MergeFrom(api.ServiceSpec(**{name: value}))
-    service = await create(room, spec)
-    stored = room.there(api.Service, service.id)
+    service = await create(harness, spec)
+    stored = harness.there(api.Service, service.id)
     assert stored == service and stored.spec == spec and len(service.id) == 25
     assert stored.HasField("spec_version") and stored.spec_version.index == 0
     assert not stored.HasField("update_status") and not stored.HasField("previous_spec")
@@ -344,17 +344,17 @@ async def test_accepted_and_stored_as_given(fields: dict[str, Any]) -> None:
     assert stored.HasField("job_status") == job
     if job:
         assert stored.job_status.job_iteration.index == 0
-        assert seconds(stored.job_status.last_execution) == pytest.approx(room.clock.now())
+        assert seconds(stored.job_status.last_execution) == pytest.approx(harness.clock.now())
 
 
 async def test_missing_specs_and_modes() -> None:
-    room = Room()
+    harness = ControlHarness()
     with pytest.raises(SwarmError) as caught:
-        await room.control.create_service(api.CreateServiceRequest(), PEER)
+        await harness.control.create_service(api.CreateServiceRequest(), PEER)
     assert told(caught.value) == (INVALID, "invalid argument")
     spec = a_service_spec()
     spec.ClearField("replicated")
-    assert await refused(room, spec) == (INVALID, "Unrecognized service mode")
+    assert await refused(harness, spec) == (INVALID, "Unrecognized service mode")
 
 
 async def test_first_check_wins() -> None:
@@ -362,8 +362,8 @@ async def test_first_check_wins() -> None:
 
     Annotations, task, mode, update, endpoint, networks, ports, ingress, payloads, name.
     """
-    room = Room()
-    room.add(api.Service(id="s1", spec=a_service_spec("web", **ports(a_port(80)))))
+    harness = ControlHarness()
+    harness.add(api.Service(id="s1", spec=a_service_spec("web", **ports(a_port(80)))))
     spec = a_service_spec("web", **ports(a_port(80)))
     spec.task.container.secrets.add(secret_id="x", secret_name="x").file.name = "f"
     spec.task.container.configs.add(config_id="y", config_name="y").file.name = "f"
@@ -383,7 +383,7 @@ async def test_first_check_wins() -> None:
         ),
         (
             "service needs ingress network, but no ingress network is present",
-            lambda: an_ingress(room),
+            lambda: an_ingress(harness),
         ),
         ("secret not found: x", lambda: spec.task.container.ClearField("secrets")),
         ("config not found: y", lambda: spec.task.container.ClearField("configs")),
@@ -393,25 +393,25 @@ async def test_first_check_wins() -> None:
         ),
     ]
     for text, mend in expected:
-        assert (await refused(room, spec))[1] == text
+        assert (await refused(harness, spec))[1] == text
         mend()
-    await create(room, spec)
+    await create(harness, spec)
 
 
 async def test_duplicate_names_differ_in_more_than_case() -> None:
-    room = Room()
-    await create(room, a_service_spec("web"))
+    harness = ControlHarness()
+    await create(harness, a_service_spec("web"))
     text = "name conflicts with an existing object: service WEB already exists"
-    assert await refused(room, a_service_spec("WEB")) == ("ALREADY_EXISTS", text)
+    assert await refused(harness, a_service_spec("WEB")) == ("ALREADY_EXISTS", text)
 
 
 async def test_ingress_must_be_there_for_mesh_ports_only() -> None:
-    room = Room()
+    harness = ControlHarness()
     text = "service needs ingress network, but no ingress network is present"
     for number in (0, 80):
         spec = a_service_spec(**ports(a_port(number)))
-        assert await refused(room, spec) == ("FAILED_PRECONDITION", text)
-    await create(room, a_service_spec(**ports(a_port(80, host=True))))
+        assert await refused(harness, spec) == ("FAILED_PRECONDITION", text)
+    await create(harness, a_service_spec(**ports(a_port(80, host=True))))
 
 
 PORTS = [
@@ -430,45 +430,45 @@ PORTS = [
 async def test_published_ports_are_cluster_wide(
     host: bool, taken_host: bool, where: str, how: str | None
 ) -> None:
-    room = Room()
-    an_ingress(room)
+    harness = ControlHarness()
+    an_ingress(harness)
     taken = a_port(8080, host=taken_host)
     service = api.Service(id="s1", spec=a_service_spec("full"))
     if where == "spec":
         service.spec.endpoint.ports.append(taken)
     else:
         service.endpoint.ports.append(taken)
-    room.add(service)
+    harness.add(service)
     spec = a_service_spec("new", **ports(a_port(8080, host=host)))
     if how is None:
-        await create(room, spec)
+        await create(harness, spec)
         return
     text = f"port '8080' is already in use by service 'full' (s1) as {how}"
-    assert await refused(room, spec) == (INVALID, text)
+    assert await refused(harness, spec) == (INVALID, text)
     udp = a_port(8080, host=host)
     udp.protocol = api.PortConfig.Protocol.UDP
-    await create(room, a_service_spec("new", **ports(udp)))
+    await create(harness, a_service_spec("new", **ports(udp)))
 
 
 async def test_payloads_must_carry_the_name_the_reference_claims() -> None:
-    room = Room()
-    room.add(api.Secret(id="i", spec=api.SecretSpec(annotations={"name": "real"}, data=b"x")))
-    room.add(api.Config(id="i", spec=api.ConfigSpec(annotations={"name": "real"}, data=b"x")))
+    harness = ControlHarness()
+    harness.add(api.Secret(id="i", spec=api.SecretSpec(annotations={"name": "real"}, data=b"x")))
+    harness.add(api.Config(id="i", spec=api.ConfigSpec(annotations={"name": "real"}, data=b"x")))
     spec = a_service_spec()
     reference = spec.task.container.secrets.add(secret_id="i", secret_name="claimed")
     reference.file.name = "f"
-    assert await refused(room, spec) == (INVALID, "secret not found: claimed")
+    assert await refused(harness, spec) == (INVALID, "secret not found: claimed")
     reference.secret_name = "real"
     spec.task.container.configs.add(config_id="i", config_name="claimed").file.name = "f"
-    assert await refused(room, spec) == (INVALID, "config not found: claimed")
+    assert await refused(harness, spec) == (INVALID, "config not found: claimed")
     spec.task.container.configs[0].config_name = "real"
-    await create(room, spec)
+    await create(harness, spec)
 
 
 async def test_a_runtime_config_serves_as_credential_spec() -> None:
-    room = Room()
-    room.add(api.Config(id="c9", spec=api.ConfigSpec(annotations={"name": "n"}, data=b"x")))
+    harness = ControlHarness()
+    harness.add(api.Config(id="c9", spec=api.ConfigSpec(annotations={"name": "n"}, data=b"x")))
     spec = a_service_spec()
     spec.task.container.privileges.credential_spec.config = "c9"
     spec.task.container.configs.add(config_id="c9", config_name="n").runtime.SetInParent()
-    await create(room, spec)
+    await create(harness, spec)

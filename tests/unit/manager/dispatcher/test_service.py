@@ -738,7 +738,7 @@ async def test_reports_are_written_with_the_leaders_stamp(world: World) -> None:
         await stream.aclose()
 
 
-async def test_a_state_never_goes_back_and_no_news_is_not_written(world: World) -> None:
+async def test_a_state_never_goes_back_and_an_unchanged_one_is_not_written(world: World) -> None:
     world.put(a_task("t1"))
     async with world.leading():
         stream, message = await world.register()

@@ -188,7 +188,7 @@ def test_managers_that_were_never_reached_are_not_waited_for_long() -> None:
         NotLeader(NO_LEADER),
     ],
 )
-def test_a_request_without_a_clear_answer_is_repeated_until_there_is_one(
+def test_a_request_without_a_clear_response_is_repeated_until_there_is_one(
     answer: SwarmError,
 ) -> None:
     """The leader may have died after the commit. Then the others wait for this node's vote."""

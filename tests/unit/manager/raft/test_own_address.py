@@ -222,7 +222,7 @@ def test_managers_that_are_all_away_are_named_as_the_reason() -> None:
         moving(raft, ways)
 
 
-def test_an_answer_that_was_lost_is_looked_up_in_the_member_list() -> None:
+def test_a_response_that_was_lost_is_looked_up_in_the_member_list() -> None:
     raft = FakeRaft()
     ways = FakeWays(raft, Unavailable("broken"), Unavailable("broken"))
 
@@ -276,7 +276,7 @@ def test_a_member_that_is_none_yet_waits_for_the_list() -> None:
     assert ways.asked == [] and made.settled
 
 
-def test_refusals_are_shown_and_asked_again_more_and_more_rarely() -> None:
+def test_rejections_are_shown_and_asked_again_more_and_more_rarely() -> None:
     raft = FakeRaft()
     ways = FakeWays(raft, *[UNREACHABLE] * 10_000)
     made = address(raft, ways, NEW)

@@ -277,7 +277,7 @@ def test_old_managers_get_unary_calls_and_are_asked_again_after_a_redial() -> No
     assert told.snapshots == [(2, True)] * 3 and told.unreachable == []
 
 
-def test_a_message_without_answer_is_lost_after_two_seconds() -> None:
+def test_a_message_without_response_is_lost_after_two_seconds() -> None:
     far, told = Far(), Told()
 
     async def hang(way: str, got: raftpb.Message) -> None:

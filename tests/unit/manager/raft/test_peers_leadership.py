@@ -216,7 +216,7 @@ def test_calls_wait_for_a_leader_that_is_coming_up() -> None:
     run_virtual(main())
 
 
-def test_news_of_a_leader_are_not_waited_out() -> None:
+def test_a_change_of_leader_is_not_waited_out() -> None:
     raft = Standing()
 
     async def dial(addr: str) -> Any:

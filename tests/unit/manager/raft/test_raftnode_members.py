@@ -32,7 +32,7 @@ def test_members_come_move_and_go() -> None:
     assert members.of_node("n2") is None and len(members) == 1
 
 
-def test_changes_that_make_no_sense_name_the_trouble_and_are_followed() -> None:
+def test_changes_that_make_no_sense_name_the_error_and_are_followed() -> None:
     members = Members()
     members.apply(change(ADD, 1))
     assert members.apply(change(ADD, 1, "c:1")) == "raft: node already exists"

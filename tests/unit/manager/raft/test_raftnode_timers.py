@@ -87,7 +87,7 @@ def test_a_leader_is_fast_where_no_stock_vote_is_needed_to_replace_it(
     assert marked(timers, kind) == (FAST if fast else HELLO)
 
 
-def test_the_last_answer_of_a_member_counts() -> None:
+def test_the_last_response_of_a_member_counts() -> None:
     timers = leading(answer(2, HELLO), answer(3, HELLO), voters=(1, 2, 3))
     for mark, fast in ((0, False), (HELLO, True)):  # another program with the state of 3
         timers.observe(answer(3, mark), 5)
@@ -115,7 +115,7 @@ def test_a_new_member_gets_fast_heartbeats_for_a_time(after: tuple[int, ...], ti
     assert timers.now() == STOCK
 
 
-def test_answers_of_another_term_say_nothing() -> None:
+def test_responses_of_another_term_say_nothing() -> None:
     timers = leading(answer(2, 0, 4), answer(3, 0, 4), voters=(1, 2, 3))
     assert timers.fast
 

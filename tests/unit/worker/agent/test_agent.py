@@ -289,7 +289,7 @@ async def test_the_first_message_is_handed_on_and_makes_the_node_ready(world: Wo
 
 
 @agent_test
-async def test_only_news_is_handed_on(world: World) -> None:
+async def test_only_changes_are_handed_on(world: World) -> None:
     first = world.manager.first
     first.node.description.hostname = "me"
     first.RootCA = b"root"
@@ -588,7 +588,7 @@ async def test_everything_is_reported_again_in_a_new_session(world: World) -> No
 
 
 @agent_test
-async def test_many_reports_go_in_portions(world: World) -> None:
+async def test_many_reports_go_in_batches(world: World) -> None:
     async with world.running():
         line = await world.next_session()
         count = session_module.REPORTS_PER_CALL_MAX + 1

@@ -82,7 +82,7 @@ def test_an_engine_with_an_odd_swarm_section_is_in_no_swarm() -> None:
 
 
 @pytest.mark.parametrize("answer", [5, [{"Labels": 5}], {"Config": 5}, {"State": 5}])
-async def test_odd_answers_about_containers_are_errors_of_the_engine(
+async def test_odd_responses_about_containers_are_errors_of_the_engine(
     tmp_path: Path, answer: Any
 ) -> None:
     """The worker's loops retry after a `SwarmError`. Any other exception ends the daemon."""

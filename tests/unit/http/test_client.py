@@ -58,7 +58,7 @@ async def test_an_impossible_port_cannot_be_reached(port: str) -> None:
         await TcpClient(f"127.0.0.1:{port}", "engine", None).open()
 
 
-async def test_the_body_of_a_refusal_has_an_end() -> None:
+async def test_the_body_of_a_rejection_has_an_end() -> None:
     """The answer of a stream has no time limit, so its error text needs a size limit."""
     taken = 0
 
