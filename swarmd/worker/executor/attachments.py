@@ -45,9 +45,12 @@ CallManager = Callable[[str, Message], Awaitable[Any]]
 ASSIGNMENT_TIMEOUT_SECONDS = 20.0
 SETTLE_INTERVAL_SECONDS = 30.0
 _ACTIONS = ("start", "die", "died", "destroy", "remove", "rename")
+ATTACH_FAILED = (
+    "attaching to network failed, make sure your network options are correct and check manager logs"
+)
 NO_ADDRESS = (
-    "attaching to network failed, make sure your network options are correct and check manager "
-    "logs: the manager gave out no address; it may be in use, or the network may be full"
+    "the manager gave out no address; this node may be drained or paused, the address may be in "
+    "use, or the network may be full"
 )
 
 
@@ -266,7 +269,8 @@ class ContainerAttacher:
             with suppress(SwarmError):
                 await self._detach(api.Task(id=task_id))
             if isinstance(error, TimeoutError):
-                raise HTTPError(HTTPStatus.INTERNAL_SERVER_ERROR, NO_ADDRESS) from None
+                text = f"{ATTACH_FAILED}: {self._endpoints.why_unusable() or NO_ADDRESS}"
+                raise HTTPError(HTTPStatus.INTERNAL_SERVER_ERROR, text) from None
             raise
         task = self._tasks[task_id]
         if not is_supported(task.networks[0].network):
