@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import errno
+import os
 from typing import Any
 
 from msgspec import Struct
 
 from swarmd.http.client import Connection, Head, UnixClient
+from swarmd.http.errors import Unreachable
 
 __all__ = ["Connection", "EngineFacts", "EngineClient", "Head", "parse_version"]
 
@@ -38,6 +41,13 @@ class EngineClient(UnixClient):
     def path(self) -> str:
         """The path of the engine's socket."""
         return self.address
+
+    def gone(self, why: str) -> Unreachable:
+        """Return the error for an engine that does not answer, with advice if access is denied."""
+        if why == os.strerror(errno.EACCES):
+            why += "; add swarmd's user to the socket's group (`usermod -aG docker swarmd`), "
+            why += "then restart swarmd"
+        return super().gone(why)
 
     async def get_object(self, target: str) -> dict[str, Any]:
         """GET a JSON object. Raises `Unreachable` for any other JSON, which no engine sends."""

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
+import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -105,3 +107,14 @@ async def test_the_log_says_once_why_an_engine_cannot_be_reached(
     assert [await engine.describe(), await engine.describe()] == [None, None]
     (warning,) = [one.message for one in caplog.records if one.levelname == "WARNING"]
     assert f"cannot be reached at {tmp_path}/typo.sock" in warning
+
+
+async def test_an_engine_that_denies_access_gets_advice(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def deny(*args: object, **options: object) -> None:  # root may open every socket
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+
+    monkeypatch.setattr(type(asyncio.get_running_loop()), "create_unix_connection", deny)
+    assert await DockerEngine(lambda: "docker.sock").describe() is None
+    assert "usermod -aG docker swarmd" in caplog.text
