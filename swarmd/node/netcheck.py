@@ -5,6 +5,7 @@ from __future__ import annotations
 from swarmd import api
 from swarmd.base.errors import InvalidArgument, NotFound
 from swarmd.cluster.model.networks import is_overlay
+from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL
 from swarmd.cluster.store import View
 from swarmd.rpc.address import split
 from swarmd.worker.network.protocol import CheckRequest, ExpectedService
@@ -31,6 +32,16 @@ def check_request(view: View, reference: str) -> CheckRequest:
             )
         ),
     )
+
+
+def nodes_without_overlay(view: View) -> dict[str, str]:
+    """Return, by host name, why ready nodes that have an engine take no part in the networks."""
+    return {
+        node.description.hostname: why
+        for node in view.all(api.Node)
+        if node.status.state == api.NodeStatus.State.READY
+        and (why := node.description.engine.labels.get(NO_OVERLAY_LABEL))
+    }
 
 
 def _find_network(view: View, reference: str) -> api.Network:

@@ -22,7 +22,7 @@ from swarmd.http.errors import HTTPError
 from swarmd.http.jsonclient import JsonClient
 from swarmd.manager.manager import Manager
 from swarmd.node.gossip import GossipNode, ManagerGossip
-from swarmd.node.netcheck import check_request
+from swarmd.node.netcheck import check_request, nodes_without_overlay
 from swarmd.node.netservice import OTHER_VERSION, ServiceProcess
 from swarmd.node.statedir import NodeSettings
 from swarmd.rpc.address import split
@@ -149,7 +149,12 @@ class NodeNetwork:
         if not self.uses_service:
             why = self.why_unusable() if self._has_engine else NO_ENGINE
             return [Finding("fault", why)]
-        return await self.client.check(request)
+        others = {} if view is None else nodes_without_overlay(view)
+        found = [
+            Finding("warning" if why.startswith(TURNED_OFF) else "fault", f"node {name}: {why}")
+            for name, why in sorted(others.items())
+        ]
+        return found + await self.client.check(request)
 
     def describe(self, description: api.NodeDescription) -> None:
         """Add the driver `overlay` to a node's description, or a label that says why not.

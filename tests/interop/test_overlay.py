@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import sys
 from collections.abc import Iterator
@@ -211,6 +212,8 @@ def test_a_node_says_what_to_install_and_removes_all_when_it_leaves(lab: Lab) ->
     assert "no overlay networks on 1 node (they need root" in error
     why = [sys.executable, "-m", "swarmctl", "-H", f"unix://{lab.manager.socket}", "task", "why"]
     assert "apt install conntrack" in lab.manager.run([*why, "web"]).stdout
+    check = lab.manager.run([*why[:-2], "network", "check", "ingress"], check=False)
+    assert re.search("FAULT +node last: .*apt install conntrack", check.stdout)
     host.run(["umount", program])
     lab.wait_running("web", 4)
 
