@@ -35,13 +35,15 @@ SOCKET := unix://$(RUN)/swarmd.sock
 CTL    := $(BIN)/swarmctl -H $(SOCKET)
 PORT   ?= 2377
 
+ANSWERS := $(CTL) info >/dev/null 2>&1
+START    = nohup $(BIN)/swarmd --state-dir $(RUN)/state --run-dir $(RUN) --pidfile $(RUN)/swarmd.pid \
+             >>$(RUN)/swarmd.log 2>&1 </dev/null & \
+           n=0; until $(ANSWERS); do n=$$((n+1)); \
+             if [ $$n -gt 100 ]; then echo "swarmd did not start:"; tail -20 $(RUN)/swarmd.log; exit 1; fi; sleep 0.1; done
+
 up: setup ## Start a daemon with its state in .run/, initialise a swarm, show it
 	@mkdir -p $(RUN)
-	@if [ -S $(RUN)/swarmd.sock ] && $(CTL) info >/dev/null 2>&1; then echo "swarmd runs already"; else \
-	  nohup $(BIN)/swarmd --state-dir $(RUN)/state --run-dir $(RUN) --pidfile $(RUN)/swarmd.pid \
-	    >>$(RUN)/swarmd.log 2>&1 </dev/null & \
-	  n=0; until $(CTL) info >/dev/null 2>&1; do n=$$((n+1)); \
-	    if [ $$n -gt 100 ]; then echo "swarmd did not start:"; tail -20 $(RUN)/swarmd.log; exit 1; fi; sleep 0.1; done; fi
+	@if $(ANSWERS); then echo "swarmd runs already"; else $(START); fi
 	@$(CTL) node ls >/dev/null 2>&1 || $(CTL) init --advertise-addr 127.0.0.1:$(PORT) --listen-addr 127.0.0.1:$(PORT) >/dev/null
 	@$(CTL) node ls
 	@echo
@@ -51,13 +53,17 @@ up: setup ## Start a daemon with its state in .run/, initialise a swarm, show it
 	@echo "    export DOCKER_HOST='unix://$(abspath $(RUN))/swarmd.sock' PATH='$(abspath $(BIN))':\"\$$PATH\""
 	@echo "    swarmctl ui --allow-changes"
 
-down: ## End the daemon of `make up`; CLEAN=1 also forgets its state
+down: ## End the daemon of `make up`; CLEAN=1 also removes its containers, networks and state
+	@if [ -n "$(CLEAN)" ] && [ -d $(RUN)/state/swarm ]; then \
+	  $(ANSWERS) || { $(START); }; $(CTL) leave --force || true; fi
 	@pid=$$(cat $(RUN)/swarmd.pid 2>/dev/null); \
 	if tr '\0' ' ' 2>/dev/null <"/proc/$$pid/cmdline" | grep -qF -- "--pidfile $(RUN)/swarmd.pid" \
 	  && kill $$pid 2>/dev/null; then \
 	  while kill -0 $$pid 2>/dev/null; do sleep 0.1; done; echo "swarmd ended"; \
 	else echo "swarmd does not run"; fi
-	@if [ -n "$(CLEAN)" ]; then rm -rf $(RUN); fi
+	@if [ -n "$(CLEAN)" ] && [ -d $(RUN) ]; then \
+	  find $(RUN) -mindepth 1 -maxdepth 1 ! -name cluster -exec rm -rf {} +; \
+	elif [ -d $(RUN)/net ]; then echo "Its containers and network service go on; make down CLEAN=1 removes them."; fi
 
 cluster: setup ## Three managers and two workers below .run/cluster/; as root with dockerd, with an example
 	@scripts/cluster.sh $(BIN) up
