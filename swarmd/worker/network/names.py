@@ -103,9 +103,11 @@ def scope_of(task: TaskConfig) -> NameScope:
     for text in task.dns_servers:
         with suppress(ValueError):
             address = ip_address(text)
+            address = getattr(address, "ipv4_mapped", None) or address
             in_overlay = any(address in subnet for subnet in subnets)
-            # Loopback would be the container's own, which cannot be reached from here.
-            if in_overlay or (has_egress and not address.is_loopback):
+            # These mean the container itself, or one of its interfaces: here it would be the host.
+            is_own = address.is_loopback or address.is_unspecified or "%" in text
+            if not is_own and (in_overlay or has_egress):
                 upstreams.append(Upstream(str(address), in_overlay))
     return NameScope(
         tuple((network.id, network.name) for network in networks),

@@ -45,6 +45,8 @@ CONNECTION_IDLE_SECONDS = 10.0
 # asked while the one before may still respond.
 FORWARD_TIMEOUT_SECONDS = 3.8
 NEXT_UPSTREAM_SECONDS = 1.0
+# Datagrams read for one forwarded query. Reading does not yield while more of them wait.
+STRAY_RESPONSES_MAX = 8
 RESOLV_CONF_SECONDS = 2.0  # how long the file is not read again
 
 _IP_FREEBIND = 15
@@ -317,16 +319,15 @@ class Resolver:
                 sock.setblocking(False)
                 await loop.sock_connect(sock, (upstream.address, PORT))
                 await loop.sock_sendall(sock, len(query).to_bytes(2, "big") * tcp + query)
-                while True:
+                for _ in range(1 if tcp else STRAY_RESPONSES_MAX):
                     response = await (
                         _receive_message(sock) if tcp else loop.sock_recv(sock, 65535)
                     )
                     if len(response) >= names.HEADER_BYTES and response[:2] == query[:2]:
                         return response
-                    if tcp:
-                        return None
-        except OSError:
-            return None
+        except (OSError, ValueError):  # getaddrinfo: an IPv6 zone that is no name
+            pass
+        return None
 
 
 async def _read_message(reader: asyncio.StreamReader) -> bytes:

@@ -132,6 +132,7 @@ def test_names(asker: TaskConfig, name: str, kind: str, expected: list[str] | st
         (BOX, (), None),
         (BOX, ("127.0.0.11", "no address"), None),
         (BOX, ("192.0.2.9", "10.0.1.9"), (Upstream("192.0.2.9"), Upstream("10.0.1.9", True))),
+        (BOX, ("0.0.0.0", "::ffff:127.0.0.1", "fe80::1%" + "a" * 70), None),
         (DB, ("192.0.2.9",), ()),
         (DB, ("192.0.2.9", "10.0.2.9"), (Upstream("10.0.2.9", True),)),
     ],

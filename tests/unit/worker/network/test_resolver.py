@@ -160,6 +160,28 @@ def test_a_service_has_its_own_servers(lab: Lab) -> None:
     assert lab.upstream_queries == [OWN]
 
 
+def test_a_server_that_is_no_address_does_not_end_the_resolver(lab: Lab) -> None:
+    lab.resolv_conf.write_text(f"nameserver fe80::1%{'a' * 70}\nnameserver {GOOD}\n")
+    assert ask(BOX, "example.com") == [GOOD]
+
+
+def test_a_flood_of_stray_responses_is_not_read(lab: Lab) -> None:
+    lab.update([replace(BOX, dns_servers=("192.0.2.54", OWN))])
+    with (
+        socket.socket(type=socket.SOCK_DGRAM) as hostile,
+        socket.socket(type=socket.SOCK_DGRAM) as client,
+    ):
+        hostile.settimeout(10)
+        client.settimeout(10)
+        hostile.bind(("192.0.2.54", 53))
+        client.bind((str(BOX.connected[0].address), 0))
+        client.sendto(dns.message.make_query("example.com", "A").to_wire(), ("10.0.1.1", 53))
+        query, sender = hostile.recvfrom(512)
+        for response in (*[b"stray"] * 50, query):
+            hostile.sendto(response, sender)
+        assert OWN in dns.message.from_wire(client.recv(512)).to_text()
+
+
 def test_one_container_cannot_take_all_forwards(lab: Lab) -> None:
     lab.resolv_conf.write_text(f"nameserver {SILENT}\n")
     lab.update([BOX, replace(WEB, dns_servers=(OWN,))])
