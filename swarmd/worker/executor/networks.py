@@ -89,9 +89,20 @@ def with_networks(body: Json, endpoints: Sequence[LocalEndpoint]) -> Json:
         options = host.get("DnsOptions") or []
         if not (all(one.embedded_dns for one in endpoints) or any("ndots:" in o for o in options)):
             host["DnsOptions"] = [*options, "ndots:0"]  # or search domains would come first
-        if len(endpoints) > 1:  # a reply may leave by another interface than the request came in
-            host["Sysctls"] = {"net.ipv4.conf.all.rp_filter": "2"} | (host.get("Sysctls") or {})
+        if len(endpoints) > 1:
+            host["Sysctls"] = _multihomed_sysctls(host) | (host.get("Sysctls") or {})
     return body
+
+
+def _multihomed_sysctls(host: Json) -> Json:
+    # A reply may leave by another interface than the request came in.
+    sysctls = {"net.ipv4.conf.all.rp_filter": "2"}
+    # Forwarding is inherited from the host, and would let each neighbour send into the container's
+    # other networks. A VPN, which can be told by its capability, relies on it.
+    added = {str(name).upper().removeprefix("CAP_") for name in host.get("CapAdd") or ()}
+    if not (host.get("Privileged") or added & {"NET_ADMIN", "ALL"}):
+        sysctls["net.ipv4.ip_forward"] = "0"
+    return sysctls
 
 
 def network_request(network: api.Network) -> Json:

@@ -10,6 +10,7 @@ from ipaddress import IPv4Address, IPv4Network, ip_interface, ip_network
 from typing import Literal
 
 from swarmd import api
+from swarmd.base.errors import InvalidArgument
 from swarmd.cluster.model.names import task_name
 from swarmd.cluster.model.networks import is_ingress, is_overlay
 from swarmd.worker.network import protocol
@@ -53,7 +54,7 @@ def network_of(network: api.Network) -> Network:
     if not mtu.isdecimal():
         raise ValueError(f"the network {name} has the MTU {mtu!r}, which is not a number")
     automatic = not any(one.subnet for one in network.spec.ipam.configs)
-    return Network(
+    found = Network(
         id=network.id,
         name=name,
         subnets=tuple(
@@ -66,6 +67,10 @@ def network_of(network: api.Network) -> Network:
         dsr="dsr" in options,
         underlay_mtu=int(mtu) or 1500,
     )
+    try:  # as the service will: it would reject the node's whole configuration for one network
+        return protocol.decode(protocol.encode(found), Network)
+    except InvalidArgument as error:
+        raise ValueError(f"the network {name} has an unusable value: {error.message}") from error
 
 
 def node_attachment(attachment: api.NetworkAttachment) -> NodeAttachment:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from ipaddress import IPv4Address
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -12,6 +13,7 @@ from swarmd import api
 from swarmd.base.errors import InvalidArgument, SwarmError, Unavailable
 from swarmd.worker.executor import Container, Health, Phase, TaskFailed
 from swarmd.worker.executor.endpoints import DRAIN_SECONDS, Endpoints
+from swarmd.worker.executor.networks import LocalEndpoint, with_networks
 from swarmd.worker.executor.overlay import MTU_OPTION, VNI_OPTION, network_of, task_config
 from swarmd.worker.executor.tasknetworks import TaskNetworks
 from swarmd.worker.network.protocol import CLIENT_ADDRESS_LABEL, TaskConfig, TaskResult, TaskState
@@ -73,12 +75,30 @@ def test_only_the_ipv4_part_of_a_network_is_passed_on() -> None:
     assert attachment.virtual_ip == IPv4Address("10.0.1.2")
 
 
-@pytest.mark.parametrize(("option", "value"), [(VNI_OPTION, ""), (MTU_OPTION, "large")])
+@pytest.mark.parametrize(
+    ("option", "value"), [(VNI_OPTION, ""), (VNI_OPTION, "0"), (MTU_OPTION, "large")]
+)
 def test_an_unusable_network_is_named(option: str, value: str) -> None:
     network = a_task().networks[0].network
     network.spec.annotations.name, network.driver_state.options[option] = "odd", value
     with pytest.raises(ValueError, match="the network odd has"):
         network_of(network)
+
+
+@pytest.mark.parametrize(
+    ("host", "forwarding"),
+    [
+        ({}, "0"),
+        ({"CapAdd": ["CAP_NET_ADMIN"]}, None),
+        ({"Privileged": True}, None),
+        ({"Sysctls": {"net.ipv4.ip_forward": "1"}}, "1"),
+    ],
+)
+def test_a_container_is_no_router_between_its_networks(host: Any, forwarding: str | None) -> None:
+    interface = cast(Any, SimpleNamespace(gateway="10.0.1.1"))
+    endpoints = [LocalEndpoint(name, interface=interface) for name in ("front", "back")]
+    sysctls = with_networks({"HostConfig": host}, endpoints)["HostConfig"]["Sysctls"]
+    assert sysctls.get("net.ipv4.ip_forward") == forwarding
 
 
 def test_a_host_port_is_taken_at_the_start_and_keeps_its_reported_number() -> None:
