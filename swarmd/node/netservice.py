@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import logging
 import os
 import signal
@@ -21,6 +22,7 @@ log = logging.getLogger(__name__)
 START_TIMEOUT_SECONDS = 30.0
 POLL_SECONDS = 0.05
 OTHER_VERSION = "the network service is of version {}, not {}: run `systemctl restart swarmd-net`"
+_MNT_DETACH, _UMOUNT_NOFOLLOW = 2, 8
 
 
 class ServiceProcess:
@@ -65,6 +67,14 @@ class ServiceProcess:
             reader, writer = await asyncio.open_unix_connection(path)
             with closing(writer):
                 await reader.read()
+
+    async def leave(self) -> None:
+        """Have the service remove all that it made, and end. Raises `Unavailable`."""
+        await self.client.leave()
+        await self.ended()
+        # It fails under systemd, where the unit keeps the router's namespace, now empty.
+        mount = protocol.service_directory(self._run_dir) / protocol.ROUTER_MOUNT
+        ctypes.CDLL(None).umount2(bytes(mount), _MNT_DETACH | _UMOUNT_NOFOLLOW)
 
     async def _start(self) -> DataplaneStatus:
         deadline = asyncio.get_running_loop().time() + START_TIMEOUT_SECONDS

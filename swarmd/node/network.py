@@ -224,8 +224,7 @@ class NodeNetwork:
         try:
             status = await self._process.find_or_start()
             if self.node.id and status.node_id not in ("", self.node.id):
-                await self.client.leave()  # left over from another swarm
-                await self._process.ended()
+                await self._process.leave()  # left over from another swarm
                 status = await self._process.find_or_start()
             restarted = not before or (before.pid, before.instance) != (status.pid, status.instance)
             self.status = status
@@ -264,6 +263,7 @@ class NodeNetwork:
             data_path_address=_ipv4(settings.data_path_addr) or advertise,
             listen_address=_ipv4(self._listen_host()) or IPv4Address(0),
             vxlan_port=node.VXLANUDPPort or protocol.DEFAULT_VXLAN_PORT,
+            manager_port=_port(settings.listen_addr) or protocol.DEFAULT_MANAGER_PORT,
             gossip_keys=self._keys_of("networking:gossip"),
             ipsec_keys=self._keys_of("networking:ipsec"),
             managers=tuple(one for one in self._managers if one != advertise),
@@ -330,8 +330,7 @@ class NodeNetwork:
                 await self._process.find_or_start()
             elif not self._process.was_there or not (await self.client.status()).node_id:
                 return
-            await self.client.leave()
-            await self._process.ended()
+            await self._process.leave()
         except Unavailable as error:
             level = logging.ERROR if self._sent is not None else logging.DEBUG
             log.log(level, "devices and rules of the swarm may be left behind: %s", error)
@@ -342,6 +341,13 @@ def _host(address: str) -> str:
         return split(address)[0]
     except SwarmError:
         return address
+
+
+def _port(address: str) -> int:
+    try:
+        return split(address)[1]
+    except SwarmError:
+        return 0
 
 
 def _ipv4(address: str) -> IPv4Address | None:

@@ -9,6 +9,7 @@ import signal
 import socket
 import struct
 import subprocess
+import sys
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, suppress
@@ -104,6 +105,22 @@ def wait_for_answers(names: set[str], client: Host, address: str, port: int = PO
         lambda: {who(client, address, port) for _ in range(2 * len(names) + 1)} == names,
         REPAIR_SECONDS,
     )
+
+
+def leave(node: ServiceNode) -> None:
+    """Leave as swarmd does, among the host's mounts."""
+    script = (
+        "import asyncio, pathlib, sys; from swarmd.node.netservice import ServiceProcess;"
+        "asyncio.run(ServiceProcess(pathlib.Path(sys.argv[1])).leave())"
+    )
+    node.host.run([sys.executable, "-c", script, str(node.run_dir)])
+
+
+def wrapped_frame(payload: bytes) -> bytes:
+    """Return a VXLAN packet's content, for 10.0.2.21 in `BACK`."""
+    packet = udp_packet("10.0.2.11", "10.0.2.21", payload)
+    header = struct.pack("!II", 0x08000000, BACK.subnets[0].vni << 8)
+    return header + frame("02:42:0a:00:02:0b", "02:42:0a:00:02:15", packet)
 
 
 def test_containers_reach_each_other_across_hosts_and_subnets(lab: ServiceLab) -> None:
@@ -335,19 +352,52 @@ def test_forged_sources_reach_no_other_network(lab: ServiceLab, outside: Host) -
                     raw.send(frame(mac, mac_of(IPv4Address(target)), packet))
         # The same frames do arrive where they may.
         raw.send(frame(macs[0], macs[1], udp_packet("10.0.1.10", "10.0.1.11", b"allowed")))
-    inner = frame(macs[2], "02:42:0a:00:02:15", udp_packet("10.0.2.11", "10.0.2.21", b"wrapped"))
-    wrapped = struct.pack("!II", 0x08000000, BACK.subnets[0].vni << 8) + inner
-    for sender, payload in (
-        (attacker, wrapped),
-        (outside, wrapped.replace(b"wrapped", b"control")),
-    ):
+    for sender, payload in ((attacker, b"wrapped"), (outside, b"control")):
         with open_socket(sender, socket.SOCK_DGRAM) as udp:
-            udp.sendto(payload, (b.host.ip, 4789))
+            udp.sendto(wrapped_frame(payload), (b.host.ip, 4789))
     wait_until("the controls", lambda: both.responder.datagrams and far.responder.datagrams)
     assert who(other_bare, "10.0.0.20") == who(other_bare, "10.0.0.20", 8080) == ""
     assert who(attacker, "10.0.2.100") == who(bare, "10.0.1.10") == ""
     assert near.responder.datagrams == bare.responder.datagrams == []
     assert far.responder.datagrams == [b"control"]
+
+
+def test_a_reply_cannot_carry_vxlan(lab: ServiceLab, outside: Host) -> None:
+    a, b, _ = lab.nodes
+    victim = b.start(task("victim", at(BACK, "10.0.2.21")))
+    helper = b.start(task("helper", at(FRONT, "10.0.1.11")))
+    ports = (Port("udp", 81, 9000, "host"),)
+    attacker = a.start(task("attacker", at(FRONT, "10.0.1.10"), ports=ports))
+    with (
+        open_socket(attacker, socket.SOCK_DGRAM) as server,
+        open_socket(helper, socket.SOCK_DGRAM) as client,
+    ):
+        server.bind(("", 81))
+        client.bind(("", 4789))
+        client.sendto(b"open", (a.host.ip, 9000))
+        assert server.recvfrom(10)[1] == (b.host.ip, 4789)
+        b.host.run(["conntrack", "-D", "-p", "udp", "--dport", "9000"])  # as after 30 s
+        server.sendto(wrapped_frame(b"wrapped"), (b.host.ip, 4789))
+    with open_socket(outside, socket.SOCK_DGRAM) as udp:
+        udp.sendto(wrapped_frame(b"control"), (b.host.ip, 4789))
+    wait_until("the control", lambda: victim.responder.datagrams)
+    assert victim.responder.datagrams == [b"control"]
+
+
+def test_the_swarms_own_ports_are_never_published(lab: ServiceLab) -> None:
+    a, b, _ = lab.nodes
+    config = task("x", at(INGRESS, "10.0.0.20"), ports=(Port("tcp", PORT, 2377),))
+    with pytest.raises(InvalidArgument, match=r"2377/tcp .* the swarm itself needs it"):
+        a.put(config)
+    b.configure(manager_port=2378)
+    b.put(config)
+    wait_until("a problem", lambda: "2377/tcp" in str(a.status().problems))
+    with a.host.inside():  # as a manager that restarts
+        socket.create_server(("", 2377)).close()
+    b.remove("x")
+    b.configure(manager_port=2377)
+    for node in lab.nodes:
+        wait_until("no problem", lambda node=node: not node.status().problems)
 
 
 def test_taking_a_neighbours_address_gets_no_replies(lab: ServiceLab, outside: Host) -> None:
@@ -361,8 +411,8 @@ def test_taking_a_neighbours_address_gets_no_replies(lab: ServiceLab, outside: H
     assert who(both, outside.ip) == "outside"
 
 
-def test_engine_bridge_networks_are_out_of_reach(lab: ServiceLab) -> None:
-    a = lab.nodes[0]
+def test_engine_bridge_networks_are_kept_apart(lab: ServiceLab, outside: Host) -> None:
+    a, b, _ = lab.nodes
     container = a.start(task("one", at(FRONT, "10.0.1.10")))
     with Host("bridged") as bridged, closing(Responder(bridged)):
         veth = f"ip link add docker0 up type veth peer name eth0 netns {bridged.holder}"
@@ -371,6 +421,23 @@ def test_engine_bridge_networks_are_out_of_reach(lab: ServiceLab) -> None:
         bridged.run(["sh", "-c", f"{setup}; ip route add default via 172.17.0.1"])
         wait_for_answers({"bridged"}, a.host, "172.17.0.2")
         wait_for_answers({""}, container, "172.17.0.2")
+        # Nor can the bridged container wrap frames in VXLAN, even with a peer's address.
+        bridged.run(["ip", "address", "add", f"{lab.nodes[2].host.ip}/32", "dev", "eth0"])
+        a.host.run(["iptables", "-I", "FORWARD", "-i", "docker0", "-j", "ACCEPT"])
+        for node in (a, b):
+            victim = node.start(task("victim", at(BACK, "10.0.2.21")))
+            for sender, source, payload in (
+                (bridged, "", b"wrapped"),
+                (bridged, lab.nodes[2].host.ip, b"forged"),
+                (outside, "", b"control"),
+            ):
+                with open_socket(sender, socket.SOCK_DGRAM) as udp:
+                    udp.bind((source, 0))
+                    udp.sendto(wrapped_frame(payload), (node.host.ip, 4789))
+            wait_until("the control", lambda victim=victim: victim.responder.datagrams)
+            assert victim.responder.datagrams == [b"control"]
+            node.remove("victim")
+        a.host.run(["iptables", "-D", "FORWARD", "-i", "docker0", "-j", "ACCEPT"])
         a.host.run(["ip", "link", "delete", "docker0"])
 
 
@@ -470,7 +537,7 @@ def test_service_is_not_root_and_has_three_capabilities(lab: ServiceLab) -> None
         status = dict(re.findall(r"(\w+):\s(.*)", (thread / "status").read_text()))
         assert "0" not in status["Uid"].split() + status["Gid"].split()
         assert int(status["CapBnd"], 16) == three
-        assert int(status["CapPrm"], 16) & ~three == 0
+        assert int(status["CapPrm"], 16) == three & ~(1 << 21)  # CAP_SYS_ADMIN was for the start
         assert status["NoNewPrivs"] == "1"
 
 
@@ -529,7 +596,7 @@ def test_two_nodes_share_a_host_and_leave_removes_all() -> None:
         first.start(web(1))
         second.start(web(2, ports=(Port("tcp", PORT, 8081),)))
         assert (who(host, host.ip, 8080), who(host, host.ip, 8081)) == ("web.1", "web.2")
-        asyncio.run(first.client.leave())
+        leave(first)
         assert first.process.wait(30) == 0
         assert (who(host, host.ip, 8080), who(host, host.ip, 8081)) == ("", "web.2")
 
@@ -550,7 +617,7 @@ def test_two_nodes_share_a_host_and_leave_removes_all() -> None:
         second.start(web(3))
         assert who(host, host.ip, 8080) == "web.3"
 
-        asyncio.run(second.client.leave())
+        leave(second)
         assert second.process.wait(30) == 0
         assert second.devices() == ["eth0"]
         left = host.run(["sh", "-c", "nft list ruleset; cat /proc/mounts"]).stdout

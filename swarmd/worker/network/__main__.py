@@ -55,9 +55,10 @@ def main(run_dir: Path, namespace: str | None, log_level: str, log_format: str) 
         if listener is None:
             log.info("a network service already runs for %s", run_dir)
             return
+        drop = privileges.drop_namespace_capability
+        router = NetworkNamespace(namespace or f"./{protocol.ROUTER_MOUNT.name}", entered=drop)
+        drop()
         host = NetworkNamespace()
-        router = NetworkNamespace(namespace or "./router.ns")
-        privileges.drop_namespace_capability()
         service = NetworkService(Layout.of(str(run_dir)), Path(), host, router)
         asyncio.run(_serve(service, listener))
     except (OSError, KernelError) as error:
@@ -88,7 +89,7 @@ def _claim(run_dir: Path) -> socket.socket | None:
     os.umask(0o077)
     listener.listen(1024)
     uid, gid = privileges.unprivileged_user()
-    _enter_directory(Path("state"), uid)
+    _enter_directory(protocol.ROUTER_MOUNT.parent, uid)
     descriptors.raise_limit()  # each published port and each forwarded query takes a socket
     privileges.drop_privileges(uid, gid)
     return listener

@@ -10,6 +10,7 @@ from ipaddress import IPv4Interface
 
 from swarmd.base.errors import InvalidArgument, Unavailable
 from swarmd.worker.network.balancing import HostPort
+from swarmd.worker.network.layout import UPLINKS
 from swarmd.worker.network.protocol import Network, NodeConfig, TaskConfig, TaskState
 from swarmd.worker.network.topology import active_attachments, container_mtu
 
@@ -81,6 +82,12 @@ def _check_options(network: Network) -> None:
             f"the network {network.name} has the impossible MTU {network.underlay_mtu}: "
             "create it with the MTU of the hosts' interfaces"
         )
+    for subnet in network.subnets:
+        if subnet.cidr.overlaps(UPLINKS):
+            raise InvalidArgument(
+                f"the subnet {subnet.cidr} of the network {network.name} overlaps {UPLINKS}, which "
+                "is reserved for the nodes' routers: create the network with another subnet"
+            )
 
 
 def _check_host_subnets(network: Network, addresses: Iterable[tuple[str, IPv4Interface]]) -> None:

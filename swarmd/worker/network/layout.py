@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 
 from msgspec import Struct
 
@@ -17,7 +17,8 @@ from swarmd.worker.network.protocol import Network, Subnet
 
 ROUTER_UPLINK = "uplink"
 # Uplinks are /30 subnets of 169.254.64.0/18, away from the clouds' metadata addresses.
-_UPLINKS_START = IPv4Address("169.254.64.0")
+UPLINKS = IPv4Network("169.254.64.0/18")
+_UPLINKS_START = UPLINKS.network_address
 _UPLINKS_COUNT = 4096
 
 

@@ -23,7 +23,6 @@ T = TypeVar("T")
 COMMAND_TIMEOUT_SECONDS = 30
 _CLONE_NEWNET = 0x40000000
 _MS_BIND = 0x1000
-_MNT_DETACH = 2
 _NETLINK_NETFILTER = 12
 _NFT_MSG_GETGEN = 10 << 8 | 16
 _NLM_F_REQUEST = 1
@@ -45,13 +44,15 @@ def call_libc(name: str, *arguments: object) -> None:
 class NetworkNamespace:
     """The namespace of the calling thread; with `path`, the one mounted there, made if need be.
 
-    The mount keeps the namespace, and so the traffic, alive while this process is down.
+    The mount keeps the namespace, and so the traffic, alive while this process is down. `entered`
+    is called in the namespace's thread, once that is there.
     """
 
-    def __init__(self, path: str = "") -> None:
+    def __init__(self, path: str = "", entered: Callable[[], None] = lambda: None) -> None:
         self.path = path
         self._thread = ThreadPoolExecutor(1)
         self._thread.submit(self._enter).result()
+        self._thread.submit(entered).result()
 
     def _enter(self) -> None:
         if not self.path:
@@ -66,10 +67,6 @@ class NetworkNamespace:
         call_libc("unshare", _CLONE_NEWNET)
         source, flags = b"/proc/thread-self/ns/net", ctypes.c_ulong(_MS_BIND)
         call_libc("mount", source, os.fsencode(self.path), None, flags, None)
-
-    async def unmount(self) -> None:
-        """Let the namespace end with this process."""
-        await self.call(lambda: call_libc("umount2", os.fsencode(self.path), _MNT_DETACH))
 
     async def call(self, function: Callable[[], T]) -> T:
         """Call `function` in the namespace."""

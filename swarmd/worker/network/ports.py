@@ -11,6 +11,7 @@ import socket
 from collections.abc import Collection
 
 from swarmd.worker.network.balancing import HostPort
+from swarmd.worker.network.protocol import NodeConfig
 
 _KINDS = {
     "tcp": (socket.SOCK_STREAM, socket.IPPROTO_TCP),
@@ -24,9 +25,23 @@ class PortHolder:
 
     def __init__(self) -> None:
         self._sockets: dict[HostPort, socket.socket | None] = {}
+        self._reserved: set[tuple[str, int]] = set()
+
+    def reserve_for(self, node: NodeConfig) -> None:
+        """Never hold the swarm's own ports, not even while their owner restarts."""
+        self._reserved = {
+            ("tcp", node.manager_port),
+            ("tcp", node.gossip_port),
+            ("udp", node.gossip_port),
+            ("udp", node.vxlan_port),
+        }
 
     def acquire(self, port: HostPort) -> HostPort:
         """Hold `port`, or with number 0 a free one, and return it. Raises `OSError`."""
+        if (port.protocol, port.number) in self._reserved:
+            if holder := self._sockets.pop(port, None):
+                holder.close()
+            raise OSError(errno.EPERM, "the swarm itself needs it; publish another port")
         if port in self._sockets:
             return port
         try:

@@ -56,7 +56,10 @@ def drop_privileges(uid: int, gid: int) -> None:
 
 
 def drop_namespace_capability() -> None:
-    """Take CAP_SYS_ADMIN from the calling thread, which parses what containers and peers send."""
+    """Take CAP_SYS_ADMIN from the calling thread, and from those that it starts.
+
+    Every thread must give it up: they share their memory, and whoever may mount is as good as root.
+    """
     _keep(CAPABILITIES.keys() - {"CAP_SYS_ADMIN"})
 
 

@@ -33,6 +33,9 @@ T = TypeVar("T")
 SERVICE_VERSION = f"{VERSION}+{COMMIT}"
 DEFAULT_VXLAN_PORT = 4789
 DEFAULT_GOSSIP_PORT = 7946
+DEFAULT_MANAGER_PORT = 2377
+# Within `service_directory`. The service cannot unmount it: whoever started the service does.
+ROUTER_MOUNT = Path("state/router.ns")
 # With the value "false", a service's tasks see a node's address in place of the client's.
 CLIENT_ADDRESS_LABEL = "swarmd.client-address"
 
@@ -119,6 +122,7 @@ class NodeConfig(Struct, frozen=True):
     listen_address: IPv4Address = IPv4Address(0)
     vxlan_port: PortNumber = DEFAULT_VXLAN_PORT
     gossip_port: PortNumber = DEFAULT_GOSSIP_PORT
+    manager_port: PortNumber = DEFAULT_MANAGER_PORT  # where this node listens, if it is a manager
     gossip_keys: tuple[NetworkKey, ...] = ()  # subsystem networking:gossip, in any order
     ipsec_keys: tuple[NetworkKey, ...] = ()  # subsystem networking:ipsec, in any order
     managers: tuple[IPv4Address, ...] = ()  # through which gossip is joined

@@ -19,7 +19,8 @@ def command_line(run_dir: Path) -> list[str]:
     It logs to standard error, and ends at once with status 0 if a service already runs for
     `run_dir`. SIGTERM ends it and leaves the kernel's state in place, so that traffic goes on.
     """
-    return [sys.executable, "-m", "swarmd.worker.network", "--run-dir", str(run_dir)]
+    # -P: anybody may be able to put a module into the directory in which root started swarmd.
+    return [sys.executable, "-P", "-m", "swarmd.worker.network", "--run-dir", str(run_dir)]
 
 
 def find_program(name: str) -> str | None:

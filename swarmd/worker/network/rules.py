@@ -252,14 +252,15 @@ def _filters(node: NodeConfig, overlays: Sequence[Overlay]) -> dict[str, NftChai
     forward = _chain(
         # The route is chosen, and the tunnel's own route in the host must not see the mark.
         "meta mark set 0",
+        # A container could wrap a frame for any network in VXLAN itself, and send it to a node:
+        # also as a reply, since masquerading lets a container there send from that port.
+        f"oifname {_UPLINK} udp dport {node.vxlan_port} reject",
         "tcp flags syn / syn,rst tcp option maxseg size set rt mtu",
         # Between subnets each direction passes another host's router, so conntrack sees only half.
         _with("iifname . oifname {} accept", within_network),
         "ct state established,related accept",
         "ct state invalid drop",
         "ct status dnat accept",
-        # A container could wrap a frame for any network in VXLAN itself, and send it to a node.
-        f"oifname {_UPLINK} udp dport {node.vxlan_port} reject",
         f"oifname {_UPLINK} ip saddr @egress accept",
         "reject with icmp type net-unreachable",
         hook=_hook("filter", "forward", 0, "drop"),
@@ -308,6 +309,9 @@ def host_table(
 ) -> NftTable:
     """Return the host's table: published ports, egress, and the guards of encrypted networks."""
     uplink, router = f'"{layout.uplink}"', layout.router_address
+    bridges = [f'"{name}"' for name in engine_bridges]
+    tunnel = f"udp dport {node.vxlan_port} jump peers-only"
+    hosts = {str(peer.record.host): "" for one in overlays for peer in one.remote.values()}
     everywhere, bound = {}, {}
     for port in ports:
         key = f"{_PROTOCOL_NUMBERS[port.protocol]} . {port.number}"
@@ -336,12 +340,18 @@ def host_table(
             f'iifname "{layout.prefix}i*" drop',
             hook=_hook("filter", "prerouting", -300),
         ),
+        # Containers in bridge networks must not send VXLAN either, unless they are nodes.
+        "peers-only": _chain("ip saddr @peer_hosts fib saddr . iif oif exists return", "drop"),
+        "filter-input": _chain(
+            _with(f"iifname {{}} {tunnel}", bridges), hook=_hook("filter", "input", -1)
+        ),
         "filter-forward": _chain(
+            _with(f"iifname {{}} oifname != {{}} {tunnel}", bridges, bridges),
             "ct state established,related accept",
             f"iifname {uplink} ct state invalid drop",
             "ct status dnat accept",
             f"oifname {uplink} drop",
-            _with(f"iifname {uplink} oifname {{}} drop", [f'"{b}"' for b in engine_bridges]),
+            _with(f"iifname {uplink} oifname {{}} drop", bridges),
             hook=_hook("filter", "forward", -1),
         ),
     }
@@ -356,6 +366,7 @@ def host_table(
             f"{match} rt ipsec missing drop", hook=_hook("filter", "postrouting", 0)
         )
     sets = {
+        "peer_hosts": NftSet("ipv4_addr", hosts),
         "ports": NftSet(_PORT, everywhere),
         "bound_ports": NftSet(f"ipv4_addr . {_PORT}", bound),
     }

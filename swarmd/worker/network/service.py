@@ -167,10 +167,6 @@ class NetworkService:
                 await self._kernel.apply(KernelState())
             except KernelError as error:
                 raise Unavailable(f"cannot remove the network's devices: {error}") from error
-            try:
-                await self._router.unmount()
-            except OSError as error:
-                log.info("the router's namespace is empty, but stays mounted: %s", error)
 
     def status(self) -> DataplaneStatus:
         """Return what `info` and `network inspect` show."""
@@ -305,6 +301,7 @@ class NetworkService:
         ports = published_ports(overlays, tasks)
         own = {(p.protocol, p.published) for t in tasks for p in t.ports if p.mode == "host"}
         self._mesh_ports = {port for port in ports if (port.protocol, port.number) not in own}
+        self._ports.reserve_for(node)
         busy = self._ports.hold_only(ports)
         self._port_problems = [describe_failure(port, error) for port, error in busy.items()]
         ports = {port: targets for port, targets in ports.items() if port not in busy}

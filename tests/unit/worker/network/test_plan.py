@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from ipaddress import IPv4Address, IPv4Interface, IPv6Address
+import subprocess
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -31,6 +33,7 @@ from swarmd.worker.network.protocol import (
     mac_of,
 )
 from swarmd.worker.network.records import EndpointRecord, IngressPort, NetworkRecords, PeerRecord
+from swarmd.worker.network.requirements import command_line
 from swarmd.worker.network.topology import Overlay, container_mtu, overlays
 from tests.harness.lab.dataplane import INGRESS, at, keys, overlay, task
 
@@ -248,6 +251,20 @@ def test_chosen_subnet_must_not_overlap_the_hosts(
             admission.check_networks(*arguments)
     else:
         admission.check_networks(*arguments)
+
+
+@pytest.mark.parametrize("text", ["169.254.0.0/16", "169.254.77.80/29"])
+def test_reserved_subnets_are_rejected(text: str) -> None:
+    cidr = IPv4Network(text)
+    network = replace(FRONT, subnets=(protocol.Subnet(cidr, cidr[1], 5000),))
+    node = replace(NODE, attachments=(NodeAttachment(network, cidr[2]),))
+    with pytest.raises(InvalidArgument, match="which is reserved for"):
+        admission.check_networks(task("t", at(network, str(cidr[3]))), node, [], [])
+
+
+def test_the_service_imports_nothing_from_the_working_directory(tmp_path: Path) -> None:
+    (tmp_path / "click.py").write_text("raise SystemExit('planted')")
+    subprocess.run([*command_line(tmp_path), "--version"], cwd=tmp_path, check=True)
 
 
 @pytest.mark.parametrize(
