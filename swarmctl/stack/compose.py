@@ -17,7 +17,7 @@ from swarmctl.output import warn
 
 Json = dict[str, Any]
 MISSING_PROGRAM = (
-    "swarmctl reads compose files with Docker Compose 2.24 or newer, and found neither the plugin "
+    "swarmctl reads compose files with Docker Compose 2.26 or newer, and found neither the plugin "
     '"docker compose" nor such a "docker-compose" in PATH.\n'
     "Install the package docker-compose-plugin (Docker's repository) or docker-compose (Debian 13, "
     "conda-forge).\n"

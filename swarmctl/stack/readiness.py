@@ -72,7 +72,9 @@ def _wanted_count(service: Json, tasks: Sequence[Json]) -> int | None:
         return int(mode["Replicated"].get("Replicas", 0))
     if "ReplicatedJob" in mode:
         return int(mode["ReplicatedJob"].get("TotalCompletions", 0))
-    return len({task.get("NodeID") for task in tasks if _state(task) != "shutdown"}) or None
+    # Nodes that are down, drained or no longer fit have only old tasks.
+    ended = (task for task in _last_tasks(tasks) if _state(task) in ("complete", *_FAILED))
+    return len({task.get("NodeID") for task in (*filter(_is_wanted, tasks), *ended)}) or None
 
 
 def has_given_up(service: Json, tasks: Iterable[Json]) -> bool:
@@ -137,7 +139,11 @@ class Readiness:
         job, wanted = "JobStatus" in service, _wanted_count(service, tasks)
         live, last = [task for task in tasks if _is_wanted(task)], _last_tasks(tasks)
         running = {task["ID"] for task in live if _state(task) == "running"}
-        done = sum(_state(task) == "complete" for task in (tasks if job else last))
+        restart = (service["Spec"]["TaskTemplate"].get("RestartPolicy") or {}).get(
+            "Condition", "any"
+        )
+        finished = tasks if job else last if restart != "any" else []
+        done = sum(_state(task) == "complete" for task in finished)
         count = done if job else done + len(running)
         text = f"{count}/{wanted or 0} {'complete' if job or (done and not live) else 'running'}"
         updating = not job and update.get("State") == "updating"
@@ -147,11 +153,10 @@ class Readiness:
             status = Status(State.STARTING, f"{text}, verifying")
         else:
             self._running.pop(name, None)
-            status = _waiting(text, live, wanted)
+            status = _waiting(text, live, wanted, update if updating else None)
             if (ended := [t for t in last if _state(t) in _FAILED]) and len(live) < (wanted or 0):
                 # Jobs get their next task a moment later; services get it in the same step.
-                policy = service["Spec"]["TaskTemplate"].get("RestartPolicy") or {}
-                state = State.FAILED if policy.get("Condition") == "none" else State.STUCK
+                state = State.FAILED if restart == "none" else State.STUCK
                 return Status(state, _reason(ended[-1]))
         if len(failures) >= FAILURES_MAX:
             return Status(State.STUCK, reason)
@@ -169,7 +174,9 @@ class Readiness:
         return now - self._running[name][1] >= min(monitor or MONITOR_SECONDS, MONITOR_SECONDS)
 
 
-def _waiting(text: str, live: Sequence[Json], wanted: int | None) -> Status:
+def _waiting(text: str, live: Sequence[Json], wanted: int | None, update: Json | None) -> Status:
+    if update is not None and not any(task["Status"].get("Err") for task in live):
+        return Status(State.STARTING, f"{text}, {update.get('Message') or 'updating'}")
     if wanted is None:
         return Status(State.STUCK, "no node is available that meets its constraints")
     slow = [task for task in live if _state(task) != "running"]

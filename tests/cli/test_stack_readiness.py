@@ -44,6 +44,7 @@ def outcome(services: list[Json], tasks: list[Json], changed: bool = True) -> tu
 
 CRASHES = [task("failed", "exit 1", number) for number in range(3)]
 WAITS = task("pending", "waiting for db to be healthy")
+HELD = {"State": "updating", "Message": "update in progress; waiting for db to be healthy"}
 NEXT_RUN = {"JobIteration": {"Index": 1}}
 
 
@@ -53,6 +54,7 @@ NEXT_RUN = {"JobIteration": {"Index": 1}}
         ([service()], [task("running")], 5, State.READY, "1/1 running"),
         ([service()], [task("preparing")], 99, State.STARTING, "preparing"),
         ([service(restart="none")], [task("complete")], 0, State.READY, "1/1 complete"),
+        ([service()], [task("complete")], 99, State.STARTING, "0/1"),
         ([service(restart="none")], CRASHES[:1], 0, State.FAILED, "exit 1"),
         ([service()], [*CRASHES, task("ready", number=3)], 15, State.STUCK, "exit 1"),
         ([service()], [*CRASHES, task("running", number=3)], 5, State.READY, "running"),
@@ -70,6 +72,11 @@ NEXT_RUN = {"JobIteration": {"Index": 1}}
             *(99, State.STARTING, "waiting for db"),
         ),
         (
+            [service(needs="db", UpdateStatus=HELD), service("db", restart="none")],
+            [task("failed", of="db")],
+            *(0, State.FAILED, "waiting for db"),
+        ),
+        (
             [service(needs="db"), service("db", restart="none")],
             [WAITS, task("failed", of="db")],
             *(0, State.FAILED, "waiting for db"),
@@ -82,6 +89,14 @@ def test_waiting_ends(
     ended, status = outcome(services, tasks)
     assert (ended, status.state) == (second, state)
     assert text in status.text
+
+
+def test_a_global_service_is_not_waited_for_on_a_node_that_is_down() -> None:
+    everywhere = service()
+    everywhere["Spec"]["Mode"] = {"Global": {}}
+    lost = task("running") | {"Slot": 0, "NodeID": "a", "DesiredState": "shutdown"}
+    tasks = [lost, task("running", number=1) | {"Slot": 0, "NodeID": "b"}]
+    assert outcome([everywhere], tasks) == (5, Status(State.READY, "1/1 running"))
 
 
 def test_an_unchanged_service_that_runs_is_not_waited_for() -> None:

@@ -95,7 +95,8 @@ def test_each_run_of_a_job_is_waited_for_to_its_end(mode: str) -> None:
         )
         for starts in (2, 4):
             await asyncio.sleep(5)
-            assert errors(web) == {"waiting for job to complete"}
+            said = {*errors(web), web.service.update_status.message.partition("; ")[2]}
+            assert "waiting for job to complete" in said
             await asyncio.sleep(35)
             assert len(web.starts) == len(job.starts) == starts
             assert web.starts[starts - 2][0] >= job.starts[-1][0] + 9.9
@@ -119,14 +120,21 @@ def test_a_failed_job_holds_back_all_but_optional_dependents() -> None:
     play(script, {"service": "job", "run": 1, "exit": 1})
 
 
-def test_a_dependency_that_fails_later_stops_nothing() -> None:
+def test_a_dependency_that_fails_later_stops_nothing_not_even_by_an_update() -> None:
     async def script(swarm: SimSwarm) -> None:
         db, web = await create(swarm, "db"), await create(swarm, "web", "db:healthy")
         await asyncio.sleep(60)
         assert {task.status.state for task in db.tasks} == {api.TaskState.FAILED}
+        await web.change(lambda spec: spec.task.container.env.append("NEW=1"))
+        await fail_over(swarm, 10)
+        await asyncio.sleep(30)
         assert [task.status.state for task in web.tasks] == [api.TaskState.RUNNING] * 2
+        assert web.service.update_status.message.endswith("; waiting for db to be healthy")
+        await db.change(lambda spec: setattr(spec.task.container, "image", "mended"))
+        await asyncio.sleep(30)
+        assert (web.states[-1], len(web.starts)) == ("COMPLETED", 4)
 
-    play(script, {"service": "db", "run": 10, "exit": 1})
+    play(script, {"image": "db", "run": 10, "exit": 1})
 
 
 def test_cycles_and_malformed_labels_are_refused() -> None:

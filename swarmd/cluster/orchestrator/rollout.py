@@ -22,6 +22,7 @@ from swarmd.cluster.model.freshness import is_up_to_date, keep_placement, missin
 from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, has_ended, is_wanted
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.tasks import created_at, is_global, reported_at
+from swarmd.cluster.scheduler.dependencies import waiting_reason
 from swarmd.cluster.scheduler.successors import fits_instead_of, needs_room, uses_node
 from swarmd.cluster.store import View
 
@@ -35,7 +36,9 @@ PROBATION_MIN_SECONDS = 2.0
 PROBATION_MAX_SECONDS = 5.0
 # When an update has waited so long for a task, its status says so, behind `WAITING`.
 SLOW_TASK_SECONDS = 10.0
-WAITING = "; waiting for task "
+WAITING = "; waiting for "
+# Seconds between checks whether the services that an update waits for are ready.
+DEPENDENCY_SECONDS = 1.0
 # Seconds between checks whether a new leader has heard from the nodes of the new tasks.
 UNREPORTED_SECONDS = 1.0
 DEFAULT_CONFIG = api.UpdateConfig(parallelism=1)
@@ -135,9 +138,14 @@ def advance(changes: ServiceChanges, run: Rollout | None, slots: TasksBySlot) ->
     if _is_unreported(made, changes.view):
         changes.wake(changes.now + UNREPORTED_SECONDS)
         return run
-    run = _take_up(changes, run, config, slots)
+    # A task that runs is not stopped for one that would have to wait for another service.
+    dependency = waiting_reason(changes.view, service) if run.queue else ""
+    if dependency and any(_runs(task) for slot in run.queue for task in slots.get(slot, ())):
+        changes.wake(changes.now + DEPENDENCY_SECONDS)
+    else:
+        run = _take_up(changes, run, config, slots)
     if service.update_status.state in UNDER_WAY:
-        _report_wait(changes, run)
+        _report_wait(changes, run, dependency)
     return _finish(changes, run, config)
 
 
@@ -480,18 +488,20 @@ def _may_stay_unplaced(
     return any(fits_instead_of(changes.view, task, other) for other in one_per_node.values())
 
 
-def _report_wait(changes: ServiceChanges, run: Rollout) -> None:
-    """Let the update's status say which task it has been waiting for, and why."""
+def _report_wait(changes: ServiceChanges, run: Rollout, dependency: str) -> None:
+    """Let the update's status say which service or task it has been waiting for, and why."""
     status = changes.service.update_status
     message = status.message.partition(WAITING)[0]
     tasks = (changes.view.get(api.Task, item.task) for item in run.work.values() if item.task)
     awaited = [task for task in tasks if task is not None and task.status.state < _State.RUNNING]
-    if awaited:
+    if dependency:
+        message += f"; {dependency}"
+    elif awaited:
         task = min(awaited, key=created_at)
         if (slow_at := created_at(task) + SLOW_TASK_SECONDS) > changes.now:
             changes.wake(slow_at)
         else:
-            message += f"{WAITING}{task.id}: {_hindrance(changes, task)}"
+            message += f"{WAITING}task {task.id}: {_hindrance(changes, task)}"
             changes.wake(changes.now + SLOW_TASK_SECONDS)  # not every step of a task causes a plan
     if message != status.message:
         changes.edit_service().update_status.message = message
