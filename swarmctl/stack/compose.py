@@ -25,6 +25,7 @@ MISSING_PROGRAM = (
 )
 _DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 _PLUGIN_DIRECTORIES = ("/usr/local/lib", "/usr/local/libexec", "/usr/lib", "/usr/libexec")
+_NEWER_FLAGS = ("--all-resources", "--no-env-resolution")  # Compose 2.26 works without them
 _LOG_LINE = re.compile(r'time="[^"]*" level=\w+ msg="(.*)"')
 
 
@@ -96,8 +97,9 @@ def run_config(
     lines = [_message(line) for line in done.stderr.decode(errors="replace").splitlines()]
     # `docker stack deploy` needed that key for years, and other users of the file may still.
     text = "\n".join(line for line in lines if "`version` is obsolete" not in line)
-    if "unknown flag" in text:
-        text += f"\n{MISSING_PROGRAM}"
+    if (unknown := text.removeprefix("unknown flag: ").partition("\n")[0]) in _NEWER_FLAGS:
+        rest = [[each for each in words if each != unknown] for words in (arguments, options)]
+        return run_config(rest[0], stdin, *rest[1], show_warnings=show_warnings)
     if "no configuration file provided" in text:
         text = "no compose.yaml in this directory or above: name a file with --compose-file (-c)"
     if done.returncode:
@@ -131,7 +133,7 @@ def load(source: Source, name: str = "", *, find_relative_binds: bool = False) -
         options = ("--format=json", "--no-path-resolution", "--no-env-resolution")
         try:
             raw = parse_model(run_config(arguments, source.stdin, *options, show_warnings=False))
-        except CliError:  # older versions lack an option, or need resolved paths for `include`
+        except CliError:  # some files need resolved paths, as for an `env_file`
             raw = {}
         written, inside = dict(_binds(raw)), f"{source.directory()}/"
         relative = {

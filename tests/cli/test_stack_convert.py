@@ -184,7 +184,8 @@ def test_files_and_variables_are_read(tmp_path: Path, monkeypatch: pytest.Monkey
     (tmp_path / ".env").write_text("KEY='first$\nSECOND=line'\n")
     (tmp_path / "compose.yaml").write_text(
         "name: here\n"
-        "services: {a: {image: busybox, volumes: ['./below:/a', '../gone:/b', '/etc:/c']}}\n"
+        "services: {a: {image: busybox, volumes: ['./below:/a', '../gone:/b', '/etc:/c'],\n"
+        "  secrets: [key, unset, lost]}}\n"
         "secrets: {key: {environment: KEY}, unset: {environment: NOT_SET}, lost: {file: lost}}\n"
     )
     project = compose.load(Source(), find_relative_binds=True)

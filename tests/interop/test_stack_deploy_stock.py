@@ -188,3 +188,26 @@ def test_under_a_stock_leader_only_a_node_that_allows_it_gets_the_task() -> None
         assert {task["NodeID"] for task in own.wait_running("reader", 2)} == {node_id}
         assert own.inside("w", "reader", "head -c 2 /dev/source").stdout == "\0\0"
         wait_until("it is rejected", lambda: "privileged not allowed" in str(own.tasks("sly")))
+
+
+def test_flags_add_and_remove_dependencies_and_privileges(swarm: Swarm) -> None:
+    def state() -> tuple[Any, ...]:
+        spec = swarm.stored("flags", "services")["flags_a"]["Spec"]
+        task = spec["TaskTemplate"]
+        constraints = [text.split(".")[-1] for text in task["Placement"].get("Constraints", [])]
+        return spec["Labels"], task["ContainerSpec"].get("Labels", {}), constraints
+
+    flags = ["--device=/dev/a", "--device=/dev/b:r", "--gpus=all", "--constraint=node.id!=x"]
+    create = ("service", "create", "-d", "--no-resolve-image", "--name=flags_a")
+    assert swarm.ctl(*create, *flags, "--depends-on=b", "busybox").returncode == 0
+    assert state()[2] == ["id!=x", "devices==true", "gpus==true"]
+    update = ("service", "update", "-d", "flags_a")
+    swarm.ctl(*update, "--device-rm=/dev/a", "--gpus=", "--depends-on-add=b:healthy")
+    assert state() == (
+        {"swarmd.depends-on": "b:healthy"},
+        {"swarmd.devices": '["/dev/b:/dev/b:r"]'},
+        ["id!=x", "devices==true"],
+    )
+    swarm.ctl(*update, "--device-rm=/dev/b", "--depends-on-rm=b")
+    assert state() == ({}, {}, ["id!=x"])
+    assert swarm.ctl(*update, "--pid=container:a").returncode == 125
