@@ -283,5 +283,5 @@ def test_services_are_grouped_by_stack_and_can_be_searched(scene: Scene) -> None
         search.fill("nothing")
         expect(main).to_contain_text("No service has these words.")
         search.fill("")
-        assert not faults_of(scene.page, "services")
+        assert not list(faults_of(scene.page, "services"))
         expect(scene.view(f"services/{web}").locator(".facts")).to_contain_text("alone is healthy")
