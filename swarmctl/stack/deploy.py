@@ -5,7 +5,13 @@ from __future__ import annotations
 import base64
 import sys
 import time
+from collections import deque
 from collections.abc import Collection, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from functools import partial
+from itertools import groupby
+from operator import attrgetter
 
 from swarmctl import versions
 from swarmctl.client import Client
@@ -25,6 +31,7 @@ from swarmd.base.labels import NAMESPACE_LABEL
 
 POLL_SECONDS = 0.3
 UPDATE_ATTEMPTS = 5
+CONNECTIONS_MAX = 8
 _VERBS = {"create": "Creating", "update": "Updating", "remove": "Removing"}
 
 
@@ -108,21 +115,53 @@ def resolve_images(
 
 def apply(client: Client, steps: Sequence[Step], headers: Mapping[str, dict[str, str]]) -> None:
     """Carry out the steps, and print each as docker does. Raises CliError if one fails."""
-    created: list[tuple[str, str, str]] = []
-    for step in steps:
-        updates_service = (step.action, step.kind) == ("update", "service")
-        suffix = f" (id: {step.old['ID']})" if updates_service else ""
+    for batch, group in groupby(steps, key=attrgetter("batch")):
+        waiting = deque(group)
+        # Each connection through ssh is a login of its own.
+        count = (
+            min(len(waiting), CONNECTIONS_MAX) if batch and client.endpoint.scheme != "ssh" else 1
+        )
+        work = partial(_work_off, waiting, steps, headers)
+        with ExitStack() as stack:
+            others = [stack.enter_context(closing(client.clone())) for _ in range(count - 1)]
+            pool = stack.enter_context(ThreadPoolExecutor())
+            futures = [pool.submit(work, other) for other in others]
+            work(client)
+        for future in futures:
+            future.result()
+
+
+def _work_off(
+    waiting: deque[Step],
+    steps: Sequence[Step],
+    headers: Mapping[str, dict[str, str]],
+    client: Client,
+) -> None:
+    """Carry out `waiting` steps until there are none. An error ends the other workers, too."""
+    while True:
+        try:
+            step = waiting.popleft()
+        except IndexError:
+            return
+        suffix = (
+            f" (id: {step.old['ID']})" if (step.action, step.kind) == ("update", "service") else ""
+        )
         echo(f"{_VERBS[step.action]} {step.kind} {step.name}{suffix}")
-        for kind, name, id in created if step.kind == "service" and step.spec else ():
-            versions.point_to(kind, step.spec, name, name, id)
         try:
             response = _write(
                 client, step, headers.get(step.name) if step.kind == "service" else None
             )
-        except ApiError as error:
-            raise CliError(f"failed to {step.action} {step.kind} {step.name}: {error}") from None
+        except BaseException as error:
+            waiting.clear()
+            if isinstance(error, ApiError):
+                raise CliError(
+                    f"failed to {step.action} {step.kind} {step.name}: {error}"
+                ) from None
+            raise
         if step.action == "create" and step.kind in versions.KINDS:
-            created.append((step.kind, step.name, response["ID"]))
+            for later in steps:
+                if later.kind == "service" and later.spec:
+                    versions.point_to(step.kind, later.spec, step.name, step.name, response["ID"])
         for warning in response.get("Warnings") or ():
             warn(warning)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import copy
 import graphlib
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from swarmctl import versions
 from swarmctl.commands.service.extensions import limitations
@@ -43,6 +43,7 @@ class Step:
 
     `spec` is the body of the request. In it, the id of a secret or config that is still to be
     created is "". `old` is the stored object. `details` are lines for people, without secrets.
+    Neighbouring steps with the same `batch`, other than 0, can be carried out side by side.
     """
 
     action: str
@@ -51,6 +52,7 @@ class Step:
     spec: Json = field(default_factory=dict)
     old: Json = field(default_factory=dict)
     details: Sequence[str] = ()
+    batch: int = 0
 
 
 def stack_of(stored: Json) -> str:
@@ -83,8 +85,9 @@ def plan(stack: Stack, stored: Stored, *, prune: bool = False) -> list[Step]:
     current: set[str] = set()
     for kind in versions.KINDS:
         steps += _file_steps(stack, stored, kind, specs, current)
-    for key in _order(stack, staying):
-        steps += _service_steps(stack, stored, key, specs[key], staying.get(specs[key]["Name"]))
+    for batch, key in _order(stack, staying):
+        own = _service_steps(stack, stored, key, specs[key], staying.get(specs[key]["Name"]))
+        steps += [step if step.action == "remove" else replace(step, batch=batch) for step in own]
         for text in limitations(specs[key], stored.nodes):
             stack.report.warn(f"services.{key}", text)
     for step in steps:
@@ -213,8 +216,8 @@ def _clashes(ports: dict[str, str], others: dict[str, str]) -> list[str]:
     return [port for port in ports if port in others and "ingress" in (ports[port], others[port])]
 
 
-def _order(stack: Stack, staying: dict[str, Json]) -> list[str]:
-    """Return the keys of the services, each after its dependencies and its ports' old holders.
+def _order(stack: Stack, staying: dict[str, Json]) -> list[tuple[int, str]]:
+    """Return (batch, key) of the services, each after its dependencies and its ports' old holders.
 
     A job must have begun its new run before the services that wait for it get new tasks.
     """
@@ -238,12 +241,15 @@ def _order(stack: Stack, staying: dict[str, Json]) -> list[str]:
                 stack.report.refuse(f"services.{key}.ports", f"{other} publishes {ports[0]}, too")
             elif _clashes(wanted[name], held.get(other, {})):
                 graph[name].append(other)
+    batches: dict[str, int] = {}
     try:
-        return [keys[n] for n in graphlib.TopologicalSorter(graph).static_order() if n in keys]
+        for name in graphlib.TopologicalSorter(graph).static_order():
+            batches[name] = 1 + max((batches[each] for each in graph.get(name, ())), default=0)
     except graphlib.CycleError as error:
         text = "each waits for the next, by depends_on or for a port that the next still publishes"
         stack.report.refuse(" -> ".join(reversed(error.args[1])), text)
         return []
+    return sorted((batches[name], key) for name, key in keys.items())
 
 
 def _lines(old: Json, new: Json) -> list[str]:
