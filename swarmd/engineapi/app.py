@@ -70,7 +70,7 @@ _TABLES: tuple[Table, ...] = (
 
 
 class EngineAPI:
-    """Answers Docker Engine API requests for one node."""
+    """Handles Docker Engine API requests for one node."""
 
     def __init__(
         self,

@@ -132,7 +132,7 @@ class Connection:
     async def body(self, head: Head, *, empty: bool = False) -> AsyncIterator[bytes]:
         """Iterate over the response body as it arrives.
 
-        `empty`: there is no body, whatever the headers say, as in answers to HEAD. Raises
+        `empty`: there is no body, whatever the headers say, as in responses to HEAD. Raises
         ConnectionError if the body is incomplete.
         """
         if empty or head.status in (204, 304):
@@ -156,7 +156,7 @@ class Connection:
     async def whole(self, head: Head, *, empty: bool = False) -> bytes:
         """Return the whole response body. Raises a 502 `HTTPError` if it is too large.
 
-        `empty`: there is no body, whatever the headers say, as in answers to HEAD.
+        `empty`: there is no body, whatever the headers say, as in responses to HEAD.
         """
         return await _joined(self.body(head, empty=empty), head, self.noun)
 

@@ -108,7 +108,7 @@ class _Hop(Struct, frozen=True):
 
 
 class LeaderProxy:
-    """Answers calls if this manager leads; otherwise forwards them to the leader.
+    """Handles calls if this manager leads; otherwise forwards them to the leader.
 
     If `leadership` is None, all calls are answered here.
     """
@@ -139,7 +139,7 @@ class LeaderProxy:
     async def unary(
         self, method: Method, request: Message, origin: Origin, local: Callable[[], Awaitable[Any]]
     ) -> Any:
-        """Answer a unary call with `local`, or forward it to the leader.
+        """Handle a unary call with `local`, or forward it to the leader.
 
         If the connection to the leader breaks, the call is repeated once, on the next leader.
         """
@@ -191,7 +191,7 @@ class LeaderProxy:
         origin: Origin,
         local: Callable[[], AsyncIterator[Any]],
     ) -> AsyncIterator[Any]:
-        """Answer a call that has a stream of answers with `local`, or forward it to the leader.
+        """Handle a call that has a stream of responses with `local`, or forward it to the leader.
 
         If the stream breaks, the caller must repeat the call.
         """
@@ -213,7 +213,7 @@ class LeaderProxy:
         origin: Origin,
         local: Callable[[], Awaitable[Any]],
     ) -> Any:
-        """Answer a call that has a stream of requests with `local`, or forward it to the leader.
+        """Handle a call that has a stream of requests with `local`, or forward it to the leader.
 
         If the stream breaks, the caller must repeat the call.
         """

@@ -1,4 +1,4 @@
-"""Answers the requests of a browser: the web UI's files, its session, and calls to the daemon.
+"""Handles the requests of a browser: the web UI's files, its session, and calls to the daemon.
 
 Start reading at `UIApp.handle`.
 """
@@ -46,7 +46,7 @@ class UIInfo(NamedTuple):
 
 
 class UIApp:
-    """Answers the browser's requests for the web UI that shows one daemon's swarm."""
+    """Handles the browser's requests for the web UI that shows one daemon's swarm."""
 
     def __init__(
         self, daemon: Daemon, facts: UIInfo, host_check: HostCheck, sessions: Sessions, clock: Clock
@@ -61,7 +61,7 @@ class UIApp:
         self._shared = "" if facts.needs_key else sessions.open()
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Answer one request. Every error becomes a status and a JSON message."""
+        """Handle one request. Every error becomes a status and a JSON message."""
         try:
             return await self._dispatch(request)
         except HTTPError as error:

@@ -48,7 +48,7 @@ _CORS = {
 
 
 class ClassicAPI:
-    """Answers Docker Remote API requests for one cluster."""
+    """Handles Docker Remote API requests for one cluster."""
 
     def __init__(self, cluster: Cluster, creator: ContainerCreator, *, cors: bool = False) -> None:
         self._cluster = cluster

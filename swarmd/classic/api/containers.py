@@ -19,7 +19,7 @@ EXECS_MAX = 10_000
 
 
 class Containers:
-    """Answers the requests below /containers and /exec."""
+    """Handles the requests below /containers and /exec."""
 
     def __init__(self, creator: ContainerCreator) -> None:
         self._creator = creator
@@ -52,7 +52,7 @@ class Containers:
         ]
 
     async def list(self, call: ClassicCall) -> web.StreamResponse:
-        """Answer `docker ps`."""
+        """Handle `docker ps`."""
         cluster, filters = call.cluster, call.filters()
         limit = call.number("limit")
         everything = call.flag("all") or limit > 0 or "exited" in filters.get("status")
@@ -89,7 +89,7 @@ class Containers:
         return as_json({"Id": id, "Warnings": []}, 201)
 
     async def inspect(self, call: ClassicCall) -> web.StreamResponse:
-        """Answer the engine's inspection of a container, with the node's name and address added."""
+        """Return the engine's inspection of a container, with the node's name and address added."""
         engine, container = call.container()
         async with engine.checked() as calls:
             target = call.target(engine, f"/containers/{container.id}/json")

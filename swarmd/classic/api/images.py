@@ -21,7 +21,7 @@ from swarmd.http.filters import Filters
 
 
 class Images:
-    """Answers the requests below /images, and /build and /commit."""
+    """Handles the requests below /images, and /build and /commit."""
 
     def routes(self) -> list[Route]:
         """Return the routes in the order in which they are tried: fixed paths come first."""
@@ -43,14 +43,14 @@ class Images:
         ]
 
     async def list(self, call: ClassicCall) -> web.StreamResponse:
-        """Answer `docker images`."""
+        """Handle `docker images`."""
         filters = call.filters()
         if "filter" in call.query and "reference" not in filters:
             filters = Filters({"reference": [call.query["filter"]]})
         return as_json(image_lines(call.cluster.members(), filters, all=call.flag("all")))
 
     async def create(self, call: ClassicCall) -> web.StreamResponse:
-        """Answer `docker pull` and `docker import`, on every engine."""
+        """Handle `docker pull` and `docker import`, on every engine."""
         image, tag = call.query.get("fromImage", ""), call.query.get("tag", "")
         if not image:
             return await feed_everywhere(call, "Importing image", "/images/create")
@@ -61,11 +61,11 @@ class Images:
         )
 
     async def load(self, call: ClassicCall) -> web.StreamResponse:
-        """Answer `docker load`, on every engine."""
+        """Handle `docker load`, on every engine."""
         return await feed_everywhere(call, "Loading Image", "/images/load")
 
     async def save(self, call: ClassicCall) -> web.StreamResponse:
-        """Answer `docker save`: several images as one archive, from an engine that has them all."""
+        """Handle `docker save`: several images as one archive, from an engine that has them all."""
         names = [value for key, value in call.pairs if key == "names"]
         for engine in call.cluster.members():
             if engine.healthy and all(_has(engine, name) for name in names):

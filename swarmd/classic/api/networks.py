@@ -23,7 +23,7 @@ from swarmd.http.jsonclient import segment
 
 
 class Networks:
-    """Answers the requests below /networks."""
+    """Handles the requests below /networks."""
 
     def routes(self) -> list[Route]:
         """Return the routes in the order in which they are tried."""
@@ -38,11 +38,11 @@ class Networks:
         ]
 
     async def list(self, call: ClassicCall) -> web.StreamResponse:
-        """Answer `docker network ls`."""
+        """Handle `docker network ls`."""
         return as_json(network_lines(networks(call.cluster), call.filters()))
 
     async def inspect(self, call: ClassicCall) -> web.StreamResponse:
-        """Answer `docker network inspect`: one network, with its containers on all engines."""
+        """Handle `docker network inspect`: one network, with its containers on all engines."""
         return as_json(_found(call).network)
 
     async def create(self, call: ClassicCall) -> web.StreamResponse:
@@ -87,7 +87,7 @@ class Networks:
 
 
 class Volumes:
-    """Answers the requests below /volumes."""
+    """Handles the requests below /volumes."""
 
     def routes(self) -> list[Route]:
         """Return the routes in the order in which they are tried."""
@@ -99,12 +99,12 @@ class Volumes:
         ]
 
     async def list(self, call: ClassicCall) -> web.StreamResponse:
-        """Answer `docker volume ls`."""
+        """Handle `docker volume ls`."""
         lines = volume_lines(volumes(call.cluster), call.filters())
         return as_json({"Volumes": lines, "Warnings": None})
 
     async def inspect(self, call: ClassicCall) -> web.StreamResponse:
-        """Answer `docker volume inspect` for one volume."""
+        """Handle `docker volume inspect` for one volume."""
         name = call.names["name"]
         found = find_volume(call.cluster, name)
         if found is None:

@@ -37,11 +37,11 @@ class System:
         return web.Response(body=body, headers={**headers, "Content-Type": "text/plain"})
 
     async def info(self, call: ClassicCall) -> web.StreamResponse:
-        """Answer `docker info`."""
+        """Handle `docker info`."""
         return as_json(information.info(call.cluster, call.cluster.clock.now()))
 
     async def version(self, call: ClassicCall) -> web.StreamResponse:
-        """Answer `docker version`."""
+        """Handle `docker version`."""
         return as_json(information.version())
 
     async def not_offered(self, call: ClassicCall) -> web.StreamResponse:

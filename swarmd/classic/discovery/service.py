@@ -33,7 +33,7 @@ _STATUS = {InvalidArgument: 400, NotFound: 404, ResourceExhausted: 507}
 
 
 class DiscoveryService:
-    """Answers discovery requests from one `TokenRegistry`."""
+    """Handles discovery requests from one `TokenRegistry`."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class DiscoveryService:
         self.creations = TokenBucket(CREATIONS_BURST, 1 / CREATION_SECONDS)
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Answer one request; errors become a status and a line of text."""
+        """Handle one request; errors become a status and a line of text."""
         try:
             return await self._dispatch(request)
         except SwarmError as error:

@@ -1,7 +1,7 @@
 """The types of an engine's responses, by Engine API 1.40. Pure.
 
-Answers are checked when they arrive. Lists over all engines then need no checks, and clients in Go,
-which refuse a whole list for one wrong field, can read them.
+Responses are checked when they arrive. Lists over all engines then need no checks, and clients in
+Go, which refuse a whole list for one wrong field, can read them.
 """
 
 from __future__ import annotations

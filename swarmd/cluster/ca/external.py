@@ -1,4 +1,4 @@
-"""Requests to and answers from an external CA: the cfssl signing protocol as values.
+"""Requests to and responses from an external CA: the cfssl signing protocol as values.
 
 They are built and read here; `swarmd.manager.caserver.external` sends them.
 

@@ -52,7 +52,7 @@ _FROM_PEERS = frozenset(
         raftpb.MsgPreVoteResp,
     )
 )
-# Answers count only from members. Others come from removed members and are out of date.
+# Responses count only from members. Others come from removed members and are out of date.
 _RESPONSES = frozenset(
     (
         raftpb.MsgAppResp,
@@ -205,7 +205,7 @@ class RawNode:
     def step(self, message: raftpb.Message) -> None:
         """Process a message that another member sent to this one.
 
-        Ignored are kinds that members never send, messages without a term, and answers from
+        Ignored are kinds that members never send, messages without a term, and responses from
         non-members. The message must not be changed afterwards: its entries are kept.
         """
         kind, raft = message.type, self._raft
@@ -240,7 +240,7 @@ class RawNode:
     def read_index(self, context: bytes) -> None:
         """Ask the leader to confirm a read. The response is a `ReadState` with the same `context`.
 
-        Request and answer may get lost, so callers need a timeout.
+        Request and response may get lost, so callers need a timeout.
         """
         if self._raft.role is Role.LEADER:
             leader.read_index(self._raft, self._raft.id, context)

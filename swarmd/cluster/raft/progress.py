@@ -102,7 +102,7 @@ class Progress:
         self.sent_commit = min(self.sent_commit, self.next - 1)
 
     def become_replicate(self) -> None:
-        """Send appends without waiting for answers, from the first entry the member may lack."""
+        """Send appends without waiting for responses, from the first entry the member may lack."""
         self._enter(ProgressState.REPLICATE)
         self.next = self.match + 1
 

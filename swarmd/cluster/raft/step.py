@@ -104,10 +104,10 @@ def _on_vote_request(raft: Raft, message: raftpb.Message) -> None:
         or (pre and message.term > raft.term)
     )
     granted = free and raft.log.is_up_to_date(message.index, message.logTerm)
-    answer = raftpb.MsgPreVoteResp if pre else raftpb.MsgVoteResp
+    response_type = raftpb.MsgPreVoteResp if pre else raftpb.MsgVoteResp
     # A grant carries the requested term: in a pre-vote this member's own may be lower, and the
-    # answer would be ignored. A rejection carries this member's own term.
-    response = new_message(answer, id, term=message.term if granted else raft.term)
+    # response would be ignored. A rejection carries this member's own term.
+    response = new_message(response_type, id, term=message.term if granted else raft.term)
     response.reject = not granted
     commits.tell(raft, response)
     raft.send(response)

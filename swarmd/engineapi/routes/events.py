@@ -65,13 +65,13 @@ async def events(context: Context, call: RestCall) -> web.StreamResponse:
     now = int(context.clock.now() * 1e9)
     if end == 0:  # stock engines send all past events for this, and no new ones
         end = now
-    link = None if filters.get("scope") == ["swarm"] else context.engine
+    client = None if filters.get("scope") == ["swarm"] else context.engine
     response, mark = _response(call)
     # Listening starts before past events are read, so that no event is missed in between.
     with context.events.listen() as channel:
         own = [] if since is None and end is None else context.events.past(since or 0, end)
         ours = [_past(encode_json(event)) for event in own if includes(filters, event)]
-        theirs, engine = await _engine_side(link, call, since, end, now)
+        theirs, engine = await _engine_side(client, call, since, end, now)
         try:
             await response.prepare(call.request)
             out = _Output(response, mark)

@@ -31,7 +31,7 @@ _SWARM_HEADER_SINCE = (1, 42)
 
 
 async def ping(context: Context, call: RestCall) -> web.StreamResponse:
-    """Answer a ping. The headers have the versions and, for new enough clients, the swarm state."""
+    """Handle a ping. The headers have the versions and, for new enough clients, the swarm state."""
     response = call.replies.text(b"" if call.request.method == "HEAD" else b"OK")
     headers = response.headers
     headers["Cache-Control"] = "no-cache, no-store, must-revalidate"
@@ -181,7 +181,7 @@ async def _add_cluster(context: Context, out: Json) -> None:
 
 
 async def options(context: Context, call: RestCall) -> web.StreamResponse:
-    """Answer OPTIONS for any path."""
+    """Handle OPTIONS for any path."""
     return call.replies.empty()
 
 

@@ -101,7 +101,7 @@ class AuditLog:
         self._clock = clock or SystemClock()
         self._executor: SerialExecutor | None = None  # while the log is open
         self._followed = 0  # index of the last Raft entry that caused entries here
-        self._heard: list[_StoreChange] = []  # changes whose entries are not made yet
+        self._pending_changes: list[_StoreChange] = []  # changes whose entries are not made yet
         self._pending: list[Entry] = []
         self._written = 0  # number of the last line that is not pending any more
         self._more = asyncio.Event()
@@ -193,36 +193,38 @@ class AuditLog:
 
     def _on_events(self, batch: Batch) -> None:
         """Keep a change for `_make_entries`, so that its callers get their responses first."""
-        if not self._heard:
+        if not self._pending_changes:
             asyncio.get_running_loop().call_soon(self._make_entries)
         index, now = self._applied() + 1, self._clock.now()
-        self._heard.append(_StoreChange(batch, index, now, self._asking.copy(), self._started()))
+        self._pending_changes.append(
+            _StoreChange(batch, index, now, self._asking.copy(), self._started())
+        )
 
     def _make_entries(self) -> None:
-        heard, self._heard = self._heard, []
-        for one in heard:
+        changes, self._pending_changes = self._pending_changes, []
+        for one in changes:
             if one.batch.restored:
                 self._add_snapshot(one)
             elif one.index > self._followed:  # otherwise the Raft log is replayed after a restart
                 self._add_changes(one)
 
-    def _add_snapshot(self, heard: _StoreChange) -> None:
+    def _add_snapshot(self, change: _StoreChange) -> None:
         """Add what a snapshot tells. The changes that led to it are not known."""
-        is_first = any(map(_is_first_state, heard.batch.events))
+        is_first = any(map(_is_first_state, change.batch.events))
         is_new = is_first and self._is_new()  # this manager joined, or was upgraded
-        if heard.started and not is_new:
+        if change.started and not is_new:
             detail = "caught up from a snapshot: changes since the entry before may be missing"
-            self._add(Entry(heard.time, LOG_GAP, detail=detail))
+            self._add(Entry(change.time, LOG_GAP, detail=detail))
         if not is_first:
-            self._add_changes(heard)
-        elif heard.started or is_new:
-            self._add(Entry(heard.time, LOG_BEGIN, detail="the swarm existed before"))
+            self._add_changes(change)
+        elif change.started or is_new:
+            self._add(Entry(change.time, LOG_BEGIN, detail="the swarm existed before"))
 
-    def _add_changes(self, heard: _StoreChange) -> None:
-        for event in heard.batch.events:
-            for entry in entries_of(event, heard.time):
-                self._followed = max(self._followed, heard.index)
-                entry = _with_callers(entry, heard.callers.get(entry.node or event.object.id, ()))
+    def _add_changes(self, change: _StoreChange) -> None:
+        for event in change.batch.events:
+            for entry in entries_of(event, change.time):
+                self._followed = max(self._followed, change.index)
+                entry = _with_callers(entry, change.callers.get(entry.node or event.object.id, ()))
                 detail = self._limited(entry)
                 if detail is not None:
                     self._add(entry if detail == entry.detail else replace(entry, detail=detail))

@@ -1,4 +1,4 @@
-"""Counts refused joins, writes them to the audit log, and delays answers to wrong tokens."""
+"""Counts refused joins, writes them to the audit log, and delays responses to wrong tokens."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _joins = metrics.counter("joins", "Nodes that asked to join the swarm", "result"
 GUESSES_BURST = 20
 GUESS_SECONDS = 10.0
 GUESS_WAIT_SECONDS = 3.0
-# Maximum delayed responses at the same time. Above the limit, answers are not delayed.
+# Maximum delayed responses at the same time. Above the limit, responses are not delayed.
 WAITING_MAX = 1000
 # Refused joins that get an entry in the audit log at once; after these, one per `ENTRY_SECONDS`.
 # Above the limit they are counted in the next entry, so that they do not displace other entries.

@@ -42,7 +42,7 @@ class _MovedPeer(Struct):
 
 
 class Peers:
-    """Implements `raftnode.Transport` over the network. `run` it beside the Raft member."""
+    """Implements `node.transport.Transport` over the network. `run` it beside the Raft member."""
 
     def __init__(self, dial: DialNode, entropy: Entropy, removed: Callable[[int], None]) -> None:
         """`dial(addr, node_id)` connects as this manager; with a node id, only to that node.
