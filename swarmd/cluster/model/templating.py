@@ -16,13 +16,14 @@ from swarmd.gocompat.strconv import quote
 from swarmd.gocompat.template import Struct, Template, TemplateError
 from swarmd.gocompat.template.budget import StepBudget
 from swarmd.gocompat.template.errors import FunctionError
-from swarmd.gocompat.template.functions import TemplateFunction
+from swarmd.gocompat.template.functions import RESULT_MAX_CHARACTERS, TemplateFunction
 from swarmd.gocompat.template.values import type_name
 
 Expand = Callable[[str], str]
 # For all templates of one spec, or all templated files of one task: some tenths of a second.
 STEPS_MAX = 200_000
-JOINED_MAX_CHARACTERS = 4 << 20
+# What templates may add to a container spec. The engine repeats it in every inspection.
+GROWTH_MAX_BYTES = 1 << 20
 _SERVICE = "struct { ID string; Name string; Labels map[string]string }"
 _NODE = "struct { ID string; Hostname string; Platform template.Platform }"
 _TASK = "struct { ID string; Name string; Slot string }"
@@ -67,7 +68,7 @@ def _join(*words: object) -> str:
         if not isinstance(word, str):
             raise FunctionError(f"wrong type for value; expected string; got {type_name(word)}")
     separator, *rest = (str(word) for word in words)
-    if len(separator) * len(rest) > JOINED_MAX_CHARACTERS:
+    if len(separator) * len(rest) > RESULT_MAX_CHARACTERS:
         raise FunctionError("the result is too large")
     return separator.join(rest)
 
@@ -88,7 +89,8 @@ def expander(values: Struct, functions: Mapping[str, TemplateFunction] | None = 
             return template.run(values)
         except TemplateError as error:
             raise ExpandError(str(error)) from None
-        except (ValueError, OverflowError, RecursionError) as error:  # such as `printf "%c" -1`
+        # Such as `printf "%c" -1`. All kinds: a StopIteration in a thread would never end its task.
+        except Exception as error:
             raise ExpandError(f"template: expansion: {error}") from None
 
     return expand
@@ -112,6 +114,8 @@ def expand_container(
             _mount(expand, mount)
     with _ErrorPrefix("expanding hostname failed"):
         expanded.hostname = expand(expanded.hostname)
+    if expanded.ByteSize() - spec.ByteSize() > GROWTH_MAX_BYTES:
+        raise ExpandError(f"templates add more than {GROWTH_MAX_BYTES} bytes to the spec")
     return expanded
 
 

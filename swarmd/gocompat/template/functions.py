@@ -15,6 +15,7 @@ from .values import NilPointer, Value, is_sequence, number_text, show, truth, ty
 
 TemplateFunction: TypeAlias = Callable[..., Value]
 WIDTH_MAX = 10_000  # maximum width in a printf format: a larger one only uses up memory
+RESULT_MAX_CHARACTERS = 4 << 20  # of a function that can make much text of short arguments
 
 
 def _basic(value: Value) -> str:
@@ -123,9 +124,10 @@ _VERB = r"(?s)%(?P<flags>[-+# 0]*)(?P<width>\d*)(?:\.(?P<precision>\d*))?(?P<ver
 def _printf(form: Value, *values: Value) -> str:
     if not isinstance(form, str):
         raise FunctionError(f"wrong type for value; expected string; got {type_name(form)}")
-    left = list(values)
+    left, size = list(values), 0
 
     def one(found: re.Match[str]) -> str:
+        nonlocal size
         verb = found["verb"]
         if verb == "%":
             return "%"
@@ -133,7 +135,11 @@ def _printf(form: Value, *values: Value) -> str:
             return "%!(NOVERB)"
         if not left:
             return f"%!{verb}(MISSING)"
-        return _verb(found, verb, left.pop(0))
+        piece = _verb(found, verb, left.pop(0))
+        size += len(piece)
+        if size > RESULT_MAX_CHARACTERS:
+            raise FunctionError("the result is too large")
+        return piece
 
     text = re.sub(_VERB, one, form)
     if left:

@@ -45,6 +45,7 @@ KEYWORDS = frozenset(
 _TRIM_LEFT = re.compile(r"\{\{-[ \t\r\n]")
 _COMMENT = re.compile(r"[ \t\r\n]*/\*")
 _RIGHT = re.compile(r"([ \t\r\n]+-)?\}\}")
+_WORD = re.compile(r"\w+")
 _TOKEN = re.compile(
     r"""
     (?P<SPACE>[ \t\r\n]+)
@@ -54,8 +55,8 @@ _TOKEN = re.compile(
         |(?:\d[\d_]*)?\.?\d[\d_]*\.?(?:[eE][+-]?\d+)?))
   | (?P<DOT>\.)
   | (?P<NAME>[A-Za-z_]\w*)
-  | (?P<STRING>"(?:[^"\\\n]|\\.)*")
-  | (?P<CHARACTER>'(?:[^'\\\n]|\\.)*')
+  | (?P<STRING>"(?:[^"\\\n]|\\.)*+")
+  | (?P<CHARACTER>'(?:[^'\\\n]|\\.)*+')
   | (?P<RAW>`[^`]*`)
   | (?P<DECLARE>:=) | (?P<ASSIGN>=) | (?P<PIPE>\|) | (?P<OPEN>\() | (?P<CLOSE>\))
     """,
@@ -167,9 +168,8 @@ class Lexer:
         if kind is TokenKind.NAME:
             kind = _name_kind(text)
         self._position = found.end()
-        if kind is TokenKind.NUMBER and re.match(r"\w", self._text[self._position :]):
-            rest = re.match(r"\w+", self._text[self._position :])
-            raise self._error(f"bad number syntax: {quote(text + (rest.group() if rest else ''))}")
+        if kind is TokenKind.NUMBER and (rest := _WORD.match(self._text, self._position)):
+            raise self._error(f"bad number syntax: {quote(text + rest.group())}")
         self._depth += {TokenKind.OPEN: 1, TokenKind.CLOSE: -1}.get(kind, 0)
         if self._depth < 0:
             raise self._error("unexpected right paren", position)

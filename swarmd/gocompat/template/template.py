@@ -210,7 +210,9 @@ class _Execution:
         if isinstance(first, FunctionNode):
             return self._call(first, command, dot, final)
         if len(command.args) > 1 or final:
-            if isinstance(first, FieldNode | VariableNode | ChainNode):
+            if isinstance(first, FieldNode | ChainNode) or (
+                isinstance(first, VariableNode) and len(first.names) > 1
+            ):
                 return self._method(first, command, dot, final)
             self._fail(first, f"can't give argument to non-function {first}")
         if isinstance(first, NilNode):
@@ -299,8 +301,10 @@ class _Execution:
         if isinstance(node, FieldNode):
             return self._fields(node, dot, node.names)
         if isinstance(node, VariableNode):
-            value = next(v for name, v in reversed(self._variables) if name == node.names[0])
-            return self._fields(node, value, node.names[1:])
+            for name, value in reversed(self._variables):
+                if name == node.names[0]:
+                    return self._fields(node, value, node.names[1:])
+            self._fail(node, f"undefined variable: {node.names[0]}")  # of a branch that did not run
         if isinstance(node, ChainNode):
             return self._fields(node, self._operand(node.node, dot), node.names)
         if isinstance(node, PipeNode):
