@@ -21,5 +21,9 @@ CHUNK_BYTES_MAX = 4 * MIB
 # the memory of all managers.
 TASKS_PER_SERVICE_MAX = 100_000
 
+# Not a stock limit: the size of a service's spec. Each task has a copy, and must fit into a batch
+# together with its status; else it could never be reported as running or ended.
+SERVICE_SPEC_MAX_BYTES = MIB
+
 # Not a stock limit: how many events a slow watcher may fall behind before it is disconnected.
 WATCH_EVENTS_MAX = 10_000

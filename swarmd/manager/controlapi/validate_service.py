@@ -39,6 +39,11 @@ def check_service_spec(spec: api.ServiceSpec) -> None:
     Raises `InvalidArgument`.
     """
     check_dns_name(spec.annotations)
+    if (size := spec.ByteSize()) > limits.SERVICE_SPEC_MAX_BYTES:
+        raise InvalidArgument(
+            f"the service's spec has {size} bytes, more than {limits.SERVICE_SPEC_MAX_BYTES}: "
+            "put large data into configs"
+        )
     check_task_spec(spec.task)
     _check_mode(spec)
     if spec.HasField("update"):

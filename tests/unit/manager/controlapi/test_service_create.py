@@ -472,3 +472,10 @@ async def test_a_runtime_config_serves_as_credential_spec() -> None:
     spec.task.container.privileges.credential_spec.config = "c9"
     spec.task.container.configs.add(config_id="c9", config_name="n").runtime.SetInParent()
     await create(harness, spec)
+
+
+async def test_a_spec_must_leave_space_for_the_status_of_its_tasks() -> None:
+    spec = a_service_spec()
+    spec.annotations.labels["a"] = "x" * 1_200_000
+    code, text = await refused(ControlHarness(), spec)
+    assert code == INVALID and "more than 1048576" in text
