@@ -65,6 +65,7 @@ class Worker:
         self._tasks: Tasks | None = None
         self._runners: dict[str, Runner] = {}
         self._watchers: dict[int, asyncio.Event] = {}
+        self._sweep_due = asyncio.Event()  # the engine may be back
 
     async def run(self) -> None:
         """Work until cancelled. Containers keep running afterwards."""
@@ -146,6 +147,7 @@ class Worker:
     def _on_event(self, task_id: str) -> None:
         if not task_id:
             self._engine_changed()
+            self._sweep_due.set()
         self._on_container(task_id)
 
     def _on_container(self, task_id: str) -> None:
@@ -157,6 +159,7 @@ class Worker:
     async def _sweep(self, node_id: str) -> None:
         attempt = 0
         while True:
+            self._sweep_due.clear()
             try:
                 for task_id in await self.executor.tasks(node_id):
                     if task_id not in self._runners:
@@ -166,7 +169,7 @@ class Worker:
             except Exception as error:  # no response of an engine may end the daemon
                 log.debug("leftover containers cannot be listed: %r", error)
                 attempt, pause = attempt + 1, RETRY.delay(attempt, self.entropy)
-            await asyncio.sleep(pause)
+            await until(self._sweep_due, pause)
 
 
 class Runner:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
+from posixpath import normpath
 from typing import Any
 
 from swarmd import api
@@ -101,7 +102,7 @@ def host_config(
     config: Json = {
         **_resources(task, spec),
         "GroupAdd": list(spec.groups),
-        "Mounts": [*(mount_request(mount) for mount in spec.mounts), *files],
+        "Mounts": _mounts(spec, files),
         "ReadonlyRootfs": spec.read_only,
         "PortBindings": _port_bindings(ports),
         "Sysctls": dict(spec.sysctls),
@@ -123,6 +124,13 @@ def host_config(
         driver = task.log_driver
         config["LogConfig"] = {"Type": driver.name, "Config": dict(driver.options)}
     return config
+
+
+def _mounts(spec: api.ContainerSpec, files: Iterable[Json]) -> list[Json]:
+    """Return all mounts. As on a stock node, a file hides earlier files and mounts at its path."""
+    by_path = {normpath(file["Target"]): file for file in files}
+    visible = (mount for mount in spec.mounts if normpath(mount.target) not in by_path)
+    return [*map(mount_request, visible), *by_path.values()]
 
 
 def _resources(task: api.Task, spec: api.ContainerSpec) -> Json:

@@ -238,7 +238,9 @@ class EngineExecutor:
             return
         try:
             await self._networks.endpoints.drain(task_id)
-            if info := await self._inspect_as(task_id, record.container_id or record.name):
+            # An id needs no inspection, whose response an image can make too large to read.
+            known = {"Id": record.container_id} if record.container_id else None
+            if info := known or await self._inspect_as(task_id, record.name):
                 await self._stop(info)
                 with translated(gone_is_fine=True):
                     await self._calls().delete(_path(info), v=1, force=1)
@@ -254,11 +256,11 @@ class EngineExecutor:
     async def tasks(self, node_id: str) -> list[str]:
         """Return the ids of the tasks for which something was made here.
 
-        Containers that are named after a task of node `node_id` are adopted first.
+        Containers that are named after a task of node `node_id` are adopted first, if the engine
+        lists them. The secrets of recorded tasks do not wait for that.
         """
-        found = await self._list(f"{NODE_LABEL}={node_id}")
-        with translated():
-            for listed in found:
+        with suppress(SwarmError), translated():
+            for listed in await self._list(f"{NODE_LABEL}={node_id}"):
                 task_id = task_by_name(listed)
                 if task_id and self._records.get(task_id) is None:
                     self._records.put(task_id, ContainerRecord(listed["Names"][0], listed["Id"]))
@@ -267,8 +269,7 @@ class EngineExecutor:
 
     async def abandon(self, node_id: str) -> None:
         """Note on disk that all tasks are to be removed. This needs no engine."""
-        with suppress(SwarmError):
-            await self.tasks(node_id)  # records those that are known by their names only
+        await self.tasks(node_id)  # records those that are known by their names only
         for task_id, record in self._records.all().items():
             self._records.put(task_id, replace(record, abandoned=True))
 

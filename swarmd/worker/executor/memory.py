@@ -29,13 +29,20 @@ _MNT_DETACH = 2
 class MemoryFiles:
     """Writes the files of tasks to memory: one directory per task, on a tmpfs.
 
-    It uses the first of the directories `directories` that is on a tmpfs. If none is, it mounts a
-    tmpfs at `mount_point` for as long as there are files, which only root may do.
+    It uses the first of `directories` that is on a tmpfs. If none is, it mounts a tmpfs
+    at `mount_point` for as long as there are files, which only root may do. Files that an
+    older version wrote to `former_dir` are erased like all others; no new ones go there.
     """
 
-    def __init__(self, directories: Sequence[Path], mount_point: Path | None = None) -> None:
+    def __init__(
+        self,
+        directories: Sequence[Path],
+        mount_point: Path | None = None,
+        former_dir: Path | None = None,
+    ) -> None:
         self._directories = (*directories, mount_point) if mount_point else tuple(directories)
         self._mount_point = mount_point
+        self._former_dir = former_dir
 
     def write(self, task_id: str, files: Sequence[File]) -> list[tuple[str, str]]:
         """Replace the files of a task. Returns pairs of (path on this host, path in the container).
@@ -80,11 +87,8 @@ class MemoryFiles:
                 directory.rmdir()
 
     def _own_dirs(self) -> Iterator[Path]:
-        return (
-            directory
-            for directory in self._directories
-            if _is_own(directory) and _on_tmpfs(directory)
-        )
+        directories = filter(None, (*self._directories, self._former_dir))
+        return (one for one in directories if _is_own(one) and _on_tmpfs(one))
 
     def _root(self) -> Path:
         for directory in self._directories:

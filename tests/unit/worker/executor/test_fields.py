@@ -206,3 +206,26 @@ def test_the_pieces_of_a_long_line_are_joined(terminal: bool) -> None:
     reader = LogReader(api.LogContext(), terminal=terminal)
     sizes = [len(one.data) for _ in range(100) for one in reader.feed(piece(part))]
     assert sizes and max(sizes) < 2 * LINE_MAX_BYTES
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("{{$ 1}}", "can't give argument to non-function"),
+        ("{{1 | $}}", "can't give argument to non-function"),
+        ("{{range $i := 0}}{{else}}{{$i}}{{end}}", "undefined variable"),
+        ('{{printf "' + "%10000d" * 1000 + '" ' + "1 " * 1000 + "}}", "result is too large"),
+        ("{{range 1000}}" + "\x01" * 2000 + "{{end}}", "templates add more than"),
+    ],
+    ids=lambda text: text[:20],
+)
+def test_a_hostile_template_gives_an_error(text: str, error: str) -> None:
+    with pytest.raises(ExpandError, match=error):
+        expand_container(api.NodeDescription(), api.Task(), api.ContainerSpec(env=[f"A={text}"]))
+
+
+def test_the_last_file_at_a_path_hides_other_files_and_mounts() -> None:
+    spec = api.ContainerSpec(mounts=[api.Mount(target="/etc/a/"), api.Mount(target="/etc")])
+    files = [{"Source": "secret", "Target": "/run/../etc/a"}, {"Source": "c", "Target": "/etc/a"}]
+    mounts = create_request(api.Task(), spec, files)["HostConfig"]["Mounts"]
+    assert [(one["Source"], one["Target"]) for one in mounts] == [("", "/etc"), ("c", "/etc/a")]

@@ -12,7 +12,8 @@ import pytest
 
 from swarmd import api
 from swarmd.worker.agent import worker as worker_module
-from swarmd.worker.executor import remove_abandoned
+from swarmd.worker.executor import MemoryFiles, TaskFailed, remove_abandoned
+from swarmd.worker.executor.payloads import File
 from tests.harness.waiting import eventually
 from tests.unit.worker.executor.test_worker_engine import NAME, Place, S, a_place, a_task
 
@@ -207,3 +208,42 @@ async def test_a_costly_template_fails_its_task_only(tmp_path: Path) -> None:
     async with a_place(tmp_path) as place:
         place.assign(a_task(env=[f'A={calls}{{{{define "40"}}}}{{{{end}}}}{{{{template "0"}}}}']))
         assert "too much work" in (await place.reaches(S.REJECTED)).err
+
+
+async def test_a_broken_template_does_not_hold_up_other_tasks(tmp_path: Path) -> None:
+    async with a_place(tmp_path) as place:
+        broken = a_task(env=["A={{if 0}}{{$y := 1}}{{else}}{{$y}}{{end}}"])
+        broken.id = "t0"
+        place.assign(broken)
+        await run_with_secret(place)
+        assert "undefined variable: $y" in (await place.reaches(S.REJECTED, "t0")).err
+
+
+async def test_a_container_that_cannot_be_inspected_is_removed(tmp_path: Path) -> None:
+    async with a_place(tmp_path) as place:
+        await place.executor.prepare(a_task(), place.book.payloads)
+        place.engine.container(NAME)["Config"] = "nonsense"
+        await place.executor.remove("t1")
+        assert not place.engine.containers
+
+
+async def test_a_sweep_deletes_secrets_while_the_engine_is_away(tmp_path: Path) -> None:
+    async with a_place(tmp_path) as place:
+        await place.executor.prepare(a_task(), place.book.payloads)
+        MemoryFiles([place.memory]).write("t1", [File("/word", b"hush")])
+        await place.engine.stop()
+        place.worker.sweep("n1")
+        await eventually(lambda: not (place.memory / "t1").exists())
+        add_container(place, f"web.1.{ID}", ID)
+        await place.engine.start()
+        await eventually(lambda: not place.engine.containers)
+
+
+async def test_files_in_a_former_dir_are_deleted_but_not_written(tmp_path: Path) -> None:
+    async with a_place(tmp_path) as place:
+        MemoryFiles([place.memory]).write("t1", [File("/word", b"hush")])
+        upgraded = MemoryFiles([], former_dir=place.memory)
+        with pytest.raises(TaskFailed, match="no tmpfs"):
+            upgraded.write("t2", [File("/word", b"hush")])
+        upgraded.remove("t1")
+        assert not place.memory.exists()
