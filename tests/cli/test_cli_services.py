@@ -17,6 +17,7 @@ from swarmctl.commands.service.ports import shown
 from swarmctl.commands.service.spec import environment
 from swarmctl.errors import CliError
 from swarmctl.options import Options
+from swarmd.cluster.orchestrator import enforcer
 from tests.cli.conftest import Run, check_error, recorded
 from tests.cli.test_cli_recorded_outputs import OUTPUTS, check
 from tests.cli.test_cli_services_recorded import clock, states
@@ -269,6 +270,41 @@ def test_waiting_ends_without_tasks_that_completed_or_lost_their_node(
     tasks = with_one_ended(daemon, mode, state)
     daemon.on("GET", "/tasks", tasks)
     assert run("service", "update", "--force", "web").exit == 0
+
+
+@pytest.mark.usefixtures("clock")
+@pytest.mark.parametrize(
+    "status",
+    [{"State": "rejected", "Err": enforcer.REASON}, {"State": "pending", "Err": "no room"}],
+)
+def test_waiting_passes_over_a_node_that_a_global_service_has_left(
+    run: Run, daemon: FakeDaemon, status: dict[str, str]
+) -> None:
+    good, left = with_one_ended(daemon, "Global", "shutdown")
+    tasks = [good, left | {"Status": status}]
+    daemon.on("GET", "/tasks", *[tasks] * 100, Reply({"message": "still waits"}, 500))
+    assert run("service", "update", "--force", "web").exit == 0
+
+
+@pytest.mark.usefixtures("clock")
+@pytest.mark.parametrize(("mode", "status"), [("Global", 0), ("GlobalJob", 1)])
+def test_waiting_ends_if_no_node_fits(run: Run, daemon: FakeDaemon, mode: str, status: int) -> None:
+    with_one_ended(daemon, mode, "failed")
+    daemon.on("GET", "/tasks", *[[]] * 100, Reply({"message": "still waits"}, 500))
+    ran = run("service", "update", "--force", "web")
+    assert ran.exit == status
+    assert "no active node meets" in ran.out + ran.err
+
+
+@pytest.mark.usefixtures("clock")
+def test_a_complete_rollback_waits_for_no_slot_without_a_node(run: Run, daemon: FakeDaemon) -> None:
+    update(daemon, {"State": "rollback_started"}, {"State": "rollback_completed"})
+    tasks = states("running", "pending")
+    tasks[1]["Status"]["Err"] = "no suitable node"
+    daemon.on("GET", "/tasks", *[tasks] * 100, Reply({"message": "still waits"}, 500))
+    ran = run("service", "rollback", "web")
+    assert ran.exit == 0
+    assert ran.out.endswith("rollback completed; 1 of the tasks cannot be placed yet\n")
 
 
 @pytest.mark.parametrize(("other", "status"), [("running", 0), ("failed", 1)])

@@ -29,6 +29,10 @@ MONITOR = 5 * SECOND  # monitoring period of a service without its own
 # A slot counts as given up when it has had no successor for so long. A manager may need a moment to
 # begin an update, or to fill a slot again.
 GIVEN_UP_SECONDS = 2.0
+# A global service that has no task for so long fits no node.
+NO_NODE_SECONDS = 10.0
+# The error of a task that a manager took from its node. It is no failure of the task.
+DISPLACED = "assigned node no longer meets constraints"
 MAX_PROGRESS_LINES = 20  # one for each task; of more tasks only the number is shown
 MAX_ERROR_CHARS = 75
 _ORDER = {
@@ -67,8 +71,20 @@ def _one_each(
 
 def _place(task: Task, service: Task) -> Any:
     """Return a task's slot, or its node if the service has one task on each."""
-    everywhere = not {"Global", "GlobalJob"}.isdisjoint(service["Spec"]["Mode"])
-    return task.get("NodeID", "") if everywhere else task.get("Slot", 0)
+    return task.get("NodeID", "") if _is_global(service) else task.get("Slot", 0)
+
+
+def _is_global(service: Task) -> bool:
+    return not {"Global", "GlobalJob"}.isdisjoint(service["Spec"]["Mode"])
+
+
+def _ended_by_itself(task: Task) -> bool:
+    ended = _state(task) in ("complete", "failed", "rejected")
+    return ended and task["Status"].get("Err") != DISPLACED
+
+
+def _is_unplaced(task: Task) -> bool:
+    return _state(task) in ("new", "pending") and bool(task["Status"].get("Err"))
 
 
 def _is_wanted(task: Task) -> bool:
@@ -146,7 +162,7 @@ class _Running(_Lines):
             current = {
                 node: task
                 for node, task in current.items()
-                if node in up and (_is_wanted(task) or _state(task) != "shutdown")
+                if node in up and (_is_wanted(task) or _ended_by_itself(task))
             }
             wanted = len(current)
         else:
@@ -270,7 +286,7 @@ class _Convergence:
         self._rollback_wanted = rollback_wanted
         self._cause = ""  # of a rollback that the manager began
         self._waits_for = ""
-        self._idle_since: float | None = None
+        self._stalls: dict[str, float] = {}  # since when each reason to stop waiting has held
         self._view: _Running | _Job | None = None
         self._rollback, self._message = False, ""
         self.since: float | None = None
@@ -301,11 +317,40 @@ class _Convergence:
             self._progress.note("job complete")
             return True
         self._verify(converged, now, monitor / SECOND)
-        if converged or updating or not _last_tasks(service, _of_this_run(service, tasks)):
-            self._idle_since = None
+        if converged or updating:
+            self._stalls.clear()
             return False
-        self._idle_since = now if self._idle_since is None else self._idle_since
-        return now - self._idle_since >= GIVEN_UP_SECONDS and self._has_ended(service, tasks)
+        return self._is_settled(service, _of_this_run(service, tasks), now)
+
+    def _is_settled(self, service: Task, tasks: list[Task], now: float) -> bool:
+        """True if not all `tasks` run, but no more will. Raises `CliError` if that is a failure."""
+
+        def lasts(reason: str, holds: object, seconds: float) -> bool:
+            if not holds:
+                self._stalls.pop(reason, None)
+                return False
+            return now - self._stalls.setdefault(reason, now) >= seconds
+
+        job = service.get("JobStatus") is not None
+        placed = any(_is_wanted(task) or _ended_by_itself(task) for task in tasks)
+        if lasts("no node", _is_global(service) and not placed, NO_NODE_SECONDS):
+            text = "no active node meets the constraints; a task starts when one does"
+            if job:
+                raise CliError(f"job has not run: {text}")
+            self._progress.note(text)
+            return True
+        # Like an update, a rollback is complete without the slots for which there is no room.
+        back = (service.get("UpdateStatus") or {}).get("State") == "rollback_completed"
+        wanted = [task for task in tasks if _is_wanted(task)]
+        waiting = [task for task in wanted if _state(task) != "running"]
+        stuck = back and not job and 0 < len(waiting) < len(wanted)
+        if lasts("no room", stuck and all(map(_is_unplaced, waiting)), GIVEN_UP_SECONDS):
+            self._progress.note(
+                f"rollback completed; {len(waiting)} of the tasks cannot be placed yet"
+            )
+            return True
+        given_up = lasts("given up", _last_tasks(service, tasks), GIVEN_UP_SECONDS)
+        return given_up and self._has_ended(service, tasks)
 
     def _tasks(self, service: Task, *filters: tuple[str, str]) -> list[Task]:
         query = filter_query([("service", service["ID"]), *filters])
@@ -325,7 +370,7 @@ class _Convergence:
         if replicas is not None and len(wanted) >= replicas:
             return False  # stock managers keep the history of slots that are gone
         if "Global" in mode:
-            last = [task for task in last if _state(task) in ("complete", "failed", "rejected")]
+            last = [task for task in last if _ended_by_itself(task)]
         if failed := [task for task in last if _state(task) != "complete"]:
             what = "job" if job else "service"
             raise CliError(f"{what} failed, and is not restarted: {_fate(failed[0])}")
