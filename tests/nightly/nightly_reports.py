@@ -118,6 +118,7 @@ def test_a_stock_node_keeps_restart_records_and_sends_long_lines(lan: Lan) -> No
         assert len(seen) == 5
         lines = ours.docker("service", "logs", "long").stdout.splitlines()
         assert [line.partition("| ")[2] for line in lines] == ["#" * 40000] * 2
+        assert ours.docker("service", "logs", "--tail", "1", "long").stdout.count("#") == 40000
         # The stock manager goes on alone, with what it has stored.
         ours.docker("node", "demote", "ours")
         wait_listed(stock, stock="Ready Leader")

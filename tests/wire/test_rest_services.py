@@ -505,6 +505,20 @@ async def test_pieces_of_a_long_line_are_joined(tmp_path: Path, follow: int) -> 
     assert texts == [b"other", piece * 2 + b"end", piece]
 
 
+@pytest.mark.parametrize(("tail", "asked"), [(0, -1), (1, -66), (2**63 - 1, -(2**63))])
+async def test_the_tail_has_room_for_the_pieces_of_a_long_line(
+    tmp_path: Path, tail: int, asked: int
+) -> None:
+    control = FakeControl()
+    control.answers |= {
+        "Control/GetService": api.GetServiceResponse(service=api.Service(spec=a_service_spec("a"))),
+        "Logs/SubscribeLogs": [],
+    }
+    async with serving(tmp_path, FakeBackend(MANAGER, control)) as rest:
+        await rest.call("GET", f"/services/a/logs?stdout=1&tail={tail}")
+    assert control.sent("Logs/SubscribeLogs").options.tail == asked
+
+
 def test_an_unfinished_line_is_not_kept_for_ever() -> None:
     joiner, piece = loglines.LineJoiner(), written("a", 1, b"#" * loglines.PIECE_BYTES)
     pieces = loglines.LINE_MAX_BYTES // loglines.PIECE_BYTES

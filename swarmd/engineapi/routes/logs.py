@@ -24,7 +24,7 @@ from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import time_text
 from swarmd.engineapi.errors import HTTPError
-from swarmd.engineapi.loglines import LineJoiner, LineSorter
+from swarmd.engineapi.loglines import LINE_MAX_BYTES, PIECE_BYTES, LineJoiner, LineSorter
 from swarmd.engineapi.lookups import SERVICE, TASK, find
 from swarmd.engineapi.routes import Table
 from swarmd.engineapi.timestamps import go_unix_nanos
@@ -34,6 +34,7 @@ from swarmd.http.hijack import when_lost
 _CONTENT_TYPE_SINCE = (1, 42)
 _PREFIX = "com.docker.swarm"
 _SYSTEM_ERROR = 3
+_INT64_MIN = -(2**63)
 # Maximum bytes of a line's details. A node sends the labels that `--log-opt` names: a few.
 DETAILS_BYTES_MAX = 16 * 1024
 # After lines of this many bytes other tasks have a turn. Each line, and each of its details,
@@ -123,6 +124,9 @@ async def _stream(
     tty = spec.container.tty
     options = _options(call, streams)
     request = api.SubscribeLogsRequest(selector=selector, options=options)
+    if selector.service_ids and not options.follow and options.tail < -1:
+        # Engines count the pieces of a long line. What is too much is dropped after sorting.
+        request.options.tail = max(options.tail - LINE_MAX_BYTES // PIECE_BYTES, _INT64_MIN)
     messages = context.control().server_stream("Logs/SubscribeLogs", request)
     headers = CIMultiDict(call.replies.common)
     if call.version >= _CONTENT_TYPE_SINCE:
