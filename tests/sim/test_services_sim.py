@@ -59,9 +59,10 @@ def test_two_thousand_tasks_keep_their_promises_and_come_to_rest() -> None:
 PLANTED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
     "a task starts before its predecessor stopped": (
         restart,
-        "_still_stopping",
+        "still_stopping",
         lambda task, view: False,
     ),
+    "a free slot is filled before it is empty": (restart, "uses_node", lambda task: False),
     "an address is given twice": (ledger.Ledger, "holders", lambda self, network_id: {}),
     "a port is given twice": (
         reservations.Reservations,

@@ -18,6 +18,7 @@ from swarmd.cluster.allocator.ipam import (
 from swarmd.cluster.allocator.ledger import VXLAN_IDS, Cursors, Ledger
 from swarmd.cluster.allocator.subnets import Block, Subnets
 from swarmd.cluster.model.resources import Port
+from swarmd.cluster.model.states import NO_ADDRESS
 
 # Range of the published ports that are chosen for services that name none.
 PORTS = Span(30_000, 32_767)
@@ -196,7 +197,7 @@ class Reservations:
             except CannotAllocate:
                 continue
             return f"{address}/{block.subnet.prefixlen}"
-        raise CannotAllocate(f"no address is left in network {network.spec.annotations.name}")
+        raise CannotAllocate(NO_ADDRESS + network.spec.annotations.name)
 
     def mark(self) -> int:
         """Return a number that stands for everything taken so far. `undo_to` can go back to it."""

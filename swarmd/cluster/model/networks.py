@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 
 from swarmd import api
 from swarmd.cluster.model.defaults import INGRESS_NAME, PREDEFINED_LABEL
@@ -33,6 +34,13 @@ def needs_ingress(spec: api.ServiceSpec) -> bool:
     """True when a service publishes a port through the routing mesh."""
     ingress = api.PortConfig.PublishMode.INGRESS
     return any(port.publish_mode == ingress for port in spec.endpoint.ports)
+
+
+def ingress_problem(spec: api.ServiceSpec, networks: Iterable[api.Network]) -> str:
+    """Return an error text if a service needs the routing mesh and there is none; otherwise ""."""
+    if needs_ingress(spec) and not any(map(is_ingress, networks)):
+        return "service needs ingress network, but no ingress network is present"
+    return ""
 
 
 def is_overlay(network: api.Network) -> bool:

@@ -11,6 +11,8 @@ from swarmd.cluster.model.nodes import lacks_engine
 # The status message of a waiting task that gets its node once the task that it replaces has
 # stopped. The scheduler writes it, and the orchestrator then stops that task.
 WAITS_FOR_PREDECESSOR = "waiting for the task that it replaces to stop"
+# The allocator's error in a task, before the network's name.
+NO_ADDRESS = "no address is left in network "
 
 
 def has_ended(task: api.Task) -> bool:

@@ -7,8 +7,10 @@ from collections.abc import Iterable
 from swarmd import api
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model import constraints
+from swarmd.cluster.model.nodes import lacks_engine
 from swarmd.cluster.model.resources import Free
 from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted
+from swarmd.cluster.orchestrator.rollout import PAUSED, UNDER_WAY
 from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Key, Plan, PlanContext, Planner, Update
 from swarmd.cluster.store import Action, Event, View, edit
 
@@ -51,6 +53,8 @@ class ConstraintEnforcer(Planner):
         node = view.get(api.Node, key)
         if node is None or node.spec.availability != api.NodeSpec.Availability.ACTIVE:
             return Plan()
+        if lacks_engine(node):
+            return Plan()  # until it answers again, its labels and generic resources are unknown
         free = Free(node.description.resources)
         rejected = []
         for task in view.by(api.Task, "node", key):
@@ -70,10 +74,15 @@ def _is_checked(task: api.Task) -> bool:
 
 
 def _fits(task: api.Task, node: api.Node, view: View) -> bool:
-    """Whether the node meets the current constraints of the task's service."""
+    """Whether the node meets the current constraints of the task's service.
+
+    Until an update has ended, the task's own are enough: it is for the update to replace it.
+    """
     service = view.get(api.Service, task.service_id) if task.service_id else None
-    spec = task.spec if service is None else service.spec.task
-    return constraints.node_matches(constraints.readable(spec.placement), node)
+    specs = [task.spec if service is None else service.spec.task]
+    if service is not None and service.update_status.state in (*UNDER_WAY, *PAUSED):
+        specs.append(task.spec)
+    return any(constraints.node_matches(constraints.readable(s.placement), node) for s in specs)
 
 
 def _rejected(task: api.Task, now: float) -> api.Task:

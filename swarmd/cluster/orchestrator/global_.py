@@ -7,10 +7,11 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from swarmd import api
 from swarmd.cluster.model import constraints
+from swarmd.cluster.model.nodes import lacks_engine
 from swarmd.cluster.model.states import has_ended, takes_tasks
 from swarmd.cluster.orchestrator import rollout
 from swarmd.cluster.orchestrator.changes import ServiceChanges
-from swarmd.cluster.orchestrator.restart import filling
+from swarmd.cluster.orchestrator.restart import fill, filling
 from swarmd.cluster.orchestrator.rollout import Rollout
 from swarmd.cluster.orchestrator.tasks import is_lost
 
@@ -30,14 +31,15 @@ def reconcile(
     slots: Held = {}
     for node in changes.view.all(api.Node):
         on_node = held.get(node.id, [])
-        if is_lost(node) or not constraints.node_matches(accepted, node):
+        # While its engine does not answer, a node's description lacks the engine's labels.
+        if is_lost(node) or not (lacks_engine(node) or constraints.node_matches(accepted, node)):
             changes.desire(on_node, _State.SHUTDOWN)
         elif not takes_tasks(node):
             continue  # a paused node keeps its tasks
         elif filled := filling(changes.service, on_node):
             slots[node.id] = filled
         elif changes.has_capacity():
-            changes.create(node_id=node.id)
+            fill(changes, on_node, node_id=node.id)
         else:
             return run
     _forget_missing_nodes(changes, held)

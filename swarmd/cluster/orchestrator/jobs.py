@@ -1,10 +1,8 @@
-"""Jobs: tasks that run to completion, a given number of times or once on each node.
-
-As in stock swarms, only changes of the service and its tasks cause a new plan for a job.
-"""
+"""Jobs: tasks that run to completion, a given number of times or once on each node."""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from swarmd import api
@@ -12,6 +10,8 @@ from swarmd.base import limits
 from swarmd.cluster.model import constraints
 from swarmd.cluster.model.states import has_ended, is_wanted, takes_tasks
 from swarmd.cluster.orchestrator.changes import ServiceChanges
+from swarmd.cluster.orchestrator.global_ import by_node
+from swarmd.cluster.orchestrator.restart import fill
 from swarmd.cluster.orchestrator.tasks import is_lost, reported_at
 
 # Seconds between two checks of a running global job for nodes that the leader has not heard from.
@@ -31,17 +31,31 @@ def reconcile_replicated(changes: ServiceChanges, tasks: Sequence[api.Task]) -> 
     present, former = _iterations(changes.service, tasks)
     needless = (task for task in former if not has_ended(task) or task.slot >= total)
     changes.desire(needless, _State.REMOVE)
-    complete = sum(task.status.state == _State.COMPLETE for task in present)
+    changes.desire(_overtaken(present), _State.REMOVE)
+    complete = len({task.slot for task in present if task.status.state == _State.COMPLETE})
     at_work = sum(is_wanted(task) and task.status.state != _State.COMPLETE for task in present)
     at_work += _given_up_lately(present)
     count = min(job.max_concurrent - at_work, total - complete - at_work)
     taken = {task.slot for task in present}
+    by_slot = defaultdict(list)
+    for task in former:
+        by_slot[task.slot].append(task)
     for slot in range(total):
         if count <= 0 or not changes.has_capacity():
             return
         if slot not in taken:
-            changes.create(slot=slot)
+            fill(changes, by_slot[slot], slot=slot)
             count -= 1
+
+
+def _overtaken(tasks: Sequence[api.Task]) -> list[api.Task]:
+    """Return the tasks that were given up with their node, once their replacements have completed.
+
+    Clients would wait for them, or count their slots twice if the node returns.
+    """
+    unfailed = [task for task in tasks if task.status.state <= _State.COMPLETE]
+    done = {task.slot for task in unfailed if is_wanted(task) and has_ended(task)}
+    return [task for task in unfailed if task.slot in done and not is_wanted(task)]
 
 
 def _given_up_lately(tasks: Sequence[api.Task]) -> int:
@@ -67,15 +81,16 @@ def reconcile_global(changes: ServiceChanges, tasks: Sequence[api.Task]) -> None
     done = {task.node_id for task in present if task.status.state != _State.SHUTDOWN}
     under_way = not present or any(is_wanted(task) and not has_ended(task) for task in present)
     accepted = constraints.readable(changes.service.spec.task.placement)
+    held = by_node(tasks)
     for node in nodes:
         if node.id in done or not takes_tasks(node) or not constraints.node_matches(accepted, node):
             continue
         if node.status.state == api.NodeStatus.State.READY:
             if not changes.has_capacity():
                 return
-            changes.create(node_id=node.id)
+            fill(changes, held.get(node.id, ()), node_id=node.id)
         elif node.status.state == api.NodeStatus.State.UNKNOWN and under_way:
-            # A new leader has not heard from its nodes yet, and node events cause no plan for jobs.
+            # A new leader has not heard from its nodes yet, and their return causes no plan.
             changes.wake(changes.now + UNKNOWN_SECONDS)
 
 

@@ -13,7 +13,14 @@ from swarmd.cluster.orchestrator import attempts, global_, jobs, replicated, rol
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import release_at, should_restart
 from swarmd.cluster.orchestrator.rollout import Rollout
-from swarmd.cluster.orchestrator.tasks import created_at, is_global, is_job, is_lost, running_state
+from swarmd.cluster.orchestrator.tasks import (
+    created_at,
+    is_down,
+    is_global,
+    is_job,
+    is_lost,
+    running_state,
+)
 from swarmd.cluster.planning import Key, Plan, PlanContext, Planner
 from swarmd.cluster.store import Action, Event, View
 
@@ -144,7 +151,7 @@ def _over(changes: ServiceChanges, tasks: Iterable[api.Task]) -> list[api.Task]:
     lost, running = changes.lost, _State.RUNNING
     wanted = [task for task in tasks if task.desired_state >= running]
     if is_job(changes.service):
-        return [task for task in wanted if has_ended(task) and not _is_complete(task)]
+        return [task for task in wanted if _cannot_complete(changes, task)]
     if is_global(changes.service):
         return [task for task in wanted if has_ended(task)]
     # Not split into functions, for speed: every plan reads all tasks of a service, perhaps
@@ -152,8 +159,13 @@ def _over(changes: ServiceChanges, tasks: Iterable[api.Task]) -> list[api.Task]:
     return [task for task in wanted if task.status.state > running or lost[task.node_id]]
 
 
-def _is_complete(task: api.Task) -> bool:
-    return task.status.state == _State.COMPLETE
+def _cannot_complete(changes: ServiceChanges, task: api.Task) -> bool:
+    """True if a job's task has failed, or its node is down. On a drained node it may finish."""
+    if has_ended(task):
+        return task.status.state != _State.COMPLETE
+    if is_global(changes.service) or not changes.lost[task.node_id]:
+        return False
+    return is_down(changes.view.get(api.Node, task.node_id))
 
 
 def _release(changes: ServiceChanges, task: api.Task) -> None:
@@ -245,9 +257,9 @@ def _matters(event: Event, task: api.Task, view: View) -> bool:
     if has_ended(task):
         return old.status.state != task.status.state
     if old.status.state == task.status.state:
-        # An update acts on the scheduler's verdict.
+        # An update acts on the verdict of the allocator or the scheduler.
         told = (old.status.err, old.status.message) != (task.status.err, task.status.message)
-        if not told or task.status.state != _State.PENDING:
+        if not told or task.status.state > _State.PENDING:
             return False
     elif task.status.state < _State.RUNNING:
         return task.desired_state < _State.RUNNING and task.status.state == _State.ASSIGNED
@@ -258,20 +270,16 @@ def _matters(event: Event, task: api.Task, view: View) -> bool:
 def _concerned_by_node(event: Event, node: api.Node, view: View) -> Iterable[Key]:
     """Return the ids of services whose tasks may need a change because a node has changed.
 
-    These are the services with tasks on a node that was lost, and the global services.
+    These are the services with tasks on a node that was lost, and the global services and jobs.
     """
     old = event.old if event.action is Action.UPDATE else None
     if isinstance(old, api.Node) and _stands_as_before(old, node):
         return []
-    keys = {
-        service.id: None
-        for service in view.all(api.Service)
-        if service.spec.WhichOneof("mode") == "global"
-    }
+    keys = {service.id: None for service in view.all(api.Service) if is_global(service)}
     if event.action is Action.DELETE or is_lost(node):
         for task in view.by(api.Task, "node", node.id):
             service = view.get(api.Service, task.service_id) if task.service_id else None
-            if service is not None and not is_job(service):
+            if service is not None:
                 keys[service.id] = None
     return list(keys)
 

@@ -11,7 +11,7 @@ from swarmd.base import limits
 from swarmd.cluster.model.states import has_ended
 from swarmd.cluster.orchestrator import rollout
 from swarmd.cluster.orchestrator.changes import ServiceChanges
-from swarmd.cluster.orchestrator.restart import filling
+from swarmd.cluster.orchestrator.restart import fill, filling, still_stopping
 from swarmd.cluster.orchestrator.rollout import Rollout
 from swarmd.cluster.orchestrator.tasks import created_at
 
@@ -31,8 +31,8 @@ def reconcile(
     """Create, remove and update the tasks of a replicated service.
 
     `run` is the progress of the service's update, None without one. Returns the new progress.
-    `purge`: delete the tasks of slots that are no longer needed without waiting until they have
-    stopped. Stock managers do so whenever the service itself was changed.
+    `purge`: delete the tasks of slots that are no longer needed, also those of nodes that are down.
+    Stock managers do so whenever the service itself was changed.
     """
     live, dead = _slots(changes.service, tasks)
     # A stock manager may have stored any number.
@@ -41,13 +41,12 @@ def reconcile(
         for slot in _free_numbers(live, _due(changes, live, wanted - len(live))):
             if not changes.has_capacity():
                 return run
-            changes.create(slot=slot)
-            dead.pop(slot, None)
-        history = (task for held in dead.values() for task in held)
-        if purge:
-            changes.delete(history)
-        else:
-            changes.desire(history, _State.REMOVE)
+            fill(changes, dead.pop(slot, ()), slot=slot)
+        for task in (task for held in dead.values() for task in held):
+            if purge and not still_stopping(task, changes.view):
+                changes.delete([task])
+            else:
+                changes.desire([task], _State.REMOVE)
         kept = live
     else:
         kept = _keep(live, wanted)

@@ -16,7 +16,16 @@ from swarmd import api
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.model.states import has_ended, is_wanted
 from swarmd.cluster.orchestrator import attempts
-from swarmd.cluster.orchestrator.tasks import created_at, is_job, is_on_lost_node
+from swarmd.cluster.orchestrator.changes import ServiceChanges
+from swarmd.cluster.orchestrator.tasks import (
+    created_at,
+    is_down,
+    is_global,
+    is_job,
+    is_on_lost_node,
+    reported_at,
+)
+from swarmd.cluster.scheduler.successors import uses_node
 from swarmd.cluster.store import View
 
 # Restart delay, in seconds, of services without a restart policy.
@@ -67,6 +76,22 @@ def filling(service: api.Service, tasks_there: Sequence[api.Task]) -> Sequence[a
     return [] if told_to_go or should_restart(service, newest, tasks_there) else [newest]
 
 
+def fill(
+    changes: ServiceChanges, former: Sequence[api.Task], *, slot: int = 0, node_id: str = ""
+) -> None:
+    """Create a task for a free slot or node, whose earlier tasks are `former`. It is no restart.
+
+    Unless the service's order is start-first, it waits until they have stopped: they may own a
+    volume.
+    """
+    stop_first = changes.service.spec.update.order == api.UpdateConfig.UpdateOrder.STOP_FIRST
+    nodes = (changes.view.get(api.Node, task.node_id) for task in former if uses_node(task))
+    waits = stop_first and not all(map(is_down, nodes))
+    new = changes.create(slot=slot, node_id=node_id, desired=api.TaskState.READY if waits else None)
+    if former and new.spec.restart.max_attempts:
+        new.annotations.indices.add(key=attempts.RECORD_KEY)  # an empty record: count anew
+
+
 def release_at(
     service: api.Service, task: api.Task, tasks_there: Sequence[api.Task], view: View, now: float
 ) -> float:
@@ -76,7 +101,7 @@ def release_at(
     """
     others = [other for other in tasks_there if other.id != task.id]
     delay = _delay(service, task, others, view)
-    if stopping := [other for other in others if _still_stopping(other, view)]:
+    if stopping := [other for other in others if still_stopping(other, view)]:
         grace = max(seconds(other.spec.container.stop_grace_period) for other in stopping)
         delay = max(STOP_WAIT_MIN_SECONDS, grace + STOP_MARGIN_SECONDS, delay)
     elif created_at(task) > now + AHEAD_SECONDS:
@@ -84,7 +109,7 @@ def release_at(
     return created_at(task) + delay
 
 
-def _still_stopping(task: api.Task, view: View) -> bool:
+def still_stopping(task: api.Task, view: View) -> bool:
     """True while a task that was told to stop has not stopped, but still can.
 
     It cannot if its node is down or deleted.
@@ -95,17 +120,21 @@ def _still_stopping(task: api.Task, view: View) -> bool:
         # The scheduler ends tasks without a node. A task that never fitted its node is not ended at
         # all.
         return task.status.state == api.TaskState.PENDING and not task.node_id
-    node = view.get(api.Node, task.node_id)
-    return node is not None and node.status.state != api.NodeStatus.State.DOWN
+    return not is_down(view.get(api.Node, task.node_id))
 
 
 def _delay(service: api.Service, task: api.Task, others: Sequence[api.Task], view: View) -> float:
     """Return how many seconds the replacement `task` must wait after the task that it replaces.
 
     `others` are the former tasks of the slot or node. The restart policy sets the delay. It is 0 if
-    the old task was on a drained node, or if an update or a rollback replaced it.
+    the old task was on a drained node, if an update or a rollback replaced it, or if `task` comes
+    from `fill`.
     """
     last = max(others, key=created_at, default=task)
+    if last.desired_state == api.TaskState.REMOVE:
+        return 0.0
+    if others and is_global(service) and not _ended_before(last, task):
+        return 0.0  # on a node, only ended tasks are restarted
     node = view.get(api.Node, last.node_id)
     if node is not None and node.spec.availability == api.NodeSpec.Availability.DRAIN:
         return 0.0
@@ -115,6 +144,10 @@ def _delay(service: api.Service, task: api.Task, others: Sequence[api.Task], vie
         return 0.0
     policy = last.spec.restart
     return seconds(policy.delay) if policy.HasField("delay") else DELAY_SECONDS
+
+
+def _ended_before(old: api.Task, new: api.Task) -> bool:
+    return has_ended(old) and reported_at(old) <= created_at(new)
 
 
 def _gave_way(service: api.Service, task: api.Task, others: Sequence[api.Task], view: View) -> bool:

@@ -9,7 +9,8 @@ each.
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, partial
 from types import MappingProxyType
 from typing import Any, TypeAlias
 
@@ -19,8 +20,11 @@ from msgspec.structs import replace
 from swarmd import api
 from swarmd.base.timestamps import seconds, timestamp
 from swarmd.cluster.model.freshness import is_up_to_date, keep_placement, missing_dependencies
-from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, has_ended, is_wanted
+from swarmd.cluster.model.networks import ingress_problem
+from swarmd.cluster.model.ports import port_conflict
+from swarmd.cluster.model.states import NO_ADDRESS, WAITS_FOR_PREDECESSOR, has_ended, is_wanted
 from swarmd.cluster.orchestrator.changes import ServiceChanges
+from swarmd.cluster.orchestrator.restart import still_stopping
 from swarmd.cluster.orchestrator.tasks import created_at, is_global, reported_at
 from swarmd.cluster.scheduler.dependencies import waiting_reason
 from swarmd.cluster.scheduler.successors import fits_instead_of, needs_room, uses_node
@@ -117,9 +121,10 @@ def advance(changes: ServiceChanges, run: Rollout | None, slots: TasksBySlot) ->
     """
     service = changes.service
     config = Config.of(service)
+    address_is_due = cache(partial(_frees_address, changes, slots))
     slots = {
-        slot_or_node: tasks if len(tasks) == 1 else _end_overlap(changes, tasks, config)
-        for slot_or_node, tasks in slots.items()
+        at: tasks if len(tasks) == 1 else _end_overlap(changes, tasks, config, address_is_due)
+        for at, tasks in slots.items()
     }
     if service.update_status.state in PAUSED:
         return None
@@ -150,13 +155,17 @@ def advance(changes: ServiceChanges, run: Rollout | None, slots: TasksBySlot) ->
 
 
 def _end_overlap(
-    changes: ServiceChanges, tasks: Sequence[api.Task], config: Config
+    changes: ServiceChanges,
+    tasks: Sequence[api.Task],
+    config: Config,
+    address_is_due: Callable[[], bool],
 ) -> Sequence[api.Task]:
     """Stop those of a place's several tasks that are no longer needed, and return the others.
 
     The oldest running task with the wanted spec stays: at once if it was there first, as after a
     rollback, or else when it has proved itself. A new task that cannot be placed beside the old one
-    gets its room, which makes this place stop-first.
+    gets its room, which makes this place stop-first. So does one without an address, unless another
+    place is about to free one.
     """
     clean = sorted((task for task in tasks if is_clean(changes, task)), key=created_at)
     if not clean or changes.capacity < len(tasks):
@@ -166,13 +175,30 @@ def _end_overlap(
         older = (task for task in tasks if created_at(task) < created_at(kept))
         if any(map(_runs, older)) and not _has_proved_itself(changes, kept, config):
             return tasks
-    elif not (_is_unplaced(kept) and kept.status.message == WAITS_FOR_PREDECESSOR):
+    elif not _needs_room_of(kept, tasks) or (kept.status.state == _State.NEW and address_is_due()):
         return tasks
     elif changes.service.update_status.state in PAUSED:
         changes.desire([kept], _State.SHUTDOWN)  # the new spec has failed elsewhere
         return [task for task in tasks if task is not kept]
     _stop_others(changes, tasks, kept.id)
     return [kept]
+
+
+def _needs_room_of(task: api.Task, tasks_there: Sequence[api.Task]) -> bool:
+    """True if the scheduler or the allocator says that `task` lacks what its predecessor has."""
+    if not _is_unplaced(task):
+        return False
+    held = (each.network for other in tasks_there for each in other.networks)
+    errors = {NO_ADDRESS + network.spec.annotations.name for network in held}
+    return task.status.message == WAITS_FOR_PREDECESSOR or task.status.err in errors
+
+
+def _frees_address(changes: ServiceChanges, slots: TasksBySlot) -> bool:
+    """True if a task of the service is stopping, or runs beside a successor that is not stuck."""
+    tasks = changes.view.by(api.Task, "service", changes.service.id)
+    return any(still_stopping(task, changes.view) for task in tasks) or any(
+        len(there) > 1 and not any(map(_is_unplaced, there)) for there in slots.values()
+    )
 
 
 def _has_proved_itself(changes: ServiceChanges, task: api.Task, config: Config) -> bool:
@@ -210,8 +236,8 @@ def _runs(task: api.Task) -> bool:
 
 
 def _is_unplaced(task: api.Task) -> bool:
-    """True if the scheduler has looked at a task and found no node."""
-    return task.status.state == _State.PENDING and bool(task.status.err)
+    """True if a task was looked at, and no address or no node was found for it."""
+    return task.status.state <= _State.PENDING and bool(task.status.err)
 
 
 def observe(changes: ServiceChanges, run: Rollout | None) -> Rollout | None:
@@ -264,7 +290,11 @@ def _begin(changes: ServiceChanges, slots: TasksBySlot) -> Rollout | None:
         _report(changes, _Update.UPDATING, "update in progress")
         return None  # the run starts after the status is stored
     # Slots without a node go first, or their old tasks would take the room that others give up.
-    dirty.sort(key=lambda slot_or_node: not all(map(_is_unplaced, slots[slot_or_node])))
+    # Then those that do not run, as where an earlier update was at work: they are down already.
+    dirty.sort(key=lambda at: (not all(map(_is_unplaced, slots[at])), any(map(_runs, slots[at]))))
+    # For the same reason, the run waits for those tasks of an earlier update that it keeps.
+    kept = {at: tasks[0] for at, tasks in slots.items() if len(tasks) == 1}
+    work |= {at: SlotUpdate(task.id) for at, task in kept.items() if _is_inherited(changes, task)}
     return Rollout(
         spec=service.spec,
         total=len({*dirty, *done}),
@@ -275,13 +305,29 @@ def _begin(changes: ServiceChanges, slots: TasksBySlot) -> Rollout | None:
     )
 
 
+def _is_inherited(changes: ServiceChanges, task: api.Task) -> bool:
+    """True for a task that was made before the spec's last change, is good for it, and starts."""
+    starts = task.status.state < _State.RUNNING and is_wanted(task)
+    if not starts or changes.is_of_present_spec(task) or not is_clean(changes, task):
+        return False
+    return not _is_unplaced(task) or _is_making_room(changes, task)
+
+
+def _is_making_room(changes: ServiceChanges, task: api.Task) -> bool:
+    """True if a predecessor of `task` still stops, on a node that can take another task."""
+    old = (other for other in changes.tasks_there(task) if not is_wanted(other))
+    return any(uses_node(other) and not changes.lost[other.node_id] for other in old)
+
+
 def _capacity(changes: ServiceChanges, slots: TasksBySlot) -> int:
     """Return how many slots had a running task when the update began.
 
     After a change of leader that is not known, so all count but those known to have had no node.
     """
     if not is_taken_over(changes):
-        return _count_running(slots)
+        return sum(
+            any(map(_runs, tasks)) or _is_making_room(changes, tasks[0]) for tasks in slots.values()
+        )
     count = 0
     for tasks in slots.values():
         old = (t for t in changes.tasks_there(tasks[0]) if not changes.is_of_present_spec(t))
@@ -625,13 +671,24 @@ def _act_on_failure(changes: ServiceChanges, config: Config, task_id: str) -> No
         what = "rollback" if config.action == _Action.ROLLBACK else "update"
         _report(changes, _Update.ROLLBACK_PAUSED, f"{what} paused {cause}")
     elif config.action == _Action.ROLLBACK and changes.service.HasField("previous_spec"):
-        if missing := missing_dependencies(changes.service.previous_spec, changes.view.get):
-            _report(changes, _Update.PAUSED, f"update paused {cause}; cannot roll back: {missing}")
+        if why := _why_no_rollback(changes.service, changes.view):
+            _report(changes, _Update.PAUSED, f"update paused {cause}; cannot roll back: {why}")
         else:
             _roll_back(changes)
             _report(changes, _Update.ROLLBACK_STARTED, f"update rolled back {cause}")
     else:
         _report(changes, _Update.PAUSED, f"update paused {cause}")
+
+
+def _why_no_rollback(service: api.Service, view: View) -> str:
+    """Return why the previous spec cannot run any more; "" if it can."""
+    spec = service.previous_spec
+    services = view.all(api.Service) if spec.endpoint != service.spec.endpoint else ()
+    return (
+        missing_dependencies(spec, view.get)
+        or port_conflict(spec, (other for other in services if other.id != service.id))
+        or ingress_problem(spec, view.all(api.Network))
+    )
 
 
 def _roll_back(changes: ServiceChanges) -> None:

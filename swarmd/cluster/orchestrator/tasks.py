@@ -66,6 +66,11 @@ def reported_at(task: api.Task) -> float:
     return seconds(stamp)
 
 
+def is_down(node: api.Node | None) -> bool:
+    """True for a node that cannot report on its tasks: deleted or down."""
+    return node is None or node.status.state == api.NodeStatus.State.DOWN
+
+
 def is_lost(node: api.Node | None) -> bool:
     """True for a node that cannot keep tasks: deleted, down or drained.
 

@@ -8,13 +8,12 @@ See docs/reference/behaviour.md#errors-of-services.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
 from swarmd import api
 from swarmd.base import labels, limits
 from swarmd.base.errors import FailedPrecondition, InvalidArgument, Unimplemented
 from swarmd.cluster.model.extensions import dependencies
-from swarmd.cluster.model.networks import is_ingress, needs_ingress
+from swarmd.cluster.model.networks import ingress_problem, is_ingress
+from swarmd.cluster.model.ports import port_conflict, port_key
 from swarmd.cluster.store import View
 from swarmd.gocompat.strconv import quote
 from swarmd.manager.controlapi.durations import nanoseconds
@@ -24,7 +23,6 @@ from swarmd.manager.controlapi.validate_task import check_task_spec
 
 _INT64_MAX = 2**63 - 1
 _INGRESS = api.PortConfig.PublishMode.INGRESS
-_HOST = api.PortConfig.PublishMode.HOST
 _Port = tuple[int, int]  # protocol, published port
 
 
@@ -120,13 +118,9 @@ def _check_endpoint(endpoint: api.EndpointSpec) -> None:
             )
         if port.published_port == 0:
             continue
-        if _key(port) in taken:
+        if port_key(port) in taken:
             raise InvalidArgument("EndpointSpec: duplicate published ports provided")
-        taken.add(_key(port))
-
-
-def _key(port: api.PortConfig) -> _Port:
-    return int(port.protocol), port.published_port
+        taken.add(port_key(port))
 
 
 def check_networks(view: View, spec: api.ServiceSpec) -> None:
@@ -144,39 +138,10 @@ def check_networks(view: View, spec: api.ServiceSpec) -> None:
 
 
 def check_ports(view: View, spec: api.ServiceSpec, service_id: str = "") -> None:
-    """Refuse published ports that other services use. `service_id`: the service being updated.
-
-    Two services may publish the same port in host mode: the scheduler puts them on different nodes.
-    """
-    ports = [port for port in spec.endpoint.ports if port.published_port]
-    ingress = {_key(port) for port in ports if port.publish_mode == _INGRESS}
-    host = {_key(port) for port in ports if port.publish_mode == _HOST}
-    if not ingress and not host:
-        return
-    for service in view.all(api.Service):
-        if service.id != service_id:
-            _check_against(service, service.spec.endpoint.ports, ingress, host)
-            _check_against(service, service.endpoint.ports, ingress, host)
-
-
-def _check_against(
-    service: api.Service, ports: Iterable[api.PortConfig], ingress: set[_Port], host: set[_Port]
-) -> None:
-    for port in ports:
-        key = _key(port)
-        if port.published_port == 0:
-            continue
-        if port.publish_mode == _HOST and key in ingress:
-            how = "a host-published port"
-        elif port.publish_mode == _INGRESS and (key in ingress or key in host):
-            how = "an ingress port"
-        else:
-            continue
-        name = service.spec.annotations.name
-        raise InvalidArgument(
-            f"port '{port.published_port}' is already in use by service '{name}' "
-            f"({service.id}) as {how}"
-        )
+    """Refuse published ports that other services use. `service_id`: the service being updated."""
+    services = view.all(api.Service) if spec.endpoint.ports else ()
+    if conflict := port_conflict(spec, (other for other in services if other.id != service_id)):
+        raise InvalidArgument(conflict)
 
 
 def check_ingress_present(view: View, spec: api.ServiceSpec) -> None:
@@ -184,8 +149,8 @@ def check_ingress_present(view: View, spec: api.ServiceSpec) -> None:
 
     Raises `FailedPrecondition`.
     """
-    if needs_ingress(spec) and not any(map(is_ingress, view.all(api.Network))):
-        raise FailedPrecondition("service needs ingress network, but no ingress network is present")
+    if problem := ingress_problem(spec, view.all(api.Network)):
+        raise FailedPrecondition(problem)
 
 
 def check_payloads_exist(view: View, spec: api.ServiceSpec) -> None:

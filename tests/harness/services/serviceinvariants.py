@@ -62,7 +62,7 @@ class Invariants:
     def _look(self, batch: Batch) -> None:
         view = self._store.view()
         claimed: set[Claim] = set()
-        places: set[tuple[str, int]] = set()
+        places: dict[tuple[str, int, str], api.Task] = {}
         assigned: list[api.Task] = []
         for event in batch.events:
             claimed.update(self._recount(event))
@@ -76,14 +76,14 @@ class Invariants:
                     self._check_new(view, new, batch)
                 elif is_wanted(before) and not is_wanted(new):
                     self._check_stop(view, new)
-                places.add((new.service_id, new.slot))
+                places[new.service_id, new.slot, new.node_id] = new
                 if before.status.state < _State.ASSIGNED == new.status.state:
                     assigned.append(new)
         twice = [claim for claim in claimed if self._held[claim] > 1]
         if twice:
             raise Broken(f"given twice: {twice}")
-        for service_id, slot in sorted(places):
-            self._check_place(view, service_id, slot)
+        for task in places.values():
+            self._check_place(view, task)
         changed = {event.object.id for event in batch.events if isinstance(event.object, api.Node)}
         for task in assigned:
             self._check_node(view, task)
@@ -104,16 +104,12 @@ class Invariants:
         _count_cpus(self._used, event.object, +1)
         return claims
 
-    def _check_place(self, view: View, service_id: str, slot: int) -> None:
-        service = view.get(api.Service, service_id)
-        if service is None or service.spec.update.order or not slot:
-            return  # global tasks on paused nodes are replaced immediately
-        running = [
-            task.id
-            for task in view.by(api.Task, "slot", slot_key(service_id, slot))
-            if task.desired_state < _State.REMOVE  # a slot may be used again after the removal
-            and self._really_runs(task)
-        ]
+    def _check_place(self, view: View, task: api.Task) -> None:
+        """Check that no two tasks run in one slot or on one node, unless that was asked for."""
+        service = view.get(api.Service, task.service_id)
+        if service is None or service.spec.update.order:
+            return
+        running = [one.id for one in _tasks_there(view, service, task) if self._really_runs(one)]
         if len(running) > 1:
             raise Broken(f"{running} run in one place of {service.spec.annotations.name}")
 
