@@ -55,4 +55,4 @@ def test_a_node_gets_tasks_when_it_has_an_engine() -> None:
 
     before, after = run_virtual(script())
     assert before == {("everywhere", "full"): 1, ("job", "full"): 1, ("web", "full"): 2}
-    assert after == before | {("everywhere", "bare"): 1}
+    assert after == before | {("everywhere", "bare"): 1, ("job", "bare"): 1}
