@@ -70,7 +70,7 @@ class Rollout(Struct, frozen=True):
     """The progress of one update of a service.
 
     `total` is the number of slots or nodes whose tasks were out of date at its start, and
-    `capacity` the number of those that had a running task, out of date or not.
+    `capacity` the number of those that had a task on a node, out of date or not.
     """
 
     spec: api.ServiceSpec
@@ -320,13 +320,14 @@ def _is_making_room(changes: ServiceChanges, task: api.Task) -> bool:
 
 
 def _capacity(changes: ServiceChanges, slots: TasksBySlot) -> int:
-    """Return how many slots had a running task when the update began.
+    """Return how many slots had a task on a node when the update began.
 
     After a change of leader that is not known, so all count but those known to have had no node.
     """
     if not is_taken_over(changes):
         return sum(
-            any(map(_runs, tasks)) or _is_making_room(changes, tasks[0]) for tasks in slots.values()
+            any(map(uses_node, tasks)) or _is_making_room(changes, tasks[0])
+            for tasks in slots.values()
         )
     count = 0
     for tasks in slots.values():
@@ -336,8 +337,8 @@ def _capacity(changes: ServiceChanges, slots: TasksBySlot) -> int:
     return count
 
 
-def _count_running(slots: TasksBySlot) -> int:
-    return sum(any(map(_runs, tasks)) for tasks in slots.values())
+def _count_placed(slots: TasksBySlot) -> int:
+    return sum(any(map(uses_node, tasks)) for tasks in slots.values())
 
 
 def is_taken_over(changes: ServiceChanges) -> bool:
@@ -520,10 +521,10 @@ def _may_stay_unplaced(
 ) -> bool:
     """True if the update may go on although its new `task` has no node.
 
-    That is so if as many tasks run as before the update, so that the service lacked room anyway,
-    and if the new spec is not one that fits nowhere.
+    That is so if as many tasks have a node as before the update, so that the service lacked room
+    anyway, and if the new spec is not one that fits nowhere.
     """
-    if _count_running(slots) < min(run.capacity, len(slots)):
+    if _count_placed(slots) < min(run.capacity, len(slots)):
         return False
     running = [other for tasks in slots.values() for other in tasks if _runs(other)]
     if any(is_clean(changes, other) for other in running):
