@@ -331,23 +331,31 @@ PLANTED = {
         "isolate glance",
     ),
     "no room is reserved for the log": Planted(
-        "M1", "manager.raftlog.RaftDisk.reserve", nothing, "promote glance", 1
+        "M1", "manager.raft.wal.disk.RaftDisk.reserve", nothing, "promote glance", 1
     ),
     "a new address counts only once it is committed": Planted(
-        "M2", "manager.raftnet.Peers.found_at", nothing, "return_elsewhere glance", 2
+        "M2",
+        "manager.raft.transport.transport.Peers.found_at",
+        nothing,
+        "return_elsewhere glance",
+        2,
     ),
     "a raft id outlives its log": Planted(
         "M3", "node.memberlog.MemberLog.prepare", no_lost_ids, "lose_log glance"
     ),
     "a new address is not announced": Planted(
-        "M5", "manager.ownaddress.OwnAddress.settled", True, "return_elsewhere glance", 1
+        "M5",
+        "manager.raft.membership.address.OwnAddress.settled",
+        True,
+        "return_elsewhere glance",
+        1,
     ),
     "a node ignores its new role": Planted(
         "R1", "node.renewer.Renewer.renew_now", nothing, "promote glance", 1
     ),
     "every certificate is a manager's": Planted(
         "R2",
-        "cluster.housekeeping.signer.subject_for",
+        "cluster.controllers.signer.subject_for",
         lambda node, cluster_id: Subject(node.id, cluster_id, (MANAGER_ROLE,)),
         "glance",
         1,
@@ -369,13 +377,13 @@ PLANTED = {
         "R5", "cluster.admission.Grant.spent", lambda self: self, "crowd glance", 1
     ),
     "a missing heartbeat is not written down": Planted(
-        "S1", "manager.dispatcher.tenure.Tenure._flush_marks", no_marks, "kill settle", 1
+        "S1", "manager.dispatcher.leaderstate.LeaderState._flush_marks", no_marks, "kill settle", 1
     ),
     "an agent waits too long after a failure": Planted(
         "S2", "worker.agent.agent.next_backoff", lambda _: 1e6, "isolate settle mend_all glance", 1
     ),
     "an old member deposes the forced leader": Planted(
-        "F1", "manager.raftnet.RaftService._needs_search", obey_removed, "force", 2
+        "F1", "manager.raft.transport.raft.RaftService._needs_search", obey_removed, "force", 2
     ),
     "a log is erased on one manager's word": Planted(
         "F2", "node.memberlog.MemberLog.set_aside", lambda self, _: self.forget(), "force", 2

@@ -73,7 +73,7 @@ class World(logging.Handler):
         replaced = {
             "swarmd.rpc.server.TlsListener": partial(Port, self.network),
             "swarmd.manager.manager.dial": self.network.dial,
-            "swarmd.base.aio.Lane.run": hosts.run_in_lane,
+            "swarmd.base.aio.SerialExecutor.run": hosts.run_in_lane,
             "socket.socket.connect": lambda _, to: self.demand(False, "bug", f"a socket to {to}"),
             "os.fsync": hosts.sync,
             "os.fdatasync": hosts.sync,
