@@ -16,6 +16,9 @@ import ssl
 import weakref
 from collections.abc import Iterator
 
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+
 from swarmd.net.tls import RECORD_HEAD_BYTES, record_size
 
 # Limits of a client's chain. A node sends one or two certificates of about 600 bytes.
@@ -146,10 +149,6 @@ class _RecordKey:
 
     def open(self, head: bytes, body: bytes) -> bytes:
         """Return the content of the next record. Raises `ssl.SSLError`."""
-        # Imported here, because a daemon without a swarm starts faster without it.
-        from cryptography.exceptions import InvalidTag
-        from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
-
         key = self._derive(b"key", 16 if "AES_128" in self._suite else 32)
         nonce = (int.from_bytes(self._derive(b"iv", 12)) ^ self.count).to_bytes(12)
         self.count += 1

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 from google.protobuf.message import Message
 from msgspec import Struct
 
 from swarmd.base.errors import Code, SwarmError, Unavailable
-
-if TYPE_CHECKING:
-    from swarmd.rpc.methods import Method
-
+from swarmd.rpc.methods import Method
 
 # Metadata of a call. It is a list of pairs, because keys may be repeated (`forwarded_cert_ou`) and
 # values may be empty.

@@ -6,7 +6,6 @@ from google.protobuf.duration_pb2 import Duration
 
 from swarmd.base.errors import SwarmError
 
-NANOSECOND = 1
 MILLISECOND = 1_000_000
 SECOND = 1_000_000_000
 HOUR = 3600 * SECOND
