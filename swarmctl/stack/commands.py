@@ -162,7 +162,8 @@ def config(options: Options) -> None:
     """Output the final config file, after doing merges and interpolations."""
     source = _source(options)
     flags = ["--no-interpolate"] if options["skip-interpolation"] else []
-    sys.stdout.write(compose.run_config(source.arguments(), source.stdin, *flags))
+    text = compose.run_config(source.arguments(), source.stdin, *flags)
+    sys.stdout.write(compose.without_secrets(text))
 
 
 @stack.command(aliases=["list"])

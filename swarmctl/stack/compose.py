@@ -26,6 +26,9 @@ MISSING_PROGRAM = (
 _DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 _PLUGIN_DIRECTORIES = ("/usr/local/lib", "/usr/local/libexec", "/usr/lib", "/usr/libexec")
 _NEWER_FLAGS = ("--all-resources", "--no-env-resolution")  # Compose 2.26 works without them
+# Without interpolation, Compose prints the values of included files' secrets under this key.
+_VALUE_KEY = "x-#value"
+_VALUE_LINES = re.compile(rf"^( +){_VALUE_KEY}:.*\n(?:\1 .*\n|\n)*", re.MULTILINE)
 _LOG_LINE = re.compile(r'time="[^"]*" level=\w+ msg="(.*)"')
 
 
@@ -114,6 +117,11 @@ def _message(line: str) -> str:
     return line if found is None else "warning: " + found[1].replace('\\"', '"')
 
 
+def without_secrets(text: str) -> str:
+    """Return the YAML of `docker compose config` without the values of secrets."""
+    return _VALUE_LINES.sub("", text)
+
+
 def parse_model(text: str) -> Json:
     """Parse the JSON of `docker compose config`, which writes each `$` as `$$`."""
     model: Json = json.loads(text.replace("$$", "$"))
@@ -141,7 +149,8 @@ def load(source: Source, name: str = "", *, find_relative_binds: bool = False) -
             for place, path in binds.items()
             if written.get(place, path) != path or (not raw and f"{path}/".startswith(inside))
         }
-    return Project(name or model["name"], model, dict(_contents(model, source)), relative)
+    contents = dict(_contents(model, source, arguments))
+    return Project(name or model["name"], model, contents, relative)
 
 
 def _binds(model: Json) -> Iterator[tuple[tuple[str, str], str]]:
@@ -151,7 +160,9 @@ def _binds(model: Json) -> Iterator[tuple[tuple[str, str], str]]:
                 yield (name, mount["target"]), mount.get("source", "")
 
 
-def _contents(model: Json, source: Source) -> Iterator[tuple[tuple[str, str], bytes | str]]:
+def _contents(
+    model: Json, source: Source, arguments: Sequence[str]
+) -> Iterator[tuple[tuple[str, str], bytes | str]]:
     for kind in ("secret", "config"):
         for key, entry in (model.get(f"{kind}s") or {}).items():
             if entry.get("external"):
@@ -159,7 +170,10 @@ def _contents(model: Json, source: Source) -> Iterator[tuple[tuple[str, str], by
             if "file" in entry:
                 yield (kind, key), _read(Path(entry["file"]))
             elif "environment" in entry:
-                yield (kind, key), _variable(entry["environment"], source)
+                value = _variable(entry["environment"], source)
+                if kind == "secret" and isinstance(value, str):
+                    value = _included_secret(key, source, arguments) or value
+                yield (kind, key), value
     for service in (model.get("services") or {}).values():
         for option in service.get("security_opt") or ():
             if path := seccomp_path(option):
@@ -177,6 +191,17 @@ def _read(path: Path) -> bytes | str:
         return path.read_bytes()
     except OSError as error:
         return f"cannot read {path}: {error.strerror}"
+
+
+def _included_secret(key: str, source: Source, arguments: Sequence[str]) -> bytes:
+    """Return what a secret gets from the `.env` of an included file, or nothing."""
+    options = ("--format=json", "--no-interpolate")
+    try:
+        raw = json.loads(run_config(arguments, source.stdin, *options, show_warnings=False))
+    except CliError:  # some files cannot be read without their variables
+        return b""
+    entry = (raw.get("secrets") or {}).get(key) or {}
+    return str(entry.get(_VALUE_KEY) or "").encode()
 
 
 def _variable(name: str, source: Source) -> bytes | str:

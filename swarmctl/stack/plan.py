@@ -94,7 +94,9 @@ def plan(stack: Stack, stored: Stored, *, prune: bool = False) -> list[Step]:
         if step.kind == "service" and step.action != "remove":
             previous = {"PreviousSpec": step.old["Spec"]} if step.old else {}
             staying[step.name] = {"Spec": step.spec, **previous}
-    for kind in versions.KINDS:
+    # Another update makes the failed spec the previous one, and the last good version unused.
+    paused = any(_is_paused(each) for each in stored.services if stack_of(each) == stack.name)
+    for kind in () if paused else versions.KINDS:
         old = _old_versions(stack.name, stored.files[kind], kind, steps, current)
         for each in versions.unused(kind, old, staying.values()):
             steps.append(Step("remove", kind, _name(each), old=each))
@@ -103,6 +105,10 @@ def plan(stack: Stack, stored: Stored, *, prune: bool = False) -> list[Step]:
 
 def _name(stored: Json) -> str:
     return str(stored["Spec"]["Name"])
+
+
+def _is_paused(service: Json) -> bool:
+    return (service.get("UpdateStatus") or {}).get("State") in ("paused", "rollback_paused")
 
 
 def _network_steps(stack: Stack, stored: Stored) -> Iterator[Step]:
@@ -153,34 +159,43 @@ def _file_steps(
 
     The ids of stored versions that stay current are added to `current`.
     """
-    listed = stored.files[kind]
+    listed, chosen = stored.files[kind], {}
     uses = (use for spec in specs.values() for use in versions.references(kind, spec))
     names = {use[f"{kind.title()}Name"] for use in uses}
     for name in sorted(names | {name for each, name in stack.files if each == kind}):
         wanted = stack.files.get((kind, name))
-        old = current_version(stack.name, name, listed) if wanted else _external(name, listed)
+        if wanted is None:
+            old = _external(stack, kind, name, listed)
+        else:
+            old = current_version(stack.name, name, listed)
         if wanted is not None and (old is None or old["ID"] not in stored.unchanged):
             new = versions.next_version(wanted, listed)
             details = [f"its content differs from {_name(old)}"] if old else []
             yield Step("create", kind, new["Name"], new, details=details)
-            version = new["Name"], ""
+            chosen[name] = new["Name"], ""
         elif old is None:
             if not any(line.startswith(f"{kind}s.") for line in stack.report.errors):
                 text = f"is declared as external, but could not be found: swarmctl {kind} create"
                 stack.report.refuse(f"{kind} {name}", f"{text} {name} FILE")
             continue
         else:
-            version = _name(old), old["ID"]
+            chosen[name] = _name(old), old["ID"]
             current.add(old["ID"])
             if wanted is not None and stack_of(old) == stack.name:
                 yield from _relabel(kind, old, wanted["Labels"])
+    for name in reversed(chosen):  # `a.v2` of the file first, before `a` comes to be called so
         for spec in specs.values():
-            versions.point_to(kind, spec, name, *version)
+            versions.point_to(kind, spec, name, *chosen[name])
 
 
-def _external(name: str, listed: list[Json]) -> Json | None:
+def _external(stack: Stack, kind: str, name: str, listed: list[Json]) -> Json | None:
+    """Return the newest version made by the name's owner: other stacks may have their own."""
     found = versions.versions_of(name, listed) or [each for each in listed if _name(each) == name]
-    return found[-1] if found else None
+    owners = {stack_of(each) for each in found if _name(each) == name} or set(map(stack_of, found))
+    if len(owners) > 1:
+        text = f"has versions of several stacks. Name one: {', '.join(map(_name, found))}"
+        stack.report.refuse(f"{kind} {name}", text)
+    return next((each for each in reversed(found) if stack_of(each) in owners), None)
 
 
 def _relabel(kind: str, old: Json, labels: Json) -> Iterator[Step]:
