@@ -1,7 +1,7 @@
 """Encrypted networks and a stock engine's IPVS, under Debian's kernel in qemu.
 
 The checks are in the `guest_*.py` files beside this one. On a machine whose own kernel has ESP and
-IPVS, pytest can run those directly.
+IPVS, and which forwards IPv4, pytest can run those directly.
 """
 
 from __future__ import annotations

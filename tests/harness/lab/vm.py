@@ -41,6 +41,9 @@ mkdir -p /run/tools /run/tmp /dev/shm /dev/pts; mount -t devpts none /dev/pts
 printf '#!/bin/sh\\nexec %s/sbin/modprobe -d %s "$@"\\n' {kernel} {kernel} >/run/tools/modprobe
 chmod +x /run/tools/modprobe; echo /run/tools/modprobe >/proc/sys/kernel/modprobe
 modprobe -a esp4 seqiv gcm ip_vs_rr
+# A stock engine's balancers forward only if their namespaces inherit that from its host. By default
+# they inherit from the first namespace, which in a lab is not the engine's.
+echo 3 >/proc/sys/net/core/devconf_inherit_init_net
 ip link set lo up
 cd {root}
 echo "guest booted: $(uname -r)"
