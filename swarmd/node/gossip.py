@@ -164,13 +164,13 @@ class ManagerGossip:
         return [address for address in found if address is not None]
 
     def _workers(self) -> list[Address]:
-        """Return the addresses of all nodes that are ready according to the store.
+        """Return the addresses of all nodes that are not down according to the store.
 
         This manager contacts them when it enters the gossip. If it had left the gossip before, they
-        would contact it only after a minute.
+        would contact it only after a minute. A new leader has just marked them all as unknown.
         """
-        ready = api.NodeStatus.State.READY
-        nodes = [node for node in self._store.view().all(api.Node) if node.status.state == ready]
+        down = api.NodeStatus.State.DOWN
+        nodes = [node for node in self._store.view().all(api.Node) if node.status.state != down]
         found = [_reachable(join(node.status.addr, 0)) for node in nodes]
         return [address for address in found if address is not None]
 
