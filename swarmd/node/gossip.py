@@ -128,6 +128,8 @@ class ManagerGossip:
         hosts = {
             node.status.addr: node.description.hostname for node in self._store.view().all(api.Node)
         }
+        # After a restart a node has a new name, and its old one is remembered for a while.
+        live = {one.address for one in cluster.members if one.is_live}
         found = [
             GossipNode(
                 hosts.get(one.address.ip, ""),
@@ -136,6 +138,7 @@ class ManagerGossip:
                 tuple(sorted(cluster.networkdb.attachments.networks_of(one.name))),
             )
             for one in cluster.members
+            if one.is_live or one.address not in live
         ]
         return sorted(found, key=lambda one: (one.hostname, one.ip))
 

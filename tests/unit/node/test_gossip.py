@@ -13,6 +13,8 @@ from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.store import Store
+from swarmd.gossip import Address
+from swarmd.gossip.memberlist import ClusterMember, State
 from swarmd.node.gossip import LOOK_SECONDS, ManagerGossip
 from tests.harness.manager.localstore import LocalCommitter
 from tests.harness.virtual import run_virtual
@@ -46,3 +48,18 @@ def test_an_overlay_between_managers_on_loopback_is_warned_of(address: str) -> N
             running.cancel()
 
     run_virtual(scenario())
+
+
+def test_the_former_name_of_a_restarted_node_is_not_listed() -> None:
+    unused: Any = None
+    gossip = ManagerGossip(Store(), unused, unused, SeededEntropy(1), "")
+    members = [
+        ClusterMember("new", Address("192.0.2.1"), 1, State.ALIVE, 0.0),
+        ClusterMember("former", Address("192.0.2.1"), 1, State.LEFT, 0.0),
+        ClusterMember("lost", Address("192.0.2.2"), 1, State.DEAD, 0.0),
+    ]
+    networkdb = SimpleNamespace(attachments=SimpleNamespace(networks_of=lambda _: ()))
+    cluster: Any = SimpleNamespace(members=members, networkdb=networkdb)
+    gossip.cluster = cluster
+    listed = [(one.ip, one.state) for one in gossip.nodes()]
+    assert listed == [("192.0.2.1", "alive"), ("192.0.2.2", "dead")]
