@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from aiohttp import web
+from msgspec import Struct
 from multidict import CIMultiDict
 
 from swarmd.engineapi.convert.fields import Fields, fields_of
@@ -38,6 +39,18 @@ def encode_item(value: Any) -> bytes:
         return text.encode()
     except UnicodeEncodeError:  # half a surrogate pair, as from a header that is not UTF-8
         return re.sub(r"[\ud800-\udfff]", "\ufffd", text).encode()
+
+
+class Subject(Struct, frozen=True):
+    """The object that a request is about, for the audit log. Unknown parts are empty."""
+
+    kind: str  # `service`, `task`, `node`, `secret`, `config`, `network`, `user`, ...
+    id: str = ""
+    name: str = ""
+
+
+# Where a request keeps its `Subject`, so that the middlewares see what a route has set.
+SUBJECT_KEY = web.RequestKey("subject", Subject)
 
 
 class Replies:
@@ -95,6 +108,16 @@ class RestCall:
         self.query = request.query
         """If a name is repeated the first value counts, as in Go."""
         self.query_text = request.rel_url.raw_query_string
+
+    @property
+    def subject(self) -> Subject | None:
+        """The object that the request is about. Whoever looks it up sets this, before acting."""
+        subject: Subject | None = self.request.get(SUBJECT_KEY)
+        return subject
+
+    @subject.setter
+    def subject(self, subject: Subject) -> None:
+        self.request[SUBJECT_KEY] = subject
 
     def flag(self, name: str) -> bool:
         """Return the query value `name` as a boolean.
