@@ -16,6 +16,7 @@ from swarmd.base.clock import Clock
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import InvariantViolation, SwarmError
 from swarmd.engineapi import registry
+from swarmd.engineapi.authentication import Authenticator
 from swarmd.engineapi.backend import Backend, HostFacts
 from swarmd.engineapi.call import BODY_BYTES_MAX, Replies, RestCall
 from swarmd.engineapi.context import NEWEST, OLDEST, Context, DescribeImage
@@ -42,6 +43,7 @@ from swarmd.engineapi.routes import (
     system,
     taskchanges,
     tokens,
+    users,
 )
 from swarmd.engineapi.routes.engine import pass_on
 from swarmd.http.server import add_versioned_route
@@ -63,6 +65,7 @@ _TABLES: tuple[Table, ...] = (
     address.ROUTES,
     gossip.ROUTES,
     tokens.ROUTES,
+    users.ROUTES,
     audit.ROUTES,
     taskchanges.ROUTES,
     distribution.ROUTES,
@@ -90,6 +93,7 @@ class EngineAPI:
         address that other nodes use if a client gives none.
         """
         self.events = EventLog(backend, clock)
+        self.authenticator = Authenticator()
         self.context = Context(
             backend=backend,
             host=host,
@@ -132,7 +136,8 @@ class EngineAPI:
 
     def application(self) -> web.Application:
         """Return a new aiohttp application with all routes; other paths go to the engine."""
-        application = web.Application(middlewares=[self._errors], client_max_size=BODY_BYTES_MAX)
+        middlewares = [self._errors, self.authenticator.middleware, self._default_route]
+        application = web.Application(middlewares=middlewares, client_max_size=BODY_BYTES_MAX)
         for table in _TABLES:
             for (method, path), route in table.items():
                 pattern = path.replace("*", "{id:[^/]+}")
@@ -142,8 +147,6 @@ class EngineAPI:
     @web.middleware
     async def _errors(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Turn every error into a status and a JSON message."""
-        if request.match_info.http_exception is not None:
-            handler = partial(self._call, pass_on)
         try:
             return await handler(request)
         except (HTTPError, SwarmError) as error:
@@ -160,6 +163,13 @@ class EngineAPI:
         except Exception:
             logger.exception("%s request failed", request.method)
             return self._replies.error(500, "internal error")
+
+    @web.middleware
+    async def _default_route(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Pass a request without a route to the engine. This must be the last middleware."""
+        if request.match_info.http_exception is not None:
+            return await self._call(pass_on, request)
+        return await handler(request)
 
     async def _call(self, route: Route, request: web.Request) -> web.StreamResponse:
         found = _VERSIONED.fullmatch(request.rel_url.raw_path)

@@ -10,6 +10,7 @@ from aiohttp import web
 from msgspec import Struct
 from multidict import CIMultiDict
 
+from swarmd.engineapi.authentication import principal_of
 from swarmd.engineapi.convert.fields import Fields, fields_of
 from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.engineapi.filters import parse_filters
@@ -99,6 +100,8 @@ class RestCall:
         self, request: web.Request, path: str, version: tuple[int, int], replies: Replies
     ) -> None:
         self.request = request
+        self.principal = principal_of(request)
+        """Who has sent the request."""
         self.path = path
         """The path without the API version, not decoded."""
         self.version = version

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from swarmd.base.aio import Tasks
 from swarmd.engineapi.app import EngineAPI
+from swarmd.engineapi.authentication import TASK, acting_as
 from swarmd.http.connlimit import limited, listen_mutual
 from swarmd.http.server import RawServer
 from swarmd.http.unixsocket import listen_unix
@@ -86,7 +87,7 @@ class APIServer:
             for listener in self._listeners:
                 # A limit of their own: tasks must not crowd out the operator.
                 factory, loop = (
-                    limited(web_server, most // 2, most // 2),
+                    limited(acting_as(web_server, TASK), most // 2, most // 2),
                     asyncio.get_running_loop(),
                 )
                 served = await loop.create_unix_server(

@@ -48,6 +48,7 @@ class Handler(web.RequestHandler):
         "_holding_paused",
         "_received_at",
         "asked",
+        "client",
         "lost_callbacks",
         "raw",
         "request",
@@ -58,6 +59,8 @@ class Handler(web.RequestHandler):
         self.raw: RawInput | None = None
         self.asked = False
         """True once a request has arrived."""
+        self.client: object = None
+        """Who is at the other end, in the application's terms; None until that is known."""
         self.request: web.BaseRequest | None = None
         """The request that is being answered."""
         self.lost_callbacks: list[Callable[[], None]] = []
