@@ -38,18 +38,18 @@ from swarmd.rpc.tls import Credentials
 from tests.wire.rpc_kit import Root, dummy_services, serving
 
 ROOT = Path(__file__).resolve().parents[1]
-LANES = 8
+CONNECTIONS = 8
 """Number of connections that the calls use in turn."""
 STREAMS = ("Dispatcher/Session", "Dispatcher/Assignments", "LogBroker/ListenSubscriptions")
 
 
 def handlers() -> dict[str, Any]:
     """Return handlers without cost: a heartbeat's answer, and streams that send one message."""
-    answer = api.HeartbeatResponse()
-    answer.period.seconds = 5
+    response = api.HeartbeatResponse()
+    response.period.seconds = 5
 
     async def heartbeat(request: Any, peer: Peer) -> Any:
-        return answer
+        return response
 
     async def session(request: Any, peer: Peer) -> AsyncIterator[Any]:
         yield api.SessionMessage(session_id="s")
@@ -146,7 +146,7 @@ async def measure(given: argparse.Namespace) -> None:
         port, *parts = json.loads(server.stdout.readline())
         worker = Credentials(*(part.encode() for part in parts))
         address = f"127.0.0.1:{port}"
-        callers = [await dial(address, worker) for _ in range(LANES)]
+        callers = [await dial(address, worker) for _ in range(CONNECTIONS)]
         await cost_of_calls(server.pid, callers, given, 5.0)
         with_limit, without = [], []
         for _ in range(given.rounds):

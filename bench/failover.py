@@ -6,7 +6,7 @@ Three swarmd managers and three stock engines take turns in the same run, a bloc
 Writers at every manager write all the time. The leader is killed (SIGKILL), and the clock stops
 with the first accepted write that began after its death. Then the killed manager starts again, and
 once all are reachable the next leader is killed. At the end every write is checked at every manager
-(`ledgers.py`). The exit status is 1 if one is lost or doubled, or the figure misses its target.
+(`counters.py`). The exit status is 1 if one is lost or doubled, or the figure misses its target.
 Needs root and a stock dockerd.
 """
 
@@ -26,13 +26,21 @@ from statistics import median, quantiles
 from typing import Any
 
 from bench import program
+from bench.counters import (
+    Journal,
+    Window,
+    WriteCounter,
+    Writer,
+    audit,
+    create_counter,
+    read_counter,
+)
 from bench.figures import Figures, Target, load
-from bench.ledgers import Journal, Ledger, Window, Writer, audit, open_ledger, read_ledger
 from bench.managers import KINDS, Kind, Lan, Manager, grouped, wait_until
-from tests.harness.lab.rest import Refused, Rest
+from tests.harness.lab.rest import ApiError, Rest
 
 MANAGERS = 3
-PRIVATE_LEDGERS = 2  # for each manager; one more writer per manager uses a ledger that all share
+PRIVATE_COUNTERS = 2  # for each manager; one more writer per manager uses a counter that all share
 NEXT_WRITE_SECONDS_MAX = 120.0
 ALL_BACK_SECONDS_MAX = 120.0
 CALM_SECONDS = (0.5, 1.5)  # from "all reachable" to the next kill; random, against rhythms
@@ -53,24 +61,26 @@ class Outage:
 class Group:
     """Three managers of one kind, their writers, and the journal of all writes.
 
-    `ledgers` are pairs of manager and ledger, with one writer each. In a shared ledger the clients
-    of the leader often win over the others. The private ledgers show whether writes through a
-    manager work.
+    `counters` are pairs of manager and counter, with one writer each. In a shared counter the
+    clients of the leader often win over the others. The private counters show whether writes
+    through a manager work.
     """
 
-    def __init__(self, managers: list[Manager], ledgers: list[tuple[Manager, Ledger]]) -> None:
+    def __init__(
+        self, managers: list[Manager], counters: list[tuple[Manager, WriteCounter]]
+    ) -> None:
         self.managers = managers
-        self.ledgers = {ledger for _, ledger in ledgers}
+        self.counters = {counter for _, counter in counters}
         self.journal = Journal()
         self.outages: list[Window] = []
         self._may_write = threading.Event()
         self._over = threading.Event()
         self._threads = [
             threading.Thread(
-                target=_writer(at, ledger).run,
+                target=_writer(at, counter).run,
                 args=(self.journal, self._may_write, self._over),
             )
-            for at, ledger in ledgers
+            for at, counter in counters
         ]
         self._rng = random.Random(SEED)
 
@@ -161,14 +171,14 @@ class Group:
         ends: dict[str, dict[str, dict[str, str]]] = {}
         for manager in self.managers:
             with Rest(manager.socket) as rest:
-                ends[manager.name] = {led.name: read_ledger(rest, led)[1] for led in self.ledgers}
+                ends[manager.name] = {led.name: read_counter(rest, led)[1] for led in self.counters}
         one = next(iter(ends.values()))
-        split = [f"{name} shows other ledgers" for name, other in ends.items() if other != one]
+        split = [f"{name} shows other counters" for name, other in ends.items() if other != one]
         return split + audit(self.journal.all(), one, self.outages)
 
 
-def _writer(at: Manager, ledger: Ledger) -> Writer:
-    return Writer(f"{at.name}-{ledger.name}", at.name, lambda: at.socket, ledger)
+def _writer(at: Manager, counter: WriteCounter) -> Writer:
+    return Writer(f"{at.name}-{counter.name}", at.name, lambda: at.socket, counter)
 
 
 def _nodes(at: Manager) -> list[dict[str, Any]]:
@@ -177,25 +187,25 @@ def _nodes(at: Manager) -> list[dict[str, Any]]:
         with Rest(at.socket, 10) as rest:
             rows: list[dict[str, Any]] = rest.call("GET", "/nodes")
             return rows
-    except (OSError, Refused):
+    except (OSError, ApiError):
         return []
 
 
 @contextlib.contextmanager
 def group(kind: Kind) -> Iterator[Group]:
-    """Start three managers of a kind in one swarm, all reachable, with empty ledgers."""
+    """Start three managers of a kind in one swarm, all reachable, with empty counters."""
     with contextlib.ExitStack() as stack:
         lan = stack.enter_context(Lan())
         managers = stack.enter_context(grouped(kind, lan, MANAGERS))
         first = managers[0]
         with Rest(first.socket) as rest:
-            shared = open_ledger(rest, "shared")
-            ledgers = [(manager, shared) for manager in managers] + [
-                (manager, open_ledger(rest, f"{manager.name}-{number}"))
+            shared = create_counter(rest, "shared")
+            counters = [(manager, shared) for manager in managers] + [
+                (manager, create_counter(rest, f"{manager.name}-{number}"))
                 for manager in managers
-                for number in range(PRIVATE_LEDGERS)
+                for number in range(PRIVATE_COUNTERS)
             ]
-        made = Group(managers, ledgers)
+        made = Group(managers, counters)
         made.wait_all_there(first)
         time.sleep(FOUNDED_SECONDS)
         with made.staffed():

@@ -109,13 +109,13 @@ def run(
         while active and time.perf_counter() - begun < limit:
             for key, _ in selector.select(1):
                 connection = key.data
-                answer = connection.receive()
-                if answer is None:
+                response = connection.receive()
+                if response is None:
                     continue
                 latencies.append(time.perf_counter() - connection.begun)
-                if answer[0] >= 400:
+                if response[0] >= 400:
                     refused += 1
-                    sample = answer[1].decode(errors="replace")[:200]
+                    sample = response[1].decode(errors="replace")[:200]
                 following = next(waiting, None)
                 if following is None:
                     selector.unregister(connection.sock)

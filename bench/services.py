@@ -31,7 +31,7 @@ from bench.managers import (
     peak_bytes,
     wait_until,
 )
-from tests.harness.lab.rest import Refused, Rest
+from tests.harness.lab.rest import ApiError, Rest
 
 # Maximum share of the engine's time or memory.
 NO_MORE, MEMORY, LOSS = (Target("ratio", "<=", bound) for bound in (1.0, 0.8, 0.5))
@@ -148,7 +148,7 @@ class Swarm:
 
     def _accepts_write(self) -> bool:
         config = {"Name": f"after-{time.time_ns()}", "Data": "eA=="}
-        with contextlib.suppress(Refused, OSError), Rest(self.manager.socket) as rest:
+        with contextlib.suppress(ApiError, OSError), Rest(self.manager.socket) as rest:
             rest.call("POST", "/configs/create", config)
             return True
         return False
@@ -185,7 +185,7 @@ def managed(kind: Kind, lan: Lan, **settings: Any) -> Iterator[Manager]:
 def _drain(rest: Rest, node: str) -> bool:
     stored = rest.call("GET", f"/nodes/{node}")
     spec = {**stored["Spec"], "Availability": "drain"}
-    with contextlib.suppress(Refused):  # the node changed since it was read
+    with contextlib.suppress(ApiError):  # the node changed since it was read
         rest.call("POST", f"/nodes/{node}/update?version={stored['Version']['Index']}", spec)
         return True
     return False

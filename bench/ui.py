@@ -24,7 +24,7 @@ from bench.figures import Figures, Target, load
 from bench.fleet import Fleet
 from bench.managers import Host, Kind, Lan, Manager, OurManager, StockManager, cpu_seconds
 from bench.services import managed
-from tests.harness.lab.browser import Browser, PageServer, chromium
+from tests.harness.lab.browser import Browser, UiServer, chromium
 from tests.harness.lab.rest import Rest
 
 FIRST_VIEW = Target("ours", "<=", 1000)
@@ -112,7 +112,7 @@ class Shown:
     @contextlib.contextmanager
     def opened(self) -> Iterator[Page]:
         """Open the page in a new profile and wait until it shows the swarm."""
-        with PageServer(self._workstation, self._manager) as server:
+        with UiServer(self._workstation, self._manager) as server:
             profile = self._browser.profile()
             profile.add_init_script(WATCH)
             page = profile.new_page()

@@ -12,10 +12,10 @@ import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from tests.harness.lab.browser import (
-    DESK,
+    DESKTOP,
     PHONE,
     Browser,
-    PageServer,
+    UiServer,
     faults_of,
     require_browser,
     show,
@@ -80,7 +80,7 @@ def scene() -> Iterator[Scene]:
         manager.ctl("network", "create", "--driver", "overlay", "--subnet", "10.9.8.0/24", "back")
         workstation = lan.host("workstation")
         with (
-            PageServer(workstation, manager, "--allow-changes") as server,
+            UiServer(workstation, manager, "--allow-changes") as server,
             Browser(workstation) as browser,
         ):
             yield Scene(lan, manager, browser.open(server.address))
@@ -165,7 +165,7 @@ def test_the_list_of_a_picked_service_does_not_hide_its_task(scene: Scene) -> No
         expect(task).to_have_count(1, timeout=SOON)
         scene.page.locator(".legend a").filter(has_text="web").click()
         above, below = task.bounding_box(), scene.page.locator(".detail").bounding_box()
-        scene.page.set_viewport_size(DESK)
+        scene.page.set_viewport_size(DESKTOP)
         assert above and below and above["y"] + above["height"] <= below["y"]
 
 
@@ -248,7 +248,7 @@ def test_audit_and_events_are_filtered_while_typing(scene: Scene) -> None:
     expect(rows).to_have_count(1)
     scene.page.set_viewport_size(PHONE)
     details = rows.locator(".text").bounding_box()
-    scene.page.set_viewport_size(DESK)
+    scene.page.set_viewport_size(DESKTOP)
     assert details and details["width"] > PHONE["width"] * 0.8
     main.get_by_label("Filter").fill("")
 

@@ -12,7 +12,7 @@ import pytest
 from playwright.sync_api import Error, Page, expect
 
 from tests.harness.ca.tlsfiles import Authority
-from tests.harness.lab.browser import Browser, PageServer, require_browser, show
+from tests.harness.lab.browser import Browser, UiServer, require_browser, show
 from tests.harness.lab.lan import Host, Lan
 from tests.harness.lab.swarmds import Swarmd
 
@@ -40,9 +40,9 @@ class Scene:
     workstation: Host
     """The browser's host."""
 
-    def serve(self, *options: str) -> PageServer:
+    def serve(self, *options: str) -> UiServer:
         """Return a page of `swarmctl ui` for the same manager."""
-        return PageServer(self.workstation, self.manager, *options)
+        return UiServer(self.workstation, self.manager, *options)
 
 
 @pytest.fixture(scope="module")
@@ -120,7 +120,7 @@ def test_the_loss_of_a_majority_is_said_first(scene: Scene) -> None:
     with Lan() as lan, Swarmd("a", lan=lan) as one, Swarmd("b", lan=lan) as other:
         one.ctl("init", "--advertise-addr", one.ip)
         other.ctl("join", "--token", one.token("manager"), f"{one.ip}:2377")
-        with PageServer(scene.workstation, one) as server:
+        with UiServer(scene.workstation, one) as server:
             main = show(scene.browser.open(server.address), "cluster")
             expect(main).to_contain_text("none may be lost", timeout=SOON)
             other.kill()

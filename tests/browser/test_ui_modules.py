@@ -39,7 +39,7 @@ def page() -> Iterator[Page]:
     """Return an empty page that has the modules in `window.modules`."""
     require_browser()
 
-    def answer(route: Route) -> None:
+    def respond(route: Route) -> None:
         path = route.request.url.removeprefix(SITE)
         file = find_file(path) if path.endswith(".js") else None
         body = file.plain if file else b"<!doctype html><main></main>"
@@ -47,7 +47,7 @@ def page() -> Iterator[Page]:
 
     with Browser() as browser:
         found = browser.profile().new_page()
-        found.route(f"{SITE}/**", answer)
+        found.route(f"{SITE}/**", respond)
         found.goto(SITE)
         found.evaluate("async () => { window.modules = await import('/page.js'); }")
         yield found

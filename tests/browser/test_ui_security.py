@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import pytest
 from playwright.sync_api import expect
 
-from tests.harness.lab.browser import Browser, PageServer, require_browser
+from tests.harness.lab.browser import Browser, UiServer, require_browser
 from tests.harness.lab.lan import Host, Lan
 from tests.harness.lab.swarmds import Swarmd
 
@@ -63,8 +63,8 @@ def browser(workstation: tuple[Host, Swarmd]) -> Iterator[Browser]:
 
 
 @pytest.fixture
-def server(workstation: tuple[Host, Swarmd]) -> Iterator[PageServer]:
-    with PageServer(*workstation) as made:
+def server(workstation: tuple[Host, Swarmd]) -> Iterator[UiServer]:
+    with UiServer(*workstation) as made:
         yield made
 
 
@@ -106,7 +106,7 @@ class EmptyPage(http.server.BaseHTTPRequestHandler):
 
 
 def test_a_stolen_address_opens_nothing_after_its_key_was_used(
-    browser: Browser, server: PageServer
+    browser: Browser, server: UiServer
 ) -> None:
     page = browser.open(server.address)
     assert "key" not in page.url, "the history of the browser must not keep the key"
@@ -120,7 +120,7 @@ def test_a_stolen_address_opens_nothing_after_its_key_was_used(
 
 
 def test_a_page_of_another_origin_learns_nothing_and_does_not_use_up_the_key(
-    browser: Browser, server: PageServer, other_page: str
+    browser: Browser, server: UiServer, other_page: str
 ) -> None:
     page = browser.profile().new_page()
     page.goto(other_page)
@@ -131,9 +131,7 @@ def test_a_page_of_another_origin_learns_nothing_and_does_not_use_up_the_key(
     browser.open(server.address)
 
 
-def test_a_name_that_was_rebound_to_loopback_is_refused(
-    browser: Browser, server: PageServer
-) -> None:
+def test_a_name_that_was_rebound_to_loopback_is_refused(browser: Browser, server: UiServer) -> None:
     port = urlsplit(server.origin).port
     page = browser.profile().new_page()
     answer = page.goto(server.address.replace("127.0.0.1", REBOUND))
@@ -155,7 +153,7 @@ def test_another_process_at_the_port_of_an_ended_server_is_not_believed(
             heard.append((self.path.partition("?")[0], self.headers["Authorization"]))
             super().do_GET()
 
-    with PageServer(*workstation) as server:
+    with UiServer(*workstation) as server:
         page = browser.open(server.address)
         port = urlsplit(server.origin).port or 0
     with site_of(workstation[0], Stranger, port):

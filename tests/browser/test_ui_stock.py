@@ -11,7 +11,7 @@ from playwright.sync_api import Page, expect
 
 from tests.harness.lab.browser import (
     Browser,
-    PageServer,
+    UiServer,
     faults_of,
     require_browser,
     show,
@@ -51,8 +51,8 @@ def scene() -> Iterator[Scene]:
         )
         workstation = lan.host("workstation")
         with (
-            PageServer(workstation, manager, "--allow-changes") as server,
-            PageServer(workstation, manager) as reading,
+            UiServer(workstation, manager, "--allow-changes") as server,
+            UiServer(workstation, manager) as reading,
             Browser(workstation) as browser,
         ):
             pages = [browser.open(each.address) for each in (server, reading)]
@@ -89,7 +89,7 @@ def test_tasks_are_read_after_an_event_without_the_usual_pause(scene: Scene) -> 
     """The pause of one second never ends here."""
     endless = "const set = setTimeout; setTimeout = (call, ms) => ms === 1000 ? 0 : set(call, ms);"
     with (
-        PageServer(scene.lan.host("workstation"), scene.manager) as server,
+        UiServer(scene.lan.host("workstation"), scene.manager) as server,
         scene.page.context.new_page() as page,
     ):
         page.add_init_script(endless)

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.lab.daemons import ROOT, Daemon, Refused, daemon_place
+from tests.harness.lab.daemons import ROOT, ApiError, Daemon, daemon_place
 from tests.harness.lab.lan import wait_until
 
 pytestmark = pytest.mark.timeout(300)
@@ -295,7 +295,7 @@ def test_bad_backups_are_refused_and_nothing_changes(place: Path) -> None:
             assert not m2.swarm_dir.exists()
         # The daemon checks the data that it is sent itself.
         for content in (flip(plain, 3000), plain[:5000], b"x"):
-            with pytest.raises(Refused) as error:
+            with pytest.raises(ApiError) as error:
                 send(m2, content)
             assert error.value.status == 400
             assert m2.state() == "inactive" and not m2.swarm_dir.exists()
@@ -316,7 +316,7 @@ def send(daemon: Daemon, data: bytes) -> None:
     text = answer.read().decode()
     connection.close()
     if answer.status >= 400:
-        raise Refused(answer.status, json.loads(text)["message"])
+        raise ApiError(answer.status, json.loads(text)["message"])
 
 
 def test_who_has_no_manager_has_nothing_to_back_up(place: Path) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from swarmd.engineapi import addresses, texts
-from tests.harness.lab.daemons import ROOT, Daemon, Refused, free_port, own_loopback_ip
+from tests.harness.lab.daemons import ROOT, ApiError, Daemon, free_port, own_loopback_ip
 from tests.harness.lab.lan import wait_until
 
 pytestmark = pytest.mark.timeout(200)
@@ -28,7 +28,7 @@ def known_as(at: Daemon, name: str) -> str:
     """Return the address of a manager in the node list, or "" also if there is no leader."""
     try:
         nodes = at.get("/nodes")
-    except Refused:
+    except ApiError:
         return ""
     for node in nodes:
         if node["Description"].get("Hostname") == name:
@@ -50,7 +50,7 @@ def settings(daemon: Daemon) -> dict[str, Any]:
 def refusal(daemon: Daemon, addr: str, **more: Any) -> tuple[int, str]:
     """Return status and text of a refused change. The settings must not change."""
     before = settings(daemon)
-    with pytest.raises(Refused) as caught:
+    with pytest.raises(ApiError) as caught:
         daemon.post("/swarmd/address", {"AdvertiseAddr": addr, **more})
     assert settings(daemon) == before
     return caught.value.status, caught.value.message
@@ -141,7 +141,7 @@ def test_a_sole_manager_moves_at_a_start(place: Path) -> None:
 
 def test_what_is_refused(place: Path) -> None:
     with Daemon(place / "m") as m, Daemon(place / "w") as w, Daemon(place / "none") as none:
-        with pytest.raises(Refused) as caught:
+        with pytest.raises(ApiError) as caught:
             none.post("/swarmd/address", {"AdvertiseAddr": "127.0.0.1"})
         assert (caught.value.status, caught.value.message) == (
             503,
@@ -230,7 +230,7 @@ def test_a_manager_that_starts_says_so(place: Path) -> None:
             def moved(told: set[tuple[int, str]] = told) -> bool:
                 try:
                     m.post("/swarmd/address", {"AdvertiseAddr": m.addr})
-                except Refused as refused:
+                except ApiError as refused:
                     told.add((refused.status, refused.message))
                     return False
                 except OSError:  # it does not answer yet
@@ -245,7 +245,7 @@ def labelled(daemon: Daemon) -> bool:
     """Write a label. Returns False if the node changed since it was read."""
     try:
         daemon.label_self("moved", "yes")
-    except Refused as refused:
+    except ApiError as refused:
         if "update out of sequence" not in refused.message:
             raise
         return False

@@ -14,7 +14,7 @@ import pytest
 
 from swarmd.cluster.ca import keyfile
 from swarmd.cluster.ca.unlock import parse_unlock_key
-from tests.harness.lab.daemons import ROOT, Daemon, Refused, own_loopback_ip
+from tests.harness.lab.daemons import ROOT, ApiError, Daemon, own_loopback_ip
 from tests.harness.lab.lan import wait_until
 
 LOCKED = (
@@ -70,7 +70,7 @@ def other_key(key: str) -> str:
 
 
 def refusal(daemon: Daemon, method: str, path: str, body: object = None) -> tuple[int, str]:
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         daemon.call(method, path, body)
     return refused.value.status, refused.value.message
 
@@ -136,7 +136,7 @@ def own_addr(daemon: Daemon) -> str:
     """Return the address of the only manager in the node list; "" while it does not lead."""
     try:
         (node,) = daemon.get("/nodes")
-    except Refused:
+    except ApiError:
         return ""
     return str(node["ManagerStatus"]["Addr"])
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.lab.daemons import Daemon, Refused, daemon_place
+from tests.harness.lab.daemons import ApiError, Daemon, daemon_place
 from tests.harness.lab.lan import wait_until
 
 KEY, CERT = "certificates/swarm-node.key", "certificates/swarm-node.crt"
@@ -135,10 +135,10 @@ def test_damage_is_said_and_left_alone(
     assert words in error
     assert error in daemon.log
     assert "Traceback" not in daemon.log
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         daemon.get("/nodes")
     assert refused.value.status == 503
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         daemon.init()
     assert "already part of a swarm" in refused.value.message
     assert daemon.signal(signal.SIGTERM)[0] == 0
@@ -192,7 +192,7 @@ def test_a_damaged_manager_is_left_only_by_force(template: Template, name: str) 
     cut(64)(daemon.swarm_dir / name)
     daemon.start()
     wait_until("the node says what is wrong", lambda: daemon.state() == "error")
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(ApiError) as refused:
         daemon.post("/swarm/leave")
     assert refused.value.status == 503
     assert "Doing so may lose the consensus of your cluster." in refused.value.message

@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from tests.harness.lab.daemons import (
+    ApiError,
     Daemon,
-    Refused,
     as_ordinary_user,
     free_port,
     own_loopback_ip,
@@ -275,7 +275,7 @@ def test_a_second_signal_ends_it_at_once(place: Path) -> None:
 
 def test_init_on_a_taken_port_leaves_nothing_behind(place: Path) -> None:
     with Daemon(place / "m") as daemon:
-        with socket.create_server((daemon.ip, daemon.port)), pytest.raises(Refused) as refused:
+        with socket.create_server((daemon.ip, daemon.port)), pytest.raises(ApiError) as refused:
             daemon.init()
         assert refused.value.status == 500
         assert refused.value.message == (

@@ -12,7 +12,7 @@ import pytest
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SystemEntropy
 from swarmd.cluster.ca.root import new_root
-from tests.harness.lab.daemons import Daemon, Refused
+from tests.harness.lab.daemons import ApiError, Daemon
 from tests.harness.lab.lan import wait_until
 
 DATA = b"the-word-nobody-may-read"
@@ -120,7 +120,7 @@ def test_no_secret_is_logged(place: Path) -> None:
             manager.change_swarm(f"rotate{role}Token=true")
         secrets.add_tokens(manager)
         worker.post("/swarm/leave")
-        with pytest.raises(Refused):
+        with pytest.raises(ApiError):
             worker.join(used, manager)
         worker.join(manager.token(), manager)
         manager.call("DELETE", f"/nodes/{left}?force=1")  # otherwise a rotation waits for it
@@ -155,7 +155,7 @@ def test_no_secret_is_logged(place: Path) -> None:
             if attempt == key:
                 second.post("/swarm/unlock", {"UnlockKey": key})
             else:
-                with pytest.raises(Refused):
+                with pytest.raises(ApiError):
                     second.post("/swarm/unlock", {"UnlockKey": attempt})
         second.wait_ready("m", "n", "w", timeout=60)
         for daemon in everybody:

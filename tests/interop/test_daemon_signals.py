@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tests.harness.lab.daemons import ROOT, Daemon, free_port, own_loopback_ip
 from tests.harness.lab.lan import wait_until
-from tests.harness.lab.rest import answers
+from tests.harness.lab.rest import responds
 
 
 def metrics_at(addr: str) -> bool:
@@ -86,11 +86,11 @@ def test_it_outlives_its_terminal(place: Path) -> None:
     )
     try:
         os.close(terminal)
-        wait_until("it answers", lambda: answers(run / "swarmd.sock"), 60)
+        wait_until("it answers", lambda: responds(run / "swarmd.sock"), 60)
         os.close(main)
         process.send_signal(signal.SIGHUP)  # again, now that no output can be written
         for _ in range(5):
-            assert answers(run / "swarmd.sock")
+            assert responds(run / "swarmd.sock")
         process.send_signal(signal.SIGTERM)
         # Python returns 120 after a normal end whose last output could not be written.
         assert process.wait(30) == 120

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.lab.daemons import Daemon, Refused
+from tests.harness.lab.daemons import ApiError, Daemon
 from tests.harness.lab.engines import Engine, Lan, require_engine, wait_until
 from tests.harness.lab.quorum import SOON_MISSED, init, join, label, label_of, wait_listed
 from tests.harness.lab.swarmds import Swarmd
@@ -117,7 +117,7 @@ def test_a_healthy_manager_alone_may_move_to_another_address(place: Path) -> Non
         assert managers(m1) == {"m1": f"{m1.ip}:{other.port}"}
         request = {"ListenAddr": other.addr, "RemoteAddrs": [f"{m1.ip}:{other.port}"]}
         other.post("/swarm/join", {**request, "JoinToken": m1.token()})
-        with pytest.raises(Refused, match="not a swarm manager") as refused:
+        with pytest.raises(ApiError, match="not a swarm manager") as refused:
             force(other)
         assert refused.value.status == 503
 
@@ -128,7 +128,7 @@ def test_a_port_that_cannot_be_had_leaves_the_node_as_it_was(place: Path) -> Non
         m2.init()
         before = m1.shape()
         addr = {"ListenAddr": m2.addr, "AdvertiseAddr": m1.addr}
-        with pytest.raises(Refused, match="address already in use"):
+        with pytest.raises(ApiError, match="address already in use"):
             m1.post("/swarm/init", {**addr, "ForceNewCluster": True, "Spec": {}})
         m1.wait_ready("m1")
         assert m1.shape() == before

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.lab.daemons import Daemon, Refused, own_loopback_ip
+from tests.harness.lab.daemons import ApiError, Daemon, own_loopback_ip
 from tests.harness.lab.lan import wait_until
 
 pytestmark = pytest.mark.timeout(300)
@@ -24,7 +24,7 @@ def managers(daemon: Daemon) -> dict[str, str]:
     """Return host name -> reachability of all managers; empty without a leader."""
     try:
         nodes = daemon.get("/nodes")
-    except Refused:
+    except ApiError:
         return {}
     return {
         node["Description"].get("Hostname", ""): node["ManagerStatus"]["Reachability"]
@@ -37,7 +37,7 @@ def test_a_join_without_room_for_the_log_changes_nothing(place: Path) -> None:
     small = ["prlimit", "--fsize=10000000"]
     with Daemon(place / "m1") as m1, Daemon(place / "m2", user=small) as m2:
         m1.init()
-        with pytest.raises(Refused, match="its disk does not take the log"):
+        with pytest.raises(ApiError, match="its disk does not take the log"):
             m2.join(m1.token("Manager"), m1)
         assert m2.state() == "inactive"
         m1.label_self("still", "writes")

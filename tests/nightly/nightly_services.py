@@ -86,10 +86,10 @@ def show_payloads(swarm: Swarm, tmp_path: Path) -> None:
     for node in (*swarm.stock, swarm.worker):
         call = [SHELL, "nc", "-w", "5", node.ip, "8088"]
 
-        def answers(call: list[str] = call) -> bool:  # not while the server starts again
+        def responds(call: list[str] = call) -> bool:  # not while the server starts again
             return swarm.manager.run(call, check=False).stdout == "hi\n"
 
-        wait_until("it answers", answers, 20)
+        wait_until("it answers", responds, 20)
     docker("service", "rm", "all")
     docker("secret", "rm", "word")
     docker("config", "rm", "plain")

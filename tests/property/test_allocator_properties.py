@@ -17,7 +17,7 @@ from swarmd.cluster.allocator.planner import KEY
 from swarmd.cluster.allocator.subnets import Block, Subnets
 from swarmd.cluster.planning import make
 from swarmd.cluster.store import Batch, Store, Transaction, edit
-from tests.harness.services.planners import a_moment
+from tests.harness.services.planners import a_context
 
 POOL = IPv4Network("10.0.0.0/26")
 
@@ -157,7 +157,7 @@ class World:
 
     def plan(self) -> bool:
         """Plan and commit once. A new planner that only knows the state must make the same plan."""
-        moment = a_moment(memo=self.memo)
+        moment = a_context(memo=self.memo)
         plan = self.allocator.plan(self.store.view(), KEY, moment)
         assert plan == self.allocator.plan(self.store.view(), KEY, moment)
         assert plan == Allocator().plan(self.store.view(), KEY, moment)

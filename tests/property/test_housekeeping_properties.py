@@ -15,7 +15,7 @@ from swarmd import api
 from swarmd.cluster.controllers.keymanager import SUBSYSTEMS, KeyManager
 from swarmd.cluster.controllers.rolemanager import RoleManager
 from swarmd.cluster.model.quorum import can_remove
-from tests.harness.services.planners import a_moment, carry_out, plan_twice, settle, store_of
+from tests.harness.services.planners import a_context, carry_out, plan_twice, settle, store_of
 
 NOW = 1_700_000_000.0
 ROLES = (api.NodeRole.WORKER, api.NodeRole.MANAGER)
@@ -54,11 +54,11 @@ def test_roles_settle(nodes: list[tuple[api.NodeRole, api.NodeRole]], peers: lis
         if node.role == api.NodeRole.WORKER and node.id in members:  # it joined Raft again
             assert node.spec.desired_role == node.role
         elif node.role == node.spec.desired_role:
-            assert planner.plan(store.view(), node.id, a_moment(NOW)).wake_at is None
+            assert planner.plan(store.view(), node.id, a_context(NOW)).wake_at is None
         else:  # only a demotion waits, and only for the removal from Raft
             assert node.role == api.NodeRole.MANAGER and node.id in members
     for key in planner.all_keys(store.view()):
-        plan = plan_twice(planner, store, key, a_moment(NOW))
+        plan = plan_twice(planner, store, key, a_context(NOW))
         assert not plan.changes
         if plan.effects:
             assert key in members and can_remove(peers, key)
@@ -86,14 +86,14 @@ def test_keys_settle_and_times_only_grow(held: list[tuple[str, int]], passing: l
         before = store.view().cluster()
         assert before is not None
         newest = max(key.lamport_time for key in before.network_bootstrap_keys)
-        moment = a_moment(NOW + after, memo=memo)
+        moment = a_context(NOW + after, memo=memo)
         plan = plan_twice(planner, store, "c1", moment)
         memo = plan.memo
         if not plan.changes:
             assert plan.wake_at is not None and plan.wake_at > NOW + after
             continue
         carry_out(store, plan, 200 + number)
-        again = plan_twice(planner, store, "c1", a_moment(NOW + after, memo=memo))
+        again = plan_twice(planner, store, "c1", a_context(NOW + after, memo=memo))
         assert not again.changes
         cluster_now = store.view().cluster()
         assert cluster_now is not None

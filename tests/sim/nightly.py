@@ -20,8 +20,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from multiprocessing import Pool
 
-from tests.harness.nodesim import story
-from tests.harness.raft import live, pace, sim
+from tests.harness.nodesim import scenario
+from tests.harness.raft import failover, live, sim
 from tests.harness.raft.coverage import KINDS, Report, missing, table
 from tests.harness.services import servicechaos
 
@@ -49,9 +49,9 @@ def services(seed: int) -> Report:
 SUITES = (
     Suite("live", "leaders while faults stand", 50_000, live.run_seed, live.KINDS),
     Suite("raft", "Raft members in bad worlds", 10_000, sim.run_seed, KINDS),
-    Suite("pace", "swarmd and stock timing", 2_000, pace.run_seed, pace.EPISODES),
+    Suite("failover", "swarmd and stock timing", 2_000, failover.run_seed, failover.EPISODES),
     Suite("services", "services under failures and changes of leader", 10_000, services),
-    Suite("nodes", "whole nodes while faults stand", 2_000, story.run_seed, story.KINDS),
+    Suite("nodes", "whole nodes while faults stand", 2_000, scenario.run_seed, scenario.KINDS),
 )
 
 

@@ -21,7 +21,7 @@ from tests.harness.virtual import LoopClock, run_virtual
 
 SEEDS = 20
 ROUNDS = 4
-TROUBLES = ("conflicts", "raises", "sleeps", "hangs", "fails")
+FAULTS = ("conflicts", "raises", "sleeps", "hangs", "fails")
 BURST_SECONDS = 0.1
 COMMIT_SECONDS = 0.01
 BOUND_SECONDS = BURST_SECONDS + 3 * COMMIT_SECONDS
@@ -46,11 +46,11 @@ class Echo(Planner):
     def __init__(self, name: str, rng: random.Random, committer: StoreCommitter) -> None:
         self.name, self._committer = name, committer
         self.quiet_seconds = rng.choice((0, BURST_SECONDS / 2))
-        troubles = rng.choices(("", *rng.sample(TROUBLES, 2)), k=rng.randint(1, 20))
+        faults = rng.choices(("", *rng.sample(FAULTS, 2)), k=rng.randint(1, 20))
         if rng.random() < 0.1:  # this loop is stuck altogether
-            troubles = ["hangs"] * (reconciler.PLANS_IN_FLIGHT_MAX + 1)
-        self.ids = {str(key): [f"{name}/{key}/0/{one}"] for key, one in enumerate(troubles)}
-        if "" in troubles:  # one plan for several objects, as the scheduler makes
+            faults = ["hangs"] * (reconciler.PLANS_IN_FLIGHT_MAX + 1)
+        self.ids = {str(key): [f"{name}/{key}/0/{one}"] for key, one in enumerate(faults)}
+        if "" in faults:  # one plan for several objects, as the scheduler makes
             self.ids["both"] = [f"{name}/both/0/conflicts", f"{name}/both/1/"]
 
     def all_keys(self, view: View) -> Iterable[Key]:
@@ -94,7 +94,7 @@ def touch(committer: StoreCommitter, id: str) -> None:
     committer.now(lambda tx: tx.update(draft))
 
 
-async def story(seed: int) -> list[str]:
+async def scenario(seed: int) -> list[str]:
     """Keep changing nodes. Return the first ones without trouble that were not done in time."""
     rng, store = random.Random(seed), Store()
     committer = StoreCommitter(store, COMMIT_SECONDS)
@@ -123,7 +123,7 @@ async def story(seed: int) -> list[str]:
 
 
 def run_seed(seed: int) -> None:
-    if late := run_virtual(story(seed)):
+    if late := run_virtual(scenario(seed)):
         raise Broken(f"seed {seed}: S3: {late} are held up")
 
 

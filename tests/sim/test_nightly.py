@@ -21,7 +21,7 @@ def test_all_suites_run_and_tell(capsys):
     assert nightly.main(["--seeds", "2", "--start", "5", "--jobs", "2"]) == 0
     out = capsys.readouterr().out
     assert "raft: Raft members in bad worlds, 2 seeds" in out
-    assert "pace: swarmd and stock timing, 2 seeds" in out
+    assert "failover: swarmd and stock timing, 2 seeds" in out
     assert "crash" in out and "way back to work" in out
     assert out.count("failed: none") == len(nightly.SUITES)
 

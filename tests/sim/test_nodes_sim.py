@@ -18,7 +18,7 @@ from swarmd.manager.raft.node import MemberChanges, RaftNode
 from swarmd.manager.raft.node.snapshotting import Snapshotter
 from swarmd.node.identity import IdentityClient
 from tests.harness.nodesim.hosts import PROCESS
-from tests.harness.nodesim.story import Story, run_seed
+from tests.harness.nodesim.scenario import Scenario, run_seed
 from tests.harness.raft.checks import first_failure
 from tests.harness.waiting import eventually
 
@@ -32,16 +32,18 @@ def test_the_guarantees_hold_while_faults_stand(seed):
 
 
 def pick_in_turn(monkeypatch, names):
-    """Let the events of a plot choose these hosts, one letter each. `restart` chooses one, too."""
+    """Let the steps of a scenario choose these hosts, one letter each. `restart` does, too."""
     hosts = map("abcdef".index, names)
-    monkeypatch.setattr(Story, "_pick", lambda story, fits=None: story._world.hosts[next(hosts)])
-    monkeypatch.setattr(Story, "restart", lambda story: story._pick().start())
+    monkeypatch.setattr(
+        Scenario, "_pick", lambda scenario, fits=None: scenario._world.hosts[next(hosts)]
+    )
+    monkeypatch.setattr(Scenario, "restart", lambda scenario: scenario._pick().start())
 
 
 def test_a_manager_finds_another_that_moved_while_it_was_away(monkeypatch):
     pick_in_turn(monkeypatch, "abca")
-    plot = "glance kill glance return_elsewhere glance kill restart glance"
-    assert run_seed(0, plot.split(), managers=3).tally["M2"]
+    steps = "check kill check return_elsewhere check kill restart check"
+    assert run_seed(0, steps.split(), managers=3).tally["M2"]
 
 
 @pytest.mark.parametrize(
@@ -57,13 +59,13 @@ def test_a_joining_manager_finds_the_only_other_one_after_its_move(monkeypatch, 
         PROCESS.get().kill()
         return raft_id
 
-    async def join(story):
-        a, _, c, *_ = story._world.hosts
+    async def join(scenario):
+        a, _, c, *_ = scenario._world.hosts
         if also == "no list of managers":
-            story._network.losing.add("Dispatcher/Session")
-        c.process.spawn(story._operator.join(c, a, "manager"))
+            scenario._network.losing.add("Dispatcher/Session")
+        c.process.spawn(scenario._operator.join(c, a, "manager"))
         await asyncio.sleep(10)
-        assert not a.process.alive and len(story._ledger.members) == 2
+        assert not a.process.alive and len(scenario._committed.members) == 2
         if also == "a restart":
             c.process.kill()
             c.start()
@@ -82,8 +84,8 @@ def test_a_joining_manager_finds_the_only_other_one_after_its_move(monkeypatch, 
             c.start()
 
     monkeypatch.setattr(MemberChanges, "add", add_and_die)
-    monkeypatch.setattr(Story, "join", join)
-    assert run_seed(0, ["join", "glance"], managers=1).tally["M2"]
+    monkeypatch.setattr(Scenario, "join", join)
+    assert run_seed(0, ["join", "check"], managers=1).tally["M2"]
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -95,9 +97,9 @@ def test_a_removed_member_votes_when_the_leader_dies_before_the_others_know(
     apply = RaftNode._apply_change
     waited = []
 
-    async def demote(story):
-        network, a = story._network, story._progress.leader()
-        b, c, d = (host for host in story._world.hosts if host.manager and host is not a)
+    async def demote(scenario):
+        network, a = scenario._network, scenario._progress.leader()
+        b, c, d = (host for host in scenario._world.hosts if host.manager and host is not a)
         gone = d.manager.raft
 
         def apply_alone(raft, *arguments):
@@ -112,15 +114,15 @@ def test_a_removed_member_votes_when_the_leader_dies_before_the_others_know(
             network.cut |= {(a, d), (d, a)}
             await asyncio.sleep(25)
         a.process.spawn(
-            story._operator.set_role(d.membership.identity.node_id, api.NodeRole.WORKER)
+            scenario._operator.set_role(d.membership.identity.node_id, api.NodeRole.WORKER)
         )
         await eventually(lambda: gone.leaving)
         a.process.kill()
         await eventually(lambda: b.manager.raft.is_leader() or c.manager.raft.is_leader())
         waited.append(True)
 
-    monkeypatch.setattr(Story, "demote", demote, raising=False)
-    run_seed(seed, ["glance", "demote"], managers=4)
+    monkeypatch.setattr(Scenario, "demote", demote, raising=False)
+    run_seed(seed, ["check", "demote"], managers=4)
     assert waited
 
 
@@ -130,13 +132,13 @@ def test_two_managers_that_join_at_once_outlive_the_first(monkeypatch, seed, res
     """Manager a makes c and d voters, and dies before it answers the second of them."""
     add = MemberChanges.add
 
-    async def join(story):
-        a, _, c, d, *_ = story._world.hosts
+    async def join(scenario):
+        a, _, c, d, *_ = scenario._world.hosts
 
         async def add_and_die(changes, node_id, *arguments):
             raft_id = await add(changes, node_id, *arguments)
-            if len(story._ledger.members) == 3 and a.process.alive:
-                second = story._ledger.host_of[node_id]
+            if len(scenario._committed.members) == 3 and a.process.alive:
+                second = scenario._committed.host_of[node_id]
                 await asyncio.sleep(0.5)  # the first of them learns of the commit
                 a.process.kill()
                 if restart:
@@ -145,33 +147,33 @@ def test_two_managers_that_join_at_once_outlive_the_first(monkeypatch, seed, res
 
         monkeypatch.setattr(MemberChanges, "add", add_and_die)
         for host in (c, d):
-            host.process.spawn(story._operator.join(host, a, "manager"))
+            host.process.spawn(scenario._operator.join(host, a, "manager"))
         await asyncio.sleep(10)
         assert not a.process.alive
         for host in (c, d):
             host.start()
 
-    monkeypatch.setattr(Story, "join", join)
-    assert run_seed(seed, ["join", "glance"], managers=1).tally["M2"]
+    monkeypatch.setattr(Scenario, "join", join)
+    assert run_seed(seed, ["join", "check"], managers=1).tally["M2"]
 
 
 @pytest.mark.parametrize("meanwhile", ["age", "rotate"])
 def test_a_node_that_missed_the_end_of_a_rotation_returns(monkeypatch, meanwhile):
     """Manager c holds the rotation up until worker d has renewed and is away."""
     pick_in_turn(monkeypatch, "cadcad" if meanwhile == "rotate" else "cadcd")
-    plot = f"glance kill rotate settle kill restart settle {meanwhile} glance glance restart glance"
-    assert run_seed(0, plot.split(), managers=3).tally["R4"]
+    steps = f"check kill rotate settle kill restart settle {meanwhile} check check restart check"
+    assert run_seed(0, steps.split(), managers=3).tally["R4"]
 
 
 def test_a_manager_without_a_link_to_the_leader_follows_rotations(monkeypatch):
-    def cut(story):
-        a, _, c, *_ = story._world.hosts
-        story._network.cut |= {(a, c), (c, a)}
+    def cut(scenario):
+        a, _, c, *_ = scenario._world.hosts
+        scenario._network.cut |= {(a, c), (c, a)}
 
-    monkeypatch.setattr(Story, "cut", cut)
+    monkeypatch.setattr(Scenario, "cut", cut)
     pick_in_turn(monkeypatch, "aa")
-    plot = "glance cut rotate glance rotate glance age glance mend_all glance"
-    assert run_seed(0, plot.split(), managers=3).tally["R4"]
+    steps = "check cut rotate check rotate check age check mend_all check"
+    assert run_seed(0, steps.split(), managers=3).tally["R4"]
 
 
 @pytest.mark.parametrize(
@@ -183,65 +185,65 @@ def test_no_node_is_down_when_its_manager_loses_the_link_to_the_leader(
 ):
     """Worker d has its session through manager c. Leader a must miss neither c nor d."""
 
-    async def cut(story):
-        a, _, c, d, *_ = story._world.hosts
-        await a.process.spawn(story._operator.set_heartbeat(heartbeat_seconds))
-        while story._network.at(d.membership._picker.picked.addr) is not c:
+    async def cut(scenario):
+        a, _, c, d, *_ = scenario._world.hosts
+        await a.process.spawn(scenario._operator.set_heartbeat(heartbeat_seconds))
+        while scenario._network.at(d.membership._picker.picked.addr) is not c:
             d.membership._agent.reopen()
             await asyncio.sleep(3)
-        await asyncio.sleep(story._rng.uniform(6, 9))
-        getattr(story._network, link).add((c, a))
+        await asyncio.sleep(scenario._rng.uniform(6, 9))
+        getattr(scenario._network, link).add((c, a))
         if link == "cut":
-            story._network.cut.add((a, c))
+            scenario._network.cut.add((a, c))
         await asyncio.sleep(20)
-        assert not [line for line in story._world.lines if "heartbeat failure" in line]
-        assert story._network.at(d.membership._picker.picked.addr) is not c
+        assert not [line for line in scenario._world.lines if "heartbeat failure" in line]
+        assert scenario._network.at(d.membership._picker.picked.addr) is not c
 
     if timing == "stock":
         monkeypatch.setattr("swarmd.manager.raft.node.timers.RaftTimers.mark", nothing)
-    monkeypatch.setattr(Story, "cut", cut)
+    monkeypatch.setattr(Scenario, "cut", cut)
     run_seed(5, ["cut"], managers=3)
 
 
 @pytest.mark.parametrize("managers", [2, 3])
 def test_a_demoted_manager_is_not_down_while_it_waits_for_its_certificate(monkeypatch, managers):
-    async def demote(story):
-        a, b, *_ = story._world.hosts
-        await a.process.spawn(story._operator.set_heartbeat(2))
+    async def demote(scenario):
+        a, b, *_ = scenario._world.hosts
+        await a.process.spawn(scenario._operator.set_heartbeat(2))
         await asyncio.sleep(20)
         node_id = b.membership.identity.node_id
         with monkeypatch.context() as patch:
             patch.setattr(IdentityClient, "obtain", lambda *arguments: asyncio.Future())
-            await a.process.spawn(story._operator.set_role(node_id, api.NodeRole.WORKER))
+            await a.process.spawn(scenario._operator.set_role(node_id, api.NodeRole.WORKER))
             await asyncio.sleep(50)
-        assert not [line for line in story._world.lines if "heartbeat failure" in line]
+        assert not [line for line in scenario._world.lines if "heartbeat failure" in line]
         b.process.kill()  # its renewal would hang for ever
         b.start()
 
-    monkeypatch.setattr(Story, "demote", demote)
+    monkeypatch.setattr(Scenario, "demote", demote)
     run_seed(5, ["demote"], managers=managers)
 
 
 def test_a_manager_joins_a_leader_that_is_newer_than_a_snapshot(monkeypatch):
     """Manager a moves, which takes a snapshot. Then c and d join, a dies, and e joins."""
 
-    async def join(story):
-        a, _, c, d, e, _ = story._world.hosts
-        a.addrs.append(story._world.new_addr())
+    async def join(scenario):
+        a, _, c, d, e, _ = scenario._world.hosts
+        a.addrs.append(scenario._world.new_addr())
         await a.process.spawn(a.process.node.move(a.settings()))
         for host in (c, d):
-            await host.process.spawn(story._operator.join(host, a, "manager"))
+            await host.process.spawn(scenario._operator.join(host, a, "manager"))
             await asyncio.sleep(3)
         a.process.kill()
         await asyncio.sleep(5)
-        e.process.spawn(story._operator.join(e, c, "manager"))
+        e.process.spawn(scenario._operator.join(e, c, "manager"))
         await asyncio.sleep(30)
         assert len(e.manager.members()) == 4 and e.manager.raft.leader() is not None
 
     monkeypatch.setattr(Snapshotter, "due", only_when_asked)
-    monkeypatch.setattr(Story, "join", join)
+    monkeypatch.setattr(Scenario, "join", join)
     for seed in range(2):
-        run_seed(seed, ["join", "glance"], managers=1)
+        run_seed(seed, ["join", "check"], managers=1)
 
 
 def only_when_asked(self, applied, config, due=Snapshotter.due):
@@ -254,16 +256,16 @@ def test_rare_heartbeats_of_a_stock_leader_are_no_cut(monkeypatch, heartbeat_tic
     async def idle(*arguments):
         """Replace the operator's reads, which cause additional heartbeats."""
 
-    async def cut(story):
+    async def cut(scenario):
         await asyncio.sleep(90)
-        assert not [line for line in story._world.lines if "commands go through" in line]
+        assert not [line for line in scenario._world.lines if "commands go through" in line]
 
     monkeypatch.setattr("swarmd.manager.raft.node.timers.RaftTimers.mark", nothing)
     monkeypatch.setattr("swarmd.manager.raft.node.timers.EAGER_TICKS", 0)
     monkeypatch.setattr("swarmd.manager.raft.node.timers.STOCK", Timing(100, heartbeat_ticks))
     monkeypatch.setattr("swarmd.rpc.leaderproxy.LeaderProxy.be_certain", idle)
     monkeypatch.setattr("tests.harness.nodesim.operator.Operator.write_and_read", idle)
-    monkeypatch.setattr(Story, "cut", cut)
+    monkeypatch.setattr(Scenario, "cut", cut)
     run_seed(5, ["cut"], managers=3)
 
 
@@ -277,31 +279,31 @@ def test_a_new_leader_whose_writes_are_refused_pauses_between_attempts(monkeypat
             monkeypatch.setattr(RaftNode, "submit", submit)
         raise NotLeader
 
-    async def restart(story):
-        a = story._world.hosts[0]
+    async def restart(scenario):
+        a = scenario._world.hosts[0]
         a.process.kill()
         monkeypatch.setattr(RaftNode, "submit", refuse)
         a.start()
         await asyncio.sleep(10)
         assert times[-1] - times[0] > 1
 
-    monkeypatch.setattr(Story, "restart", restart)
-    run_seed(0, ["restart", "glance"], managers=1)
+    monkeypatch.setattr(Scenario, "restart", restart)
+    run_seed(0, ["restart", "check"], managers=1)
 
 
 def test_a_seed_is_a_run():
-    run = partial(run_seed, plot=["join", "doom", "demote", "rotate", "kill"], managers=3)
+    run = partial(run_seed, steps=["join", "kill_later", "demote", "rotate", "kill"], managers=3)
     assert run(1) == run(1) != run(2)
 
 
 @dataclass(frozen=True)
 class Planted:
-    """A fault, and a short plot in which the check of `guarantee` finds it with few seeds."""
+    """A fault, and a few steps in which the check of `guarantee` finds it with few seeds."""
 
     guarantee: str
     replaces: str
     by: object
-    plot: str
+    steps: str
     managers: int = 3
 
 
@@ -328,59 +330,67 @@ PLANTED = {
         "E4",
         "manager.leadership.RaftLeadership.is_certain",
         lambda self: self.is_leader(),
-        "isolate glance",
+        "isolate check",
     ),
     "no room is reserved for the log": Planted(
-        "M1", "manager.raft.wal.disk.RaftDisk.reserve", nothing, "promote glance", 1
+        "M1", "manager.raft.wal.disk.RaftDisk.reserve", nothing, "promote check", 1
     ),
     "a new address counts only once it is committed": Planted(
         "M2",
         "manager.raft.transport.transport.Peers.found_at",
         nothing,
-        "return_elsewhere glance",
+        "return_elsewhere check",
         2,
     ),
     "a raft id outlives its log": Planted(
-        "M3", "node.memberlog.MemberLog.prepare", no_lost_ids, "lose_log glance"
+        "M3", "node.memberlog.MemberLog.prepare", no_lost_ids, "lose_log check"
     ),
     "a new address is not announced": Planted(
         "M5",
         "manager.raft.membership.address.OwnAddress.settled",
         True,
-        "return_elsewhere glance",
+        "return_elsewhere check",
         1,
     ),
     "a node ignores its new role": Planted(
-        "R1", "node.renewer.Renewer.renew_now", nothing, "promote glance", 1
+        "R1", "node.renewer.Renewer.renew_now", nothing, "promote check", 1
     ),
     "every certificate is a manager's": Planted(
         "R2",
         "cluster.controllers.signer.subject_for",
         lambda node, cluster_id: Subject(node.id, cluster_id, (MANAGER_ROLE,)),
-        "glance",
+        "check",
         1,
     ),
     "the certificate alone gives rights": Planted(
-        "R2", "manager.caserver.StoreAuthorizer.role_of", nothing, "glance demote glance " * 3, 2
+        "R2",
+        "manager.caserver.StoreAuthorizer.role_of",
+        nothing,
+        "check demote check " * 3,
+        2,
     ),
     "a certificate is renewed at its end": Planted(
-        "R3", "node.renewer.renewal_time", lambda start, end, entropy: end, "age glance", 1
+        "R3", "node.renewer.renewal_time", lambda start, end, entropy: end, "age check", 1
     ),
     "each request makes a node": Planted(
         "R4",
         "manager.caserver.NodeCA._joining_id",
         lambda self, csr: PROCESS.get().host.world.rng.randbytes(12).hex(),
-        "lose_answers join glance glance",
+        "lose_responses join check check",
         1,
     ),
     "uses of a token are not counted": Planted(
-        "R5", "cluster.admission.Grant.spent", lambda self: self, "crowd glance", 1
+        "R5", "cluster.admission.Grant.spent", lambda self: self, "join_all check", 1
     ),
     "a missing heartbeat is not written down": Planted(
         "S1", "manager.dispatcher.leaderstate.LeaderState._flush_marks", no_marks, "kill settle", 1
     ),
     "an agent waits too long after a failure": Planted(
-        "S2", "worker.agent.agent.next_backoff", lambda _: 1e6, "isolate settle mend_all glance", 1
+        "S2",
+        "worker.agent.agent.next_backoff",
+        lambda _: 1e6,
+        "isolate settle mend_all check",
+        1,
     ),
     "an old member deposes the forced leader": Planted(
         "F1", "manager.raft.transport.raft.RaftService._needs_search", obey_removed, "force", 2
@@ -395,6 +405,6 @@ PLANTED = {
 def test_a_planted_fault_is_found(name, monkeypatch):
     fault = PLANTED[name]
     monkeypatch.setattr(f"swarmd.{fault.replaces}", fault.by)
-    run = partial(run_seed, plot=fault.plot.split(), managers=fault.managers)
+    run = partial(run_seed, steps=fault.steps.split(), managers=fault.managers)
     found = first_failure(run, range(PLANTED_SEEDS_MAX)).partition("\n")[0]
     assert f": {fault.guarantee}: " in found

@@ -20,7 +20,7 @@ from tests.harness.waiting import eventually
 def undisturbed(monkeypatch: pytest.MonkeyPatch, root: Path, pauses, seconds: float) -> None:
     """Write for `seconds` while `pauses(group)` runs. The first leader must keep its term."""
 
-    async def story(group: Paused) -> None:
+    async def scenario(group: Paused) -> None:
         leader = group.leader
         assert leader is not None
         term = leader.node.term
@@ -31,7 +31,7 @@ def undisturbed(monkeypatch: pytest.MonkeyPatch, root: Path, pauses, seconds: fl
         assert group.terms() == {term} and leader.node.is_leader()
         assert len(group.acknowledged) > seconds / 2
 
-    run_paused(monkeypatch, root, story)
+    run_paused(monkeypatch, root, scenario)
 
 
 @pytest.mark.parametrize("seconds", [0.3, 0.7])
@@ -88,7 +88,7 @@ def test_slow_disks(monkeypatch, tmp_path, names) -> None:
 
 @pytest.mark.parametrize("seconds", [2.5, 6.0, 25.0])
 def test_a_long_pause_of_the_leader_costs_one_election(monkeypatch, tmp_path, seconds) -> None:
-    async def story(group: Paused) -> None:
+    async def scenario(group: Paused) -> None:
         first = group.leader
         assert first is not None
         term = first.node.term
@@ -103,4 +103,4 @@ def test_a_long_pause_of_the_leader_costs_one_election(monkeypatch, tmp_path, se
         assert not first.node.is_leader()
         assert len(group.acknowledged) > before > 10
 
-    run_paused(monkeypatch, tmp_path, story)
+    run_paused(monkeypatch, tmp_path, scenario)

@@ -13,7 +13,7 @@ from swarmd.cluster.orchestrator.planner import Orchestrator
 from swarmd.cluster.planning import make_possible
 from swarmd.cluster.store import Transaction, edit
 from tests.harness.services import simswarm
-from tests.harness.services.planners import a_moment, store_of
+from tests.harness.services.planners import a_context, store_of
 from tests.harness.services.simservice import Watched, begin, fail_over, played
 from tests.harness.services.simswarm import SimSwarm
 from tests.harness.virtual import LoopClock, run_virtual
@@ -327,7 +327,7 @@ def test_a_slot_whose_replacement_was_refused_is_updated_later() -> None:
     store = store_of(new, api.Node(id="n"), *tasks)
     memo, updated = None, []
     for number in range(4):
-        moment = a_moment(NOW + 10 * number, seed=number, memo=memo)
+        moment = a_context(NOW + 10 * number, seed=number, memo=memo)
         plan = Orchestrator().plan(store.view(), "web", moment)
         memo = plan.memo
         tx = store.begin(20 + 2 * number, NOW)

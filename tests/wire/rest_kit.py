@@ -82,32 +82,32 @@ class FakeControl:
     """Answers manager calls from a table of responses, errors or functions."""
 
     def __init__(self) -> None:
-        self.answers: dict[str, Any] = {}
+        self.responses: dict[str, Any] = {}
         self.calls: list[tuple[str, Message]] = []
 
     async def unary(self, method: str, request: Message, *, timeout: float | None = None) -> Any:
         """Answer one call from the table. A Get without an answer finds nothing."""
         self.calls.append((method, request))
-        answer = self.answers.get(method)
-        if answer is None:
+        response = self.responses.get(method)
+        if response is None:
             if method.startswith("Control/Get"):
                 raise NotFound("not found")
             if method.startswith("Control/List"):
                 return getattr(api, method.removeprefix("Control/") + "Response")()
             raise AssertionError(f"unexpected call {method}")
-        if isinstance(answer, Exception):
-            raise answer
-        return answer(request) if callable(answer) else answer
+        if isinstance(response, Exception):
+            raise response
+        return response(request) if callable(response) else response
 
     async def server_stream(
         self, method: str, request: Message, *, timeout: float | None = None
     ) -> AsyncIterator[Any]:
         """Yield the answers from the table. An error ends them."""
         self.calls.append((method, request))
-        for answer in self.answers[method]:
-            if isinstance(answer, Exception):
-                raise answer
-            yield answer
+        for response in self.responses[method]:
+            if isinstance(response, Exception):
+                raise response
+            yield response
 
     def sent(self, method: str) -> Any:
         """Return the last request of that method."""
@@ -142,7 +142,7 @@ class FakeBackend:
     """A node in a state set by the test. It records the calls it gets."""
 
     state: LocalState = MANAGER
-    caller: Any = field(default_factory=FakeControl)
+    client: Any = field(default_factory=FakeControl)
     asked: list[tuple[str, Any]] = field(default_factory=list)
     fails: dict[str, Exception] = field(default_factory=dict)
     messages: Channel[api.WatchMessage] = field(default_factory=lambda: Channel(100))
@@ -224,7 +224,7 @@ class FakeBackend:
         """Return the simulated manager, if the state has one."""
         if not self.state.control_available:
             raise Unavailable("no manager here")
-        return self.caller
+        return self.client
 
     async def events(self) -> AsyncIterator[Changes]:
         """Yield the messages that the test puts into `messages`."""

@@ -226,8 +226,8 @@ async def call(caller: RpcClient, short: str, request: Any = None, **options: An
         return await caller.client_stream(short, one(), **options)
     if not method.server_streaming:
         return await caller.unary(short, request, **options)
-    async with aclosing(as_generator(caller.server_stream(short, request, **options))) as answers:
-        return await anext(answers)
+    async with aclosing(as_generator(caller.server_stream(short, request, **options))) as responses:
+        return await anext(responses)
 
 
 @contextlib.asynccontextmanager
@@ -282,7 +282,7 @@ def calls_in_progress(server: Server) -> int:
     return sum(client.calls for client in server.clients)
 
 
-def link_of(caller: Any) -> Any:
+def connection_of(caller: Any) -> Any:
     """Return the TLS connection of a caller."""
     return caller._connection.tunnel.connection
 
@@ -291,7 +291,9 @@ HEARTBEAT = api.HeartbeatRequest(session_id="s")
 
 
 @contextlib.asynccontextmanager
-async def tls_door(credentials: Credentials, inner: list[int], *, alpn: bool) -> AsyncIterator[int]:
+async def tls_proxy(
+    credentials: Credentials, inner: list[int], *, alpn: bool
+) -> AsyncIterator[int]:
     """Run a small TLS server that forwards to the loopback port `inner[0]`.
 
     It does not use our TLS code. The port is read for each connection.

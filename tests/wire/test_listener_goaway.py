@@ -22,11 +22,11 @@ from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import (
     HEARTBEAT,
     Root,
+    connection_of,
     dialled,
     dummy_services,
-    link_of,
     serving,
-    tls_door,
+    tls_proxy,
 )
 from tests.wire.test_listener_streams import SESSION, Endless
 
@@ -62,7 +62,7 @@ async def test_new_calls_leave_a_manager_that_said_goodbye_and_old_streams_finis
     await first.server.start()
     await second.server.start()
     inner = [first.port]
-    async with tls_door(root.issue("m1", "swarm-manager"), inner, alpn=True) as port:
+    async with tls_proxy(root.issue("m1", "swarm-manager"), inner, alpn=True) as port:
         caller = await dial(f"127.0.0.1:{port}", root.issue("w1"))
         stream = as_generator(caller.server_stream("Dispatcher/Session", SESSION))
         assert (await anext(stream)).session_id == "1"
@@ -83,8 +83,8 @@ async def test_new_calls_leave_a_manager_that_said_goodbye_and_old_streams_finis
 async def test_connections_leave_nothing_behind() -> None:
     """After good, refused and broken connections no descriptors or entries remain."""
     root, foreign = Root(), Root()
-    house = Endless()
-    services = dummy_services([], {"Dispatcher/Session": house.session})
+    served = Endless()
+    services = dummy_services([], {"Dispatcher/Session": served.session})
 
     async def one(number: int) -> None:
         async with dialled(server, root.issue(f"w{number}")) as caller:
@@ -92,7 +92,7 @@ async def test_connections_leave_nothing_behind() -> None:
             await anext(stream)
             await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
             if number % 2:
-                link_of(caller).abort()
+                connection_of(caller).abort()
         _, writer = await asyncio.open_connection("127.0.0.1", server.port)
         writer.write(b"GET / HTTP/1.1\r\n\r\n")
         writer.close()
@@ -105,9 +105,9 @@ async def test_connections_leave_nothing_behind() -> None:
         counts = []
         for _ in range(4):
             await asyncio.gather(*(one(number) for number in range(10)))
-            await eventually(lambda: not len(server.clients) and not house.open)
+            await eventually(lambda: not len(server.clients) and not served.open)
             gc.collect()
             await asyncio.sleep(0.1)
             counts.append(len(os.listdir("/proc/self/fd")))
-        assert not len(server.clients) and not len(server.calls) and not house.open
+        assert not len(server.clients) and not len(server.calls) and not served.open
     assert counts[-1] <= counts[0] + 3, counts

@@ -14,7 +14,7 @@ from swarmd.base.clock import SystemClock
 from swarmd.net import tlsconnection as link
 from swarmd.rpc.tunnel import open_tls_connection
 from tests.harness.fakes.h2peer import HELLO
-from tests.harness.fakes.keyupdates import Stubborn, needs_library
+from tests.harness.fakes.keyupdates import KeyUpdater, needs_library
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import Root, dummy_services, serving
 
@@ -40,7 +40,7 @@ async def test_answers_nobody_reads_are_not_kept_without_end(
     other = root.issue("m2", role="swarm-manager")
     (tmp_path / "m2.pem").write_bytes(other.cert_pem + other.key_pem)
     async with serving(dummy_services([]), root.issue(role="swarm-manager")) as server:
-        client = await asyncio.to_thread(Stubborn, server.port, HELLO, tmp_path / "m2.pem")
+        client = await asyncio.to_thread(KeyUpdater, server.port, HELLO, tmp_path / "m2.pem")
         asking = asyncio.ensure_future(asyncio.to_thread(client.ask, stop))
         try:
             await eventually(lambda: "bytes of answers are left unread" in caplog.text)

@@ -238,20 +238,20 @@ async def test_errors_of_the_leader_arrive_unchanged() -> None:
 
 
 async def test_closing_a_forwarded_stream_ends_it_at_the_leader() -> None:
-    house = Endless()
+    served = Endless()
     async with (
-        cluster({"Dispatcher/Session": house.session}) as at,
+        cluster({"Dispatcher/Session": served.session}) as at,
         dialled(at.follower, at.root.issue("w1")) as caller,
     ):
         async with aclosing(caller.server_stream("Dispatcher/Session", SESSION)) as stream:
             assert (await anext(stream)).session_id == "w1"
-        await eventually(lambda: house.open == 0)
+        await eventually(lambda: served.open == 0)
 
 
 async def test_forwarded_stream_ends_when_the_leader_goes() -> None:
-    house = Endless()
+    served = Endless()
     async with (
-        cluster({"Dispatcher/Session": house.session}) as at,
+        cluster({"Dispatcher/Session": served.session}) as at,
         dialled(at.follower, at.root.issue("w1")) as caller,
     ):
         stream = caller.server_stream("Dispatcher/Session", SESSION)
@@ -542,12 +542,12 @@ async def test_a_repeated_change_that_is_refused_may_have_been_made(
 
     class Once(RpcClient):
         def __init__(self) -> None:
-            self.answers: list[SwarmError] = [Disconnected("connection error"), second]
+            self.responses: list[SwarmError] = [Disconnected("connection error"), second]
 
         async def unary(self, method: str, request: Any, **options: Any) -> Any:
             if method == "Health/Check":
                 return await healthy(request, Peer())
-            raise self.answers.pop(0)
+            raise self.responses.pop(0)
 
     own = InProcess(dummy_services([]), Peer("m2", local=True), Follower(Once()))
     with pytest.raises(told):

@@ -37,9 +37,9 @@ from tests.wire.rpc_kit import (
     Seen,
     call,
     calls_in_progress,
+    connection_of,
     dialled,
     dummy_services,
-    link_of,
     raw_connection,
     serving,
 )
@@ -51,7 +51,7 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 
 @dataclass
-class House:
+class Served:
     """A running server with its root, a connected worker, and the calls that reached it."""
 
     server: Server
@@ -75,13 +75,13 @@ class House:
 
 
 @contextlib.asynccontextmanager
-async def house(limits: Limits | None = None) -> AsyncIterator[House]:
+async def served(limits: Limits | None = None) -> AsyncIterator[Served]:
     root = Root()
     seen: list[Seen] = []
     async with serving(
         dummy_services(seen), root.issue("m1", "swarm-manager"), limits=limits
     ) as server:
-        yield House(server, root, seen)
+        yield Served(server, root, seen)
 
 
 async def ended(reader: asyncio.StreamReader) -> bytes:
@@ -92,45 +92,45 @@ async def ended(reader: asyncio.StreamReader) -> bytes:
         return b""
 
 
-async def plain_http(house: House) -> None:
-    reader, writer = await house.raw()
+async def plain_http(served: Served) -> None:
+    reader, writer = await served.raw()
     writer.write(b"GET /info HTTP/1.1\r\nHost: x\r\n\r\n")
     await ended(reader)
     writer.close()
 
 
-async def plain_http2(house: House) -> None:
-    reader, writer = await house.raw()
+async def plain_http2(served: Served) -> None:
+    reader, writer = await served.raw()
     writer.write(PREFACE)
     await ended(reader)
     writer.close()
 
 
-async def noise(house: House) -> None:
-    reader, writer = await house.raw()
+async def noise(served: Served) -> None:
+    reader, writer = await served.raw()
     writer.write(bytes(range(256)) * 40)
     await ended(reader)
     writer.close()
 
 
-async def half_a_hello(house: House) -> None:
+async def half_a_hello(served: Served) -> None:
     """Start a TLS record, then close the connection."""
-    _, writer = await house.raw()
+    _, writer = await served.raw()
     writer.write(b"\x16\x03\x01\x02\x00\x01")
     await writer.drain()
     writer.close()
     await asyncio.sleep(0)
 
 
-async def silent(house: House) -> None:
-    reader, writer = await house.raw()
+async def silent(served: Served) -> None:
+    reader, writer = await served.raw()
     assert await ended(reader) == b""
     writer.close()
 
 
-async def drip(house: House) -> None:
+async def drip(served: Served) -> None:
     """Continue the handshake one byte at a time. The time limit applies anyway."""
-    reader, writer = await house.raw()
+    reader, writer = await served.raw()
     gone = asyncio.ensure_future(ended(reader))
     for byte in b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" * 10:
         writer.write(bytes([byte]))
@@ -141,36 +141,36 @@ async def drip(house: House) -> None:
     writer.close()
 
 
-async def old_tls(house: House) -> None:
-    context = house.context("h2")
+async def old_tls(served: Served) -> None:
+    context = served.context("h2")
     context.set_ciphers("ALL:@SECLEVEL=0")
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)
         context.minimum_version = ssl.TLSVersion.TLSv1
         context.maximum_version = ssl.TLSVersion.TLSv1_1
     with pytest.raises((ssl.SSLError, ConnectionError)):
-        await house.raw(context)
+        await served.raw(context)
 
 
-async def other_alpn(house: House) -> None:
+async def other_alpn(served: Served) -> None:
     """Make a valid TLS connection for another protocol, and use that protocol."""
-    reader, writer = await house.raw(house.context("http/1.1"))
+    reader, writer = await served.raw(served.context("http/1.1"))
     writer.write(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
     await ended(reader)
     writer.close()
 
 
-async def garbage_inside(house: House) -> None:
+async def garbage_inside(served: Served) -> None:
     """Make a valid TLS connection, then send data that is not HTTP/2."""
-    reader, writer = await house.raw(house.context("h2"))
+    reader, writer = await served.raw(served.context("h2"))
     writer.write(b"\x00\xff" * 4000)
     await ended(reader)
     writer.close()
 
 
-async def garbage_outside(house: House) -> None:
+async def garbage_outside(served: Served) -> None:
     """Make a valid TLS connection, then send bytes that are not a TLS record."""
-    reader, writer = await house.raw(house.context("h2"))
+    reader, writer = await served.raw(served.context("h2"))
     raw = writer.get_extra_info("socket")
     raw = raw._sock if hasattr(raw, "_sock") else raw
     raw.send(b"\x00\xff" * 4000)
@@ -178,28 +178,28 @@ async def garbage_outside(house: House) -> None:
     writer.close()
 
 
-async def oversized(house: House) -> None:
-    async with dialled(house.server, house.root.issue("w2")) as caller:
+async def oversized(served: Served) -> None:
+    async with dialled(served.server, served.root.issue("w2")) as caller:
         update = api.UpdateTaskStatusRequest(session_id="x" * (9 << 20))
         with pytest.raises(ResourceExhausted):
             await caller.unary("Dispatcher/UpdateTaskStatus", update, timeout=10)
         await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
 
 
-async def foreign(house: House) -> None:
-    stranger = Root().issue("m1", "swarm-manager", roots=house.root.pem)
-    await refused(house, stranger)
+async def foreign(served: Served) -> None:
+    stranger = Root().issue("m1", "swarm-manager", roots=served.root.pem)
+    await refused(served, stranger)
 
 
-async def expired(house: House) -> None:
+async def expired(served: Served) -> None:
     past = datetime.timedelta(hours=-1)
-    await refused(house, house.root.issue("m1", "swarm-manager", ends=past))
+    await refused(served, served.root.issue("m1", "swarm-manager", ends=past))
 
 
-async def refused(house: House, credentials: Credentials) -> None:
+async def refused(served: Served, credentials: Credentials) -> None:
     # With TLS 1.3 the client finishes before its certificate is checked, so dial may succeed.
     with pytest.raises(Unavailable):
-        async with dialled(house.server, credentials) as caller:
+        async with dialled(served.server, credentials) as caller:
             await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
 
 
@@ -223,11 +223,11 @@ REASON = {
 
 @pytest.mark.parametrize("bad", BAD, ids=lambda bad: bad.__name__)
 async def test_bad_input_is_refused_once_and_others_go_on(
-    bad: Callable[[House], Awaitable[None]], caplog: pytest.LogCaptureFixture
+    bad: Callable[[Served], Awaitable[None]], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
     limits = SHORT if bad in (silent, drip) else None
-    async with house(limits) as at, dialled(at.server, at.root.issue("w1")) as good:
+    async with served(limits) as at, dialled(at.server, at.root.issue("w1")) as good:
         stop = asyncio.Event()
 
         async def beat() -> None:
@@ -253,7 +253,7 @@ async def test_bad_input_is_refused_once_and_others_go_on(
 
 async def test_a_client_without_alpn_is_served() -> None:
     """Engines of 20.10 connect without ALPN after their certificate was renewed."""
-    async with house() as at:
+    async with served() as at:
         reader, writer = await at.raw(at.context())
         writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0")
         async with asyncio.timeout(5):
@@ -263,7 +263,7 @@ async def test_a_client_without_alpn_is_served() -> None:
 
 
 async def test_many_silent_clients_do_not_delay_others() -> None:
-    async with house(Limits(handshake_seconds=30)) as at:
+    async with served(Limits(handshake_seconds=30)) as at:
         crowd = [await at.raw() for _ in range(100)]
         async with asyncio.timeout(5), dialled(at.server, at.root.issue("w1")) as caller:
             await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
@@ -272,7 +272,7 @@ async def test_many_silent_clients_do_not_delay_others() -> None:
 
 
 async def test_silent_connections_do_not_keep_a_node_out() -> None:
-    async with house(Limits(handshake_seconds=30, handshakes_max=3)) as at:
+    async with served(Limits(handshake_seconds=30, handshakes_max=3)) as at:
         crowd = [await at.raw() for _ in range(3)]
         await eventually(lambda: len(at.server._listener._connections) == 3)
         async with dialled(at.server, at.root.issue("w1")) as caller:
@@ -287,7 +287,7 @@ async def test_silent_connections_do_not_keep_a_node_out() -> None:
 
 async def test_silent_connections_do_not_interrupt_a_handshake() -> None:
     """However many of them come between the two halves of the handshake."""
-    async with house(Limits(handshake_seconds=30, handshakes_max=2)) as at:
+    async with served(Limits(handshake_seconds=30, handshakes_max=2)) as at:
         incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         context = at.context("h2")
         context.set_ecdh_curve(tls.GROUP)  # another group needs one more round trip
@@ -307,7 +307,7 @@ async def test_silent_connections_do_not_interrupt_a_handshake() -> None:
 
 
 async def test_idle_anonymous_connections_do_not_keep_others_out() -> None:
-    async with house(TWO_ANONYMOUS) as at, dialled(at.server, at.root.issue("w1")) as known:
+    async with served(TWO_ANONYMOUS) as at, dialled(at.server, at.root.issue("w1")) as known:
         await known.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         crowd = [await at.raw(at.context("h2")) for _ in range(2)]
         async with dialled(at.server, Credentials(at.root.pem)) as joiner:
@@ -320,7 +320,7 @@ async def test_idle_anonymous_connections_do_not_keep_others_out() -> None:
 
 
 async def test_the_kernel_probes_idle_clients() -> None:
-    async with house(Limits()) as at:
+    async with served(Limits()) as at:
         _, writer = await at.raw(at.context("h2"))
         [link] = at.server._listener._connections
         assert link._transport is not None
@@ -332,7 +332,7 @@ async def test_the_kernel_probes_idle_clients() -> None:
 
 
 async def test_a_call_under_way_is_spared_for_idle_connections() -> None:
-    async with house(TWO_ANONYMOUS) as at:
+    async with served(TWO_ANONYMOUS) as at:
         reader, writer = await at.raw(at.context("h2"))
         writer.write(h2peer.HELLO + h2peer.headers(1, "CA/GetRootCACertificate"))
         await eventually(lambda: calls_in_progress(at.server))
@@ -345,7 +345,7 @@ async def test_a_call_under_way_is_spared_for_idle_connections() -> None:
 
 
 async def test_one_node_does_not_take_all_connections() -> None:
-    async with house(Limits(worker=replace(Limits().worker, per_client_max=2))) as at:
+    async with served(Limits(worker=replace(Limits().worker, per_client_max=2))) as at:
         w1 = at.root.issue("w1")
         async with dialled(at.server, at.root.issue("w2")) as other:
             await other.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
@@ -368,7 +368,7 @@ def _connections_in_memory() -> list[object]:
 @pytest.mark.parametrize("secure", [True, False])
 async def test_a_connection_closed_for_a_fault_leaves_no_garbage(secure: bool) -> None:
     """This also applies to a connection that does not use TLS."""
-    async with house() as at:
+    async with served() as at:
         gc.collect()  # what other tests have left
         gc.disable()
         try:
@@ -384,7 +384,7 @@ async def test_a_connection_closed_for_a_fault_leaves_no_garbage(secure: bool) -
 
 async def test_a_connection_that_ended_leaves_no_garbage() -> None:
     """The garbage collector rarely checks old objects, so leftovers would fill the memory."""
-    async with house() as at:
+    async with served() as at:
         gc.collect()  # what other tests have left
         gc.disable()
         try:
@@ -402,7 +402,7 @@ async def test_a_client_with_hundreds_of_certificates_is_hung_up_on(
 ) -> None:
     """OpenSSL would search all of them for an issuer."""
     caplog.set_level(logging.INFO)
-    async with house() as at:
+    async with served() as at:
         chain = b"".join(at.root.issue(f"n{n}").cert_pem for n in range(3))
         async with dialled(at.server, at.root.issue("w1", chain=chain)) as caller:
             await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
@@ -415,7 +415,7 @@ async def test_a_client_with_hundreds_of_certificates_is_hung_up_on(
 
 @pytest.mark.parametrize(("role", "largest"), [("swarm-worker", 512 << 10), ("", 128 << 10)])
 async def test_the_largest_message_depends_on_the_role(role: str, largest: int) -> None:
-    async with house() as at:
+    async with served() as at:
         who = at.root.issue("w1") if role else Credentials(at.root.pem)
         async with dialled(at.server, who) as caller:
             for size, refused in ((largest - 10, False), (largest + 1, True)):
@@ -442,7 +442,7 @@ def test_limits_follow_the_open_files_granted() -> None:
 
 async def test_rejections_are_not_logged_without_end(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
-    async with house() as at:
+    async with served() as at:
         for _ in range(20):
             await plain_http(at)
     lines = [record for record in caplog.records if record.name.endswith("listener")]
@@ -471,7 +471,7 @@ async def test_unknown_methods_get_the_stock_response() -> None:
 async def test_unreadable_request_is_the_callers_fault_only() -> None:
     import grpc
 
-    async with house() as at, dialled(at.server, at.root.issue("w1")) as caller:
+    async with served() as at, dialled(at.server, at.root.issue("w1")) as caller:
         line = await caller._get_connection()
         with pytest.raises(grpc.aio.AioRpcError) as error:
             await line._channel.unary_unary("/docker.swarmkit.v1.Dispatcher/Heartbeat")(
@@ -490,7 +490,7 @@ async def test_unusable_credentials_fail_at_start() -> None:
 
 
 async def test_port_taken_fails_at_start() -> None:
-    async with house() as at:
+    async with served() as at:
         with pytest.raises(OSError, match="Address already in use") as refused:
             async with serving(
                 dummy_services([]),
@@ -506,7 +506,7 @@ async def test_port_taken_fails_at_start() -> None:
 
 
 async def test_ports_come_and_go_while_it_serves() -> None:
-    async with house() as at:
+    async with served() as at:
         server, first = at.server, f"127.0.0.1:{at.server.port}"
         for_worker = at.root.issue("w1")
         assert not await server.listen_also(first), "open already"
@@ -541,8 +541,8 @@ async def test_a_wildcard_covers_every_address_of_both_families() -> None:
 
 
 async def test_a_manager_that_acknowledges_nothing_is_given_up() -> None:
-    async with house() as at, dialled(at.server, at.root.issue("w1")) as caller:
-        sock = link_of(caller)._transport.get_extra_info("socket")
+    async with served() as at, dialled(at.server, at.root.issue("w1")) as caller:
+        sock = connection_of(caller)._transport.get_extra_info("socket")
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 20_000
 
 
@@ -578,7 +578,7 @@ async def test_invalid_text_is_mended_only_for_nodes_of_the_swarm(
     ids=["no preface", "idle", "unfinished call", "too many bytes"],
 )
 async def test_an_anonymous_connection_does_not_last(limits: Limits, data: bytes) -> None:
-    async with house(limits) as at:
+    async with served(limits) as at:
         reader, writer = await raw_connection(at.server.port, Credentials(at.root.pem))
         writer.write(data)
         await ended(reader)
@@ -588,7 +588,7 @@ async def test_an_anonymous_connection_does_not_last(limits: Limits, data: bytes
 @pytest.mark.parametrize("role", ["", "swarm-worker"])
 async def test_a_message_that_is_too_large_is_refused_by_its_length(role: str) -> None:
     """Otherwise the server would hold all of it in memory first."""
-    async with house() as at:
+    async with served() as at:
         who = at.root.issue("w1") if role else Credentials(at.root.pem)
         reader, writer = await raw_connection(at.server.port, who)
         writer.write(h2peer.HELLO + h2peer.headers(1, "CA/GetRootCACertificate"))
@@ -599,7 +599,7 @@ async def test_a_message_that_is_too_large_is_refused_by_its_length(role: str) -
 
 async def test_no_header_changes_the_identity_of_a_caller() -> None:
     """The names by which gRPC knows its peers are no secret to users of the host."""
-    async with house() as at, dialled(at.server, at.root.issue("m2", "swarm-manager")) as manager:
+    async with served() as at, dialled(at.server, at.root.issue("m2", "swarm-manager")) as manager:
         await call(manager, "Health/Check", timeout=5)
         table = await asyncio.to_thread(Path("/proc/net/unix").read_text)
         names = set(re.findall(r"@(swarmd-\w+)", table))

@@ -47,14 +47,14 @@ async def manager(host: str) -> AsyncIterator[tuple[Server, Credentials]]:
         yield server, root.issue("w1")
 
 
-async def answers(caller: RpcClient) -> None:
+async def responds(caller: RpcClient) -> None:
     await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
 
 
 async def answers_at(addr: str, worker: Credentials) -> None:
     caller = await dial(addr, worker)
     try:
-        await answers(caller)
+        await responds(caller)
     finally:
         await caller.close()
 
@@ -82,7 +82,7 @@ def test_one_address_then_all_and_back(run: Run) -> None:
             first, other = f"127.0.0.1:{server.port}", f"127.0.0.5:{server.port}"
             everywhere = f"0.0.0.0:{server.port}"
             async with dialled(server, worker) as before:
-                await answers(before)
+                await responds(before)
                 await demand_silent(other, worker)
                 for _ in range(2):
                     assert await server.listen_also(everywhere)
@@ -91,16 +91,16 @@ def test_one_address_then_all_and_back(run: Run) -> None:
                     assert server.addresses == [everywhere]
                     await answers_at(first, worker)
                     by_wildcard = await dial(other, worker)
-                    await answers(by_wildcard)
+                    await responds(by_wildcard)
                     demand_closed_to_others(everywhere)
                     demand_closed_to_others(first)
                     await server.stop_listening(everywhere)
                     assert server.addresses == [first]
                     await demand_silent(other, worker)
-                    await answers(by_wildcard)
+                    await responds(by_wildcard)
                     await by_wildcard.close()
                     await answers_at(first, worker)
-                await answers(before)
+                await responds(before)
 
     run(work())
 
@@ -145,7 +145,7 @@ def test_another_process_on_the_port_is_not_shared_with(run: Run) -> None:
                     with pytest.raises(OSError, match="in use") as refused:
                         await server.listen_also(f"0.0.0.0:{server.port}")
                     assert refused.value.errno == errno.EADDRINUSE
-                    await answers(before)
+                    await responds(before)
                 assert server.addresses == [first]
                 await answers_at(first, worker)
                 demand_closed_to_others(first)

@@ -9,7 +9,7 @@ from swarmd.rpc.server import Limits, Server
 from tests.harness.fakes import h2peer
 from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import Cluster, Root, calls_in_progress, dummy_services, raw_connection
-from tests.wire.test_listener_limits import ended, house
+from tests.wire.test_listener_limits import ended, served
 
 
 async def test_not_after_a_second_cancellation() -> None:
@@ -30,7 +30,7 @@ async def test_not_after_a_second_cancellation() -> None:
 
 
 async def test_not_one_that_is_accepted_as_the_port_closes() -> None:
-    async with house(Limits(handshake_seconds=60)) as at:
+    async with served(Limits(handshake_seconds=60)) as at:
         front = at.server._listener
     assert front is not None
     ours, theirs = socket.socketpair()

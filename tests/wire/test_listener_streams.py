@@ -167,23 +167,23 @@ async def test_server_may_refuse_a_client_stream_early() -> None:
 
 
 async def test_closing_a_stream_ends_its_handler() -> None:
-    house = Endless()
-    async with pair({"Dispatcher/Session": house.session}) as (_, caller):
+    served = Endless()
+    async with pair({"Dispatcher/Session": served.session}) as (_, caller):
         async with aclosing(caller.server_stream("Dispatcher/Session", SESSION)) as stream:
             assert (await anext(stream)).session_id == "m1"
-            assert house.open == 1
-        await eventually(lambda: house.open == 0)
+            assert served.open == 1
+        await eventually(lambda: served.open == 0)
         await call(caller, "Health/Check", timeout=5)
 
 
 async def test_hanging_up_ends_all_handlers() -> None:
-    house = Endless()
-    async with pair({"Dispatcher/Session": house.session}) as (server, caller):
+    served = Endless()
+    async with pair({"Dispatcher/Session": served.session}) as (server, caller):
         streams = [caller.server_stream("Dispatcher/Session", SESSION) for _ in range(3)]
         for stream in streams:
             await anext(stream)
         await caller.close()
-        await eventually(lambda: house.open == 0)
+        await eventually(lambda: served.open == 0)
         with pytest.raises(SwarmError):
             await anext(streams[0])
         with pytest.raises(Unavailable):
@@ -271,27 +271,27 @@ async def test_broken_request_stream_never_looks_whole(how: str) -> None:
 
 async def test_slow_reader_stops_the_sender() -> None:
     """Flow control works end to end: a caller that does not read costs one message, not all."""
-    house = Endless()
-    async with pair({"Dispatcher/Session": house.flood}) as (_, caller):
+    served = Endless()
+    async with pair({"Dispatcher/Session": served.flood}) as (_, caller):
         async with aclosing(caller.server_stream("Dispatcher/Session", SESSION)) as stream:
             await anext(stream)
             before = -1
             async with asyncio.timeout(20):
-                while house.sent != before:
-                    before = house.sent
+                while served.sent != before:
+                    before = served.sent
                     await asyncio.sleep(0.3)
-            assert house.sent < 40, "the server collects what nobody reads"
-            stopped = house.sent
+            assert served.sent < 40, "the server collects what nobody reads"
+            stopped = served.sent
             for _ in range(40):
                 await anext(stream)
-            assert house.sent > stopped
+            assert served.sent > stopped
             await call(caller, "Health/Check", timeout=5)
-        await eventually(lambda: house.open == 0)
+        await eventually(lambda: served.open == 0)
 
 
 async def test_client_that_reads_no_bytes_at_all_stops_the_sender() -> None:
-    house = Endless()
-    async with pair({"Dispatcher/Session": house.flood}) as (server, caller):
+    served = Endless()
+    async with pair({"Dispatcher/Session": served.flood}) as (server, caller):
         stream = caller.server_stream("Dispatcher/Session", SESSION)
         await anext(stream)
         assert caller._connection is not None
@@ -299,14 +299,14 @@ async def test_client_that_reads_no_bytes_at_all_stops_the_sender() -> None:
         link.hold()
         before = -1
         async with asyncio.timeout(20):
-            while house.sent != before:
-                before = house.sent
+            while served.sent != before:
+                before = served.sent
                 await asyncio.sleep(0.3)
-        assert house.sent < 40
+        assert served.sent < 40
         async with dialled(server, caller.credentials) as other:
             await call(other, "Health/Check", timeout=5)
         link.abort()
-        await eventually(lambda: house.open == 0)
+        await eventually(lambda: served.open == 0)
         await as_generator(stream).aclose()
 
 
@@ -392,10 +392,10 @@ async def test_broken_invariant_ends_the_server() -> None:
 
 
 async def test_shutdown_ends_endless_streams_at_once() -> None:
-    house = Endless()
+    served = Endless()
     root = Root()
     manager = root.issue("m1", "swarm-manager")
-    services = dummy_services([], {"Dispatcher/Session": house.session})
+    services = dummy_services([], {"Dispatcher/Session": served.session})
     server = Server(services, lambda: manager, Cluster(), None)
     ready = asyncio.Event()
     async with Tasks() as tasks:
@@ -409,11 +409,11 @@ async def test_shutdown_ends_endless_streams_at_once() -> None:
         ]
         for stream in streams:
             await anext(stream)
-        assert house.open == 100
+        assert served.open == 100
         running.cancel()
         await asyncio.wait({running}, timeout=20)  # a third of the grace period, also under load
         assert running.cancelled()
-        assert house.open == 0 and len(server.clients) == 0
+        assert served.open == 0 and len(server.clients) == 0
         for stream in streams:
             with pytest.raises(Unavailable):
                 await anext(stream)
@@ -450,9 +450,9 @@ async def test_shutdown_lets_short_calls_finish() -> None:
 
 
 async def test_streams_are_ended_by_choice() -> None:
-    house = Endless()
+    served = Endless()
     root = Root()
-    services = dummy_services([], {"Dispatcher/Session": house.session})
+    services = dummy_services([], {"Dispatcher/Session": served.session})
     async with (
         serving(services, root.issue("m1", "swarm-manager")) as server,
         dialled(server, root.issue("w1")) as one,
@@ -468,7 +468,7 @@ async def test_streams_are_ended_by_choice() -> None:
         assert ended == 1
         with pytest.raises(Aborted, match=r"^dispatcher is stopped$"):
             await anext(first)
-        assert house.ended == ["w1"] and house.open == 1
+        assert served.ended == ["w1"] and served.open == 1
         await one.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         await second.aclose()
 
@@ -510,8 +510,8 @@ class Gate:
 
 
 async def test_a_retired_connection_ends_with_its_last_call() -> None:
-    gate, house = Gate(), Endless()
-    handlers = {"Dispatcher/Heartbeat": gate.heartbeat, "Dispatcher/Session": house.session}
+    gate, served = Gate(), Endless()
+    handlers = {"Dispatcher/Heartbeat": gate.heartbeat, "Dispatcher/Session": served.session}
     async with pair(handlers) as (_, caller), asyncio.timeout(20):
         stream = caller.server_stream("Dispatcher/Session", SESSION)
         await anext(stream)
@@ -521,7 +521,7 @@ async def test_a_retired_connection_ends_with_its_last_call() -> None:
             await caller.retire()
             gate.open.set()
             assert await answer == api.HeartbeatResponse()
-        assert caller.connected and house.open == 1, "the stream goes on"
+        assert caller.connected and served.open == 1, "the stream goes on"
         await as_generator(stream).aclose()
         assert not caller.connected
         with pytest.raises(Disconnected):

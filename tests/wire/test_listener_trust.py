@@ -30,7 +30,7 @@ from tests.wire.rpc_kit import (
     dialled,
     dummy_services,
     serving,
-    tls_door,
+    tls_proxy,
 )
 from tests.wire.test_listener_goaway import Backend
 
@@ -358,7 +358,7 @@ async def test_client_copes_with_managers_that_select_no_alpn() -> None:
     backend = Backend()
     await backend.server.start()
     manager = root.issue("m1", "swarm-manager")
-    async with tls_door(manager, [backend.port], alpn=False) as port:
+    async with tls_proxy(manager, [backend.port], alpn=False) as port:
         for credentials in (root.issue("w1"), Credentials(root.pem), Credentials(None)):
             caller = await dial(f"127.0.0.1:{port}", credentials)
             await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)

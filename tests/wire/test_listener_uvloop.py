@@ -26,7 +26,7 @@ def on_uvloop(work: Coroutine[Any, Any, None]) -> None:
 
 async def everything() -> None:
     root, foreign, new = Root(), Root(), Root()
-    house = Endless()
+    served = Endless()
     seen: list[Seen] = []
     data = b"x" * (16 << 20)
 
@@ -34,7 +34,7 @@ async def everything() -> None:
         return api.GetRootCACertificateResponse(certificate=data)
 
     services = dummy_services(
-        seen, {"Dispatcher/Session": house.session, "CA/GetRootCACertificate": certificate}
+        seen, {"Dispatcher/Session": served.session, "CA/GetRootCACertificate": certificate}
     )
     current = [root.issue("m1", "swarm-manager")]
     limits = Limits(handshake_seconds=1.0)
@@ -48,7 +48,7 @@ async def everything() -> None:
             await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
             async with aclosing(caller.server_stream("Dispatcher/Session", SESSION)) as stream:
                 await anext(stream)
-            await eventually(lambda: house.open == 0)
+            await eventually(lambda: served.open == 0)
             await call(caller, "LogBroker/PublishLogs", timeout=5)
             big = api.UpdateTaskStatusRequest(session_id="x" * (9 << 20))
             with pytest.raises(ResourceExhausted):
@@ -65,7 +65,7 @@ async def everything() -> None:
         async with dialled(server, root.issue("w2")) as caller:
             stream = caller.server_stream("Dispatcher/Session", SESSION)
             await anext(stream)
-    assert house.open == 0
+    assert served.open == 0
     assert {item.peer.node_id for item in seen} == {"w1"}
 
 
@@ -75,9 +75,9 @@ def test_the_whole_path_on_uvloop() -> None:
 
 def test_slow_reader_stops_the_sender_on_uvloop() -> None:
     async def work() -> None:
-        house = Endless()
+        served = Endless()
         root = Root()
-        services = dummy_services([], {"Dispatcher/Session": house.flood})
+        services = dummy_services([], {"Dispatcher/Session": served.flood})
         async with (
             serving(services, root.issue("m1", "swarm-manager")) as server,
             dialled(server, root.issue("w1")) as caller,
@@ -87,13 +87,13 @@ def test_slow_reader_stops_the_sender_on_uvloop() -> None:
                 caller._connection.tunnel.connection.hold()
                 before = -1
                 async with asyncio.timeout(20):
-                    while house.sent != before:
-                        before = house.sent
+                    while served.sent != before:
+                        before = served.sent
                         await asyncio.sleep(0.3)
-                assert house.sent < 40, "the server collects what nobody reads"
+                assert served.sent < 40, "the server collects what nobody reads"
                 caller._connection.tunnel.connection.release()
                 for _ in range(60):
                     await anext(stream)
-            await eventually(lambda: house.open == 0)
+            await eventually(lambda: served.open == 0)
 
     on_uvloop(work())

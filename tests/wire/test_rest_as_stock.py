@@ -22,7 +22,7 @@ FORM = "application/x-www-form-urlencoded"
 def a_node() -> FakeBackend:
     """Return a manager that accepts updates of any node."""
     backend = FakeBackend()
-    backend.caller.answers["Control/UpdateNode"] = api.UpdateNodeResponse()
+    backend.client.responses["Control/UpdateNode"] = api.UpdateNodeResponse()
     return backend
 
 
@@ -90,7 +90,7 @@ async def test_networks_an_engine_refuses_itself(
         reply = await rest.call("POST", "/networks/create", body)
         assert (reply.status, reply.message) == (status, message)
         assert engine.bodies == []
-        assert "Control/CreateNetwork" not in [name for name, _ in rest.backend.caller.calls]
+        assert "Control/CreateNetwork" not in [name for name, _ in rest.backend.client.calls]
 
 
 async def test_a_network_that_only_lends_its_configuration_is_the_engines(tmp_path: Path) -> None:
@@ -103,7 +103,7 @@ async def test_a_network_that_only_lends_its_configuration_is_the_engines(tmp_pa
 
 async def test_clients_that_know_no_task_counts_may_say_anything_of_them(tmp_path: Path) -> None:
     backend = FakeBackend()
-    backend.caller.answers["Control/ListServices"] = api.ListServicesResponse()
+    backend.client.responses["Control/ListServices"] = api.ListServicesResponse()
     async with serving(tmp_path, backend) as rest:
         assert await rest.get("/v1.40/services?status=x") == []
         reply = await rest.call("GET", "/v1.41/services?status=x")

@@ -29,7 +29,7 @@ LOG = kept(
 def a_backend(**more: Any) -> FakeBackend:
     backend = FakeBackend(**more)
     clusters = api.ListClustersResponse(clusters=[api.Cluster(id="c")])
-    backend.caller.answers["Control/ListClusters"] = clusters
+    backend.client.responses["Control/ListClusters"] = clusters
     return backend
 
 

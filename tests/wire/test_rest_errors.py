@@ -92,7 +92,7 @@ def failing(error: Exception, *methods: str) -> FakeBackend:
     """Return a manager whose calls fail."""
     control = FakeControl()
     for method in methods:
-        control.answers[f"Control/{method}"] = error
+        control.responses[f"Control/{method}"] = error
     return FakeBackend(MANAGER, control)
 
 

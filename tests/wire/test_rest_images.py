@@ -132,7 +132,7 @@ async def test_a_slow_registry_does_not_delay_a_service(
 
 async def test_old_clients_get_services_with_a_digest(tmp_path: Path) -> None:
     control = FakeControl()
-    control.answers["Control/CreateService"] = api.CreateServiceResponse()
+    control.responses["Control/CreateService"] = api.CreateServiceResponse()
     async with (
         serving_registry() as registry,
         serving(tmp_path, FakeBackend(MANAGER, control)) as rest,

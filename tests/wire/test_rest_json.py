@@ -18,7 +18,7 @@ def a_manager() -> FakeBackend:
     """Return a manager that accepts new configs."""
     backend = FakeBackend()
     created = api.CreateConfigResponse(config=api.Config(id="c"))
-    backend.caller.answers["Control/CreateConfig"] = created
+    backend.client.responses["Control/CreateConfig"] = created
     return backend
 
 
@@ -39,7 +39,7 @@ async def test_half_a_surrogate_pair_in_a_body_is_replaced(
     async with serving(tmp_path, a_manager()) as rest:
         body = f'{{"Name": "x", "Labels": {{"{sent}": "{sent}"}}}}'.encode()
         assert (await rest.call("POST", f"/{version}/configs/create", body)).status == 201
-        spec = rest.backend.caller.sent("Control/CreateConfig").spec
+        spec = rest.backend.client.sent("Control/CreateConfig").spec
         assert dict(spec.annotations.labels) == {stored: stored}
 
 
@@ -55,7 +55,7 @@ async def test_the_bytes_of_a_surrogate_are_invalid_utf8(
 async def test_half_a_surrogate_pair_in_filters_is_replaced(tmp_path: Path) -> None:
     async with serving(tmp_path) as rest:
         assert await rest.get("/configs?filters=" + quote(r'{"name":["\ud800"]}')) == []
-        assert list(rest.backend.caller.sent("Control/ListConfigs").filters.name_prefixes) == [
+        assert list(rest.backend.client.sent("Control/ListConfigs").filters.name_prefixes) == [
             "\ufffd"
         ]
 

@@ -145,7 +145,7 @@ def a_manager() -> FakeBackend:
         return api.ListNetworksResponse(networks=found)
 
     created = api.CreateNetworkResponse(network=api.Network(id="created1"))
-    backend.caller.answers |= {
+    backend.client.responses |= {
         "Control/ListNetworks": listed,
         "Control/CreateNetwork": created,
         "Control/RemoveNetwork": api.RemoveNetworkResponse(),
@@ -182,7 +182,7 @@ async def test_without_engine_the_cluster_is_all_there_is(tmp_path: Path) -> Non
 async def test_ambiguous_and_bad_questions(tmp_path: Path) -> None:
     backend = a_manager()
     twins = [a_network("aa1", "x"), a_network("aa2", "x")]
-    backend.caller.answers["Control/ListNetworks"] = api.ListNetworksResponse(networks=twins)
+    backend.client.responses["Control/ListNetworks"] = api.ListNetworksResponse(networks=twins)
     async with serving(tmp_path, backend) as rest:
         reply = await rest.call("GET", "/networks/x")
         text = "2 matches found based on name: network x is ambiguous"
@@ -222,7 +222,7 @@ async def test_creates_go_where_the_driver_says(tmp_path: Path) -> None:
     async with both(tmp_path) as (rest, engine):
         reply = await rest.call("POST", "/v1.41/networks/create", create["request"]["body"])
         assert (reply.status, reply.json) == (201, {"Id": "created1", "Warning": ""})
-        sent = rest.backend.caller.sent("Control/CreateNetwork").spec
+        sent = rest.backend.client.sent("Control/CreateNetwork").spec
         assert (sent.annotations.name, sent.driver_config.name) == ("net0", "overlay")
         assert sent.ipam.driver.name == "default" and not sent.ipam.configs
         local = {"Name": "lb1", "Driver": "bridge", "Labels": {"ü": "\n"}}
@@ -259,7 +259,9 @@ async def test_newer_clients_are_told_how_many_addresses_are_left(tmp_path: Path
     network = api.Network(id=NET1)
     network.ipam.configs.add(subnet="10.0.1.0/24", gateway="10.0.1.1")
     async with serving(tmp_path) as rest:
-        rest.backend.caller.answers["Control/GetNetwork"] = api.GetNetworkResponse(network=network)
+        rest.backend.client.responses["Control/GetNetwork"] = api.GetNetworkResponse(
+            network=network
+        )
         assert "Status" not in await rest.get(f"/v1.51/networks/{NET1}")
         status = (await rest.get(f"/v1.52/networks/{NET1}"))["Status"]
     counts = {"IPsInUse": 3, "DynamicIPsAvailable": 253}
@@ -269,7 +271,7 @@ async def test_newer_clients_are_told_how_many_addresses_are_left(tmp_path: Path
 async def test_removals_go_where_the_network_is(tmp_path: Path) -> None:
     async with both(tmp_path) as (rest, engine):
         assert (await rest.call("DELETE", "/networks/net1")).status == 204
-        assert rest.backend.caller.sent("Control/RemoveNetwork").network_id == NET1
+        assert rest.backend.client.sent("Control/RemoveNetwork").network_id == NET1
         reply = await rest.call("DELETE", f"/networks/{'b' * 64}")
         assert reply.status == 204
         assert engine.seen[-1] == f"DELETE /networks/{'b' * 64}"
@@ -280,17 +282,17 @@ async def test_pruning_covers_both_and_skips_what_is_used(tmp_path: Path) -> Non
     async with both(tmp_path) as (rest, _):
         reply = await rest.call("POST", "/networks/prune")
         assert reply.json == {"NetworksDeleted": ["local1", "net1"]}
-        removed = [m for m, _ in rest.backend.caller.calls if m == "Control/RemoveNetwork"]
+        removed = [m for m, _ in rest.backend.client.calls if m == "Control/RemoveNetwork"]
         assert len(removed) == 1
         used = FailedPrecondition(f"network {NET1} is in use by service x")
-        rest.backend.caller.answers["Control/RemoveNetwork"] = used
+        rest.backend.client.responses["Control/RemoveNetwork"] = used
         reply = await rest.call("POST", "/networks/prune")
         assert reply.json == {"NetworksDeleted": ["local1"]}
         for filters in ({"label": ["other"]}, {"label!": ["l=1"]}, {"until": ["1500000000"]}):
-            calls = len(rest.backend.caller.calls)
+            calls = len(rest.backend.client.calls)
             target = f"/networks/prune?filters={quote(json.dumps(filters))}"
             assert (await rest.call("POST", target)).json == {"NetworksDeleted": ["local1"]}
-            assert len(rest.backend.caller.calls) == calls + 1
+            assert len(rest.backend.client.calls) == calls + 1
 
 
 async def test_the_engine_limits_the_version_and_lends_its_headers(tmp_path: Path) -> None:

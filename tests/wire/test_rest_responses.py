@@ -71,7 +71,7 @@ async def test_an_old_client_is_answered_in_its_version(
 async def test_a_long_response_comes_whole(tmp_path: Path) -> None:
     backend = FakeBackend()
     nodes = [api.Node(id=f"{number:025d}") for number in range(3000)]
-    backend.caller.answers["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes)
+    backend.client.responses["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes)
     async with serving(tmp_path, backend) as rest:
         found = await rest.get("/v1.41/nodes")
     assert [node["ID"] for node in found] == [node.id for node in nodes]

@@ -279,7 +279,7 @@ async def test_registry_credentials_are_kept_given_or_taken_from_before(tmp_path
     control = FakeControl()
     service = api.Service(id="s1", spec=a_service_spec("web"))
     service.spec.task.container.pull_options.registry_auth = "now"
-    control.answers |= {
+    control.responses |= {
         "Control/GetService": lambda _: api.GetServiceResponse(service=service),
         "Control/UpdateService": api.UpdateServiceResponse(),
     }
@@ -309,7 +309,7 @@ async def test_networks_become_ids_and_nameless_services_get_a_name(tmp_path: Pa
     control = FakeControl()
     network = api.ListNetworksResponse(networks=[api.Network(id="net-id")])
     created = api.CreateServiceResponse(service=api.Service(id="s1"))
-    control.answers |= {"Control/ListNetworks": network, "Control/CreateService": created}
+    control.responses |= {"Control/ListNetworks": network, "Control/CreateService": created}
     async with serving(tmp_path, FakeBackend(MANAGER, control)) as rest:
         wanted = body(Name="", TaskTemplate__Networks=[{"Target": "net1", "Aliases": ["x"]}])
         reply = await rest.call("POST", "/v1.29/services/create", wanted)
@@ -320,7 +320,7 @@ async def test_networks_become_ids_and_nameless_services_get_a_name(tmp_path: Pa
         wanted["TaskTemplate"]["ContainerSpec"]["Image"] = "bb:1"
         reply = await rest.call("POST", "/v1.29/services/create", wanted)
         assert reply.json["Warnings"][0].startswith("image bb:1 could not be accessed")
-        control.answers["Control/ListNetworks"] = NotFound("no")
+        control.responses["Control/ListNetworks"] = NotFound("no")
         reply = await rest.call("POST", "/services/create", wanted)
         assert reply.status == 404
 
@@ -336,7 +336,7 @@ async def test_logs_are_framed_unless_a_terminal_is_used(tmp_path: Path, tty: bo
     control = FakeControl()
     service = api.Service(id="s1", spec=a_service_spec("lg"))
     service.spec.task.container.tty = tty
-    control.answers |= {
+    control.responses |= {
         "Control/GetService": api.GetServiceResponse(service=service),
         "Logs/SubscribeLogs": [
             a_line("out\n"),
@@ -391,8 +391,8 @@ async def test_bad_log_requests(tmp_path: Path, query: str, status: int, message
     control = FakeControl()
     task = api.Task(id="t")
     task.spec.container.image = "x"
-    control.answers["Control/GetTask"] = api.GetTaskResponse(task=task)
-    async with serving(tmp_path, FakeBackend(caller=control)) as rest:
+    control.responses["Control/GetTask"] = api.GetTaskResponse(task=task)
+    async with serving(tmp_path, FakeBackend(client=control)) as rest:
         reply = await rest.call("GET", f"/tasks/t/logs?{query}")
         assert (reply.status, reply.message) == (status, message)
 
@@ -402,8 +402,8 @@ async def test_old_clients_see_networks_where_they_know_them(tmp_path: Path) -> 
     service.spec.task.networks.add(target="n1")
     service.previous_spec.CopyFrom(service.spec)
     control = FakeControl()
-    control.answers["Control/GetService"] = api.GetServiceResponse(service=service)
-    async with serving(tmp_path, FakeBackend(caller=control)) as rest:
+    control.responses["Control/GetService"] = api.GetServiceResponse(service=service)
+    async with serving(tmp_path, FakeBackend(client=control)) as rest:
         for version, shown in (("1.24", [{"Target": "n1"}]), ("1.25", None)):
             found = await rest.get(f"/v{version}/services/s1")
             for spec in (found["Spec"], found["PreviousSpec"]):
@@ -413,9 +413,9 @@ async def test_old_clients_see_networks_where_they_know_them(tmp_path: Path) -> 
 
 async def test_a_service_on_a_network_that_is_missing_responses_500(tmp_path: Path) -> None:
     control = FakeControl()
-    control.answers["Control/ListNetworks"] = api.ListNetworksResponse()
+    control.responses["Control/ListNetworks"] = api.ListNetworksResponse()
     none = "could not find the corresponding predefined swarm network: network none not found"
-    async with serving(tmp_path, FakeBackend(caller=control)) as rest:
+    async with serving(tmp_path, FakeBackend(client=control)) as rest:
         for name, answer in (("nosuch", (500, "network nosuch not found")), ("none", (404, none))):
             task = {"ContainerSpec": {"Image": IMAGE}, "Networks": [{"Target": name}]}
             reply = await rest.call("POST", "/services/create", {"Name": "a", "TaskTemplate": task})
@@ -444,7 +444,7 @@ async def test_other_tasks_run_during_a_large_batch_of_lines(
 
     monkeypatch.setattr(logs, "log_line", counted)
     control = FakeControl()
-    control.answers |= {
+    control.responses |= {
         "Control/GetService": api.GetServiceResponse(service=api.Service(spec=a_service_spec("a"))),
         "Logs/SubscribeLogs": [api.SubscribeLogsMessage(messages=[api.LogMessage()] * 3000)],
     }
@@ -464,7 +464,7 @@ async def service_log(tmp_path: Path, query: str, *messages: api.LogMessage) -> 
     service = api.Service(spec=a_service_spec("a"))
     service.spec.task.container.tty = True
     control = FakeControl()
-    control.answers |= {
+    control.responses |= {
         "Control/GetService": api.GetServiceResponse(service=service),
         "Logs/SubscribeLogs": [api.SubscribeLogsMessage(messages=[one]) for one in messages],
     }
@@ -510,7 +510,7 @@ async def test_the_tail_has_room_for_the_pieces_of_a_long_line(
     tmp_path: Path, tail: int, asked: int
 ) -> None:
     control = FakeControl()
-    control.answers |= {
+    control.responses |= {
         "Control/GetService": api.GetServiceResponse(service=api.Service(spec=a_service_spec("a"))),
         "Logs/SubscribeLogs": [],
     }
@@ -530,7 +530,7 @@ async def test_logs_of_one_task(tmp_path: Path) -> None:
     control = FakeControl()
     task = api.Task(id="t1")
     task.spec.container.image = "x"
-    control.answers |= {
+    control.responses |= {
         "Control/GetTask": api.GetTaskResponse(task=task),
         "Logs/SubscribeLogs": [a_line("one\n")],
     }
@@ -544,13 +544,13 @@ async def test_logs_of_one_task(tmp_path: Path) -> None:
 async def test_a_waiting_task_is_explained_without_a_leader(tmp_path: Path) -> None:
     """The manager answers from its own state, without any call to the leader."""
     backend = FakeBackend()
-    backend.caller.answers["Control/GetTask"] = FailedPrecondition("no leader")
+    backend.client.responses["Control/GetTask"] = FailedPrecondition("no leader")
     task = api.Task(id="t1", slot=1)
     task.status.state, task.status.err = api.TaskState.PENDING, "no suitable node"
     backend.explained = TaskExplanation(task, [Verdict("n1", "h1", "unsupported platform")])
     async with serving(tmp_path, backend) as rest:
         reply = await rest.call("GET", "/v1.41/tasks/t/why")
-    assert backend.asked == [("explain", "t")] and not backend.caller.calls
+    assert backend.asked == [("explain", "t")] and not backend.client.calls
     assert reply.json["ID"] == "t1" and reply.json["Status"]["Err"] == "no suitable node"
     assert reply.json["Nodes"] == [{"ID": "n1", "Hostname": "h1", "Reason": "unsupported platform"}]
 

@@ -56,8 +56,8 @@ def a_cluster() -> api.Cluster:
 def with_cluster(backend: FakeBackend) -> FakeBackend:
     """Return a manager that has the small cluster and accepts updates."""
     reply = api.ListClustersResponse(clusters=[a_cluster()])
-    backend.caller.answers["Control/ListClusters"] = reply
-    backend.caller.answers["Control/UpdateCluster"] = api.UpdateClusterResponse()
+    backend.client.responses["Control/ListClusters"] = reply
+    backend.client.responses["Control/UpdateCluster"] = api.UpdateClusterResponse()
     return backend
 
 
@@ -203,7 +203,7 @@ async def test_info_tells_what_did_not_work_at_the_start(tmp_path: Path) -> None
 async def test_info_warns_of_two_managers(tmp_path: Path) -> None:
     backend = with_cluster(FakeBackend())
     nodes = [a_node(NODE_ID, REACHABLE), a_node("b", REACHABLE), a_node("c")]
-    backend.caller.answers["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes)
+    backend.client.responses["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes)
     expected = recorded("rest/info-swarm-section.json")["two_managers"]
     async with serving(tmp_path, backend) as rest:
         info = await rest.get("/info")
@@ -212,14 +212,14 @@ async def test_info_warns_of_two_managers(tmp_path: Path) -> None:
         assert (swarm["Nodes"], swarm["Managers"]) == (3, 2)
         assert "JoinTokens" not in swarm["Cluster"]
         assert list(swarm) == list(expected)
-        backend.caller.answers["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes[1:])
+        backend.client.responses["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes[1:])
         assert "Warnings" not in (await rest.get("/info"))["Swarm"]
 
 
 async def test_info_without_quorum_shows_why(tmp_path: Path) -> None:
     backend = FakeBackend()
     for method in ("ListClusters", "ListNodes"):
-        backend.caller.answers[f"Control/{method}"] = NotLeader(NO_LEADER)
+        backend.client.responses[f"Control/{method}"] = NotLeader(NO_LEADER)
     expected = recorded("rest/info-swarm-section.json")["quorum_lost"]
     async with serving(tmp_path, backend) as rest:
         swarm = (await rest.get("/info"))["Swarm"]
@@ -245,7 +245,7 @@ async def test_init_hands_over_resolved_addresses_and_merges_the_spec(tmp_path: 
         subnet_size=26,
     )
     assert backend.asked == [("init", expected)]
-    update = backend.caller.sent("Control/UpdateCluster")
+    update = backend.client.sent("Control/UpdateCluster")
     assert update.cluster_id == "a2pc2g8p3j3x8g0yroy64h08o"
     assert update.cluster_version.index == 10
     assert update.spec.orchestration.task_history_retention_limit == 3
@@ -265,7 +265,7 @@ async def test_old_clients_cannot_set_what_they_do_not_know(tmp_path: Path) -> N
 async def test_refused_settings_leave_an_active_swarm(tmp_path: Path) -> None:
     backend = with_cluster(FakeBackend(INACTIVE, becomes=MANAGER))
     text = "minimum certificate expiry time is: 1h0m0s"
-    backend.caller.answers["Control/UpdateCluster"] = InvalidArgument(text)
+    backend.client.responses["Control/UpdateCluster"] = InvalidArgument(text)
     async with serving(tmp_path, backend) as rest:
         reply = await rest.call("POST", "/swarm/init", {"ListenAddr": "0.0.0.0:2377"})
         assert (reply.status, reply.message) == (
@@ -381,7 +381,7 @@ async def test_managers_leave_only_by_force(
     answer: Any = NotLeader(NO_LEADER)
     if nodes is not None:
         answer = api.ListNodesResponse(nodes=nodes)
-    backend.caller.answers["Control/ListNodes"] = answer
+    backend.client.responses["Control/ListNodes"] = answer
     async with serving(tmp_path, backend) as rest:
         reply = await rest.call("POST", "/swarm/leave")
         assert (reply.status, reply.message) == (503, texts.LEAVE_MANAGER + ending)
@@ -409,7 +409,7 @@ async def test_update_replaces_the_spec_and_rotates(tmp_path: Path) -> None:
     async with serving(tmp_path, backend) as rest:
         reply = await rest.call("POST", f"/v1.41/swarm/update?{query}", {"Labels": {"a": "b"}})
         assert (reply.status, reply.body) == (200, b"")
-        sent = backend.caller.sent("Control/UpdateCluster")
+        sent = backend.client.sent("Control/UpdateCluster")
         assert sent.cluster_version.index == 19
         assert sent.rotation == api.KeyRotation(worker_join_token=True)
         assert sent.spec.annotations.name == "default"
@@ -421,17 +421,17 @@ async def test_update_knows_the_cluster_of_its_manager_and_asks_each_new_one(
     tmp_path: Path,
 ) -> None:
     backend = with_cluster(FakeBackend())
-    first = backend.caller
+    first = backend.client
     async with serving(tmp_path, backend) as rest:
         for version in (19, 20):
             assert (await rest.call("POST", f"/swarm/update?version={version}", {})).status == 200
         asked = [name for name, _ in first.calls]
         assert asked == ["Control/ListClusters", *["Control/UpdateCluster"] * 2]
         # The node has left that swarm and started another one.
-        backend.caller = FakeControl()
-        with_cluster(backend).caller.answers["Control/ListClusters"].clusters[0].id = "another"
+        backend.client = FakeControl()
+        with_cluster(backend).client.responses["Control/ListClusters"].clusters[0].id = "another"
         assert (await rest.call("POST", "/swarm/update?version=1", {})).status == 200
-        assert backend.caller.sent("Control/UpdateCluster").cluster_id == "another"
+        assert backend.client.sent("Control/UpdateCluster").cluster_id == "another"
         assert [name for name, _ in first.calls] == asked
 
 
@@ -495,11 +495,11 @@ async def test_too_large_bodies_are_refused(tmp_path: Path) -> None:
 
 async def test_unlock_key_is_readable(tmp_path: Path) -> None:
     backend = FakeBackend()
-    backend.caller.answers["CA/GetUnlockKey"] = api.GetUnlockKeyResponse()
+    backend.client.responses["CA/GetUnlockKey"] = api.GetUnlockKeyResponse()
     async with serving(tmp_path, backend) as rest:
         assert await rest.get("/swarm/unlockkey") == {"UnlockKey": ""}
         key = bytes(range(32))
-        backend.caller.answers["CA/GetUnlockKey"] = api.GetUnlockKeyResponse(unlock_key=key)
+        backend.client.responses["CA/GetUnlockKey"] = api.GetUnlockKeyResponse(unlock_key=key)
         assert await rest.get("/swarm/unlockkey") == {
             "UnlockKey": "SWMKEY-1-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8"
         }
@@ -542,13 +542,13 @@ async def test_the_later_of_two_unlocks(tmp_path: Path) -> None:
 
 async def test_node_updates_by_id_need_one_call(tmp_path: Path) -> None:
     backend = FakeBackend()
-    backend.caller.answers["Control/UpdateNode"] = api.UpdateNodeResponse()
+    backend.client.responses["Control/UpdateNode"] = api.UpdateNodeResponse()
     body = {"Labels": {"zone": "b"}, "Role": "manager", "Availability": "active"}
     async with serving(tmp_path, backend) as rest:
         reply = await rest.call("POST", f"/v1.41/nodes/{NODE_ID}/update?version=39", body)
         assert (reply.status, reply.body) == (200, b"")
-    assert [name for name, _ in backend.caller.calls] == ["Control/UpdateNode"]
-    sent = backend.caller.sent("Control/UpdateNode")
+    assert [name for name, _ in backend.client.calls] == ["Control/UpdateNode"]
+    sent = backend.client.sent("Control/UpdateNode")
     assert (sent.node_id, sent.node_version.index) == (NODE_ID, 39)
     assert dict(sent.spec.annotations.labels) == {"zone": "b"}
 
@@ -556,14 +556,14 @@ async def test_node_updates_by_id_need_one_call(tmp_path: Path) -> None:
 async def test_node_updates_by_name_look_it_up(tmp_path: Path) -> None:
     backend = FakeBackend()
     nodes = api.ListNodesResponse(nodes=[api.Node(id=NODE_ID)])
-    backend.caller.answers["Control/ListNodes"] = nodes
-    backend.caller.answers["Control/UpdateNode"] = api.UpdateNodeResponse()
+    backend.client.responses["Control/ListNodes"] = nodes
+    backend.client.responses["Control/UpdateNode"] = api.UpdateNodeResponse()
     body = {"Role": "worker", "Availability": "pause"}
     async with serving(tmp_path, backend) as rest:
         assert (await rest.call("POST", "/nodes/se%201/update?version=1", body)).status == 200
-        assert backend.caller.calls[0][1] == api.GetNodeRequest(node_id="se 1")
-        assert backend.caller.sent("Control/UpdateNode").node_id == NODE_ID
-        backend.caller.answers["Control/UpdateNode"] = Conflict()
+        assert backend.client.calls[0][1] == api.GetNodeRequest(node_id="se 1")
+        assert backend.client.sent("Control/UpdateNode").node_id == NODE_ID
+        backend.client.responses["Control/UpdateNode"] = Conflict()
         reply = await rest.call("POST", "/nodes/se1/update?version=1", body)
         text = "rpc error: code = Unknown desc = update out of sequence"
         assert (reply.status, reply.message) == (500, text)
@@ -572,7 +572,7 @@ async def test_node_updates_by_name_look_it_up(tmp_path: Path) -> None:
 async def test_the_certificates_of_nodes_are_listed(tmp_path: Path) -> None:
     backend = with_cluster(FakeBackend(MANAGER))
     nodes = [api.Node(id="n1"), api.Node(id="n2", certificate=api.Certificate(certificate=b"PEM"))]
-    backend.caller.answers["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes)
+    backend.client.responses["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes)
     async with serving(tmp_path, backend) as rest:
         assert await rest.get("/swarmd/certificates") == {"n2": "PEM"}
         backend.state = WORKER
@@ -582,7 +582,7 @@ async def test_the_certificates_of_nodes_are_listed(tmp_path: Path) -> None:
 async def test_node_list_filters_and_junk(tmp_path: Path) -> None:
     async with serving(tmp_path) as rest:
         await rest.get("/nodes?filters=%7B%22role%22%3A%7B%22manager%22%3Atrue%7D%7D")
-        sent = rest.backend.caller.sent("Control/ListNodes")
+        sent = rest.backend.client.sent("Control/ListNodes")
         assert list(sent.filters.roles) == [api.NodeRole.MANAGER]
         for version, status in (("1.41", 500), ("1.42", 400)):
             assert (await rest.call("GET", f"/v{version}/nodes?filters=junk")).status == status

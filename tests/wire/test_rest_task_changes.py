@@ -29,7 +29,7 @@ async def test_changes_arrive_line_by_line_until_the_watch_ends(tmp_path: Path) 
     backend = FakeBackend()
     async with asyncio.timeout(20), serving(tmp_path, backend) as rest:
         listed = api.ListTasksResponse(tasks=[a_task("t1")])
-        backend.caller.answers["Control/ListTasks"] = listed
+        backend.client.responses["Control/ListTasks"] = listed
         [same] = await rest.get("/v1.41/tasks")
         connection = await UnixClient(rest.path, "api").open()
         connection.send_head("GET", PATH, [("Host", "x")])

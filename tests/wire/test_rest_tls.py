@@ -140,8 +140,8 @@ async def page(folder: Path) -> AsyncIterator[tuple[int, Callable[..., ssl.SSLCo
 @pytest.mark.parametrize("server", [listening, page])
 async def test_many_honest_clients_at_once_are_served(tmp_path: Path, server: Any) -> None:
     async with server(tmp_path) as (port, client):
-        answers = await asyncio.gather(*(ping(port, client("client")) for _ in range(30)))
-    assert all(answer.startswith(b"HTTP/1.1") for answer in answers)
+        responses = await asyncio.gather(*(ping(port, client("client")) for _ in range(30)))
+    assert all(answer.startswith(b"HTTP/1.1") for answer in responses)
 
 
 @pytest.mark.parametrize(

@@ -28,8 +28,8 @@ async def a_manager(
 ) -> AsyncIterator[tuple[ControlHarness, Rest]]:
     harness = ControlHarness()
     a_cluster(harness)
-    caller = InProcess([harness.control], Peer("m1", local=True), None)
-    backend = FakeBackend(caller=caller, stock_leader=stock_leader)
+    client = InProcess([harness.control], Peer("m1", local=True), None)
+    backend = FakeBackend(client=client, stock_leader=stock_leader)
     async with serving(tmp_path, backend) as rest:
         yield harness, rest
 

@@ -41,8 +41,8 @@ class RecordingDaemon:
         self.connections.add(id(request.protocol))
         if request.path.endswith("/events"):
             return await self._stream(request)
-        answer = SWARM if request.path.endswith("/swarm") else {"path": request.path}
-        return web.json_response(answer, headers={"Set-Cookie": "a=b", "Api-Version": "1.41"})
+        response = SWARM if request.path.endswith("/swarm") else {"path": request.path}
+        return web.json_response(response, headers={"Set-Cookie": "a=b", "Api-Version": "1.41"})
 
     async def _stream(self, request: web.BaseRequest) -> web.StreamResponse:
         response = web.StreamResponse()
@@ -53,7 +53,7 @@ class RecordingDaemon:
 
 
 @dataclass
-class PageReply:
+class UiReply:
     """An answer to a browser."""
 
     status: int
@@ -81,7 +81,7 @@ class Browser:
 
     async def ask(
         self, target: str, method: str = "GET", body: bytes = b"", **headers: str
-    ) -> PageReply:
+    ) -> UiReply:
         """Make one request. Underlines in the names of `headers` stand for dashes."""
         fields = {name.replace("_", "-"): value for name, value in headers.items()}
         host = fields.pop("Host", self.host)
@@ -99,9 +99,9 @@ class Browser:
             data = await connection.whole(head, empty=method == "HEAD")
         finally:
             await connection.close()
-        return PageReply(head.status, {key.lower(): value for key, value in head.headers}, data)
+        return UiReply(head.status, {key.lower(): value for key, value in head.headers}, data)
 
-    async def open(self, key: str, **headers: str) -> PageReply:
+    async def open(self, key: str, **headers: str) -> UiReply:
         """Ask for a session."""
         return await self.ask("/session", "POST", Authorization=f"Bearer {key}", **headers)
 
@@ -123,9 +123,9 @@ class Browser:
         reader, writer = await asyncio.open_connection("127.0.0.1", self.page.port)
         writer.write(data)
         async with asyncio.timeout(10):
-            answer = await reader.read()
+            response = await reader.read()
         writer.close()
-        return answer
+        return response
 
 
 @asynccontextmanager

@@ -62,7 +62,7 @@ class FakeDaemon:
         self.script.setdefault((method, sort_query(target)), []).extend(listed)
         return self
 
-    def answer(self, request: Request) -> Reply:
+    def respond(self, request: Request) -> Reply:
         """Return the reply for one request; 404 for an unknown one."""
         self.requests.append(request)
         path = request.target
@@ -120,7 +120,7 @@ class _Handler(BaseHTTPRequestHandler):
             self.headers.get("User-Agent", ""),
             self.headers.get("X-Registry-Auth", ""),
         )
-        self._send(self.daemon.answer(request))
+        self._send(self.daemon.respond(request))
 
     def _send(self, reply: Reply) -> None:
         self.send_response(reply.status)

@@ -69,7 +69,7 @@ class FakeEngine:
 
     async def start(self) -> None:
         """Listen, on the same port as before if there was one."""
-        self._web = web.Server(self._answer)
+        self._web = web.Server(self._respond)
         loop = asyncio.get_running_loop()
         if self.socket:
             self._server = await loop.create_unix_server(self._web, self.socket)
@@ -85,7 +85,7 @@ class FakeEngine:
             connection.force_close()
         await self._web.shutdown(0.1)
 
-    async def _answer(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def _respond(self, request: web.BaseRequest) -> web.StreamResponse:
         path = unquote(request.path)
         if path.startswith("/v1."):
             path = "/" + path.split("/", 2)[2]

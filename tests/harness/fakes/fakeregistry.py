@@ -45,7 +45,7 @@ class FakeRegistry:
         self.content[f"{name}/blobs/{digest_of(data)}"] = ("application/octet-stream", data)
         return digest_of(data)
 
-    async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def respond(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answer one HTTP request: 401 without valid credentials, 404 for unknown content."""
         self.seen.append(request.path)
         if self.redirect_to:
@@ -71,7 +71,7 @@ class FakeRegistry:
 async def serving_registry(tls: SSLContext | None = None) -> AsyncIterator[FakeRegistry]:
     """Run a registry while the block runs. With `tls` it uses HTTPS."""
     registry = FakeRegistry()
-    runner = web.ServerRunner(web.Server(registry.answer))
+    runner = web.ServerRunner(web.Server(registry.respond))
     await runner.setup()
     try:
         site = web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls)

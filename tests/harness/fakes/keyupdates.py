@@ -18,7 +18,7 @@ needs_library = pytest.mark.skipif(
 )
 
 
-class Stubborn:
+class KeyUpdater:
     """A TLS connection that can request new session keys.
 
     It calls OpenSSL directly, because Python's `ssl` has no function for this.

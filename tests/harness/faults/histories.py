@@ -79,7 +79,7 @@ class Outcome:
     error: list[str] = field(default_factory=list)
     terms: int = 0
     violation: str = ""
-    story: str = ""
+    timeline: str = ""
     """Every operation, ordered by its begin, to analyse a violation."""
 
     def __str__(self) -> str:
@@ -136,15 +136,15 @@ class Client:
         """Read the config `key` and record the answer. Returns False if it could not be read."""
         begun = asyncio.get_running_loop().time()
         try:
-            async with self._http.get(f"http://x/configs/{key}") as answer:
-                found = await answer.json()
-                status = answer.status
+            async with self._http.get(f"http://x/configs/{key}") as response:
+                found = await response.json()
+                status = response.status
         except (TimeoutError, aiohttp.ClientError, ValueError):
             self._recorder.counts["reads lost"] += 1
             return False
         ended = asyncio.get_running_loop().time()
         if status != 200:
-            self._count_refusal("reads", str(found))
+            self._count_rejection("reads", str(found))
             return False
         action = Read(found["Spec"]["Labels"]["v"], found["Version"]["Index"])
         self._known[key], self._specs[key] = action, found["Spec"]
@@ -162,9 +162,9 @@ class Client:
         action = Swap(expected, value)
         lost: Op[Action] = Op(action, begun, client=self._name)
         try:
-            async with self._http.post(url, json=spec) as answer:
-                text = await answer.text()
-                status = answer.status
+            async with self._http.post(url, json=spec) as response:
+                text = await response.text()
+                status = response.status
         except aiohttp.ClientConnectorError:
             self._recorder.counts["writes not sent"] += 1
             return
@@ -181,9 +181,9 @@ class Client:
             # Whatever the error says, an earlier attempt that a manager made for this call may have
             # succeeded.
             self._recorder.add(key, lost, "writes unknown")
-            self._count_refusal("writes", text)
+            self._count_rejection("writes", text)
 
-    def _count_refusal(self, what: str, text: str) -> None:
+    def _count_rejection(self, what: str, text: str) -> None:
         kind = "without leader" if LEADERLESS in text else "failed"
         self._recorder.counts[f"{what} {kind}"] += 1
 
@@ -254,14 +254,14 @@ def run_seed(nodes: Sequence[Node], seed: int, seconds: float) -> Outcome:
     except NotLinearizable as error:
         outcome.violation = str(error)
     if outcome.violation:
-        outcome.story = story(recorder)
+        outcome.timeline = timeline(recorder)
         plan = "\n".join(f"  {step}" for step in schedule(seed, len(nodes), seconds))
         done = "\n".join(f"  {line}" for line in failure)
         outcome.violation = f"seed {seed}: {outcome.violation}\nplanned:\n{plan}\ndone:\n{done}"
     return outcome
 
 
-def story(recorder: Recorder) -> str:
+def timeline(recorder: Recorder) -> str:
     """Return all recorded operations as text, one per line, ordered by their start."""
     found = [(op.begun, key, op) for key, ops in recorder.ops.items() for op in ops]
     lines = [f"{key[:4]} {line(op)}" for _, key, op in sorted(found, key=lambda one: one[:2])]
@@ -271,7 +271,7 @@ def story(recorder: Recorder) -> str:
 def keep(folder: Path, outcome: Outcome, nodes: Sequence[Node]) -> None:
     """Save the recorded operations and the managers' logs in `folder`, to analyse a violation."""
     folder.mkdir(parents=True, exist_ok=True)
-    (folder / f"{outcome.seed}.story").write_text(f"{outcome.violation}\n{outcome.story}")
+    (folder / f"{outcome.seed}.timeline").write_text(f"{outcome.violation}\n{outcome.timeline}")
     for node in nodes:
         (folder / f"{outcome.seed}.{node.name}.log").write_text(node.log)
 

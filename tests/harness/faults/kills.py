@@ -32,21 +32,21 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from bench.ledgers import (
+from bench.counters import (
     OUTRUN,
-    TROUBLE,
+    REQUEST_ERRORS,
     Journal,
-    Ledger,
+    WriteCounter,
     Writer,
     audit,
-    open_ledger,
-    read_ledger,
+    create_counter,
+    read_counter,
 )
 from bench.managers import PORT, Manager, OurManager, StockManager, init_body
 from tests.harness.faults.killplan import Change, Plan, Roles
 from tests.harness.faults.nemesis import START_SECONDS, elections, host_of
 from tests.harness.lab.lan import Lan
-from tests.harness.lab.rest import Refused, Rest
+from tests.harness.lab.rest import ApiError, Rest
 
 HOSTS = 5
 FOUNDERS = 3  # managers at the start; of the other hosts one is a worker and one is outside
@@ -92,7 +92,7 @@ class Tally:
 
 
 def ask(node: Manager, method: str, path: str, body: object = None) -> Any:
-    """Make one REST request over a new connection. A failure raises one of `TROUBLE`."""
+    """Make one REST request over a new connection. A failure raises one of `REQUEST_ERRORS`."""
     with Rest(node.socket, CALL_SECONDS) as rest:
         return rest.call(method, path, body)
 
@@ -109,7 +109,7 @@ class Swarm:
         self._ids: dict[str, str] = {}  # host -> last known id of its node
         self._rows: dict[str, dict[str, Any]] = {}  # host -> its node as managers list it
         self.journal = Journal()
-        self._ledgers: list[Ledger] = []
+        self._counters: list[WriteCounter] = []
         self._over = threading.Event()
         self._writers: list[Future[None]] = []
 
@@ -126,10 +126,10 @@ class Swarm:
         may_write = threading.Event()
         may_write.set()
         for name, node in self.nodes.items():
-            ledger = open_ledger_at(first, name)
-            self._ledgers.append(ledger)
+            counter = create_counter_at(first, name)
+            self._counters.append(counter)
             writer = Writer(
-                name, name, partial(getattr, node, "socket"), ledger, WRITE_PAUSE_SECONDS
+                name, name, partial(getattr, node, "socket"), counter, WRITE_PAUSE_SECONDS
             )
             self._writers.append(self._pool.submit(writer.run, self.journal, may_write, self._over))
 
@@ -145,10 +145,10 @@ class Swarm:
         self.settle()
         self.dismiss()
         ends = [
-            {led.name: read_ledger_at(self.nodes[name], led) for led in self._ledgers}
+            {led.name: read_counter_at(self.nodes[name], led) for led in self._counters}
             for name in sorted(self.roles().managers)
         ]
-        found = ["managers show different ledgers"] if any(end != ends[0] for end in ends) else []
+        found = ["managers show different counters"] if any(end != ends[0] for end in ends) else []
         # The leader may change at any time here, so any refused write may have been applied before.
         found += audit(self.journal.all(), ends[0], [(0.0, time.perf_counter())])
         split = {
@@ -178,28 +178,28 @@ class Swarm:
             self.nodes[name].kill()  # waits until the process has ended, and kills its children too
         tally.kills += 1
         victims = ", ".join(f"{n} (leader)" if n == leader else n for n in sorted(plan.killed))
-        story = f"{change}, killed {victims}"
+        summary = f"{change}, killed {victims}"
         limit = QUICK_SECONDS_MAX if quick else SLOW_SECONDS_MAX
         try:
             self.journal.accepted_after(time.perf_counter(), running - plan.killed, limit)
         except TimeoutError:
-            raise Broken(f"{story}: no leader within {limit:.0f} s") from None
+            raise Broken(f"{summary}: no leader within {limit:.0f} s") from None
         self._come_back(plan)
         failure = operation.exception(2 * CALL_SECONDS)
-        if failure is not None and not isinstance(failure, TROUBLE):
+        if failure is not None and not isinstance(failure, REQUEST_ERRORS):
             raise failure
         tally.broken_off += failure is not None
         try:
             seconds = self.settle()
         except TimeoutError as error:
-            raise Broken(f"{story}: {error}") from None
+            raise Broken(f"{summary}: {error}") from None
         silent = longest_silence(self.journal, killed)
         kind = "stock" if self.roles().stock else "quick" if quick else "slow"
         tally.leaderless[kind] = max(silent, tally.leaderless.get(kind, 0.0))
         if silent > SLOW_SECONDS_MAX:
-            raise Broken(f"{story}: no accepted write for {silent:.0f} s")
+            raise Broken(f"{summary}: no accepted write for {silent:.0f} s")
         end = f"broken off ({failure})"[:90] if failure is not None else "done"
-        return f"{story}: {silent:.1f} s without a write, {end}, settled after {seconds:.1f} s"
+        return f"{summary}: {silent:.1f} s without a write, {end}, settled after {seconds:.1f} s"
 
     def _write_seconds(self) -> float:
         """Return how long the slowest of the latest accepted writes took."""
@@ -253,7 +253,7 @@ class Swarm:
     def _change(self, change: Change, via: Manager) -> None:
         """Carry out a change of the group through the manager `via`.
 
-        Raises one of `TROUBLE` if a kill interrupts it.
+        Raises one of `REQUEST_ERRORS` if a kill interrupts it.
         """
         node = self.nodes[change.subject]
         if change.kind == "join":
@@ -279,7 +279,7 @@ class Swarm:
         host.add_ip(self._lan.spare_ip())
         try:
             ask(node, "POST", "/swarmd/address", {"AdvertiseAddr": host.ip})
-        except Refused:  # the address did not change
+        except ApiError:  # the address did not change
             host.ip = before
             raise
 
@@ -324,7 +324,7 @@ class Swarm:
         stock = self.roles().stock
         for name in sorted(stock - self._away):
             node, row = self.nodes[name], self._rows.get(name, {})
-            with suppress(*TROUBLE):
+            with suppress(*REQUEST_ERRORS):
                 state = ask(node, "GET", "/info")["Swarm"]
                 alone = _knows_no_cluster(state) and _had_no_entries(node)
                 if alone or state["LocalNodeState"] not in ("active", "inactive"):
@@ -341,7 +341,7 @@ class Swarm:
         for name in sorted(set(self.nodes) - self._away):
             try:
                 states[name] = ask(self.nodes[name], "GET", "/info")["Swarm"]
-            except TROUBLE as error:
+            except REQUEST_ERRORS as error:
                 return f"{name} does not answer: {error}"
         for name, state in states.items():
             if state["LocalNodeState"] == "inactive":
@@ -368,7 +368,7 @@ class Swarm:
         """Return all nodes by id, from the first manager that can list them."""
         for name, state in states.items():
             if state["ControlAvailable"]:
-                with suppress(*TROUBLE):
+                with suppress(*REQUEST_ERRORS):
                     return {row["ID"]: row for row in ask(self.nodes[name], "GET", "/nodes")}
         return {}
 
@@ -392,13 +392,13 @@ class Swarm:
     def _remove(self, id: str, row: dict[str, Any]) -> None:
         """Remove a node from the swarm. If it became a manager, it is demoted first."""
         via = self.nodes[sorted(self.roles().managers - self._away)[0]]
-        with suppress(*TROUBLE):
+        with suppress(*REQUEST_ERRORS):
             if row.get("ManagerStatus"):
                 set_role(via, id, "worker")
             else:
                 ask(via, "DELETE", f"/nodes/{id}?force=true")
 
-    def make_room(self) -> None:
+    def free_a_host(self) -> None:
         """Sometimes make a worker leave the swarm, if there is no host left that could join."""
         roles = self.roles()
         if roles.workers and not roles.outside and self._rng.random() < 0.5:
@@ -429,21 +429,21 @@ def set_role(via: Manager, id: str, role: str) -> None:
         try:
             ask(via, "POST", path, node["Spec"] | {"Role": role})
             return
-        except Refused as error:
+        except ApiError as error:
             if OUTRUN not in str(error):
                 raise
 
 
-def open_ledger_at(node: Manager, name: str) -> Ledger:
+def create_counter_at(node: Manager, name: str) -> WriteCounter:
     """Through this manager, create a config in whose labels a client counts its writes."""
     with Rest(node.socket, CALL_SECONDS) as rest:
-        return open_ledger(rest, name)
+        return create_counter(rest, name)
 
 
-def read_ledger_at(node: Manager, ledger: Ledger) -> dict[str, str]:
+def read_counter_at(node: Manager, counter: WriteCounter) -> dict[str, str]:
     """Return the labels in which a client counted its writes, as this manager shows them."""
     with Rest(node.socket, CALL_SECONDS) as rest:
-        return read_ledger(rest, ledger)[1]
+        return read_counter(rest, counter)[1]
 
 
 def longest_silence(journal: Journal, since: float) -> float:
@@ -476,10 +476,10 @@ def run(seed: int, kills: int, tally: Tally, keep: Path | None) -> None:
     with swarm(seed) as group:
         try:
             for number in range(1, kills + 1):
-                group.make_room()
+                group.free_a_host()
                 print(f"seed {seed} {number}/{kills} {group.kill(tally)}", flush=True)
             faults = group.faults()
-        except (RuntimeError, *TROUBLE) as error:
+        except (RuntimeError, *REQUEST_ERRORS) as error:
             faults = [str(error)]
         attempts = group.journal.all()
         tally.accepted += sum(attempt.outcome == "accepted" for attempt in attempts)

@@ -29,7 +29,7 @@ _STOCK_LEADS = re.compile(r"([0-9a-f]+) became leader at term (\d+)")
 
 
 @dataclass(frozen=True, slots=True)
-class Trouble:
+class Fault:
     """One fault, which begins at `at` and lasts `seconds`. Rank 0 is the leader."""
 
     at: float
@@ -42,17 +42,17 @@ class Trouble:
         return f"{self.at:.1f}s +{self.seconds:.1f}s {self.kind} #{self.rank} (#{self.other})"
 
 
-def schedule(seed: int, members: int, seconds: float) -> list[Trouble]:
+def schedule(seed: int, members: int, seconds: float) -> list[Fault]:
     """Return the faults of one history. The result depends only on the arguments.
 
     Often the leader is cut off first, for longer than the others need to elect another one (2 s).
     Then two managers believe that they lead, which happens in no other way.
     """
     rng = random.Random(f"trouble-{seed}")
-    found: list[Trouble] = []
+    found: list[Fault] = []
     at = rng.uniform(0.2, 1.0)
     if rng.random() < 0.5:
-        found.append(Trouble(at, "isolate", 0, 1, rng.uniform(3.0, 5.0)))
+        found.append(Fault(at, "isolate", 0, 1, rng.uniform(3.0, 5.0)))
         at += rng.uniform(1.0, 4.0)
     while at < seconds - 1.0:
         kind = rng.choice(CUTS * 2 + PROCESS)
@@ -60,7 +60,7 @@ def schedule(seed: int, members: int, seconds: float) -> list[Trouble]:
         other = rng.choice([one for one in range(members) if one != rank])
         longest = LONG_SECONDS if kind in CUTS or rng.random() < 0.3 else 1.5
         lasts = min(rng.uniform(0.3, longest), seconds - at)
-        found.append(Trouble(at, kind, rank, other, lasts))
+        found.append(Fault(at, kind, rank, other, lasts))
         at += rng.uniform(0.5, 2.0)
     return found
 
@@ -98,7 +98,7 @@ def host_of(node: Node) -> Host:
 class Nemesis:
     """Causes the faults of a schedule on running managers, and ends all of them at the end."""
 
-    def __init__(self, nodes: Sequence[Node], planned: Sequence[Trouble]) -> None:
+    def __init__(self, nodes: Sequence[Node], planned: Sequence[Fault]) -> None:
         self._nodes = list(nodes)
         self._planned = planned
         # Processes that a fault affects now.
@@ -112,7 +112,7 @@ class Nemesis:
             for error in self._planned:
                 group.create_task(self._one(error))
 
-    async def _one(self, error: Trouble) -> None:
+    async def _one(self, error: Fault) -> None:
         await asyncio.sleep(error.at)
         order = await asyncio.to_thread(ranked, self._nodes)
         victim, other = order[error.rank], order[error.other]
@@ -127,7 +127,7 @@ class Nemesis:
         finally:
             self._taken.discard(victim.name)
 
-    async def _cut(self, error: Trouble, victim: Node, other: Node) -> None:
+    async def _cut(self, error: Fault, victim: Node, other: Node) -> None:
         self.done.append(f"{error.at:.1f} {error.kind} {victim.name} {other.name}")
         pairs = {
             "one-way": [(other, victim)],
@@ -156,7 +156,7 @@ class Nemesis:
         ]
         await asyncio.gather(*calls)
 
-    async def _stop(self, error: Trouble, victim: Node) -> None:
+    async def _stop(self, error: Fault, victim: Node) -> None:
         self.done.append(f"{error.at:.1f} {error.kind} {victim.name}")
         if error.kind == "pause":
             os.kill(victim.pid, signal.SIGSTOP)

@@ -170,11 +170,11 @@ class Simulation:
     def _call(self, sender: Node, target: Node, call: StreamMessage) -> None:
         if target.cluster is None:
             return
-        answer = target.cluster.receive_stream(self.now, read_stream(call.data))
+        response = target.cluster.receive_stream(self.now, read_stream(call.data))
         self._flush(target)
-        if answer is None or self.cut(target.address, sender.address):
+        if response is None or self.cut(target.address, sender.address):
             return
-        cluster, message = sender.cluster, read_stream(answer)
+        cluster, message = sender.cluster, read_stream(response)
 
         def arrive() -> None:
             if cluster is not None and sender.cluster is cluster:

@@ -39,7 +39,7 @@ _numbers = itertools.count(1)
 ADDRESS = re.compile(r"https?://\S+/#key=\S+")
 
 Colours = Literal["light", "dark"]
-DESK, PHONE = ViewportSize(width=1280, height=720), ViewportSize(width=360, height=640)
+DESKTOP, PHONE = ViewportSize(width=1280, height=720), ViewportSize(width=360, height=640)
 
 # Chromium would otherwise ask its makers for updates and settings.
 OPTIONS = (
@@ -112,7 +112,7 @@ class Browser:
         return page
 
 
-class PageServer:
+class UiServer:
     """One `swarmctl ui` process, which serves the page for `daemon`. Use as a context manager.
 
     `address` contains a key, so it works only once. `origin` is the address without the key.
@@ -205,7 +205,7 @@ def faults_of(page: Page, view: str) -> Iterator[str]:
         yield f"{view} is wider than a phone"
     if page.locator("nav ul").evaluate("tabs => tabs.scrollWidth > tabs.clientWidth"):
         yield f"{view} has tabs that are out of sight on a phone"
-    page.set_viewport_size(DESK)
+    page.set_viewport_size(DESKTOP)
 
 
 def steps_of_update(blocks: Locator, update: Callable[[], object]) -> set[int]:

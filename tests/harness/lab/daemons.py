@@ -23,7 +23,7 @@ from typing import Any
 
 from tests.harness.lab.lan import wait_until
 from tests.harness.lab.process import ROOT, DaemonProcess
-from tests.harness.lab.rest import Refused, Rest
+from tests.harness.lab.rest import ApiError, Rest
 
 NOBODY = 65534
 
@@ -130,7 +130,7 @@ class Daemon(DaemonProcess):
     # REST
 
     def call(self, method: str, path: str, body: Any = None) -> Any:
-        """Make a request. Returns decoded JSON, or bytes for other content. Raises `Refused`."""
+        """Make a request. Returns decoded JSON, or bytes for other content. Raises `ApiError`."""
         with Rest(self.socket, 40) as rest:
             return rest.call(method, path, body)
 
@@ -201,7 +201,7 @@ class Daemon(DaemonProcess):
             wanted = node["Spec"] | {"Labels": (node["Spec"].get("Labels") or {}) | {name: value}}
             try:
                 self.post(f"/nodes/{node['ID']}/update?version={node['Version']['Index']}", wanted)
-            except Refused as error:
+            except ApiError as error:
                 if "update out of sequence" in str(error):
                     return False
                 raise
@@ -223,7 +223,7 @@ class Daemon(DaemonProcess):
         def ready() -> bool:
             try:
                 states = self.nodes()
-            except Refused:  # there is no leader yet
+            except ApiError:  # there is no leader yet
                 return False
             return all(states.get(name) == "ready" for name in names)
 

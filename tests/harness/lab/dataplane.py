@@ -228,13 +228,13 @@ class ServiceNode:
     def wait_ready(self) -> None:
         """Wait until the process answers."""
 
-        def answers() -> bool:
+        def responds() -> bool:
             assert self.process.poll() is None, "the network service has ended"
             with contextlib.suppress(Unavailable):
                 return bool(self.status())
             return False
 
-        wait_until("the network service answers", answers, timeout=120)
+        wait_until("the network service answers", responds, timeout=120)
 
     def kill(self) -> None:
         """End the process with SIGKILL."""

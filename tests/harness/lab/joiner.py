@@ -48,8 +48,8 @@ def join_each(host: Host, *attempts: tuple[Path, str, str]) -> list[dict[str, An
         [sys.executable, "-m", "tests.harness.lab.joiner", *arguments],
         env={**os.environ, "PYTHONPATH": str(ROOT)},
     )
-    answers: list[dict[str, Any]] = json.loads(done.stdout)
-    return answers
+    responds: list[dict[str, Any]] = json.loads(done.stdout)
+    return responds
 
 
 async def attempt(state: StateDir, addr: str, token: str) -> dict[str, Any]:

@@ -310,9 +310,9 @@ def wait_until(what: str, check: Any, timeout: float = 30, pause: float = 0.05) 
     """
     end = time.monotonic() + timeout
     while True:
-        answer = check()
-        if answer:
-            return answer
+        response = check()
+        if response:
+            return response
         if time.monotonic() > end:
             raise TimeoutError(f"not within {timeout} s: {what}")
         time.sleep(pause)

@@ -20,7 +20,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from tests.harness.lab.lan import Host, wait_until
-from tests.harness.lab.rest import answers
+from tests.harness.lab.rest import responds
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -148,13 +148,13 @@ class DaemonProcess(abc.ABC):
         """Start the process and wait until its API answers."""
         begun = time.perf_counter()
         self.launch()
-        wait_until(f"{self.name} answers", self._answers, timeout, pause=self.poll_seconds)
+        wait_until(f"{self.name} answers", self._responds, timeout, pause=self.poll_seconds)
         self.start_seconds = time.perf_counter() - begun
 
-    def _answers(self) -> bool:
+    def _responds(self) -> bool:
         if (status := self.process.poll()) is not None:
             raise RuntimeError(f"{self.name} ended with {status}:\n{self.log[-4000:]}")
-        return answers(self.socket)
+        return responds(self.socket)
 
     def ends(self, timeout: float = 30) -> int:
         """Wait until the process ends by itself. Returns its exit status."""

@@ -110,7 +110,7 @@ def containers(engine: Engine) -> list[str]:
 
 
 def rest(at: Node, method: str, path: str, body: Any = None) -> Any:
-    """Make one call of the REST API. Returns the decoded answer. Raises `Refused` on an error."""
+    """Make one call of the REST API. Returns the decoded answer. Raises `ApiError` on an error."""
     with Rest(at.socket, 30) as client:
         return client.call(method, path, body)
 

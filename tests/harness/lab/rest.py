@@ -12,7 +12,7 @@ from typing import Any, Self
 REQUEST_SECONDS_MAX = 120.0
 
 
-class Refused(RuntimeError):
+class ApiError(RuntimeError):
     """The API answered with an error: its status and its text."""
 
     def __init__(self, status: int, message: str) -> None:
@@ -54,32 +54,32 @@ class Rest:
     def call(self, method: str, path: str, body: Any = None) -> Any:
         """Make a request. Returns decoded JSON, or bytes for other content.
 
-        Raises `Refused`, `OSError`.
+        Raises `ApiError`, `OSError`.
         """
-        answer = self.open(method, path, body)
-        return _decoded(answer, answer.read())
+        response = self.open(method, path, body)
+        return _decoded(response, response.read())
 
     def timed(self, method: str, path: str, body: Any = None) -> tuple[float, Any]:
         """Make a request. Returns its seconds, without those for connecting, and the answer."""
         self.call("HEAD", "/_ping")  # to open the connection before the measurement
         begun = time.perf_counter()
-        answer = self.open(method, path, body)
-        data = answer.read()
-        return time.perf_counter() - begun, _decoded(answer, data)
+        response = self.open(method, path, body)
+        data = response.read()
+        return time.perf_counter() - begun, _decoded(response, data)
 
 
-def _decoded(answer: http.client.HTTPResponse, data: bytes) -> Any:
-    is_json = "json" in answer.headers.get("Content-Type", "") and bool(data.strip())
+def _decoded(response: http.client.HTTPResponse, data: bytes) -> Any:
+    is_json = "json" in response.headers.get("Content-Type", "") and bool(data.strip())
     found: Any = json.loads(data) if is_json else data
-    if answer.status >= 400:
-        raise Refused(answer.status, str(found["message"] if is_json else found))
+    if response.status >= 400:
+        raise ApiError(response.status, str(found["message"] if is_json else found))
     return found
 
 
-def answers(path: Path | str) -> bool:
+def responds(path: Path | str) -> bool:
     """Whether an API answers at this socket."""
     try:
         with Rest(path, 40) as rest:
             return bool(rest.call("GET", "/_ping") == b"OK")
-    except (OSError, http.client.HTTPException, Refused):
+    except (OSError, http.client.HTTPException, ApiError):
         return False

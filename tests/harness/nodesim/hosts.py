@@ -66,7 +66,7 @@ class Host:
         return NodeSettings("", remote_addr, "0.0.0.0:2377", self.addr)
 
     def start(self) -> None:
-        """Start the daemon, unless it runs or the story is over."""
+        """Start the daemon, unless it runs or the scenario is over."""
         if not self.process.alive and self in self.world.hosts:
             self.powered, self.process = True, Process(self)
 
@@ -79,7 +79,7 @@ class Process:
         self.port: Any = None
         self.steps_left = 0
         """It fails at this step from now on; 0 for never."""
-        self.lanes: dict[SerialExecutor, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self.executors: dict[SerialExecutor, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._tasks: list[asyncio.Task[Any]] = []
         world = host.world
         entropy = SeededEntropy(world.rng.getrandbits(64))
@@ -136,10 +136,10 @@ class Process:
             task.get_loop().call_soon(task.cancel)
 
 
-async def run_in_lane(executor: SerialExecutor, work: Callable[[], T]) -> T:
+async def run_inline(executor: SerialExecutor, work: Callable[[], T]) -> T:
     """Replace `SerialExecutor.run`: no thread, but other tasks run before and after the work."""
     process = PROCESS.get()
-    async with process.lanes[executor]:
+    async with process.executors[executor]:
         await asyncio.sleep(process.host.world.rng.choice((0.001, 0.001, 0.02)))
         result = work()
         await asyncio.sleep(0)

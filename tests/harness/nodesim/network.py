@@ -188,22 +188,22 @@ class Client(Reconnecting["Connection"]):
 
     async def unary(self, method: str, request: Message, **options: Any) -> Any:
         async with self._call(method, **options) as call:
-            call.line.up.send(partial(call.begin, request.SerializeToString()))
+            call.connection.up.send(partial(call.begin, request.SerializeToString()))
             return await call.receive()
 
     async def server_stream(
         self, method: str, request: Message, **options: Any
     ) -> AsyncIterator[Any]:
         async with self._call(method, **options) as call:
-            call.line.up.send(partial(call.begin, request.SerializeToString()))
-            while (answer := await call.receive()) is not None:
-                yield answer
+            call.connection.up.send(partial(call.begin, request.SerializeToString()))
+            while (response := await call.receive()) is not None:
+                yield response
 
     async def client_stream(self, method: str, requests: AsyncIterable[Any], **options: Any) -> Any:
         """Send `requests` all at once. Only snapshots are streamed here."""
         async with self._call(method, **options) as call:
             raws = [request.SerializeToString() async for request in requests]
-            call.line.up.send(partial(call.begin, *raws))
+            call.connection.up.send(partial(call.begin, *raws))
             return await call.receive()
 
 
@@ -219,13 +219,17 @@ def _verified(cert_pem: bytes, by: Credentials, now: float) -> CertificateSubjec
 class Pipe:
     """One direction of a connection. A message is a function that is called when it arrives."""
 
-    def __init__(self, line: Connection, sender: Process, receiver: Process) -> None:
-        self._line, self._sender, self._link = line, sender, (sender.host, receiver.host)
+    def __init__(self, connection: Connection, sender: Process, receiver: Process) -> None:
+        self._connection, self._sender, self._link = (
+            connection,
+            sender,
+            (sender.host, receiver.host),
+        )
         self._queue: deque[Callable[[], object]] = deque()
 
     @property
     def open(self) -> bool:
-        return self._link not in self._line.network.cut and self._line.routed
+        return self._link not in self._connection.network.cut and self._connection.routed
 
     def send(self, message: Callable[[], object]) -> None:
         """Send a message of the process, which may die just before."""
@@ -235,8 +239,10 @@ class Pipe:
 
     def put(self, message: Callable[[], object]) -> None:
         self._queue.append(message)
-        line = self._line
-        line.loop.call_later(line.latency, self.deliver, context=line.port.context)
+        connection = self._connection
+        connection.loop.call_later(
+            connection.latency, self.deliver, context=connection.port.context
+        )
 
     def deliver(self) -> None:
         while self._queue and self.open:
@@ -287,7 +293,7 @@ class Connection:
         if not self.lost:
             self.lost = True
             for call in self.waiting:
-                call.answers.put_nowait(error)
+                call.responses.put_nowait(error)
             self.up.put(self.end_server)
 
     def end_server(self) -> None:
@@ -302,14 +308,14 @@ class Call:
     """Both ends of one call. For its handler it takes the place of `handlers.ServerCall`."""
 
     def __init__(
-        self, line: Connection, method: str, deadline: float | None, metadata: Metadata
+        self, connection: Connection, method: str, deadline: float | None, metadata: Metadata
     ) -> None:
-        self.line, self.metadata = line, metadata
-        self.subject, self.remote_addr = line.peer.subject, line.peer.remote_addr
+        self.connection, self.metadata = connection, metadata
+        self.subject, self.remote_addr = connection.peer.subject, connection.peer.remote_addr
         self._method, self._deadline = methods.find(method), deadline
         self.code: Code | None = None
-        self.answers: asyncio.Queue[bytes | SwarmError | None] = asyncio.Queue()
-        line.waiting.append(self)
+        self.responses: asyncio.Queue[bytes | SwarmError | None] = asyncio.Queue()
+        connection.waiting.append(self)
 
     # The client's end
 
@@ -317,31 +323,31 @@ class Call:
         """Return the next answer, or None at the end of a stream."""
         try:
             async with asyncio.timeout_at(self._deadline):
-                answer = await self.answers.get()
+                response = await self.responses.get()
         except TimeoutError:
             raise DeadlineExceeded("context deadline exceeded") from None
-        if isinstance(answer, SwarmError):
-            raise answer
-        return None if answer is None else self._method.parse(answer)
+        if isinstance(response, SwarmError):
+            raise response
+        return None if response is None else self._method.parse(response)
 
     def hang_up(self) -> None:
-        self.line.waiting.remove(self)
+        self.connection.waiting.remove(self)
         if self.code is None:
-            self.line.up.put(self.cancel)
+            self.connection.up.put(self.cancel)
 
     # The server's end
 
     def begin(self, *requests: bytes) -> None:
-        line = self.line
-        if not line.served or line.port.process.port is not line.port:
-            line.end_server()
+        connection = self.connection
+        if not connection.served or connection.port.process.port is not connection.port:
+            connection.end_server()
             return
         self._requests = iter(requests)
-        task = line.serving[self] = line.port.tasks.spawn(self._serve(), "call")
-        task.add_done_callback(lambda _: line.serving.pop(self))
+        task = connection.serving[self] = connection.port.tasks.spawn(self._serve(), "call")
+        task.add_done_callback(lambda _: connection.serving.pop(self))
 
     async def _serve(self) -> None:
-        handlers = self.line.port.handlers
+        handlers = self.connection.port.handlers
         try:
             if self._method.path not in handlers.bound:
                 raise Unimplemented(f"unknown service {self._method.service}")
@@ -352,12 +358,14 @@ class Call:
             self._reply(response, Code.OK)
 
     def cancel(self) -> None:
-        if self.code is None and self in self.line.serving:
+        if self.code is None and self in self.connection.serving:
             self.code = Code.CANCELLED
-            self.line.loop.call_soon(self.line.serving[self].cancel)
+            self.connection.loop.call_soon(self.connection.serving[self].cancel)
 
     def time_remaining(self) -> float | None:
-        return None if self._deadline is None else max(0, self._deadline - self.line.loop.time())
+        return (
+            None if self._deadline is None else max(0, self._deadline - self.connection.loop.time())
+        )
 
     async def read(self) -> bytes | None:
         return next(self._requests, None)
@@ -365,10 +373,10 @@ class Call:
     async def write(self, message: bytes) -> None:
         self._reply(message, None)
 
-    def _reply(self, answer: bytes | SwarmError | None, code: Code | None) -> None:
+    def _reply(self, response: bytes | SwarmError | None, code: Code | None) -> None:
         if self.code is None:
             self.code = code
-            if self._method.short in self.line.network.losing:
-                self.line.network.losing.remove(self._method.short)
-                self.line.end_server()
-            self.line.down.send(partial(self.answers.put_nowait, answer))
+            if self._method.short in self.connection.network.losing:
+                self.connection.network.losing.remove(self._method.short)
+                self.connection.end_server()
+            self.connection.down.send(partial(self.responses.put_nowait, response))

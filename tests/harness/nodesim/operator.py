@@ -18,7 +18,7 @@ from swarmd.manager.manager import Manager
 from swarmd.node.options import JoinOptions, NodeOptions
 from swarmd.rpc.tls import Credentials
 from tests.harness.nodesim.hosts import PROCESS, Host
-from tests.harness.nodesim.safety import TOKEN_USES, Ledger
+from tests.harness.nodesim.safety import TOKEN_USES, CommittedState
 from tests.harness.nodesim.world import World
 
 CALL_SECONDS = 20.0
@@ -36,8 +36,8 @@ async def control(method: str, **fields: object) -> Any:
 class Operator:
     """`found` and `write_and_read` run outside the daemons, all other commands in one of them."""
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        self._world, self._ledger = world, ledger
+    def __init__(self, world: World, committed: CommittedState) -> None:
+        self._world, self._committed = world, committed
         self._limited_token = ""
         self._written = ""  # id of the config whose creation was acknowledged last
         self._kept: dict[str, tuple[Host, Credentials]] = {}  # managers' certificates, by node id
@@ -54,7 +54,7 @@ class Operator:
 
     async def _init(self, host: Host) -> None:
         await host.process.node.init(NodeOptions(), host.settings())
-        cluster = edit(self._ledger.cluster)
+        cluster = edit(self._committed.cluster)
         if self._world.rng.random() < 0.5:  # members that were away need snapshots
             cluster.spec.raft.snapshot_interval = 20
             cluster.spec.raft.log_entries_for_slow_followers = 5
@@ -71,7 +71,7 @@ class Operator:
         )
 
     async def join(self, host: Host, via: Host, kind: str) -> None:
-        token = getattr(self._ledger.cluster.root_ca.join_tokens, kind, self._limited_token)
+        token = getattr(self._committed.cluster.root_ca.join_tokens, kind, self._limited_token)
         await host.process.node.join(JoinOptions(token, host.settings(via.addr)))
 
     async def set_role(self, node_id: str, role: api.NodeRole) -> None:
@@ -83,12 +83,12 @@ class Operator:
         await control("RemoveNode", node_id=node_id, force=True)
 
     async def rotate(self) -> None:
-        cluster = edit(self._ledger.cluster)
+        cluster = edit(self._committed.cluster)
         cluster.spec.ca_config.force_rotate += 1
         await _update(cluster)
 
     async def set_heartbeat(self, seconds: int) -> None:
-        cluster = edit(self._ledger.cluster)
+        cluster = edit(self._committed.cluster)
         cluster.spec.dispatcher.heartbeat_period.seconds = seconds
         await _update(cluster)
 
@@ -145,7 +145,7 @@ class Operator:
         self._world.demand(found or forced, "E4", f"{PROCESS.get().host} misses a write")
 
     def _is_demoted(self, node_id: str) -> bool:
-        node = self._ledger.nodes.get(node_id)
+        node = self._committed.nodes.get(node_id)
         return node is None or node.role == api.NodeRole.WORKER
 
     async def _intrude(self, node_id: str, credentials: Credentials, via: Host) -> None:
@@ -155,10 +155,12 @@ class Operator:
                 via.addr, credentials, server_name=MANAGER_ROLE, timeout=1
             )
             try:
-                answer = await caller.unary("Control/ListNodes", api.ListNodesRequest(), timeout=1)
+                response = await caller.unary(
+                    "Control/ListNodes", api.ListNodesRequest(), timeout=1
+                )
             finally:
                 await caller.close()
-            managers = [node.id for node in answer.nodes if node.role == api.NodeRole.MANAGER]
+            managers = [node.id for node in response.nodes if node.role == api.NodeRole.MANAGER]
             world.demand(node_id in managers, "R2", f"{via} answers a demoted manager")
 
 

@@ -9,7 +9,7 @@ from swarmd import api
 from swarmd.cluster.model.quorum import majority
 from swarmd.node.renewer import LATEST
 from tests.harness.nodesim.hosts import Host
-from tests.harness.nodesim.safety import Ledger
+from tests.harness.nodesim.safety import CommittedState
 from tests.harness.nodesim.world import World
 
 # Maximum seconds for which a guarantee may be owed without interruption.
@@ -31,25 +31,25 @@ Duty = tuple[str, str, bool]
 class Progress:
     """Derives from links, living daemons and the committed state what the swarm owes."""
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        self._world, self._ledger, self._network = world, ledger, world.network
+    def __init__(self, world: World, committed: CommittedState) -> None:
+        self._world, self._committed, self._network = world, committed, world.network
 
     def voters(self) -> dict[int, Host]:
         """Return the members whose daemons live and have not lost their logs."""
-        ledger = self._ledger
+        committed = self._committed
         return {
             raft_id: host
-            for raft_id, member in ledger.members.items()
-            if (host := ledger.host_of.get(member.node_id))
+            for raft_id, member in committed.members.items()
+            if (host := committed.host_of.get(member.node_id))
             and host.process.alive
-            and raft_id not in ledger.lost
+            and raft_id not in committed.lost
         }
 
     def leader(self) -> Host | None:
         """Return the manager that leads and is followed by a quorum."""
         for host in self.voters().values():
             leads = host.manager and host.manager.leading.is_set()
-            if leads and len(self._followers(host)) >= majority(len(self._ledger.members)):
+            if leads and len(self._followers(host)) >= majority(len(self._committed.members)):
                 return host
         return None
 
@@ -60,7 +60,7 @@ class Progress:
             if self._network.linked(host, leader)
             and host.manager
             and (known := host.manager.raft.leader())
-            and self._ledger.host_of.get(known.node_id) is leader
+            and self._committed.host_of.get(known.node_id) is leader
         ]
 
     def duties(self) -> Iterator[Duty]:
@@ -69,19 +69,19 @@ class Progress:
             yield "M2", "the managers that live have a leader", leader is not None
         if leader is None:
             return
-        ledger, followers = self._ledger, self._followers(leader)
+        committed, followers = self._committed, self._followers(leader)
         for raft_id, host in self.voters().items():
             if self._network.linked(host, leader) and self._reaches(host, followers):
-                found = ledger.members[raft_id].addr in host.addrs and host in followers
+                found = committed.members[raft_id].addr in host.addrs and host in followers
                 yield "M5", f"{host} and the leader find each other", found
-        for member in ledger.members.values():
-            node = ledger.nodes.get(member.node_id)
+        for member in committed.members.values():
+            node = committed.nodes.get(member.node_id)
             unwanted = node is None or node.spec.desired_role == api.NodeRole.WORKER
             if unwanted and self._can_spare(member.node_id, leader):
-                yield "M3", f"{ledger.host_of.get(member.node_id)} is removed", False
+                yield "M3", f"{committed.host_of.get(member.node_id)} is removed", False
         served = 0
-        for node in ledger.nodes.values():
-            owner = ledger.host_of.get(node.id)
+        for node in committed.nodes.values():
+            owner = committed.host_of.get(node.id)
             if owner is None or not owner.process.alive or self._is_cut_off(owner, leader):
                 if node.HasField("description"):
                     down = node.status.state == api.NodeStatus.DOWN
@@ -89,8 +89,8 @@ class Progress:
             elif self._reaches(owner, followers) and not self._cannot_start(owner, leader):
                 served += 1
                 yield from self._of_node(node, owner, leader)
-        if served == len(ledger.nodes):
-            yield "R4", "the rotation ends", not ledger.cluster.root_ca.HasField("root_rotation")
+        if served == len(committed.nodes):
+            yield "R4", "the rotation ends", not committed.cluster.root_ca.HasField("root_rotation")
 
     def _of_node(self, node: api.Node, host: Host, leader: Host) -> Iterator[Duty]:
         yield "S2", f"{host} is ready", node.status.state == api.NodeStatus.READY
@@ -98,12 +98,12 @@ class Progress:
         if identity is not None:
             due = identity.not_before + LATEST * (identity.not_after - identity.not_before)
             yield "R3", f"{host} renews its certificate", self._world.clock.now() < due
-        root_pem = self._ledger.cluster.root_ca.ca_cert
+        root_pem = self._committed.cluster.root_ca.ca_cert
         for part in (host.membership, host.manager):
             if part is not None:
                 current = (part.credentials().roots_pem or b"").startswith(root_pem)
                 yield "R4", f"the {type(part).__name__} of {host} has dropped the old root", current
-        is_member = any(one.node_id == node.id for one in self._ledger.members.values())
+        is_member = any(one.node_id == node.id for one in self._committed.members.values())
         if node.spec.desired_role == api.NodeRole.WORKER:
             if not is_member:
                 done = identity is not None and not identity.is_manager and not host.manager
@@ -114,7 +114,7 @@ class Progress:
     def _has_quorum(self) -> bool:
         """Whether some voters reach each other, and are a quorum in each one's own member list."""
         voters = self.voters()
-        for group in combinations(voters, majority(len(self._ledger.members))):
+        for group in combinations(voters, majority(len(self._committed.members))):
             hosts = [voters[raft_id] for raft_id in group]
             members = [host.manager.raft for host in hosts if host.manager]
             # A member that is not yet in its own member list starts no election, and must follow
@@ -128,11 +128,11 @@ class Progress:
 
     def _can_spare(self, node_id: str, leader: Host) -> bool:
         """Whether the others are a quorum without this member, under any leader among them."""
-        ledger = self._ledger
-        left = [one for one in self._followers(leader) if one is not ledger.host_of.get(node_id)]
-        if len(left) < majority(len(ledger.members) - 1):
+        committed = self._committed
+        left = [one for one in self._followers(leader) if one is not committed.host_of.get(node_id)]
+        if len(left) < majority(len(committed.members) - 1):
             return False
-        return ledger.host_of.get(node_id) is not leader or all(
+        return committed.host_of.get(node_id) is not leader or all(
             self._network.linked(*pair) for pair in combinations(left, 2)
         )
 

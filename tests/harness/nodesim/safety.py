@@ -21,7 +21,7 @@ from tests.harness.nodesim.world import World
 TOKEN_USES = 1
 
 
-class Ledger:
+class CommittedState:
     """The committed state of the first group of managers, taken from the one that is furthest."""
 
     def __init__(self, world: World) -> None:

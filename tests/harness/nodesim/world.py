@@ -43,7 +43,7 @@ class World(logging.Handler):
             self.lines.append(f"{self.clock.monotonic():8.3f} {name} {text}")
 
     def tell(self, kind: str, *details: object) -> None:
-        """Count and note an event of the story."""
+        """Count and note an event of the scenario."""
         self.tally[kind] += 1
         self.note(" ".join(map(str, ("==", kind, *filter(None, details)))))
 
@@ -73,7 +73,7 @@ class World(logging.Handler):
         replaced = {
             "swarmd.rpc.server.TlsListener": partial(Port, self.network),
             "swarmd.manager.manager.dial": self.network.dial,
-            "swarmd.base.aio.SerialExecutor.run": hosts.run_in_lane,
+            "swarmd.base.aio.SerialExecutor.run": hosts.run_inline,
             "socket.socket.connect": lambda _, to: self.demand(False, "bug", f"a socket to {to}"),
             "os.fsync": hosts.sync,
             "os.fdatasync": hosts.sync,

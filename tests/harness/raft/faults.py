@@ -44,11 +44,11 @@ class Faults:
     def _propose(self) -> None:
         if not self.world.healed:
             self.world.propose()
-            pause = self.rng.expovariate(1 / self.world.weather.propose_every)
+            pause = self.rng.expovariate(1 / self.world.conditions.propose_every)
             self.world.after(pause, self._propose)
 
     def _next(self) -> None:
-        self.world.after(self.rng.expovariate(1 / self.world.weather.fault_every), self._strike)
+        self.world.after(self.rng.expovariate(1 / self.world.conditions.fault_every), self._strike)
 
     def _strike(self) -> None:
         if self.world.healed:
@@ -76,7 +76,7 @@ class Faults:
             self.world.crash(member)
             if self.rng.random() < 0.8:
                 self.world.after(
-                    self.rng.uniform(0.1, 2 * self.world.weather.election_ticks),
+                    self.rng.uniform(0.1, 2 * self.world.conditions.election_ticks),
                     partial(self._back, member),
                 )
 
@@ -145,7 +145,7 @@ class Faults:
         member = self._any(up=True)
         if member is not None:
             member.frozen_until = self.world.now + self.rng.uniform(
-                1, 2.5 * self.world.weather.election_ticks
+                1, 2.5 * self.world.conditions.election_ticks
             )
             self.world.tally["pause"] += 1
             self.world.note("freeze", member.id, "until", round(member.frozen_until, 2))
@@ -194,7 +194,7 @@ class Faults:
             member = self._any(up=True)
         if member is not None:
             self.world.read(member)
-        self.world.after(self.rng.expovariate(1 / self.world.weather.read_every), self._read)
+        self.world.after(self.rng.expovariate(1 / self.world.conditions.read_every), self._read)
 
     def _retime(self) -> None:
         member = self._any(up=True)
@@ -214,7 +214,7 @@ class Faults:
         """Make a disk hang, so that everything that needs a sync waits."""
         member = self._any(up=True)
         if member is not None:
-            ticks = self.world.weather.election_ticks
+            ticks = self.world.conditions.election_ticks
             member.stuck_until = self.world.now + self.rng.uniform(0.1, 1.5) * ticks
             self.world.note("disk of", member.id, "hangs until", round(member.stuck_until, 2))
             self.world.tally["disk hung"] += 1

@@ -26,7 +26,7 @@ from swarmd.cluster.raft import RawNode, Role
 from swarmd.cluster.raft.core import Raft
 from tests.harness.raft.checks import Broken, core_of
 from tests.harness.raft.coverage import Report
-from tests.harness.raft.member import Member, Weather
+from tests.harness.raft.member import Conditions, Member
 from tests.harness.raft.world import World
 
 ELECTION_TICKS = 5
@@ -61,14 +61,14 @@ KINDS = (
 )
 
 
-def draw(rng: random.Random) -> Weather:
+def draw(rng: random.Random) -> Conditions:
     """Return random settings for a simulated group whose network loses nothing by chance.
 
     The tests themselves cut links and crash members, and do not repair them.
     """
-    weather = Weather.draw(rng)
+    conditions = Conditions.draw(rng)
     return replace(
-        weather,
+        conditions,
         members=rng.choice((2, 2, 3, 4, 4, 5)),
         check_quorum=True,
         election_ticks=ELECTION_TICKS,
@@ -83,7 +83,7 @@ def draw(rng: random.Random) -> Weather:
     )
 
 
-def draw_rare(number: int, rng: random.Random) -> Weather:
+def draw_rare(number: int, rng: random.Random) -> Conditions:
     """Return the settings for one of the four rare sequences of events in `Live.run`.
 
     Messages carry one entry, so that two logs can differ by a single entry.
@@ -121,9 +121,9 @@ class Live:
         )
         self.rng = self.world.rng
         self.waits: list[float] = []
-        self._troubles: tuple[tuple[int, Callable[[], None]], ...] = (
+        self._faults: tuple[tuple[int, Callable[[], None]], ...] = (
             (4, self._crash),
-            (3, self._doom),
+            (3, self._crash_later),
             (4, self._cut),
             (1, self._mend),
             (2, self._return),
@@ -153,7 +153,7 @@ class Live:
                 continue
             self._wait(MOMENTS)
             for _ in range(self.rng.randint(1, 3)):
-                self._one_of(self._troubles)
+                self._one_of(self._faults)
                 self._wait(MOMENTS[:-1])
             self._ask(must=False)
 
@@ -173,7 +173,7 @@ class Live:
         It need not if `must` is false and no member could be elected.
         """
         world, begun = self.world, self.world.now
-        world.doomed.clear()
+        world.crash_in.clear()
         end = begun + BOUND * ELECTION_TICKS * 1.35  # the factor is for the slowest clock
         world.run_until(begun + 1.5)  # entries already on their way may still be committed
         committed = world.checker.committed
@@ -312,12 +312,12 @@ class Live:
             self.world.tally["crashed at rest"] += 1
             self.world.crash(member)
 
-    def _doom(self) -> None:
+    def _crash_later(self) -> None:
         """Plan a crash in the middle of a member's work, for example between write and sync."""
         member = self._up()
         if member is not None:
             self.world.tally["crashed between two steps"] += 1
-            self.world.doomed[member.id] = self.rng.randint(1, 12)
+            self.world.crash_in[member.id] = self.rng.randint(1, 12)
 
     def _flicker(self) -> None:
         """Crash a member and start it again immediately, often during an election."""
@@ -364,7 +364,7 @@ class Live:
         terms = len(world.leader_log)
         self._until(6 * ELECTION_TICKS, lambda: len(world.leader_log) > terms)
         third = world.members[world.leader_log[-1][1]]
-        world.doomed[third.id] = self.rng.randint(4, 16)
+        world.crash_in[third.id] = self.rng.randint(4, 16)
         self._until(1.0, lambda: third.node is None)
         world.start(second)
         self.world.tally["old entry spread"] += 1
@@ -381,7 +381,7 @@ class Live:
                 member.node.campaign()
                 world.touched(member)
         for _ in range(6):
-            world.doomed[voter.id] = self.rng.randint(1, 4)
+            world.crash_in[voter.id] = self.rng.randint(1, 4)
             self._until(0.5, lambda: voter.node is None)
             if voter.node is None:
                 world.start(voter)
@@ -415,7 +415,7 @@ class Live:
         gone, *rest = self.rng.sample([id for id in world.members if id != leader.id], 3)
         if world.change(raftpb.ConfChangeRemoveNode, gone):
             for _ in range(self.rng.randint(0, 3)):
-                world.after(self.rng.uniform(0, 3 * world.weather.delay), world.propose)
+                world.after(self.rng.uniform(0, 3 * world.conditions.delay), world.propose)
             self._until(1.0, lambda: any(gone in world.members[id].removed for id in rest))
             for id in (leader.id, gone):
                 if world.members[id].node is not None:

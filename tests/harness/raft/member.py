@@ -33,7 +33,7 @@ class Kind(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Weather:
+class Conditions:
     """The settings of a simulated run: group size, delays, losses, and how often faults happen.
 
     They are chosen once per seed. Times are in simulated seconds.
@@ -61,13 +61,13 @@ class Weather:
     """Largest error of a member's clock in a paced world. 0.02 means 2 % too fast or too slow."""
 
     @staticmethod
-    def draw(rng: random.Random) -> Weather:
+    def draw(rng: random.Random) -> Conditions:
         """Return random settings, from almost no faults to very many."""
         paced = rng.random() < 0.25
         election_ticks = STOCK_TICKS if paced else rng.choice((3, 4, 6, 10))
         length = rng.uniform(5, 12) if paced else rng.uniform(12, 26)
         size, window = rng.choice(((1, 1), (1, 16), (60, 4), (60, 256), (65535, 256)))
-        return Weather(
+        return Conditions(
             duration=election_ticks * length,
             members=rng.choice((1, 2, 3, 3, 3, 4, 5, 5)),
             check_quorum=paced or rng.random() < 0.8,
@@ -91,7 +91,7 @@ class Weather:
 class Member:
     """One simulated manager: a disk that survives crashes, and the Raft core while it runs."""
 
-    def __init__(self, id: int, rng: random.Random, weather: Weather) -> None:
+    def __init__(self, id: int, rng: random.Random, conditions: Conditions) -> None:
         self.id = id
         self.kind = Kind.BARE
         self.disk = Disk()
@@ -105,7 +105,7 @@ class Member:
         self.stuck_until = 0.0  # until then the disk finishes no write
         self.stuck_ticks = 0
         self.skew = rng.uniform(0.75, 1.35)
-        self._bare_ticks = weather.election_ticks + rng.choice((0, 0, 0, 2))
+        self._bare_ticks = conditions.election_ticks + rng.choice((0, 0, 0, 2))
         # Members without pre-vote behave like stock managers.
         self._bare_pre_vote = rng.random() < 0.6
         self.leaving = RemovalGrace()  # as in the driver
@@ -117,9 +117,9 @@ class Member:
         self.removed: list[int] = []
         self.snapshot_index = 0
         self.asked_over = 0  # the term in which a leader asked it to take over
-        if weather.paced:
-            self.kind = Kind.STOCK if rng.random() < weather.stock_share else Kind.SWARMD
-            self.skew = rng.uniform(1 - weather.skew, 1 + weather.skew)
+        if conditions.paced:
+            self.kind = Kind.STOCK if rng.random() < conditions.stock_share else Kind.SWARMD
+            self.skew = rng.uniform(1 - conditions.skew, 1 + conditions.skew)
 
     @property
     def tick_seconds(self) -> float:

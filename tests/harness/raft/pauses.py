@@ -4,7 +4,7 @@ The clocks of a paused member do not run, the network holds its messages, and it
 write. When it continues, all these messages arrive together. The test sets how slow each disk is.
 Nothing here takes real time or depends on the load of the machine.
 
-    run_paused(monkeypatch, tmp_path, story)     # async def story(group: Paused) -> None
+    run_paused(monkeypatch, tmp_path, scenario)     # async def scenario(group: Paused) -> None
 """
 
 from __future__ import annotations
@@ -205,16 +205,16 @@ def _note(tx: Transaction, name: str) -> None:
 
 
 def run_members(
-    monkeypatch: pytest.MonkeyPatch, root: Path, story: Callable[[Paused], Awaitable[None]]
+    monkeypatch: pytest.MonkeyPatch, root: Path, scenario: Callable[[Paused], Awaitable[None]]
 ) -> Paused:
-    """Run `story` in virtual time. Its group has no members yet; `story` starts them."""
+    """Run `scenario` in virtual time. Its group has no members yet; `scenario` starts them."""
 
     async def scene() -> Paused:
         async with Tasks() as tasks:
             group = Paused(root, tasks)
             monkeypatch.setattr(driver, "asyncio", _Clocks(group.times))
             monkeypatch.setattr(driver, "SerialExecutor", lambda name: _Disk(group.times))
-            await story(group)
+            await scenario(group)
             for one in group.all:
                 await group.stop(one)
             return group
@@ -225,17 +225,17 @@ def run_members(
 def run_paused(
     monkeypatch: pytest.MonkeyPatch,
     root: Path,
-    story: Callable[[Paused], Awaitable[None]],
+    scenario: Callable[[Paused], Awaitable[None]],
     stock: str = "",
 ) -> Paused:
-    """Run `story` with three members in virtual time, then check that no write is lost.
+    """Run `scenario` with three members in virtual time, then check that no write is lost.
 
     `stock`: the members that behave like stock managers, for example "bc".
     """
 
     async def told(group: Paused) -> None:
         await group.three(stock)
-        await story(group)
+        await scenario(group)
         group.times.disk_seconds.clear()
         await eventually(lambda: not group.lost(), 60)
 

@@ -95,7 +95,7 @@ class Network:
             self.nodes.pop(sender, None)
 
 
-class Line:
+class SimTransport:
     """Connects one member with the simulated network. Implements `raftnode.Transport`."""
 
     def __init__(self, network: Network) -> None:
@@ -155,7 +155,7 @@ class Group:
             65_536,
             files or Quick(),
         )
-        line, store = Line(self.network), Store(strict=True)
+        line, store = SimTransport(self.network), Store(strict=True)
         node = RaftNode(
             member_files,
             store,

@@ -44,11 +44,11 @@ def _run(world: World) -> float:
     """
     world.found()
     Faults(world).begin()
-    world.run_until(world.weather.duration)
+    world.run_until(world.conditions.duration)
     _heal(world)
     # First let old messages and pauses end, which may take as long as the world's longest delays.
     frozen = max(member.frozen_until for member in world.members.values())
-    world.run_until(max(frozen, world.now + world.weather.delay + world.weather.disk_delay))
+    world.run_until(max(frozen, world.now + world.conditions.delay + world.conditions.disk_delay))
     timeout = max(member.election_seconds for member in world.members.values())
     start = world.now
     while world.now < start + HEALED_TIMEOUTS_MAX * timeout:

@@ -30,7 +30,7 @@ from swarmd.manager.raft.node.timers import FAST, STOCK_ELECTION, RaftTimers
 from tests.harness.raft.checks import Broken, Checker, Seen, chain, core_of
 from tests.harness.raft.coverage import PHRASES, Report
 from tests.harness.raft.disk import Compaction, Disk, Write, replay
-from tests.harness.raft.member import Kind, Member, Weather
+from tests.harness.raft.member import Conditions, Kind, Member
 
 EVENTS_KEPT = 80
 ASKS_VOTE = (raftpb.MsgVote, raftpb.MsgPreVote)
@@ -43,10 +43,12 @@ class Died(Exception):
 class World:
     """A simulated Raft group: its members, and a heap of future events (time, number, action)."""
 
-    def __init__(self, seed: int, draw: Callable[[random.Random], Weather] = Weather.draw) -> None:
+    def __init__(
+        self, seed: int, draw: Callable[[random.Random], Conditions] = Conditions.draw
+    ) -> None:
         """Prepare a run. `draw` chooses its settings with the random numbers of the seed."""
         self.rng = random.Random(seed)
-        self.weather = draw(self.rng)
+        self.conditions = draw(self.rng)
         self.checker = Checker()
         self.tally: Counter[str] = Counter()
         self.leader_log: list[tuple[float, int]] = []
@@ -59,7 +61,7 @@ class World:
         self.healed = False
         self.members: dict[int, Member] = {}
         self.cut: set[tuple[int, int]] = set()
-        self.doomed: dict[int, int] = {}
+        self.crash_in: dict[int, int] = {}
         """Member -> number of steps of its driver after which it crashes."""
         self._sent = 0
         self._newest: dict[tuple[int, int], int] = {}
@@ -103,7 +105,7 @@ class World:
         except (Broken, InvariantViolation) as error:
             head = f"seed {seed} at {self.now:.2f}{self.episode and f' ({self.episode})'}: {error}"
             lines = [" ".join(str(part) for part in event) for event in self.events]
-            raise Broken("\n".join((head, str(self.weather), *lines))) from error
+            raise Broken("\n".join((head, str(self.conditions), *lines))) from error
 
     def report(self, figures: dict[str, tuple[float, ...]], wedged: bool = False) -> Report:
         """Return the result of a successful run."""
@@ -130,15 +132,15 @@ class World:
 
     def found(self) -> None:
         """Start the first members as one group."""
-        ids = list(range(1, self.weather.members + 1))
+        ids = list(range(1, self.conditions.members + 1))
         for id in ids:
-            self.members[id] = Member(id, self.rng, self.weather)
+            self.members[id] = Member(id, self.rng, self.conditions)
             self.members[id].founders = ids
             self.start(self.members[id])
 
     def newcomer(self) -> Member:
         """Create a member with an empty disk. It is in no configuration yet and is not started."""
-        member = Member(len(self.members) + 1, self.rng, self.weather)
+        member = Member(len(self.members) + 1, self.rng, self.conditions)
         self.members[member.id] = member
         return member
 
@@ -165,10 +167,10 @@ class World:
             id=member.id,
             election_ticks=election_ticks,
             heartbeat_ticks=heartbeat_ticks,
-            check_quorum=self.weather.check_quorum,
+            check_quorum=self.conditions.check_quorum,
             pre_vote=member.pre_vote,
-            size_per_message_max=self.weather.size_per_message,
-            inflight_messages_max=self.weather.inflight,
+            size_per_message_max=self.conditions.size_per_message,
+            inflight_messages_max=self.conditions.inflight,
             applied=snapshot.metadata.index,
             committed_size_max=self.rng.choice((1, 200, 1 << 20)),
             seed=self.rng.getrandbits(32),
@@ -237,10 +239,10 @@ class World:
 
     def _step(self, member: Member) -> None:
         """Count one step of a member's work. Raises `Died` if it must crash at this step."""
-        if member.id in self.doomed:
-            self.doomed[member.id] -= 1
-            if self.doomed[member.id] <= 0:
-                del self.doomed[member.id]
+        if member.id in self.crash_in:
+            self.crash_in[member.id] -= 1
+            if self.crash_in[member.id] <= 0:
+                del self.crash_in[member.id]
                 raise Died
 
     def _work(self, member: Member) -> None:
@@ -290,7 +292,7 @@ class World:
         """
         if self.healed or (member.kind is Kind.SWARMD and not ready.must_sync):
             return 0.0
-        delay = self.rng.uniform(0, self.weather.disk_delay)
+        delay = self.rng.uniform(0, self.conditions.disk_delay)
         self.tally["disk slow"] += delay > 0.0
         return max(delay, member.stuck_until - self.now)
 
@@ -405,7 +407,7 @@ class World:
         fresh = member.applied - member.snapshot_index
         if member.node is None or fresh == 0:
             return
-        if fresh >= self.weather.snapshot_every or force:
+        if fresh >= self.conditions.snapshot_every or force:
             keep = self.rng.choice((0, 0, 3, 10))
             conf_state = member.node.conf_state()
             drop_to = member.applied - keep
@@ -432,17 +434,17 @@ class World:
             message = raftpb.Message.FromString(message.SerializeToString())
         copies = 1
         if not self.healed:
-            if (member.id, message.to) in self.cut or self.rng.random() < self.weather.loss:
+            if (member.id, message.to) in self.cut or self.rng.random() < self.conditions.loss:
                 self.note("lost", line(message))
                 self.tally["message lost"] += 1
                 self.tally["snapshot lost"] += message.type == raftpb.MsgSnap
                 self.after(0.0, partial(self._report, member, message, ok=False))
                 return
-            copies += self.rng.random() < self.weather.double
+            copies += self.rng.random() < self.conditions.double
         self.tally["message doubled"] += copies > 1
         self._sent += 1
         for _ in range(copies):
-            delay = self.rng.uniform(0.001, 0.1 if self.healed else self.weather.delay)
+            delay = self.rng.uniform(0.001, 0.1 if self.healed else self.conditions.delay)
             self.after(delay, partial(self._deliver, member, message, self._sent))
 
     def _freshen(self, member: Member, message: raftpb.Message) -> raftpb.Message:

@@ -47,7 +47,7 @@ class StoreCommitter:
         return result
 
 
-def a_moment(
+def a_context(
     now: float = 1_700_000_000.0, seed: int = 1, memo: object | None = None
 ) -> PlanContext:
     """Return a planner's inputs besides the store: the time, a source of ids, and `memo`.
@@ -75,7 +75,7 @@ def plan_twice(planner: Planner, store: Store, key: Key, moment: PlanContext) ->
     """
     seeded = replace(moment)
     first = planner.plan(store.view(), key, seeded)
-    again = planner.plan(store.view(), key, replace(a_moment(moment.now), memo=moment.memo))
+    again = planner.plan(store.view(), key, replace(a_context(moment.now), memo=moment.memo))
     assert first == again, "planning twice on the same view gave two plans"
     demand_ownership(planner, first, store.view())
     store.verify()
@@ -99,7 +99,7 @@ def settle(planner: Planner, store: Store, now: float, rounds_max: int = 10) -> 
     for number in range(rounds_max):
         changed = False
         for key in list(planner.all_keys(store.view())):
-            plan = plan_twice(planner, store, key, a_moment(now, memo=memos.get(key)))
+            plan = plan_twice(planner, store, key, a_context(now, memo=memos.get(key)))
             memos[key] = plan.memo
             if plan.changes:
                 carry_out(store, plan, 100 + number)

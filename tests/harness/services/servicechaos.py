@@ -101,15 +101,15 @@ def run(seed: int, size: Size = DEFAULT) -> int:
 
 async def _run(seed: int, size: Size) -> int:
     rng = random.Random(seed)
-    moods = _Moods(rng, size.bad)
+    behaviour = _RandomBehaviour(rng, size.bad)
     # Each node needs an address in it, and so does each task of a service that publishes a port.
     ingress = "10.64.0.0/13" if size.nodes > DEFAULT.nodes else ""
     async with simswarm.running(
-        moods, seed, strict=size.strict, ingress=ingress, committer=simswarm.MergingCommitter
+        behaviour, seed, strict=size.strict, ingress=ingress, committer=simswarm.MergingCommitter
     ) as swarm:
         watch = Invariants(swarm)
         await swarm.set_history_limit(rng.choice((2, 5)))
-        world = _World(swarm, moods, rng, size)
+        world = _World(swarm, behaviour, rng, size)
         await world.begin()
         for _ in range(size.steps):
             await world.disturb()
@@ -121,7 +121,7 @@ async def _run(seed: int, size: Size) -> int:
         return swarm.committer.index
 
 
-class _Moods(simswarm.Behaviour):
+class _RandomBehaviour(simswarm.Behaviour):
     """Random behaviour of tasks: they start slowly, fail, or take long to stop."""
 
     def __init__(self, rng: random.Random, bad: float) -> None:
@@ -148,9 +148,11 @@ class _Moods(simswarm.Behaviour):
 class _World:
     """Causes random actions of operators, and failures of nodes and managers."""
 
-    def __init__(self, swarm: SimSwarm, moods: _Moods, rng: random.Random, size: Size) -> None:
+    def __init__(
+        self, swarm: SimSwarm, behaviour: _RandomBehaviour, rng: random.Random, size: Size
+    ) -> None:
         self._swarm = swarm
-        self._moods = moods
+        self._behaviour = behaviour
         self._rng = rng
         self._size = size
         self._control: Any = swarm.control
@@ -365,7 +367,7 @@ class _World:
 
     async def calm(self) -> None:
         """End the faults. The first `Size.sure` nodes work again; others may stay down."""
-        self._moods.calm = True
+        self._behaviour.calm = True
         self._calm_since = self._swarm.clock.monotonic()
         ids = [f"n{number}" for number in range(self._size.sure)]
         await self._set_availability(ids, _Availability.ACTIVE)

@@ -102,15 +102,15 @@ class MergingCommitter(SimCommitter):
                 continue
             before = tx.savepoint()
             try:
-                answers.append(partial(_answer, result, result.set_result, change(tx)))
+                answers.append(partial(_respond, result, result.set_result, change(tx)))
             except Exception as error:  # the others are still made
                 tx.rollback(before)
-                answers.append(partial(_answer, result, result.set_exception, error))
+                answers.append(partial(_respond, result, result.set_exception, error))
         asyncio.get_running_loop().call_later(3 * COMMIT_SECONDS, self._commit, tx, answers)
 
     def _commit(self, tx: Transaction, answers: Iterable[Callable[[], None]]) -> None:
-        for answer in answers:
-            answer()
+        for response in answers:
+            response()
         if tx.actions:
             self.index += 1
             self._store.commit(tx, self.index)
@@ -118,7 +118,7 @@ class MergingCommitter(SimCommitter):
         self._go_on()
 
 
-def _answer(future: asyncio.Future[Any], give: Callable[[Any], None], value: object) -> None:
+def _respond(future: asyncio.Future[Any], give: Callable[[Any], None], value: object) -> None:
     if not future.cancelled():
         give(value)
 

@@ -69,7 +69,7 @@ def slots_of(events: list[Event], service: str) -> dict[str, list[Event]]:
     return slots
 
 
-def story(events: list[Event]) -> list[tuple[Any, ...]]:
+def timeline(events: list[Event]) -> list[tuple[Any, ...]]:
     """Return what happened to the tasks of a slot, in order, without slot number and times."""
     lines = [(int(e["subject"].split("#")[1]), e["track"], e["phase"], e["text"]) for e in events]
     return sorted(lines, key=lambda line: line[:2])
@@ -78,7 +78,9 @@ def story(events: list[Event]) -> list[tuple[Any, ...]]:
 def by_fate(events: list[Event], service: str) -> list[str]:
     """Return the slots of a service, sorted by what happened to their tasks, then by time."""
     slots = slots_of(events, service)
-    return sorted(slots, key=lambda slot: (story(slots[slot]), sum(e["at"] for e in slots[slot])))
+    return sorted(
+        slots, key=lambda slot: (timeline(slots[slot]), sum(e["at"] for e in slots[slot]))
+    )
 
 
 def renamed(event: Event, service: str, names: dict[str, str]) -> Event:

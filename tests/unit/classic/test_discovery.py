@@ -411,12 +411,12 @@ async def test_entries_that_are_no_addresses_hide_no_member() -> None:
     """Other discovery services than ours accept any text as an entry."""
     listed = ["a:1", "a:http", "a:000008" + "9" * 200, "a:²", "", "b", "b:2"]
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 200 OK\r\n\r\n" + json.dumps(listed).encode())
         writer.close()
 
-    async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
         hub = backends.HubClient(f"http://127.0.0.1:{port}/v1", None)
         assert await hub.fetch("token") == ["a:1", "b:2"]
@@ -473,29 +473,29 @@ async def test_nodes_and_files_are_read_only(tmp_path: Path) -> None:
 
 
 async def test_a_watch_tells_changes_and_outlives_errors() -> None:
-    answers: list[list[str] | SwarmError] = [
+    responses: list[list[str] | SwarmError] = [
         ["a:1"],
         ["a:1"],
         *[SwarmError("down")] * 2,
         ["a:1", "b:1"],
     ]
-    troubles: list[str] = []
+    faults: list[str] = []
 
     class Fake:
         async def fetch(self) -> list[str]:
-            answer = answers.pop(0)
-            if isinstance(answer, SwarmError):
-                raise answer
-            return answer
+            response = responses.pop(0)
+            if isinstance(response, SwarmError):
+                raise response
+            return response
 
         async def register(self, address: str) -> None:
             raise AssertionError
 
     seen = []
     async with asyncio.timeout(10):
-        async for found in backends.watch(Fake(), 0.01, lambda e: troubles.append(e.message)):
+        async for found in backends.watch(Fake(), 0.01, lambda e: faults.append(e.message)):
             seen.append(found)
-            if not answers:
+            if not responses:
                 break
     assert seen == [["a:1"], ["a:1", "b:1"]]
-    assert troubles == ["down"]
+    assert faults == ["down"]

@@ -15,7 +15,7 @@ import pytest
 from swarmd.http.tls import open_secured, secured
 from swarmd.net import tlsconnection
 from tests.harness.ca.tlsfiles import Authority
-from tests.harness.fakes.keyupdates import Stubborn, needs_library
+from tests.harness.fakes.keyupdates import KeyUpdater, needs_library
 
 Play = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -173,7 +173,7 @@ async def test_answers_nobody_reads_are_not_kept_without_end(
 
     stop = threading.Event()
     async with serving(server_context(Authority(tmp_path / "ca")), play) as port:
-        client = await asyncio.to_thread(Stubborn, port, b"hello")
+        client = await asyncio.to_thread(KeyUpdater, port, b"hello")
         asking = asyncio.ensure_future(asyncio.to_thread(client.ask, stop))
         try:
             async with asyncio.timeout(20):

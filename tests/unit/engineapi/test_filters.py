@@ -165,7 +165,7 @@ def test_bad_network_filter_values(filters: dict[str, list[str]], status: int) -
 
 async def test_the_exact_id_wins() -> None:
     control = FakeControl()
-    control.answers["Control/GetNode"] = api.GetNodeResponse(node=api.Node(id="x"))
+    control.responses["Control/GetNode"] = api.GetNodeResponse(node=api.Node(id="x"))
     assert (await find(control, NODE, "x")).id == "x"
     assert [method for method, _ in control.calls] == ["Control/GetNode"]
 
@@ -174,13 +174,13 @@ async def test_a_host_name_means_the_node_that_is_not_down() -> None:
     control = FakeControl()
     nodes = [api.Node(id=id) for id in ("left", "joined", "twin")]
     nodes[0].status.state = api.NodeStatus.State.DOWN
-    control.answers["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes[:1])
+    control.responses["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes[:1])
     assert (await find(control, NODE, "host")).id == "left"
-    control.answers["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes[:2])
+    control.responses["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes[:2])
     assert (await find(control, NODE, "host")).id == "joined"
     with pytest.raises(HTTPError, match="ambiguous"):
         await find(control, NODE, "host", strict=True)
-    control.answers["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes)
+    control.responses["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes)
     with pytest.raises(HTTPError, match="ambiguous"):
         await find(control, NODE, "host")
 
@@ -197,7 +197,7 @@ async def test_then_the_name_then_the_prefix() -> None:
             return api.ListNodesResponse(nodes=[api.Node(id="1"), api.Node(id="2")])
         return api.ListNodesResponse()
 
-    control.answers["Control/ListNodes"] = listed
+    control.responses["Control/ListNodes"] = listed
     assert (await find(control, NODE, "se1")).id == "by-name"
     assert (await find(control, NODE, "by-p")).id == "by-prefix"
     with pytest.raises(HTTPError) as caught:
@@ -211,11 +211,11 @@ async def test_then_the_name_then_the_prefix() -> None:
 
 async def test_the_last_lists_error_is_the_response() -> None:
     control = FakeControl()
-    control.answers["Control/ListNetworks"] = SwarmError("no leader")
+    control.responses["Control/ListNetworks"] = SwarmError("no leader")
     with pytest.raises(SwarmError, match="no leader"):
         await find(control, NETWORK, "x")
-    control.answers["Control/GetNetwork"] = FailedPrecondition("odd")
-    control.answers["Control/ListNetworks"] = NotFound("gone")
+    control.responses["Control/GetNetwork"] = FailedPrecondition("odd")
+    control.responses["Control/ListNetworks"] = NotFound("gone")
     with pytest.raises(NotFound, match="gone"):
         await find(control, NETWORK, "x")
 

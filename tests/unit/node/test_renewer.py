@@ -50,14 +50,14 @@ class Node:
     """A node with a CA whose next answers the test sets."""
 
     identity: Identity | None
-    answers: list[Identity | SwarmError]
+    responses: list[Identity | SwarmError]
     times: list[float]
     reports: list[RenewalResult]
 
     async def renew(self) -> Identity:
         loop = asyncio.get_running_loop()
         self.times.append(loop.time())
-        answer = self.answers.pop(0) if self.answers else fresh(loop.time())
+        answer = self.responses.pop(0) if self.responses else fresh(loop.time())
         if isinstance(answer, SwarmError):
             raise answer
         self.identity = answer
@@ -72,9 +72,9 @@ def fresh(since: float, role: str = WORKER_ROLE, life: float = 90 * DAY) -> Iden
 def play(
     work: Callable[[Renewer, Node], Coroutine[Any, Any, T]],
     identity: Identity | None,
-    *answers: Identity | SwarmError,
+    *responses: Identity | SwarmError,
 ) -> Node:
-    node = Node(identity, list(answers), [], [])
+    node = Node(identity, list(responses), [], [])
 
     async def all_of_it() -> None:
         renewer = Renewer(
@@ -170,7 +170,7 @@ def test_it_is_repeated_until_the_role_is_the_expected_one() -> None:
         report.identity.role if report.identity else str(report.error) for report in node.reports
     ]
     assert kinds == [worker.role, "busy", worker.role, MANAGER_ROLE]
-    assert node.answers == []
+    assert node.responses == []
 
 
 def test_after_the_role_is_right_pauses_start_anew() -> None:
@@ -178,7 +178,7 @@ def test_after_the_role_is_right_pauses_start_anew() -> None:
         renewer.expect(MANAGER_ROLE)
         renewer.renew_now()
         await asyncio.sleep(600)
-        node.answers.append(Unavailable("busy"))
+        node.responses.append(Unavailable("busy"))
         renewer.renew_now()
         await asyncio.sleep(600)
 

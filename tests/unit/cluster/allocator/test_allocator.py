@@ -21,7 +21,7 @@ from swarmd.cluster.model.defaults import ClusterStart, ensure_started
 from swarmd.cluster.planning import Plan, Update
 from swarmd.cluster.store import Batch, Store, Transaction, edit
 from swarmd.manager.leader.reconciler import Reconciler
-from tests.harness.services.planners import StoreCommitter, a_moment, carry_out, plan_twice
+from tests.harness.services.planners import StoreCommitter, a_context, carry_out, plan_twice
 from tests.harness.virtual import LoopClock, run_virtual
 
 FIXTURES = Path(__file__).parents[3] / "fixtures" / "rest"
@@ -55,7 +55,7 @@ class Lab:
         self.committer.now(change)
 
     def plan(self) -> Plan:
-        return plan_twice(self.allocator, self.store, KEY, a_moment(NOW, memo=self.memo))
+        return plan_twice(self.allocator, self.store, KEY, a_context(NOW, memo=self.memo))
 
     def settle(self) -> Plan:
         """Plan and commit until nothing is left to do. Returns the last plan."""

@@ -17,7 +17,7 @@ from swarmd.cluster.allocator import Allocator
 from swarmd.cluster.allocator.planner import KEY
 from swarmd.manager.leader.reconciler import Reconciler
 from tests.harness.manager.localstore import LocalCommitter
-from tests.harness.services.planners import a_moment
+from tests.harness.services.planners import a_context
 from tests.harness.virtual import LoopClock, run_virtual
 from tests.unit.cluster.allocator.test_allocator import NOW, Lab, an_overlay
 
@@ -78,7 +78,7 @@ def test_a_network_costs_the_same_however_many_there_are(lab: Lab) -> None:
             nonlocal calls
             calls += 1
 
-        moment = a_moment(NOW, memo=lab.memo)
+        moment = a_context(NOW, memo=lab.memo)
         sys.setprofile(count)
         try:
             plan = lab.allocator.plan(lab.store.view(), KEY, moment)

@@ -15,7 +15,7 @@ from swarmd.cluster.store import Action, Event, Store, edit
 from swarmd.manager.leader.reconciler import Reconciler
 from tests.harness.services.planners import (
     StoreCommitter,
-    a_moment,
+    a_context,
     carry_out,
     plan_twice,
     settle,
@@ -52,7 +52,7 @@ def with_keys() -> Store:
 
 
 def test_first_keys_have_the_stock_shape() -> None:
-    cluster = updated(plan_twice(KeyManager(), store_of(a_cluster()), "c1", a_moment(NOW)))
+    cluster = updated(plan_twice(KeyManager(), store_of(a_cluster()), "c1", a_context(NOW)))
     keys = list(cluster.network_bootstrap_keys)
     assert [key.subsystem for key in keys] == [GOSSIP] * 3 + [IPSEC] * 3
     start = keys[0].lamport_time - 1
@@ -65,21 +65,21 @@ def test_first_keys_have_the_stock_shape() -> None:
 
 
 def test_existing_keys_start_a_new_interval_under_a_new_leader() -> None:
-    plan = plan_twice(KeyManager(), with_keys(), "c1", a_moment(NOW + 5 * HALF_DAY))
+    plan = plan_twice(KeyManager(), with_keys(), "c1", a_context(NOW + 5 * HALF_DAY))
     assert plan.changes == ()
     assert plan.wake_at == NOW + 6 * HALF_DAY
 
 
 def test_looking_early_does_not_move_the_interval() -> None:
     store = with_keys()
-    plan = KeyManager().plan(store.view(), "c1", a_moment(NOW + 60, memo=NOW))
+    plan = KeyManager().plan(store.view(), "c1", a_context(NOW + 60, memo=NOW))
     assert (plan.changes, plan.wake_at, plan.memo) == ((), NOW + HALF_DAY, NOW)
 
 
 def test_rotation_drops_the_oldest_of_each_subsystem() -> None:
     store = with_keys()
     before = keys_of(store)
-    plan = plan_twice(KeyManager(), store, "c1", a_moment(NOW + HALF_DAY, memo=NOW))
+    plan = plan_twice(KeyManager(), store, "c1", a_context(NOW + HALF_DAY, memo=NOW))
     carry_out(store, plan)
     last = before[-1][1]
     assert keys_of(store) == [*before[1:3], (GOSSIP, last + 1), *before[4:], (IPSEC, last + 2)]
@@ -94,7 +94,7 @@ def test_the_oldest_is_the_one_with_the_lowest_time_wherever_it_stands(times: li
     cluster.encryption_key_lamport_clock = 7
     for time in times:
         cluster.network_bootstrap_keys.add(subsystem=GOSSIP, lamport_time=time, key=b"k")
-    result = rotated(cluster, a_moment())
+    result = rotated(cluster, a_context())
     assert [key.lamport_time for key in result.network_bootstrap_keys] == [
         *(time for time in times if time != 5),
         8,
@@ -107,7 +107,7 @@ def test_a_short_set_grows_and_a_long_one_shrinks() -> None:
     cluster.network_bootstrap_keys.add(subsystem=GOSSIP, lamport_time=9)
     for time in range(1, 7):
         cluster.network_bootstrap_keys.add(subsystem=IPSEC, lamport_time=time)
-    result = rotated(cluster, a_moment())
+    result = rotated(cluster, a_context())
     held = [(key.subsystem, key.lamport_time) for key in result.network_bootstrap_keys]
     assert held == [(GOSSIP, 9), (GOSSIP, 10), (IPSEC, 5), (IPSEC, 6), (IPSEC, 11)]
 
@@ -125,7 +125,7 @@ def test_events_that_matter() -> None:
 
 
 def test_other_clusters_are_left_alone() -> None:
-    assert KeyManager().plan(store_of(a_cluster()).view(), "c2", a_moment()) == Plan()
+    assert KeyManager().plan(store_of(a_cluster()).view(), "c2", a_context()) == Plan()
     assert list(KeyManager().all_keys(Store().view())) == []
 
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from swarmd import api
 from swarmd.cluster.controllers.removal import AbsentNodes
 from swarmd.cluster.store import Store
-from tests.harness.services.planners import a_moment, carry_out, plan_twice, settle, store_of
+from tests.harness.services.planners import a_context, carry_out, plan_twice, settle, store_of
 
 NOW = 1_800_000_000.0
 STATE = api.NodeStatus.State
@@ -40,11 +40,11 @@ def test_a_node_that_was_down_for_too_long_is_removed_and_cannot_return() -> Non
         a_guest("host"),
     )
     planner = AbsentNodes()
-    first = plan_twice(planner, store, "nodes", a_moment(NOW))
+    first = plan_twice(planner, store, "nodes", a_context(NOW))
     assert (first.changes, first.wake_at) == ((), NOW + 600)
-    early = plan_twice(planner, store, "nodes", a_moment(NOW + 599, memo=first.memo))
+    early = plan_twice(planner, store, "nodes", a_context(NOW + 599, memo=first.memo))
     assert (early.changes, early.wake_at) == ((), NOW + 600)
-    due = plan_twice(planner, store, "nodes", a_moment(NOW + 600, memo=first.memo))
+    due = plan_twice(planner, store, "nodes", a_context(NOW + 600, memo=first.memo))
     carry_out(store, due)
     cluster = store.view().cluster()
     assert cluster is not None and list(cluster.blacklisted_certificates) == ["away"]
@@ -55,7 +55,7 @@ def test_a_node_that_was_down_for_too_long_is_removed_and_cannot_return() -> Non
 
 def test_a_node_that_came_back_begins_again() -> None:
     store = a_swarm(a_guest("n", ephemeral="10m", state=STATE.READY))
-    plan = plan_twice(AbsentNodes(), store, "nodes", a_moment(NOW, memo={"n": NOW - 599}))
+    plan = plan_twice(AbsentNodes(), store, "nodes", a_context(NOW, memo={"n": NOW - 599}))
     assert (plan.memo, plan.wake_at) == (None, None)
 
 
@@ -63,14 +63,14 @@ def test_a_node_that_came_back_begins_again() -> None:
 @pytest.mark.parametrize(("seconds", "gone"), [(299, False), (300, True)])
 def test_a_node_that_never_registers_is_removed(label: str, seconds: int, gone: bool) -> None:
     store = a_swarm(a_guest("n", state=STATE.UNKNOWN, name="", **{label: "1s"}))
-    memo = plan_twice(AbsentNodes(), store, "nodes", a_moment(NOW)).memo
-    plan = plan_twice(AbsentNodes(), store, "nodes", a_moment(NOW + seconds, memo=memo))
+    memo = plan_twice(AbsentNodes(), store, "nodes", a_context(NOW)).memo
+    plan = plan_twice(AbsentNodes(), store, "nodes", a_context(NOW + seconds, memo=memo))
     assert bool(plan.changes) is gone
 
 
 def test_a_node_that_registered_under_its_name_stays() -> None:
     store = a_swarm(a_guest("n", hostname="web-*", name="web-1"))
-    assert plan_twice(AbsentNodes(), store, "nodes", a_moment(NOW)).wake_at is None
+    assert plan_twice(AbsentNodes(), store, "nodes", a_context(NOW)).wake_at is None
 
 
 def test_a_thousand_nodes_that_went_together_are_removed() -> None:
@@ -81,9 +81,9 @@ def test_a_thousand_nodes_that_went_together_are_removed() -> None:
 
 def test_a_clock_that_is_set_ends_no_absence() -> None:
     store = a_swarm(a_guest("n", ephemeral="10m"))
-    moment = a_moment(NOW)
+    moment = a_context(NOW)
     memo = plan_twice(AbsentNodes(), store, "nodes", moment).memo
     for step in (-7200, 7200):
-        later = replace(a_moment(NOW + step, memo=memo), uptime=moment.uptime + 60)
+        later = replace(a_context(NOW + step, memo=memo), uptime=moment.uptime + 60)
         plan = AbsentNodes().plan(store.view(), "nodes", later)
         assert (plan.changes, plan.wake_at) == ((), NOW + step + 540)

@@ -19,7 +19,7 @@ from swarmd.cluster.model.quorum import can_remove
 from swarmd.cluster.planning import Plan, Update
 from swarmd.cluster.store import Action, Event, Store, edit
 from swarmd.manager.leader.reconciler import Reconciler
-from tests.harness.services.planners import StoreCommitter, a_moment, plan_twice, settle, store_of
+from tests.harness.services.planners import StoreCommitter, a_context, plan_twice, settle, store_of
 from tests.harness.virtual import LoopClock, run_virtual
 
 NOW = 1_700_000_000.0
@@ -47,7 +47,7 @@ def a_node(id: str, role: api.NodeRole, desired: api.NodeRole) -> api.Node:
 def plan_for(members: tuple[Peer, ...], node: api.Node | None, memo: object = None) -> Plan:
     store = store_of(*([] if node is None else [node]))
     key = "gone" if node is None else node.id
-    return plan_twice(RoleManager(lambda: members), store, key, a_moment(NOW, memo=memo))
+    return plan_twice(RoleManager(lambda: members), store, key, a_context(NOW, memo=memo))
 
 
 def role_set(plan: Plan) -> api.NodeRole:

@@ -9,7 +9,7 @@ from swarmd.base import limits
 from swarmd.cluster.orchestrator import Orchestrator, replicated
 from swarmd.cluster.planning import Plan, Update
 from swarmd.cluster.store import Event, edit
-from tests.harness.services.planners import a_moment, carry_out, store_of
+from tests.harness.services.planners import a_context, carry_out, store_of
 
 FAR_TOO_MANY = 2**62
 
@@ -29,7 +29,7 @@ def test_a_number_that_a_stock_manager_stored_does_not_fill_the_memory(
     store, planner = store_of(api.Service(id="web", spec=api.ServiceSpec(**mode))), Orchestrator()
     made = []
     for version in range(50, 100, 10):
-        plan = planner.plan(store.view(), "web", a_moment(seed=version))
+        plan = planner.plan(store.view(), "web", a_context(seed=version))
         carry_out(store, plan, version)
         made.append(len(store.view().by(api.Task, "service", "web")))
     assert made[-1] == made[-2] == 700
@@ -41,16 +41,16 @@ def test_further_tasks_are_created_when_the_first_have_a_node(
     monkeypatch.setattr(replicated, "UNASSIGNED_MAX", 3)
     spec = api.ServiceSpec(replicated=api.ReplicatedService(replicas=5))
     store, planner = store_of(api.Service(id="web", spec=spec)), Orchestrator()
-    carry_out(store, planner.plan(store.view(), "web", a_moment()))
+    carry_out(store, planner.plan(store.view(), "web", a_context()))
     first = store.view().by(api.Task, "service", "web")
-    waits = planner.plan(store.view(), "web", a_moment())
+    waits = planner.plan(store.view(), "web", a_context())
     assert (len(first), waits.changes) == (3, ())
-    assert waits.wake_at == a_moment().now + replicated.LOOK_SECONDS
+    assert waits.wake_at == a_context().now + replicated.LOOK_SECONDS
     for task in first:
         assigned = edit(task)
         assigned.status.state = api.TaskState.ASSIGNED
         carry_out(store, Plan((Update(assigned),)), version=int(task.slot) * 10 + 60)
-    last = planner.plan(store.view(), "web", a_moment(seed=2))
+    last = planner.plan(store.view(), "web", a_context(seed=2))
     assert (len(last.changes), last.wake_at) == (2, None)
 
 

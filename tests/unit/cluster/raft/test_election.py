@@ -18,7 +18,7 @@ def vote(kind, origin, to, term, *, index=1, log_term=1, context=b""):
     return message
 
 
-def answers(group, id):
+def responses(group, id):
     return [(m.type, m.to, m.term, m.reject) for m in group.process(id)]
 
 
@@ -71,7 +71,7 @@ def test_pre_votes_are_answered_whatever_the_own_setting(pre_vote, index, log_te
     group[2].node.step(vote(PRE_VOTE, 3, 2, 3, index=index, log_term=log_term))
     # A grant has the requested term, a refusal the member's own. Its own term does not change.
     expected = (raftpb.MsgPreVoteResp, 3, 3 if granted else 2, not granted)
-    assert expected in answers(group, 2)
+    assert expected in responses(group, 2)
     assert group[2].raft.term == 2
 
 
@@ -79,7 +79,7 @@ def test_a_pre_vote_does_not_use_up_the_vote():
     group = Group(3)
     for candidate in (2, 3, 2):
         group[1].node.step(vote(PRE_VOTE, candidate, 1, 2))
-        assert answers(group, 1) == [(raftpb.MsgPreVoteResp, candidate, 2, False)]
+        assert responses(group, 1) == [(raftpb.MsgPreVoteResp, candidate, 2, False)]
     assert group[1].raft.vote == 0
 
 
@@ -87,7 +87,7 @@ def test_a_pre_vote_of_a_lower_term_is_refused_aloud():
     group = Group(3)
     group.elect(1)
     group[2].node.step(vote(PRE_VOTE, 3, 2, 1, index=9, log_term=9))
-    assert answers(group, 2) == [(raftpb.MsgPreVoteResp, 3, 2, True)]
+    assert responses(group, 2) == [(raftpb.MsgPreVoteResp, 3, 2, True)]
 
 
 def test_a_refused_pre_candidate_takes_the_higher_term():
@@ -198,7 +198,7 @@ def test_votes_are_ignored_within_the_lease(kind):
     group.elect(1)
     group.tick(2, 9)
     group[2].node.step(vote(kind, 3, 2, 9, index=9, log_term=9))
-    assert answers(group, 2) == []
+    assert responses(group, 2) == []
     assert (group[2].raft.term, group[2].raft.leader) == (2, 1)
 
 
@@ -209,7 +209,7 @@ def test_votes_are_given_after_the_lease(kind):
     group[2].raft.randomized_ticks = 19
     group.tick(2, 10)
     group[2].node.step(vote(kind, 3, 2, 9, index=9, log_term=9))
-    ((_, to, term, reject),) = answers(group, 2)
+    ((_, to, term, reject),) = responses(group, 2)
     assert (to, term, reject) == (3, 9, False)
 
 
@@ -227,14 +227,14 @@ def test_a_transfer_overrides_the_lease():
     group = Group(3)
     group.elect(1)
     group[2].node.step(vote(VOTE, 3, 2, 3, index=9, log_term=9, context=CAMPAIGN_TRANSFER))
-    assert answers(group, 2) == [(raftpb.MsgVoteResp, 3, 3, False)]
+    assert responses(group, 2) == [(raftpb.MsgVoteResp, 3, 3, False)]
 
 
 def test_there_is_no_lease_without_check_quorum():
     group = Group(3, check_quorum=False)
     group.elect(1)
     group[2].node.step(vote(VOTE, 3, 2, 3, index=9, log_term=9))
-    assert answers(group, 2) == [(raftpb.MsgVoteResp, 3, 3, False)]
+    assert responses(group, 2) == [(raftpb.MsgVoteResp, 3, 3, False)]
 
 
 def test_a_leader_without_quorum_steps_down_within_two_periods():
@@ -281,7 +281,7 @@ def test_a_leader_of_a_lower_term_is_told_by_an_append_response(kind):
     group.elect(1)
     group[3].raft.become_follower(9, 0)
     group[3].node.step(incoming(kind, 1, 3, term=2, index=2, log_term=2))
-    assert answers(group, 3) == [(raftpb.MsgAppResp, 1, 9, False)]
+    assert responses(group, 3) == [(raftpb.MsgAppResp, 1, 9, False)]
     group.stabilize(1)
     assert (group[1].raft.role, group[1].raft.term) == (FOLLOWER, 9)
 
@@ -290,7 +290,7 @@ def test_without_check_quorum_and_pre_vote_a_lower_term_gets_no_response():
     group = Group(3, pre_vote=False, check_quorum=False)
     group[3].raft.become_follower(9, 0)
     group[3].node.step(incoming(raftpb.MsgApp, 1, 3, term=2, index=2, log_term=2))
-    assert answers(group, 3) == []
+    assert responses(group, 3) == []
 
 
 def test_other_messages_of_a_lower_term_get_no_response():
@@ -300,7 +300,7 @@ def test_other_messages_of_a_lower_term_get_no_response():
     kinds = (raftpb.MsgVote, raftpb.MsgVoteResp, raftpb.MsgSnap, raftpb.MsgTimeoutNow)
     for kind in kinds:
         group[3].node.step(incoming(kind, 1, 3, term=2))
-    assert answers(group, 3) == []
+    assert responses(group, 3) == []
     assert group[3].raft.role is FOLLOWER
 
 

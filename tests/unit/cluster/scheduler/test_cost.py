@@ -10,7 +10,7 @@ from swarmd import api
 from swarmd.cluster.planning import Plan
 from swarmd.cluster.scheduler import Scheduler, planner
 from swarmd.cluster.store import Object, Store, edit
-from tests.harness.services.planners import a_moment, carry_out, store_of
+from tests.harness.services.planners import a_context, carry_out, store_of
 
 NODES = 20
 S = api.TaskState
@@ -62,7 +62,7 @@ class Lab:
     def plan(self) -> Plan:
         """Make and carry out one plan. `checks` counts those of this plan."""
         self.checks = 0
-        moment = a_moment(memo=self.memo)
+        moment = a_context(memo=self.memo)
         plan = self.scheduler.plan(self.store.view(), planner.KEY, moment)
         self.memo = plan.memo
         self.version += 10
@@ -128,7 +128,7 @@ def test_a_plan_has_a_limit_and_the_next_goes_on(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(planner, "CHECKS_PER_PLAN_MAX", 3 * 2 * NODES)
     services = [each for n in range(8) for each in waiting(n, f"node.labels.zone=={n}")]
     lab = Lab(monkeypatch, *services)
-    moment = a_moment().now
+    moment = a_context().now
     for explained, wake_at in ((3, moment), (6, moment), (8, None)):
         assert lab.plan().wake_at == wake_at
         assert lab.checks <= 3 * 2 * NODES
@@ -143,5 +143,5 @@ def test_among_equal_nodes_the_oldest_gets_the_task(preferences: int) -> None:
     service, task = waiting(1)
     for _ in range(preferences):
         task.spec.placement.preferences.add().spread.spread_descriptor = "node.labels.zone"
-    plan = Scheduler().plan(store_of(*nodes, service, task).view(), planner.KEY, a_moment())
+    plan = Scheduler().plan(store_of(*nodes, service, task).view(), planner.KEY, a_context())
     assert [change.object.node_id for change in plan.changes] == ["n01"]

@@ -16,7 +16,7 @@ from swarmd.cluster.store import Batch, Object, edit
 from swarmd.manager.dispatcher.assignments import AssignmentSet
 from tests.harness.services.planners import (
     StoreCommitter,
-    a_moment,
+    a_context,
     carry_out,
     plan_twice,
     store_of,
@@ -70,7 +70,7 @@ class Lab:
 
     def settle(self) -> None:
         while self.woken:
-            plan = plan_twice(self.scheduler, self.store, KEY, a_moment())
+            plan = plan_twice(self.scheduler, self.store, KEY, a_context())
             self.woken = plan.wake_at is not None
             if plan.changes:
                 carry_out(self.store, plan)
@@ -218,7 +218,7 @@ def test_a_node_keeps_a_volume_until_it_is_removed() -> None:
 
 def test_a_volume_that_is_drained_after_the_plan_gets_no_task() -> None:
     store = store_of(a_node("a"), api.Service(id="s"), a_volume("data", "a"), a_task(1, "data"))
-    plan = Scheduler().plan(store.view(), KEY, a_moment())
+    plan = Scheduler().plan(store.view(), KEY, a_context())
     volume = edit(store.view().all(api.Volume)[0])
     volume.spec.availability = api.VolumeSpec.VolumeAvailability.DRAIN
     StoreCommitter(store).now(lambda tx: tx.update(volume))

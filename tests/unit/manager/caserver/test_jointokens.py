@@ -178,12 +178,12 @@ async def test_200_parallel_joins_over_a_change_of_leader_admit_50(tmp_path: Pat
             group.network.cut.add(first.node.id)
 
         tasks.spawn(depose(), "depose")
-        answers = []
+        responses = []
         for begin in range(0, 200, 20):  # otherwise one entry would contain all of them
             batch = (until_answered(begin + number) for number in range(20))
-            answers += await asyncio.gather(*batch)
-        assert sorted(set(answers)) == ["", "join token has admitted all 50 nodes it may admit"]
-        assert answers.count("") == 50
+            responses += await asyncio.gather(*batch)
+        assert sorted(set(responses)) == ["", "join token has admitted all 50 nodes it may admit"]
+        assert responses.count("") == 50
         last = next(one for one in members if leads(one))
         assert last is not first
         assert last.store.view().count(api.Node) == used(last.store) == 50

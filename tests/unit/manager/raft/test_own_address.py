@@ -75,9 +75,9 @@ class FakeRaft:
 class FakeWays:
     """Gives the answers from a list, then accepts and makes the change after a while."""
 
-    def __init__(self, raft: FakeRaft, *answers: SwarmError) -> None:
+    def __init__(self, raft: FakeRaft, *responses: SwarmError) -> None:
         self.raft = raft
-        self.answers = list(answers)
+        self.responses = list(responses)
         self.asked: list[tuple[str, str]] = []
         self.shows = True
 
@@ -93,8 +93,8 @@ class FakeWays:
 
     async def _answer(self, via: str, addr: str) -> None:
         self.asked.append((via, addr))
-        if self.answers:
-            raise self.answers.pop(0)
+        if self.responses:
+            raise self.responses.pop(0)
         if self.shows:
             asyncio.get_running_loop().call_later(0.1, self.raft.put, 1, addr)
 
@@ -284,7 +284,7 @@ def test_rejections_are_shown_and_asked_again_more_and_more_rarely() -> None:
 
     def look() -> None:
         seen.append(made.error)
-        ways.answers.clear()
+        ways.responses.clear()
 
     keeping(made, 3600, look)
     assert seen[0].startswith(f"this manager is still known as {OLD}, not as {NEW}: {CANNOT_DIAL}")
@@ -306,7 +306,7 @@ def test_a_change_that_came_late_is_taken_back() -> None:
             tasks.spawn(made.run(), "keeper")
             with pytest.raises(Unavailable):
                 await made.move(NEW)
-            ways.answers.clear()
+            ways.responses.clear()
             raft.put(1, NEW)
             await asyncio.sleep(10)
             assert made.known == OLD

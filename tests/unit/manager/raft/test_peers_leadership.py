@@ -31,7 +31,7 @@ from tests.harness.virtual import run_virtual
 from tests.wire.rpc_kit import dummy_services
 
 
-class Line:
+class FakeClient:
     """A connection that answers one call."""
 
     def __init__(self, addr: str, answer: Any = None) -> None:
@@ -54,7 +54,7 @@ class Line:
 
 
 async def test_joining_is_one_call() -> None:
-    line = Line("10.0.0.1:2377", api.JoinResponse(raft_id=7))
+    line = FakeClient("10.0.0.1:2377", api.JoinResponse(raft_id=7))
 
     async def dial(addr: str) -> Any:
         assert addr == line.addr
@@ -85,7 +85,7 @@ async def test_joining_is_one_call() -> None:
 async def test_why_it_could_not_join_is_said_in_the_stock_words(
     error: SwarmError, text: str
 ) -> None:
-    line = Line("10.0.0.1:2377", error)
+    line = FakeClient("10.0.0.1:2377", error)
 
     async def dial(addr: str) -> Any:
         return line
@@ -151,7 +151,7 @@ async def test_the_connection_to_the_leader_is_kept_until_something_changes() ->
     raft, lines = Standing(), []
 
     async def dial(addr: str) -> Any:
-        lines.append(Line(addr))
+        lines.append(FakeClient(addr))
         return lines[-1]
 
     leadership = RaftLeadership(raft, dial)
@@ -179,7 +179,7 @@ async def test_the_connection_to_the_leader_is_kept_until_something_changes() ->
 async def test_a_leader_is_asked_for_a_service_that_stock_managers_lack(
     answer: Any, leads: bool, without: str
 ) -> None:
-    raft, line = Standing(), Line("10.0.0.2:2377", answer)
+    raft, line = Standing(), FakeClient("10.0.0.2:2377", answer)
     raft.leads = leads
 
     async def dial(_: str) -> Any:
@@ -196,7 +196,7 @@ def test_calls_wait_for_a_leader_that_is_coming_up() -> None:
         dialled.append(addr)
         if len(dialled) < 3:
             raise Disconnected("not yet")
-        return Line(addr)
+        return FakeClient(addr)
 
     async def main() -> None:
         loop = asyncio.get_running_loop()
@@ -312,7 +312,7 @@ def test_a_leader_that_was_replaced_is_left_after_a_moment() -> None:
     raft, lines = Standing(), []
 
     async def dial(addr: str) -> Any:
-        lines.append(Line(addr))
+        lines.append(FakeClient(addr))
         return lines[-1]
 
     async def main() -> None:

@@ -201,7 +201,7 @@ def make_config(tx: Transaction) -> None:
 
 
 def test_a_leader_that_is_cut_off_confirms_nothing(monkeypatch, tmp_path) -> None:
-    async def story(group: Paused) -> None:
+    async def scenario(group: Paused) -> None:
         first, *rest = group.all
         await doubt(first).confirm()
         with pytest.raises(NotLeader):
@@ -220,7 +220,7 @@ def test_a_leader_that_is_cut_off_confirms_nothing(monkeypatch, tmp_path) -> Non
             await doubt(leader).confirm()
         assert isinstance(caught.value.__cause__, NodeStopped)
 
-    run_paused(monkeypatch, tmp_path, story)
+    run_paused(monkeypatch, tmp_path, scenario)
 
 
 async def refused(member: One) -> None:
@@ -229,7 +229,7 @@ async def refused(member: One) -> None:
 
 
 def test_reads_do_not_wait_for_the_disk(monkeypatch, tmp_path) -> None:
-    async def story(group: Paused) -> None:
+    async def scenario(group: Paused) -> None:
         first = group.all[0]
         group.times.stuck.add("a")
         async with asyncio.TaskGroup() as tasks:
@@ -241,7 +241,7 @@ def test_reads_do_not_wait_for_the_disk(monkeypatch, tmp_path) -> None:
             group.times.stuck.clear()
         assert first.config("c") is not None
 
-    run_paused(monkeypatch, tmp_path, story)
+    run_paused(monkeypatch, tmp_path, scenario)
 
 
 async def test_who_is_alone_is_certain(tmp_path: Path) -> None:

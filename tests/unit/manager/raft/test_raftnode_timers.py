@@ -38,10 +38,10 @@ def answer(sender: int, mark: int, term: int = 5) -> raftpb.Message:
     return made
 
 
-def leading(*answers: raftpb.Message, voters: tuple[int, ...]) -> RaftTimers:
+def leading(*responses: raftpb.Message, voters: tuple[int, ...]) -> RaftTimers:
     timers = RaftTimers(True)
     timers.on_state(Role.LEADER, 1)
-    for one in answers:
+    for one in responses:
         timers.observe(one, 5)
     timers.on_members(voters)
     return timers
@@ -190,28 +190,28 @@ async def replaced(members: list[One], seconds: float) -> float:
 
 
 def test_a_dead_leader_is_replaced_within_two_ticks(monkeypatch, tmp_path) -> None:
-    async def story(group: Paused) -> None:
+    async def scenario(group: Paused) -> None:
         first, *rest = group.all
         await group.stop(first)
         assert await replaced(rest, 2.5 * TICK_SECONDS) < 2.5
 
-    run_paused(monkeypatch, tmp_path, story)
+    run_paused(monkeypatch, tmp_path, scenario)
 
 
 def test_a_leader_that_dies_as_it_takes_over_is_replaced_as_fast(monkeypatch, tmp_path) -> None:
-    async def story(group: Paused) -> None:
+    async def scenario(group: Paused) -> None:
         first, second, third = group.all
         first.node.transfer_leadership(second.node.id)
         await eventually(second.node.is_leader)
         await group.stop(second)
         assert await replaced([first, third], 30 * TICK_SECONDS) < 2.5
 
-    run_paused(monkeypatch, tmp_path, story)
+    run_paused(monkeypatch, tmp_path, scenario)
 
 
 @pytest.mark.parametrize("stock", ["", "c"])
 def test_a_group_that_starts_as_a_whole_soon_has_a_leader(monkeypatch, tmp_path, stock) -> None:
-    async def story(group: Paused) -> None:
+    async def scenario(group: Paused) -> None:
         before = list(group.all)
         for one in before:
             await group.stop(one)
@@ -222,13 +222,13 @@ def test_a_group_that_starts_as_a_whole_soon_has_a_leader(monkeypatch, tmp_path,
         ]
         assert await replaced(again, 10 * TICK_SECONDS) < 2.5
 
-    run_paused(monkeypatch, tmp_path, story, stock=stock)
+    run_paused(monkeypatch, tmp_path, scenario, stock=stock)
 
 
 def test_a_group_just_formed_is_soon_fast(monkeypatch, tmp_path) -> None:
     """This takes less time than the stock heartbeat, which used to tell the leader."""
 
-    async def story(group: Paused) -> None:
+    async def scenario(group: Paused) -> None:
         how: dict[str, Any] = {"tick_seconds": SLOW_TICK, "fast_failover": True}
         first = await group.found("a", **how)
         await eventually(first.node.is_leader)
@@ -237,22 +237,22 @@ def test_a_group_just_formed_is_soon_fast(monkeypatch, tmp_path) -> None:
         await group.join(first, "c", **how)
         await eventually(lambda: first.node.fast, SLOW_TICK / 2)
 
-    run_members(monkeypatch, tmp_path, story)
+    run_members(monkeypatch, tmp_path, scenario)
 
 
 def test_with_a_stock_vote_needed_nobody_hurries(monkeypatch, tmp_path) -> None:
-    async def story(group: Paused) -> None:
+    async def scenario(group: Paused) -> None:
         first, second, third = group.all
         await asyncio.sleep(4 * TICK_SECONDS)
         assert not first.node.fast and not second.node.fast and not third.node.fast
         await group.stop(first)
         assert await replaced([second, third], 30 * TICK_SECONDS) > 8
 
-    run_paused(monkeypatch, tmp_path, story, stock="c")
+    run_paused(monkeypatch, tmp_path, scenario, stock="c")
 
 
 def test_a_member_cut_off_for_long_disturbs_nobody(monkeypatch, tmp_path) -> None:
-    async def story(group: Paused) -> None:
+    async def scenario(group: Paused) -> None:
         first, second, third = group.all
         term = first.node.term
         group.network.cut.add(third.node.id)
@@ -264,7 +264,7 @@ def test_a_member_cut_off_for_long_disturbs_nobody(monkeypatch, tmp_path) -> Non
         assert first.node.is_leader() and first.node.term == term
         assert second.node.term == third.node.term == term
 
-    run_paused(monkeypatch, tmp_path, story)
+    run_paused(monkeypatch, tmp_path, scenario)
 
 
 def note(tx: Any, text: str) -> None:
@@ -279,7 +279,7 @@ async def lost_write(member: One) -> None:
 
 
 def test_a_leader_with_a_slow_disk_goes_on_leading(monkeypatch, tmp_path) -> None:
-    async def story(group: Paused) -> None:
+    async def scenario(group: Paused) -> None:
         first, second, third = group.all
         term = first.node.term
         async with asyncio.TaskGroup() as tasks:
@@ -296,4 +296,4 @@ def test_a_leader_with_a_slow_disk_goes_on_leading(monkeypatch, tmp_path) -> Non
             assert await replaced([second, third], 30 * TICK_SECONDS) < 10
             group.times.stuck.clear()
 
-    run_paused(monkeypatch, tmp_path, story)
+    run_paused(monkeypatch, tmp_path, scenario)

@@ -1,4 +1,4 @@
-"""Timing of swarmd and stock members in virtual time, see `tests/harness/raft/pace.py`."""
+"""Timing of swarmd and stock members in virtual time, see `tests/harness/raft/failover.py`."""
 
 import re
 from collections import Counter
@@ -7,8 +7,8 @@ import pytest
 
 from swarmd.cluster.raft import Role
 from swarmd.manager.raft.node import timers
+from tests.harness.raft import failover, world
 from tests.harness.raft import member as raft_member
-from tests.harness.raft import pace, world
 from tests.harness.raft.checks import first_failure
 from tests.harness.raft.coverage import missing
 
@@ -18,19 +18,19 @@ CHUNK = 10
 
 @pytest.mark.parametrize("start", range(0, SEEDS, CHUNK))
 def test_promises_of_the_timers_hold(start):
-    outcomes = [pace.run_seed(seed) for seed in range(start, start + CHUNK)]
+    outcomes = [failover.run_seed(seed) for seed in range(start, start + CHUNK)]
     # Not all kinds happen with so few seeds. Nightly runs check that all do.
     tally = sum((outcome.tally for outcome in outcomes), Counter())
-    assert len(missing(tally, pace.EPISODES)) <= len(pace.EPISODES) / 3
-    fast = sorted(took for outcome in outcomes for took in outcome.figures[pace.FAST])
-    stock = sorted(took for outcome in outcomes for took in outcome.figures[pace.STOCK])
+    assert len(missing(tally, failover.EPISODES)) <= len(failover.EPISODES) / 3
+    fast = sorted(took for outcome in outcomes for took in outcome.figures[failover.FAST])
+    stock = sorted(took for outcome in outcomes for took in outcome.figures[failover.STOCK])
     assert fast[len(fast) // 2] < 2
     assert all(took > 7 for took in stock)
 
 
 def test_a_seed_is_a_run_of_the_timers():
-    assert pace.run_seed(3) == pace.run_seed(3)
-    assert pace.run_seed(3) != pace.run_seed(4)
+    assert failover.run_seed(3) == failover.run_seed(3)
+    assert failover.run_seed(3) != failover.run_seed(4)
 
 
 def greedy(self, voters):
@@ -67,7 +67,7 @@ now = timers.RaftTimers.now
 )
 def test_planted_faults_of_timing_are_found(monkeypatch, place, name, fault, symptom):
     monkeypatch.setattr(place, name, fault)
-    report = first_failure(pace.run_seed, range(40))
+    report = first_failure(failover.run_seed, range(40))
     assert report.startswith("seed ")
     assert re.search(symptom, report.splitlines()[0])
     assert re.search(r"(recv|lost) \d->\d", report)  # the report also shows earlier messages

@@ -21,7 +21,7 @@ from swarmd.node.swarm import LocalNodeState
 from tests.harness.nodesim.hosts import FATES, Host
 from tests.harness.nodesim.operator import Operator
 from tests.harness.nodesim.progress import BOUNDS, Progress
-from tests.harness.nodesim.safety import Ledger
+from tests.harness.nodesim.safety import CommittedState
 from tests.harness.nodesim.world import World
 from tests.harness.raft.checks import Broken
 from tests.harness.raft.coverage import Report
@@ -29,12 +29,12 @@ from tests.harness.virtual import run_virtual
 
 BURSTS = 5
 FORCED_SECONDS = 40  # for which a forced cluster is watched: two elections at stock pace
-# Methods of `Story`. One that is named twice is chosen twice as often.
+# Methods of `Scenario`. One that is named twice is chosen twice as often.
 EVENTS = (
-    *("join", "promote", "demote", "restart", "doom") * 3,
+    *("join", "promote", "demote", "restart", "kill_later") * 3,
     *("cut", "mend") * 2,
-    *("kill", "isolate", "lose_log", "lose_answers", "fill_disk", "age"),
-    *("crowd", "remove", "leave", "move", "return_elsewhere", "rotate"),
+    *("kill", "isolate", "lose_log", "lose_responses", "fill_disk", "age"),
+    *("join_all", "remove", "leave", "move", "return_elsewhere", "rotate"),
 )
 REPEATED = (
     *("NodeCA/IssueNodeCertificate", "NodeCA/NodeCertificateStatus", "CA/GetUnlockKey"),
@@ -48,25 +48,25 @@ class _NotNow(Exception):
     """No host is in the state that the chosen event needs."""
 
 
-class Story:
+class Scenario:
     """The events of one run."""
 
-    def __init__(self, world: World, ledger: Ledger) -> None:
-        self._world, self._ledger = world, ledger
+    def __init__(self, world: World, committed: CommittedState) -> None:
+        self._world, self._committed = world, committed
         self._rng, self._network = world.rng, world.network
-        self._progress = Progress(world, ledger)
-        self._operator = Operator(world, ledger)
+        self._progress = Progress(world, committed)
+        self._operator = Operator(world, committed)
         self.waits: dict[str, list[float]] = defaultdict(list)
 
-    async def run(self, directory: Path, managers: int, plot: Sequence[str]) -> None:
-        """Found a swarm, and call the methods that `plot` names."""
+    async def run(self, directory: Path, managers: int, steps: Sequence[str]) -> None:
+        """Found a swarm, and call the methods that `steps` names."""
         world, rng = self._world, self._rng
         world.hosts.extend(Host(world, name, directory) for name in "abcdef")
         beside = [asyncio.create_task(self._network.run())]
         try:
             await self._operator.found(managers)
             beside.append(asyncio.create_task(self._operator.write_and_read()))
-            for name in plot:
+            for name in steps:
                 with suppress(_NotNow):
                     chosen = getattr(self, name)()
                     world.tell(name, await chosen if asyncio.iscoroutine(chosen) else chosen)
@@ -76,7 +76,7 @@ class Story:
                 world.hosts.pop().process.end()
             await asyncio.sleep(1)
 
-    async def glance(self) -> None:
+    async def check(self) -> None:
         """Settle, but do not wait until silent nodes are down, which takes long."""
         await self.settle(skipped="S1")
 
@@ -115,7 +115,7 @@ class Story:
         return self._pick(lambda host: host.manager and host.manager.ready.is_set())
 
     def _node(self, role: api.NodeRole) -> str:
-        nodes = [one.id for one in self._ledger.nodes.values() if one.spec.desired_role == role]
+        nodes = [one.id for one in self._committed.nodes.values() if one.spec.desired_role == role]
         if not nodes:
             raise _NotNow
         return self._rng.choice(nodes)
@@ -138,7 +138,7 @@ class Story:
                 self._network.cut |= {(host, other), (other, host)}
         return host
 
-    def lose_answers(self) -> None:
+    def lose_responses(self) -> None:
         self._network.losing.update(REPEATED)
 
     def mend(self) -> object:
@@ -161,7 +161,7 @@ class Story:
         host.process.kill()
         return host, "daemon" if host.powered else "host"
 
-    def doom(self) -> object:
+    def kill_later(self) -> object:
         host = self._pick(lambda host: host.membership)
         host.process.steps_left = self._rng.randint(1, 60)
         return host
@@ -175,13 +175,13 @@ class Story:
 
     def lose_log(self) -> object:
         """A manager starts without its log, if the others have a quorum of logs."""
-        ledger = self._ledger
-        if len(ledger.members.keys() - ledger.lost) < 3:
+        committed = self._committed
+        if len(committed.members.keys() - committed.lost) < 3:
             raise _NotNow
         host = self._manager()
         host.process.kill()
         shutil.rmtree(host.state.raft)
-        ledger.lose_logs(host)
+        committed.lose_logs(host)
         host.start()
         return host
 
@@ -212,7 +212,7 @@ class Story:
     # Commands
 
     def join(self) -> object:
-        host, via = self._pick(_is_stranger), self._manager()
+        host, via = self._pick(_is_outside_swarm), self._manager()
         kind = self._rng.choice(("manager", "manager", "worker"))
         if self._rng.random() < 0.6:
             steps = self._rng.randint(1, self._rng.choice((15, 60)))
@@ -220,9 +220,9 @@ class Story:
         host.process.spawn(self._operator.join(host, via, kind))
         return host, kind, via
 
-    def crowd(self) -> None:
+    def join_all(self) -> None:
         """All strangers join at once, with a token that admits fewer."""
-        for host in filter(_is_stranger, self._world.hosts):
+        for host in filter(_is_outside_swarm, self._world.hosts):
             host.process.spawn(self._operator.join(host, self._manager(), "limited"))
 
     def promote(self) -> object:
@@ -234,12 +234,12 @@ class Story:
     def _change_role(self, old: api.NodeRole, new: api.NodeRole) -> object:
         node_id, via = self._node(old), self._manager()
         via.process.spawn(self._operator.set_role(node_id, new))
-        return self._ledger.host_of.get(node_id), via
+        return self._committed.host_of.get(node_id), via
 
     def remove(self) -> object:
         node_id, via = self._node(api.NodeRole.WORKER), self._manager()
         via.process.spawn(self._operator.remove(node_id))
-        return self._ledger.host_of.get(node_id), via
+        return self._committed.host_of.get(node_id), via
 
     def leave(self) -> object:
         host = self._pick(lambda host: host.membership and not host.process.node.is_manager)
@@ -258,7 +258,7 @@ class Story:
         return via
 
     async def force(self) -> None:
-        """End the story with a forced cluster, to which all old members return."""
+        """End the scenario with a forced cluster, to which all old members return."""
         world, host = self._world, self._manager()
         world.tell("forcing", host)
         host.process.steps_left = 0
@@ -278,7 +278,7 @@ class Story:
             world.demand(written, "F1", f"the forced cluster of {host} takes no write")
 
 
-def _is_stranger(host: Host) -> bool:
+def _is_outside_swarm(host: Host) -> bool:
     process = host.process
     return (
         process.alive
@@ -287,31 +287,31 @@ def _is_stranger(host: Host) -> bool:
     )
 
 
-def random_plot(rng: random.Random) -> list[str]:
+def random_steps(rng: random.Random) -> list[str]:
     """Choose events from a few kinds only, so that these meet each other often."""
     kinds = [*rng.sample(EVENTS, rng.choice((4, 8, 16))), "restart"]
-    plot = []
+    steps = []
     for _ in range(BURSTS):
-        plot += rng.choices(kinds, k=rng.randint(2, 7))
-        plot.append("settle" if rng.random() < 0.15 else "glance")
-    return [*plot, "force"] if rng.random() < 0.3 else [*plot, "mend_all", "glance"]
+        steps += rng.choices(kinds, k=rng.randint(2, 7))
+        steps.append("settle" if rng.random() < 0.15 else "check")
+    return [*steps, "force"] if rng.random() < 0.3 else [*steps, "mend_all", "check"]
 
 
-def run_seed(seed: int, plot: Sequence[str] = (), managers: int = 0) -> Report:
-    """Run one story. Raises `Broken` with the number of the guarantee, and all daemons' logs.
+def run_seed(seed: int, steps: Sequence[str] = (), managers: int = 0) -> Report:
+    """Run one scenario. Raises `Broken` with the number of the guarantee, and all daemons' logs.
 
-    The seed chooses hosts and moments; also the plot and the number of managers, unless given.
+    The seed chooses hosts and moments; also the steps and the number of managers, unless given.
     """
     world = World(seed)
-    plot = plot or random_plot(world.rng)
+    steps = steps or random_steps(world.rng)
     managers = managers or world.rng.choice((1, 2, 3, 3, 3, 4))
-    ledger = Ledger(world)
-    story = Story(world, ledger)
-    with tempfile.TemporaryDirectory() as directory, world.installed(), ledger.watching():
+    committed = CommittedState(world)
+    scenario = Scenario(world, committed)
+    with tempfile.TemporaryDirectory() as directory, world.installed(), committed.watching():
         try:
-            run_virtual(story.run(Path(directory), managers, plot))
+            run_virtual(scenario.run(Path(directory), managers, steps))
         except Broken as error:
             raise Broken("\n".join([f"seed {seed}: {error}", *world.lines])) from None
-    figures = {name: tuple(waits) for name, waits in story.waits.items()}
+    figures = {name: tuple(waits) for name, waits in scenario.waits.items()}
     times = "".join(line.split()[0] for line in world.lines)
     return Report(world.tally, figures, zlib.crc32(times.encode()))

@@ -1,6 +1,6 @@
 """One manager of swarmd with 5,000 simulated nodes and 50,000 tasks: does it keep every session?
 
-    python -m bench.crowd [--nodes 5000] [--tasks 50000] [--minutes 10] [--json FILE]
+    python -m bench.large_swarm [--nodes 5000] [--tasks 50000] [--minutes 10] [--json FILE]
 
 Needs root. Not compared with an engine. The exit status is 1 when a node loses its session.
 """
@@ -33,7 +33,7 @@ JOIN_SECONDS_MAX, TASK_SECONDS_MAX = 0.1, 0.01
 CHECK_SECONDS = 5.0
 
 
-class Crowd:
+class LargeSwarm:
     """A manager and its nodes. Results are added to `figures`."""
 
     def __init__(self, manager: Manager, fleets: Sequence[Fleet], figures: Figures) -> None:
@@ -59,7 +59,7 @@ class Crowd:
         with Rest(self._manager.socket) as rest:
             for start in range(0, tasks, TASKS_PER_SERVICE):
                 size = min(TASKS_PER_SERVICE, tasks - start)
-                rest.call("POST", "/services/create", service_body(f"crowd-{start}", size, 100))
+                rest.call("POST", "/services/create", service_body(f"large-{start}", size, 100))
         wait_until(
             f"{tasks} tasks run",
             lambda: self._sum("running") == tasks,
@@ -103,15 +103,15 @@ def measure(nodes: int, tasks: int, minutes: float, figures: Figures) -> None:
             stack.enter_context(Fleet(lan.host(f"fleet{at}"), manager, share, seconds=86400))
             for at, share in enumerate([*shares, nodes - sum(shares)])
         ]
-        crowd = Crowd(manager, fleets, figures)
-        crowd.join(nodes)
-        crowd.run_tasks(tasks)
-        crowd.stay(minutes * 60)
+        swarm = LargeSwarm(manager, fleets, figures)
+        swarm.join(nodes)
+        swarm.run_tasks(tasks)
+        swarm.stay(minutes * 60)
 
 
 def options(arguments: list[str]) -> argparse.Namespace:
     """Parse the command line. Ends the program with a message if it is invalid."""
-    parser = program.Options("bench.crowd", __doc__)
+    parser = program.Options("bench.large_swarm", __doc__)
     parser.add_argument("--nodes", type=int, default=5000)
     parser.add_argument("--tasks", type=int, default=50_000)
     parser.add_argument("--minutes", type=float, default=10.0, help="to watch the sessions")
@@ -121,11 +121,13 @@ def options(arguments: list[str]) -> argparse.Namespace:
 def main(arguments: list[str]) -> int:
     """Measure and print. Returns the exit status."""
     given = options(arguments)
-    program.require_managers("bench.crowd")
+    program.require_managers("bench.large_swarm")
     descriptors.raise_limit()
     most = within_open_files(Limits()).worker.connections_max
     if most < given.nodes:
-        print(f"bench.crowd: the limit of open files allows only {most} nodes", file=sys.stderr)
+        print(
+            f"bench.large_swarm: the limit of open files allows only {most} nodes", file=sys.stderr
+        )
         return program.CANNOT_MEASURE
     figures = Figures()
     with program.reported(figures, given.json):

@@ -7,8 +7,8 @@ import time
 
 import pytest
 
+from bench.counters import Attempt, Journal, Outcome, audit
 from bench.failover import p90, share
-from bench.ledgers import Attempt, Journal, Outcome, audit
 
 
 def write(
@@ -44,7 +44,7 @@ def test_every_write_is_accounted_for(attempts: list[Attempt], end: dict[str, di
 @pytest.mark.parametrize(
     ("attempts", "end", "fault"),
     [
-        (FAIR, ends(2, a=1, b=1), "accepted and is lost: the ledger ends at 2"),
+        (FAIR, ends(2, a=1, b=1), "accepted and is lost: the counter ends at 2"),
         (FAIR, ends(3, a=1, b=1), "last write of a is 3, but 1 is there"),
         ([*FAIR, write(3, "b", 2)], ends(3, a=3, b=1), "one of the two is lost"),
         (FAIR, ends(4, a=3, b=1), "count 4 is nobody's"),

@@ -18,7 +18,7 @@ from swarmd.api import raftpb
 from swarmd.manager.raft.node.timers import FAST_ELECTION, FAST_HEARTBEAT, PARTS, STOCK_ELECTION
 from tests.harness.raft.checks import Broken, core_of
 from tests.harness.raft.coverage import Report
-from tests.harness.raft.member import Kind, Member, Weather
+from tests.harness.raft.member import Conditions, Kind, Member
 from tests.harness.raft.world import World
 
 # Seconds from the leader's last moment to the next leader in a fast group: the longest wait of a
@@ -65,9 +65,9 @@ EPISODES = (
 )
 
 
-def draw(rng: random.Random) -> Weather:
+def draw(rng: random.Random) -> Conditions:
     """Return settings without losses or random faults, for swarmd members, stock ones, or both."""
-    return Weather(
+    return Conditions(
         duration=0.0,
         members=rng.choice((2, 3, 3, 4, 5, 5)),
         check_quorum=True,
@@ -94,13 +94,13 @@ STOCK = "next leader where stock votes are needed, s"
 
 def run_seed(seed: int) -> Report:
     """Simulate the run that `seed` determines. The text of a failure has the last events."""
-    pace = Pace(seed)
-    with pace.world.explained(seed):
-        pace.run()
-    return pace.world.report({FAST: tuple(pace.fast), STOCK: tuple(pace.stock)})
+    run = Failovers(seed)
+    with run.world.explained(seed):
+        run.run()
+    return run.world.report({FAST: tuple(run.fast), STOCK: tuple(run.stock)})
 
 
-class Pace:
+class Failovers:
     """One group, and the episodes that it goes through.
 
     An episode returns False, and does nothing, if it is not possible in this group.
@@ -150,13 +150,15 @@ class Pace:
 
     def _propose(self) -> None:
         self.world.propose()
-        self.world.after(self.rng.expovariate(1 / self.world.weather.propose_every), self._propose)
+        self.world.after(
+            self.rng.expovariate(1 / self.world.conditions.propose_every), self._propose
+        )
 
     def _read(self) -> None:
         up = [m for m in self.world.members.values() if m.node is not None]
         if up:
             self.world.read(self.rng.choice(up))
-        self.world.after(self.rng.expovariate(1 / self.world.weather.read_every), self._read)
+        self.world.after(self.rng.expovariate(1 / self.world.conditions.read_every), self._read)
 
     # -- what is the case --------------------------------------------------------------------
 
@@ -272,7 +274,7 @@ class Pace:
         """
         world, begun = self.world, len(self.world.leader_log)
         limit = (FAST_TIMEOUT if fast else STOCK_TIMEOUT) * self._slowest()
-        slack = 6 * (world.weather.delay + world.weather.disk_delay)
+        slack = 6 * (world.conditions.delay + world.conditions.disk_delay)
         world.run_until(
             since + ROUNDS_MAX * limit + slack, lambda: len(world.leader_log) > begun, every=1
         )
@@ -303,7 +305,7 @@ class Pace:
             timing = core_of(member.node).timing
             least, _ = timing.stand_ticks or (timing.election_ticks, 0)
             shortest = min(shortest, (least - 1) * member.tick_seconds)
-        late = 2 * (self.world.weather.delay + self.world.weather.disk_delay)
+        late = 2 * (self.world.conditions.delay + self.world.conditions.disk_delay)
         return shortest - beat - 2 * leader.tick_seconds - late
 
     # -- episodes: nothing may happen --------------------------------------------------------
@@ -317,14 +319,14 @@ class Pace:
     def _noise(self) -> bool:
         """Lose, double and delay messages for a time. Always possible: returns True."""
         self._begin("noise")
-        good = self.world.weather
-        self.world.weather = replace(good, loss=0.05, double=0.05, delay=0.15)
+        good = self.world.conditions
+        self.world.conditions = replace(good, loss=0.05, double=0.05, delay=0.15)
         self._undisturbed(partial(self._quietly, good))
         return True
 
-    def _quietly(self, good: Weather) -> None:
+    def _quietly(self, good: Conditions) -> None:
         self._linger(5.0, 15.0)
-        self.world.weather = good
+        self.world.conditions = good
 
     def _short_pauses(self) -> bool:
         """Pause members, each up to `_pause_limit` seconds. Always possible: returns True."""
@@ -444,7 +446,7 @@ class Pace:
             return
         # After two fast heartbeats all members should know the timing.
         bound = self.world.now + NEWCOMER_SECONDS * self._slowest()
-        slack = 6 * (self.world.weather.delay + self.world.weather.disk_delay)
+        slack = 6 * (self.world.conditions.delay + self.world.conditions.disk_delay)
         if not self.world.run_until(bound + slack, self._has_mode):
             raise Broken(
                 f"fast should be {self._fast_expected()} {NEWCOMER_SECONDS} s after a start"

@@ -1,7 +1,7 @@
 """Writers whose writes can all be checked afterwards: lost, doubled, or stored once.
 
-A ledger is a config whose labels count its writes. Several writers may share it, each through its
-own manager. A writer reads the ledger, adds one to the count, stores its own number in its label,
+A counter is a config whose labels count its writes. Several writers may share it, each through its
+own manager. A writer reads the counter, adds one to the count, stores its own number in its label,
 and replaces the version that it read. If two writers replace the same version, the store must
 refuse the second. So every count belongs to exactly one accepted write. A lost write shows as a
 count that was used twice or is beyond the end; a write that was applied but not accepted shows as a
@@ -19,22 +19,22 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
 
-from tests.harness.lab.rest import Refused, Rest
+from tests.harness.lab.rest import ApiError, Rest
 
 Outcome = Literal["accepted", "refused", "unknown"]
 
 REQUEST_SECONDS = 5.0  # time limit; then the result is unknown, and the writer reconnects
 PAUSE_SECONDS = 0.05  # between two writes of a writer: managers share our two cores
-AFTER_TROUBLE_SECONDS = 0.05
+AFTER_ERROR_SECONDS = 0.05
 OUTRUN = "update out of sequence"  # the only refusal that means: not applied (but see `audit`)
-TROUBLE = (OSError, http.client.HTTPException, Refused)
+REQUEST_ERRORS = (OSError, http.client.HTTPException, ApiError)
 
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
     """One write: the values to store, the manager, begin and end (monotonic seconds), result."""
 
-    ledger: str
+    counter: str
     count: int
     writer: str
     number: int
@@ -91,22 +91,22 @@ class Journal:
 
 
 @dataclass(frozen=True, slots=True)
-class Ledger:
-    """Name and id of a ledger's config."""
+class WriteCounter:
+    """Name and id of a counter's config."""
 
     name: str
     id: str
 
 
-def open_ledger(rest: Rest, name: str) -> Ledger:
-    """Create an empty ledger."""
+def create_counter(rest: Rest, name: str) -> WriteCounter:
+    """Create an empty counter."""
     made = rest.call("POST", "/configs/create", _spec(name, {"count": "0"}))
-    return Ledger(name, made["ID"])
+    return WriteCounter(name, made["ID"])
 
 
-def read_ledger(rest: Rest, ledger: Ledger) -> tuple[int, dict[str, str]]:
-    """Return the ledger's version and labels."""
-    found = rest.call("GET", f"/configs/{ledger.id}")
+def read_counter(rest: Rest, counter: WriteCounter) -> tuple[int, dict[str, str]]:
+    """Return the counter's version and labels."""
+    found = rest.call("GET", f"/configs/{counter.id}")
     return int(found["Version"]["Index"]), dict(found["Spec"]["Labels"])
 
 
@@ -116,21 +116,21 @@ def _spec(name: str, labels: Mapping[str, str]) -> dict[str, Any]:
 
 
 class Writer:
-    """One client of one manager, which writes to one ledger."""
+    """One client of one manager, which writes to one counter."""
 
     def __init__(
         self,
         name: str,
         via: str,
         socket: Callable[[], Path],
-        ledger: Ledger,
+        counter: WriteCounter,
         pause_seconds: float = PAUSE_SECONDS,
     ) -> None:
         self.name = name
         self._pause_seconds = pause_seconds
         self._via = via
         self._socket = socket
-        self._ledger = ledger
+        self._counter = counter
         self._number = 0
 
     def run(self, journal: Journal, may_write: threading.Event, over: threading.Event) -> None:
@@ -143,8 +143,8 @@ class Writer:
                     while may_write.is_set() and not over.is_set():
                         self._write(rest, journal)
                         time.sleep(self._pause_seconds)
-            except TROUBLE:
-                time.sleep(AFTER_TROUBLE_SECONDS)
+            except REQUEST_ERRORS:
+                time.sleep(AFTER_ERROR_SECONDS)
 
     def _write(self, rest: Rest, journal: Journal) -> None:
         """Make one write.
@@ -152,21 +152,21 @@ class Writer:
         If the result is unknown, store that in the journal and raise the error.
         """
         begun = time.perf_counter()
-        version, labels = read_ledger(rest, self._ledger)
+        version, labels = read_counter(rest, self._counter)
         count = int(labels["count"]) + 1
         self._number += 1
         labels |= {"count": str(count), self.name: str(self._number)}
-        path = f"/configs/{self._ledger.id}/update?version={version}"
+        path = f"/configs/{self._counter.id}/update?version={version}"
         failure: Exception | None = None
         outcome: Outcome = "accepted"
         try:
-            rest.call("POST", path, _spec(self._ledger.name, labels))
-        except TROUBLE as error:
+            rest.call("POST", path, _spec(self._counter.name, labels))
+        except REQUEST_ERRORS as error:
             outcome = "refused" if OUTRUN in str(error) else "unknown"
             failure = error
         journal.note(
             Attempt(
-                self._ledger.name,
+                self._counter.name,
                 count,
                 self.name,
                 self._number,
@@ -189,20 +189,20 @@ def audit(
     ends: Mapping[str, Mapping[str, str]],
     outages: Iterable[Window] = (),
 ) -> list[str]:
-    """Return what is wrong, one line each. `ends` has the labels of each ledger after all writing.
+    """Return what is wrong, one line each. `ends` has the labels of each counter after all writing.
 
     `outages` are the periods from a leader's death to the first write under the next one. A write
     during an outage may be refused although it was applied: a manager that lost its leader repeats
     the request at the next one, as a stock follower does, and the write is already stored there.
     """
     windows = list(outages)
-    by_ledger: dict[str, list[Attempt]] = {name: [] for name in ends}
+    by_counter: dict[str, list[Attempt]] = {name: [] for name in ends}
     for attempt in attempts:
-        by_ledger[attempt.ledger].append(attempt)
+        by_counter[attempt.counter].append(attempt)
     return [
         fault
         for name in ends
-        for fault in _audit_one(name, by_ledger[name], dict(ends[name]), windows)
+        for fault in _audit_one(name, by_counter[name], dict(ends[name]), windows)
     ]
 
 
@@ -229,7 +229,7 @@ def _audit_one(
                 twin = accepted[attempt.count].writer
                 faults.append(f"{who} was accepted like one of {twin}: one of the two is lost")
             if attempt.count > last:
-                faults.append(f"{who} was accepted and is lost: the ledger ends at {last}")
+                faults.append(f"{who} was accepted and is lost: the counter ends at {last}")
             accepted[attempt.count] = attempt
     possible = {attempt.count for attempt in maybe}
     faults += [
@@ -243,7 +243,7 @@ def _audit_one(
 def _audit_writers(
     name: str, accepted: Mapping[int, Attempt], maybe: list[Attempt], end: Mapping[str, str]
 ) -> list[str]:
-    """Check that each writer's number in the ledger is the one of its last accepted write.
+    """Check that each writer's number in the counter is the one of its last accepted write.
 
     A later write with an unknown result may be stored too.
     """
