@@ -1,0 +1,145 @@
+"""Who may call which route, and what the audit log calls it. Each route has one row here.
+
+A request that no row names is for admins. That includes all that is passed to the engine.
+"""
+
+from __future__ import annotations
+
+import re
+from enum import Enum
+from typing import Any
+
+from aiohttp import web
+from msgspec import Struct
+
+from swarmd.engineapi.lookups import CONFIG, NETWORK, SECRET, SERVICE, ObjectKind
+
+
+class Permission(Enum):
+    """What a route asks of its caller."""
+
+    READ = "read"  # every role
+    DEPLOY = "deploy"  # admins, and deployers within their stacks
+    ADMIN = "admin"
+
+
+class Rule(Struct, frozen=True):
+    """One row of the table."""
+
+    permission: Permission
+    action: str
+    """The name in the audit log and in a 403, as `service-update`."""
+    audited: bool
+    """Whether a success is written to the audit log. A 403 always is."""
+    target: ObjectKind[Any] | None = None
+    """The kind of the object in the path, which must be in one of a deployer's stacks."""
+
+
+def _read(action: str, *, audited: bool = False) -> Rule:
+    return Rule(Permission.READ, action, audited)
+
+
+def _deploy(action: str, target: ObjectKind[Any] | None = None, *, audited: bool = True) -> Rule:
+    return Rule(Permission.DEPLOY, action, audited, target)
+
+
+def _admin(action: str, *, audited: bool = True) -> Rule:
+    return Rule(Permission.ADMIN, action, audited)
+
+
+# By method and path, as in the routes' own tables.
+RULES: dict[tuple[str, str], Rule] = {
+    ("GET", "/_ping"): _read("ping"),
+    ("HEAD", "/_ping"): _read("ping"),
+    ("GET", "/version"): _read("version"),
+    ("GET", "/info"): _read("info"),
+    ("GET", "/events"): _read("events"),
+    ("GET", "/swarmd/whoami"): _read("whoami"),
+    # The swarm. Only admins get the join tokens in the response to GET /swarm.
+    ("GET", "/swarm"): _read("swarm-inspect", audited=True),
+    ("POST", "/swarm/init"): _admin("swarm-init"),
+    ("POST", "/swarm/join"): _admin("swarm-join"),
+    ("POST", "/swarm/leave"): _admin("swarm-leave"),
+    ("POST", "/swarm/update"): _admin("swarm-update"),
+    ("GET", "/swarm/unlockkey"): _admin("unlock-key-read"),
+    ("POST", "/swarm/unlock"): _admin("swarm-unlock"),
+    ("GET", "/swarmd/address"): _read("address-inspect"),
+    ("POST", "/swarmd/address"): _admin("address-update"),
+    ("GET", "/swarmd/audit"): _admin("audit-read", audited=False),
+    # Join tokens that expire
+    ("POST", "/swarmd/tokens"): _admin("token-create"),
+    ("GET", "/swarmd/tokens"): _admin("token-list"),
+    ("GET", "/swarmd/tokens/*"): _admin("token-inspect"),
+    ("DELETE", "/swarmd/tokens/*"): _admin("token-revoke"),
+    # Backups
+    ("POST", "/swarmd/backup"): _admin("backup-create"),
+    ("GET", "/swarmd/backup/unlockkey"): _admin("backup-key-read"),
+    ("POST", "/swarmd/backup/restore"): _admin("backup-restore"),
+    ("GET", "/swarmd/backup/recovery"): _read("quorum-inspect"),
+    # Nodes
+    ("GET", "/nodes"): _read("node-list"),
+    ("GET", "/nodes/*"): _read("node-inspect"),
+    ("POST", "/nodes/*/update"): _admin("node-update"),
+    ("DELETE", "/nodes/*"): _admin("node-remove"),
+    ("GET", "/swarmd/certificates"): _read("certificate-list"),
+    # Services
+    ("GET", "/services"): _read("service-list"),
+    ("GET", "/services/*"): _read("service-inspect"),
+    ("GET", "/services/*/logs"): _read("service-logs"),
+    ("POST", "/services/create"): _deploy("service-create"),
+    ("POST", "/services/*/update"): _deploy("service-update", SERVICE),
+    ("DELETE", "/services/*"): _deploy("service-remove", SERVICE),
+    ("GET", "/distribution/{id:.+}/json"): _deploy("image-lookup", audited=False),
+    # Tasks
+    ("GET", "/tasks"): _read("task-list"),
+    ("GET", "/tasks/*"): _read("task-inspect"),
+    ("GET", "/tasks/*/logs"): _read("task-logs"),
+    ("GET", "/tasks/*/why"): _read("task-explain"),
+    ("GET", "/swarmd/tasks/changes"): _read("task-watch"),
+    # Secrets and configs
+    ("GET", "/secrets"): _read("secret-list"),
+    ("GET", "/secrets/*"): _read("secret-inspect"),
+    ("POST", "/secrets/create"): _deploy("secret-create"),
+    ("POST", "/secrets/*/update"): _deploy("secret-update", SECRET),
+    ("DELETE", "/secrets/*"): _deploy("secret-remove", SECRET),
+    ("GET", "/configs"): _read("config-list"),
+    ("GET", "/configs/*"): _read("config-inspect"),
+    ("POST", "/configs/create"): _deploy("config-create"),
+    ("POST", "/configs/*/update"): _deploy("config-update", CONFIG),
+    ("DELETE", "/configs/*"): _deploy("config-remove", CONFIG),
+    # Networks
+    ("GET", "/networks"): _read("network-list"),
+    ("GET", "/networks/"): _read("network-list"),
+    ("GET", "/networks/*"): _read("network-inspect"),
+    ("POST", "/networks/create"): _deploy("network-create"),
+    ("DELETE", "/networks/*"): _deploy("network-remove", NETWORK),
+    ("POST", "/networks/prune"): _admin("network-prune"),
+    ("GET", "/swarmd/gossip"): _read("gossip-list"),
+    ("GET", "/swarmd/network/check"): _admin("network-check", audited=False),
+    # The engine's containers
+    ("GET", "/containers/json"): _admin("container-list", audited=False),
+    ("GET", "/containers/*/json"): _admin("container-inspect", audited=False),
+    ("POST", "/containers/create"): _admin("container-create"),
+    ("POST", "/containers/*/start"): _admin("container-start"),
+    ("POST", "/containers/*/restart"): _admin("container-restart"),
+    ("POST", "/networks/*/connect"): _admin("network-connect"),
+    ("POST", "/networks/*/disconnect"): _admin("network-disconnect"),
+}
+
+_ENGINE_READ = _admin("engine-read", audited=False)
+_ENGINE_CHANGE = _admin("engine-change")
+# By the path as aiohttp's router shows it.
+_BY_ROUTE = {
+    (method, re.sub(r"\*|\{id:.*\}", "{id}", path)): rule for (method, path), rule in RULES.items()
+}
+
+
+def rule_of(request: web.Request) -> Rule:
+    """Return the row of the route that the router has chosen for `request`.
+
+    The path is not read a second time, so no spelling of it can get one route the row of another.
+    """
+    resource = request.match_info.route.resource
+    path = "" if resource is None else resource.canonical.removeprefix("/v{version}")
+    unnamed = _ENGINE_READ if request.method in ("GET", "HEAD", "OPTIONS") else _ENGINE_CHANGE
+    return _BY_ROUTE.get((request.method, path), unnamed)
