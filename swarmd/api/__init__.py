@@ -7,6 +7,7 @@ because both packages have a `Snapshot`, those of the gossip in `api.networkdb`.
 from swarmd.api.enums import make_plain
 from swarmd.api.pb import networkdb_pb2 as networkdb
 from swarmd.api.pb import raftpb_pb2 as raftpb
+from swarmd.api.pb.audit_pb2 import AuditExcerpt, AuditQuery, AuditResponse
 from swarmd.api.pb.ca_pb2 import (
     GetRootCACertificateRequest,
     GetRootCACertificateResponse,
@@ -290,6 +291,9 @@ __all__ = [
     "AssignmentsRequest",
     "AttachNetworkRequest",
     "AttachNetworkResponse",
+    "AuditExcerpt",
+    "AuditQuery",
+    "AuditResponse",
     "BlacklistedCertificate",
     "CAConfig",
     "CapacityRange",

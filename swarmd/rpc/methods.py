@@ -24,6 +24,7 @@ from swarmd.base.errors import Internal, InvariantViolation, invariant
 from swarmd.base.parsing import parse
 
 PACKAGE = "docker.swarmkit.v1"
+OWN_PACKAGE = "swarmd.v1"  # the services that stock managers do not have
 _PROXIED_ON_PORT = frozenset(
     ("CA", "NodeCA", "Dispatcher", "LogBroker", "RaftMembership", "ResourceAllocator")
 )
@@ -137,7 +138,7 @@ def services() -> frozenset[str]:
 @functools.cache
 def find(short: str) -> Method:
     """Return the method called `short`, written "Service/Method". Raises `KeyError` if unknown."""
-    return table()[f"/{PACKAGE}.{short}"]
+    return table().get(f"/{OWN_PACKAGE}.{short}") or table()[f"/{PACKAGE}.{short}"]
 
 
 @functools.cache

@@ -39,7 +39,8 @@ def test_each_row_of_the_facts(row: dict[str, str]) -> None:
 
 
 def test_nothing_beyond_the_facts() -> None:
-    assert set(methods.table()) == {row["path"] for row in rows()}
+    stock = {path for path in methods.table() if not path.startswith(f"/{methods.OWN_PACKAGE}.")}
+    assert stock == {row["path"] for row in rows()}
 
 
 @pytest.mark.parametrize(
