@@ -107,5 +107,13 @@ STOCK_LEADER = (
     "a stock manager leads (node {}): it refuses nodes that show these tokens, until a swarmd "
     "manager leads"
 )
+# What only a leader that runs swarmd does, for the warning in /info.
+NEEDS_SWARMD_LEADER = (
+    "join tokens that expire",
+    "dependencies between services",
+    "drains without a gap",
+    "rebalancing",
+)
+FEATURES_PAUSED = "a stock manager leads (node {}). Until a swarmd manager does, these rest: {}"
 # Shown as the token, so that a command with it fails with "invalid join token".
 PERMANENT_DENIED = "permanent-join-tokens-are-turned-off"

@@ -216,6 +216,19 @@ async def test_info_warns_of_two_managers(tmp_path: Path) -> None:
         assert "Warnings" not in (await rest.get("/info"))["Swarm"]
 
 
+@pytest.mark.parametrize("version", ["", "1.0"])
+async def test_info_says_what_rests_under_a_stock_leader(tmp_path: Path, version: str) -> None:
+    leader = a_node("b", REACHABLE)
+    leader.manager_status.leader, leader.description.hostname = True, "m2"
+    if version:
+        leader.description.engine.labels["swarmd.version"] = version
+    backend = with_cluster(FakeBackend())
+    backend.client.responses["Control/ListNodes"] = api.ListNodesResponse(nodes=[leader])
+    async with serving(tmp_path, backend) as rest:
+        text = "".join((await rest.get("/info"))["Warnings"] or ())
+    assert ("a stock manager leads (node m2)" in text and "rebalancing" in text) == (not version)
+
+
 async def test_info_without_quorum_shows_why(tmp_path: Path) -> None:
     backend = FakeBackend()
     for method in ("ListClusters", "ListNodes"):

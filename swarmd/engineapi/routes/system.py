@@ -10,6 +10,7 @@ from aiohttp import web
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
+from swarmd.cluster.model.nodes import swarmd_version
 from swarmd.engineapi import texts
 from swarmd.engineapi.backend import HostFacts
 from swarmd.engineapi.call import RestCall
@@ -178,6 +179,11 @@ async def _add_cluster(context: Context, out: Json) -> None:
     out["Cluster"] = out_cluster
     if managers == 2 and out["LocalNodeState"] in ("active", "pending"):
         out["Warnings"] = [texts.TWO_MANAGERS]
+    for node in nodes:
+        if node.manager_status.leader and node.description.hostname and not swarmd_version(node):
+            features = ", ".join(texts.NEEDS_SWARMD_LEADER)
+            warning = texts.FEATURES_PAUSED.format(node.description.hostname, features)
+            out["Warnings"] = [*out.get("Warnings", ()), f"WARNING: {warning}"]
 
 
 async def options(context: Context, call: RestCall) -> web.StreamResponse:
