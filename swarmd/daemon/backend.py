@@ -279,12 +279,14 @@ class NodeBackend:
         errors = (  # the first one is shown
             error,
             manager.address.error if manager is not None else "",
-            texts.CERTIFICATE_EARLY if membership.early else "",
-            membership.rejection,
+            texts.CERTIFICATE_EARLY if membership.certificate.early else "",
+            membership.host.rejection,
         )
         # The certificate expired while the node was off, so no manager will accept it.
         expired = (
-            membership.expired and node.local_state is LocalNodeState.PENDING and manager is None
+            membership.certificate.expired
+            and node.local_state is LocalNodeState.PENDING
+            and manager is None
         )
         return LocalState(
             state=LocalNodeState.ERROR.value if expired else node.local_state.value,
@@ -304,7 +306,7 @@ class NodeBackend:
             certificates_expired=expired,
             remotes=tuple(membership.managers()),
             warning=node.warning,
-            removed=membership.removed,
+            removed=membership.host.removed,
         )
 
     def control(self) -> RpcClient:

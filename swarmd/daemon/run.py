@@ -117,7 +117,7 @@ async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) ->
         log.info("stopping")
         notify("STOPPING=1")
         if node.membership is not None and not await is_host_stopping():
-            await node.membership.announce_stop()
+            await node.membership.host.agent.announce_stop()
         await node.hand_over()
 
 

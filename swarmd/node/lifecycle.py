@@ -6,8 +6,16 @@ any order (docs/decisions/0036-after-a-removal.md).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import Enum, auto
 from typing import NamedTuple
+
+from swarmd.base.backoff import Backoff
+from swarmd.base.entropy import Entropy
+
+# How long a node whose member has stopped waits to learn its role, and then for a certificate.
+ROLE_TIMEOUT_SECONDS = 16.0
+JOIN_BACKOFF = Backoff(base_seconds=2.0, cap_seconds=30.0)
 
 
 class RoleState(Enum):
@@ -23,6 +31,7 @@ class RoleState(Enum):
     REJOINING = auto()  # promoted again: the old member stops, then a new one joins
     AWAITING_ROLE = auto()  # the member has stopped; a demotion or a promotion is due
     AWAITING_CERTIFICATE = auto()  # neither came, so a certificate was requested
+    FAILED = auto()  # a starting node could not join: the membership ends with that error
 
 
 class RoleEvent(Enum):
@@ -45,7 +54,14 @@ class RoleAction(Enum):
 
     REOPEN_SESSION = auto()
     RENEW = auto()  # request a certificate
-    RENEW_IF_DEMOTED = auto()  # the same, if a worker's one was turned down as too early
+
+
+class Facts(NamedTuple):
+    """What else is known at an event. Some rows of the table depend on it."""
+
+    registered: bool  # the agent has had a session, so the node is of use without its manager
+    could_not_join: bool  # that ended the manager's last run
+    demoted_early: bool  # a worker's certificate was turned down: it came before the removal
 
 
 class Transition(NamedTuple):
@@ -55,22 +71,47 @@ class Transition(NamedTuple):
     actions: tuple[RoleAction, ...] = ()
 
 
+class Choice(NamedTuple):
+    """A row of the table with two transitions."""
+
+    condition: Callable[[Facts], bool]
+    then: Transition
+    otherwise: Transition
+
+
 _S, _E, _A = RoleState, RoleEvent, RoleAction
-_AWAIT_ROLE = Transition(_S.AWAITING_ROLE, (_A.RENEW_IF_DEMOTED,))
+
+
+def _renew_if_demoted(state: RoleState, *actions: RoleAction) -> Choice:
+    """The member is removed, so a worker's certificate that was turned down is welcome now."""
+    renew = Transition(state, (*actions, _A.RENEW))
+    return Choice(lambda facts: facts.demoted_early, renew, Transition(state, actions))
+
+
+def _or_give_up(state: RoleState) -> Choice:
+    """A node that could neither join nor register says so to its operator, and tries no more."""
+    return Choice(
+        lambda facts: facts.could_not_join and not facts.registered,
+        Transition(_S.FAILED),
+        Transition(state),
+    )
+
+
+_AWAIT_ROLE = _renew_if_demoted(_S.AWAITING_ROLE)
 _START_MANAGER = Transition(_S.MANAGER)
 # A manager that can tell of the node's removal or promotion has a leader, which needs no vote.
-_WHILE_LEAVING = {
+_WHILE_LEAVING: dict[RoleEvent, Transition | Choice] = {
     _E.MEMBER_KEPT: Transition(_S.MANAGER),
     _E.MEMBER_STOPPED: _AWAIT_ROLE,
     _E.NODE_REMOVED: _AWAIT_ROLE,
 }
 
-TRANSITIONS: dict[RoleState, dict[RoleEvent, Transition]] = {
+TRANSITIONS: dict[RoleState, dict[RoleEvent, Transition | Choice]] = {
     _S.WORKER: {_E.MANAGER_CERTIFICATE: _START_MANAGER},
     _S.MANAGER: {
-        _E.MEMBER_REMOVED: Transition(_S.LEAVING, (_A.REOPEN_SESSION, _A.RENEW_IF_DEMOTED)),
+        _E.MEMBER_REMOVED: _renew_if_demoted(_S.LEAVING, _A.REOPEN_SESSION),
         _E.MEMBER_STOPPED: _AWAIT_ROLE,
-        _E.JOIN_FAILED: Transition(_S.JOIN_BACKOFF),
+        _E.JOIN_FAILED: _or_give_up(_S.JOIN_BACKOFF),
     },
     _S.JOIN_BACKOFF: {_E.TIMEOUT: _START_MANAGER},
     _S.LEAVING: {**_WHILE_LEAVING, _E.DIALLED: Transition(_S.LEAVING_RECONNECTED)},
@@ -81,15 +122,31 @@ TRANSITIONS: dict[RoleState, dict[RoleEvent, Transition]] = {
         _E.TIMEOUT: Transition(_S.AWAITING_CERTIFICATE, (_A.RENEW,)),
     },
     # Still a manager by its certificate, it joins as a new member, as stock nodes do.
-    _S.AWAITING_CERTIFICATE: {_E.PROMOTED: _START_MANAGER, _E.TIMEOUT: _START_MANAGER},
+    _S.AWAITING_CERTIFICATE: {_E.PROMOTED: _START_MANAGER, _E.TIMEOUT: _or_give_up(_S.MANAGER)},
+    _S.FAILED: {},
 }
 
 # The states in which the Raft member runs.
 VOTING = frozenset({_S.MANAGER, _S.LEAVING, _S.LEAVING_RECONNECTED})
 
 
-def step(state: RoleState, event: RoleEvent) -> Transition:
+def step(state: RoleState, event: RoleEvent, facts: Facts) -> Transition:
     """Return the transition for `event`. One that the table does not name changes nothing."""
     if event is RoleEvent.WORKER_CERTIFICATE:
         return Transition(RoleState.WORKER)
-    return TRANSITIONS[state].get(event, Transition(state))
+    row = TRANSITIONS[state].get(event, Transition(state))
+    if isinstance(row, Choice):
+        return row.then if row.condition(facts) else row.otherwise
+    return row
+
+
+def timeout_seconds(state: RoleState, failures: int, entropy: Entropy) -> float | None:
+    """Return how long `state` lasts until `TIMEOUT`; None if it has no such row.
+
+    `failures` counts the joins that have failed in a row.
+    """
+    if RoleEvent.TIMEOUT not in TRANSITIONS[state]:
+        return None
+    if state is RoleState.JOIN_BACKOFF:
+        return JOIN_BACKOFF.delay(failures - 1, entropy)
+    return ROLE_TIMEOUT_SECONDS

@@ -256,7 +256,7 @@ class SwarmNode:
         membership = self.membership
         if self.local_state is LocalNodeState.ACTIVE and membership is not None:
             async with asyncio.timeout(READY_SECONDS_MAX):
-                await membership.registered.wait()
+                await membership.host.registered.wait()
 
     async def go_on_alone(self, settings: NodeSettings) -> str:
         """Make this manager the only one of its cluster; return the node's id.
@@ -549,7 +549,7 @@ class SwarmNode:
             async with Tasks() as tasks:
                 tasks.spawn(membership.run(ready), "membership")
                 if start.joins:
-                    tasks.spawn(membership.end_if_refused(), "join-refusal")
+                    tasks.spawn(membership.host.end_if_rejected(), "join-rejection")
                 await ready.wait()
                 self.local_state, self.error = LocalNodeState.ACTIVE, ""
                 settled.set()

@@ -188,8 +188,8 @@ def test_no_node_is_down_when_its_manager_loses_the_link_to_the_leader(
     async def cut(scenario):
         a, _, c, d, *_ = scenario._world.hosts
         await a.process.spawn(scenario._operator.set_heartbeat(heartbeat_seconds))
-        while scenario._network.at(d.membership._picker.picked.addr) is not c:
-            d.membership._agent.reopen()
+        while scenario._network.at(d.membership.host.picker.picked.addr) is not c:
+            d.membership.host.agent.reopen()
             await asyncio.sleep(3)
         await asyncio.sleep(scenario._rng.uniform(6, 9))
         getattr(scenario._network, link).add((c, a))
@@ -197,7 +197,7 @@ def test_no_node_is_down_when_its_manager_loses_the_link_to_the_leader(
             scenario._network.cut.add((a, c))
         await asyncio.sleep(20)
         assert not [line for line in scenario._world.lines if "heartbeat failure" in line]
-        assert scenario._network.at(d.membership._picker.picked.addr) is not c
+        assert scenario._network.at(d.membership.host.picker.picked.addr) is not c
 
     if timing == "stock":
         monkeypatch.setattr("swarmd.manager.raft.node.timers.RaftTimers.mark", nothing)

@@ -145,7 +145,7 @@ class Progress:
     def _cannot_start(self, host: Host, leader: Host) -> bool:
         """A node that starts as a manager runs its agent only once it has joined the others."""
         started = host.manager and host.manager.ready.is_set()
-        registered = host.membership and host.membership.registered.is_set()
+        registered = host.membership and host.membership.host.registered.is_set()
         is_worker = host.membership and not host.membership.identity.is_manager
         hindered = host.disk_full or not self._network.linked(host, leader)
         return hindered and not (started or registered or is_worker)

@@ -36,10 +36,8 @@ def node(
         manager=running,
         identity=SimpleNamespace(node_id="id"),
         managers=list,
-        expired=expired,
-        early=early,
-        rejection="",
-        removed=False,
+        certificate=SimpleNamespace(expired=expired, early=early),
+        host=SimpleNamespace(rejection="", removed=False),
     )
     return SimpleNamespace(
         local_state=local_state,

@@ -144,6 +144,7 @@ class Waiting:
 
     def __init__(self, *_: object, **__: object) -> None:
         self.registered = asyncio.Event()
+        self.host = self
         self.manager = None
 
     def change_settings(self, settings: NodeSettings) -> None:
