@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from ipaddress import ip_address
 
 from msgspec import Struct
@@ -166,22 +166,11 @@ class ManagerGossip:
         found = [_reachable(m.addr) for m in self._raft.members() if m.raft_id != self._raft.id]
         return [address for address in found if address is not None]
 
-    def _workers(self) -> list[Address]:
-        """Return the addresses of all nodes that are not down according to the store.
-
-        This manager contacts them when it enters the gossip. If it had left the gossip before, they
-        would contact it only after a minute. A new leader has just marked them all as unknown.
-        """
-        down = api.NodeStatus.State.DOWN
-        nodes = [node for node in self._store.view().all(api.Node) if node.status.state != down]
-        found = [_reachable(join(node.status.addr, 0)) for node in nodes]
-        return [address for address in found if address is not None]
-
     async def _take_part(self, own: Address) -> None:
         """Take part in the gossip as `own`, until this manager has another address."""
         now = asyncio.get_running_loop().time()
         cluster = GossipCluster(new_name(self._entropy), own, self._entropy, now)
-        cluster.reconnect(now, self._workers())
+        cluster.reconnect(now, contact_addresses(self._store.view().all(api.Node)))
         server = GossipServer(cluster, self._keys)
         try:
             async with Tasks() as tasks:
@@ -224,6 +213,17 @@ def _uses_overlay(view: View) -> bool:
         for service in view.all(api.Service)
         for port in service.spec.endpoint.ports
     )
+
+
+def contact_addresses(nodes: Iterable[api.Node]) -> list[Address]:
+    """Return the gossip addresses of those `nodes` that a manager contacts of its own accord.
+
+    A stock node that found the manager's port closed would try again only after a minute. Nodes in
+    state unknown count, because a new leader marks them all so.
+    """
+    up = (node for node in nodes if node.status.state != api.NodeStatus.State.DOWN)
+    found = (_reachable(join(node.status.addr, 0)) for node in up)
+    return [address for address in found if address is not None]
 
 
 def _reachable(addr: str) -> Address | None:

@@ -21,7 +21,7 @@ from swarmd.cluster.store import Store, View
 from swarmd.http.errors import HTTPError
 from swarmd.http.jsonclient import JsonClient
 from swarmd.manager.manager import Manager
-from swarmd.node.gossip import GossipNode, ManagerGossip
+from swarmd.node.gossip import GossipNode, ManagerGossip, contact_addresses
 from swarmd.node.netcheck import check_request, nodes_without_overlay
 from swarmd.node.netservice import OTHER_VERSION, ServiceProcess
 from swarmd.node.statedir import NodeSettings
@@ -272,11 +272,10 @@ class NodeNetwork:
         )
 
     def _stock_nodes(self) -> tuple[IPv4Address, ...]:
-        """Return, on a manager, the ready stock engines: they may have come before our port."""
+        """Return, on a manager, the stock engines: they may have come before our port."""
         nodes = self._store.view().all(api.Node) if self._store is not None else ()
-        ready = (one for one in nodes if one.status.state == api.NodeStatus.State.READY)
-        found = {_ipv4(one.status.addr) for one in ready if not swarmd_version(one)}
-        return tuple(sorted(one for one in found if one and not one.is_loopback))
+        contacts = contact_addresses(one for one in nodes if not swarmd_version(one))
+        return tuple(sorted({ip for one in contacts if (ip := _ipv4(one.ip))}))
 
     def _keys_of(self, subsystem: str) -> tuple[NetworkKey, ...]:
         keys = (key for key in self._keys if key.subsystem == subsystem)

@@ -1,4 +1,4 @@
-"""The warning of a manager that takes no part in the gossip ring."""
+"""The warning of a manager that takes no part in the gossip."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.store import Store
 from swarmd.gossip import Address
 from swarmd.gossip.memberlist import ClusterMember, State
-from swarmd.node.gossip import LOOK_SECONDS, ManagerGossip
+from swarmd.node.gossip import LOOK_SECONDS, ManagerGossip, contact_addresses
 from tests.harness.manager.localstore import LocalCommitter
 from tests.harness.virtual import run_virtual
 
@@ -31,17 +31,17 @@ def test_an_overlay_between_managers_on_loopback_is_warned_of(address: str) -> N
     members = [SimpleNamespace(raft_id=id, addr=address) for id in (1, 2)]
     raft: Any = SimpleNamespace(id=1, members=lambda: members, subscribe=lambda _: lambda: None)
     known: Any = SimpleNamespace(known=address)
-    ring = ManagerGossip(store, raft, known, SeededEntropy(1), "")
+    gossip = ManagerGossip(store, raft, known, SeededEntropy(1), "")
 
     async def scenario() -> None:
         async with Tasks() as tasks:
-            running = tasks.spawn(ring.run(), "ring")
+            running = tasks.spawn(gossip.run(), "gossip")
             await asyncio.sleep(LOOK_SECONDS)
-            assert ring.warning() == "", "no overlay network is used"
+            assert gossip.warning() == "", "no overlay network is used"
             network = api.Network(id="n")
             network.driver_state.name = "overlay"
             committer.write(lambda tx: tx.create(network))
-            assert ring.warning().startswith(
+            assert gossip.warning().startswith(
                 "No manager takes part in the gossip of overlay networks "
                 f"(other hosts cannot reach this manager's address {address}): "
             )
@@ -63,3 +63,20 @@ def test_the_former_name_of_a_restarted_node_is_not_listed() -> None:
     gossip.cluster = cluster
     listed = [(one.ip, one.state) for one in gossip.nodes()]
     assert listed == [("192.0.2.1", "alive"), ("192.0.2.2", "dead")]
+
+
+@pytest.mark.parametrize(
+    ("state", "addr", "contacted"),
+    [
+        ("READY", "192.0.2.1", True),
+        ("UNKNOWN", "192.0.2.1", True),
+        ("READY", "2001:db8::1", True),
+        ("DOWN", "192.0.2.1", False),
+        ("READY", "127.0.0.1", False),
+        ("READY", "0.0.0.0", False),
+        ("UNKNOWN", "", False),
+    ],
+)
+def test_which_nodes_a_manager_contacts(state: str, addr: str, contacted: bool) -> None:
+    node = api.Node(status=api.NodeStatus(state=state, addr=addr))
+    assert contact_addresses([node]) == ([Address(addr)] if contacted else [])
