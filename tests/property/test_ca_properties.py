@@ -22,6 +22,7 @@ from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.node.remotes import Remotes
 from swarmd.node.statedir import NodeSettings, StateError, remotes_from_json, remotes_to_json
+from tests.harness.ca.ca_kit import strip_headers
 
 KEY_PEM = keys.to_pkcs8(keys.new_key())
 ROOT = new_root(1_792_600_578.0, SeededEntropy(1))
@@ -81,7 +82,7 @@ def test_key_files_round_trip(file: KeyFile, seed: int) -> None:
     text = keyfile.write(file, SeededEntropy(seed))
     assert keyfile.read(text, file.kek.key) == file
     assert keyfile.is_locked(text) is bool(file.kek.key)
-    assert keyfile.strip_headers(text).count(b":") == 0
+    assert strip_headers(text).count(b":") == 0
     assert text.count(b"-----") == 4 and text.endswith(b"-----\n")
 
 

@@ -171,15 +171,6 @@ def write(file: KeyFile, entropy: RandomSource) -> bytes:
     return pem.encode(pem.PemBlock(_SEALED, _seal(der, file.kek.key, entropy), names))
 
 
-def strip_headers(text: bytes) -> bytes:
-    """The private key of a key file without PEM headers, as OpenSSL needs it.
-
-    Works on locked files, too.
-    """
-    block = pem.first(text)
-    return pem.encode(pem.PemBlock(block.label, block.der))
-
-
 def _version(text: str) -> int:
     if text.isascii() and text.isdigit() and int(text) <= _VERSION_MAX:
         return int(text)

@@ -182,16 +182,6 @@ class Reconciler:
         self._ahead = 0.0  # seconds the wall clock is ahead of the loop's
         self._stir = asyncio.Event()
 
-    @property
-    def resting(self) -> bool:
-        """True when no key waits to be planned and no plan is being carried out.
-
-        Timers may still be running.
-        """
-        busy = any(queue.dirty or queue.flying for queue in self._queues)
-        started = len(self._running) == len(self._queues)
-        return started and not (self._batches or self._lost or busy)
-
     def look_again(self, name: str, key: Key | None = None) -> None:
         """After a change outside the store, let the planner `name` plan `key` again.
 

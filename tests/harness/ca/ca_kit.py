@@ -9,7 +9,7 @@ from typing import TypeVar
 from swarmd import api
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
-from swarmd.cluster.ca import chains, root
+from swarmd.cluster.ca import chains, pem, root
 from swarmd.cluster.ca.certificates import KeyPair, RootCA, new_key_and_csr, sign
 from swarmd.cluster.ca.chains import Subject, tls_info
 from swarmd.cluster.ca.root import new_root
@@ -116,3 +116,9 @@ def report(node: api.Node, issuer: RootCA) -> None:
     """Make `node` look as if its engine had reported a certificate signed by `issuer`."""
     info = tls_info(issuer.pem, chains.issuer_of(issuer.certificates()[0]))
     node.description.tls_info.CopyFrom(info)
+
+
+def strip_headers(key_file: bytes) -> bytes:
+    """Return the private key of a key file, locked or not, without PEM headers: for OpenSSL."""
+    block = pem.first(key_file)
+    return pem.encode(pem.PemBlock(block.label, block.der))

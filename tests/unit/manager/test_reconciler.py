@@ -66,6 +66,13 @@ class Scripted(Planner):
         return self.decide(view, key, moment)
 
 
+async def assert_at_rest(planner: Scripted) -> None:
+    """No key is planned any more. One that waits, or whose plan is carried out, would be."""
+    looks = len(planner.looks)
+    await wait(120)
+    assert len(planner.looks) == looks
+
+
 def nothing(view: View, key: Key, moment: PlanContext) -> Plan:
     return Plan()
 
@@ -169,7 +176,7 @@ class TestLooking:
             rig.touch("b")
             await wait(1)
             assert [key for _, key in planner.looks[3:]] == ["b"]
-            assert rig.reconciler.resting
+            await assert_at_rest(planner)
 
         with_rig([planner], script, nodes="cab")
 
@@ -328,7 +335,7 @@ class TestCommitting:
             await wait(1)
             assert [n.status.addr for n in rig.store.view().all(api.Node)] == ["here"] * 3
             assert sorted(rig.committer.entries) == [["UPDATE a"], ["UPDATE b"], ["UPDATE c"]]
-            assert rig.reconciler.resting
+            await assert_at_rest(planner)
             assert len(planner.looks) == 6  # once to act, once to check that it is done
 
         with_rig([planner], script, nodes="abc")
@@ -345,7 +352,7 @@ class TestCommitting:
             await wait(5)
             node = rig.store.view().get(api.Node, "a")
             assert node is not None and node.status.addr == "here"
-            assert rig.reconciler.resting
+            await assert_at_rest(planner)
 
         with_rig([planner], script, nodes="a", delay=1.0)
 
@@ -402,7 +409,9 @@ class TestCommitting:
             assert [n.status.addr for n in rig.store.view().all(api.Node)] == ["", "here", "here"]
             await wait(2)
             assert [n.status.addr for n in rig.store.view().all(api.Node)] == ["here"] * 3
-            assert rig.reconciler.resting
+            entries = len(rig.committer.entries)
+            await wait(120)
+            assert len(rig.committer.entries) == entries
 
         with_rig([planner], script, nodes="ab", delay=0.01)
 
@@ -521,7 +530,7 @@ class TestFailing:
             broken = False
             await wait(60)
             assert [n.status.addr for n in rig.store.view().all(api.Node)] == ["here", "here"]
-            assert rig.reconciler.resting
+            await assert_at_rest(planner)
 
         with_rig([planner], script, nodes="ab")
         assert "planner test failed on a" in caplog.text
@@ -545,7 +554,7 @@ class TestFailing:
             await wait(5)
             node = rig.store.view().get(api.Node, "a")
             assert node is not None and node.status.addr == "here"
-            assert rig.reconciler.resting
+            await assert_at_rest(planner)
 
         with_rig([planner], script, nodes="a")
         assert bool(caplog.records) is told
@@ -748,7 +757,7 @@ class TestEffects:
             assert rig.rung == [] and len(planner.looks) == 1  # the key pauses in the meantime
             await wait(5)
             assert rig.rung == ["a"]
-            assert rig.reconciler.resting
+            await assert_at_rest(planner)
 
         with_rig([planner], script, nodes="a")
 
@@ -786,7 +795,7 @@ class TestEffects:
                 await wait(30)
                 assert len(tries) == 4
                 assert tries == sorted(set(tries))
-                assert reconciler.resting
+                await assert_at_rest(planner)
 
         run_virtual(main())
 

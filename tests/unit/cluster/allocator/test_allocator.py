@@ -768,7 +768,9 @@ def test_right_after_init_in_the_runner() -> None:
             await asyncio.sleep(0.05)
             held = [a for n in store.view().all(api.Node) for a in n.attachments]
             assert len({a.addresses[0] for a in held}) == 254 - 1
-            assert runner.resting
+            entries = len(committer.entries)
+            await asyncio.sleep(120)
+            assert len(committer.entries) == entries, "the nodes without an address cause no writes"
 
     run_virtual(main())
 

@@ -20,6 +20,7 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.ca import keyfile, keys, pem
 from swarmd.cluster.ca.errors import CAError, InvalidKEK, InvalidPEM
 from swarmd.cluster.ca.keyfile import KEK, KeyFile
+from tests.harness.ca.ca_kit import strip_headers
 
 ENTROPY = SeededEntropy(1)
 KEY = keys.new_key()
@@ -31,7 +32,7 @@ DEK, NEXT = ENTROPY.token(32), ENTROPY.token(32)
 def test_worker_file_has_only_the_version() -> None:
     text = keyfile.write(KeyFile(PLAIN), ENTROPY)
     assert text.startswith(b"-----BEGIN PRIVATE KEY-----\nkek-version: 0\n\nMIG")
-    assert keyfile.strip_headers(text) == PLAIN
+    assert strip_headers(text) == PLAIN
     assert keyfile.read(text) == KeyFile(PLAIN)
 
 
@@ -59,12 +60,12 @@ def test_manager_file_locked() -> None:
     assert keyfile.is_locked(text)
     assert keyfile.read(text, LOCK.key) == file
     # `cryptography` can decrypt the key with the raw bytes as passphrase, as it can stock key files
-    opened = load_pem_private_key(keyfile.strip_headers(text), LOCK.key)
+    opened = load_pem_private_key(strip_headers(text), LOCK.key)
     assert isinstance(opened, keys.PrivateKey) and keys.to_pkcs8(opened) == PLAIN
 
 
 def test_openssl_finds_the_stock_algorithms_in_a_locked_key(tmp_path: Path) -> None:
-    text = keyfile.strip_headers(keyfile.write(KeyFile(PLAIN, LOCK), ENTROPY))
+    text = strip_headers(keyfile.write(KeyFile(PLAIN, LOCK), ENTROPY))
     (tmp_path / "key").write_bytes(text)
     done = subprocess.run(
         ["openssl", "asn1parse", "-in", str(tmp_path / "key")],
@@ -76,7 +77,7 @@ def test_openssl_finds_the_stock_algorithms_in_a_locked_key(tmp_path: Path) -> N
     assert [word in done.stdout for word in words] == [True] * 4
     assert "hmac" not in done.stdout.lower()
     (tmp_path / "hex").write_text("hexpass")
-    other = keyfile.strip_headers(keyfile.write(KeyFile(PLAIN, KEK(b"hexpass", 1)), ENTROPY))
+    other = strip_headers(keyfile.write(KeyFile(PLAIN, KEK(b"hexpass", 1)), ENTROPY))
     (tmp_path / "key").write_bytes(other)
     done = subprocess.run(
         ["openssl", "pkey", "-in", str(tmp_path / "key"), "-passin", "pass:hexpass"],
