@@ -61,6 +61,7 @@ def _new_passphrase(client: Client, options: Options) -> tuple[str, str]:
 @pass_client
 def create(client: Client, options: Options, path: str) -> None:
     """Write the state of a running manager to a file."""
+    # Imported here and in `_read`: 10 ms for every command would take `node ls` beyond its 200 ms.
     from swarmctl import backupfile
 
     if os.path.exists(path) and not options["force"]:

@@ -1,14 +1,14 @@
 """`preflight`: what would stop working if a stock swarm moved to swarmd. It changes nothing.
 
-The rules mirror what swarmd's executor, allocator and network service reject; see
-docs/guide/containers.md.
+The rules say of a stock manager's JSON what swarmd's executor, allocator and network service say of
+a task; see docs/guide/containers.md. `tests/cli/test_cli_preflight.py` compares them with the
+executor's.
 """
 
 from __future__ import annotations
 
 import posixpath
 import re
-import shutil
 from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_network
@@ -23,16 +23,14 @@ from swarmctl.errors import ApiError, CliError
 from swarmctl.humanize import printable
 from swarmctl.options import pass_client
 from swarmctl.output import echo
+from swarmd.base.labels import CLIENT_ADDRESS_LABEL
+from swarmd.base.programs import absent_programs, install_hint
 
 Json = dict[str, Any]
 
-# Each program of the network service, with the Debian package that holds it.
-PROGRAMS = {"ip": "iproute2", "bridge": "iproute2", "nft": "nftables", "conntrack": "conntrack"}
-_SBIN = "/usr/local/sbin:/usr/sbin:/sbin"
 _OLDEST_ENGINE = (20, 10)
 _SWARMD_DRIVERS = ("overlay", "bridge", "host", "null", "")
 _BUILT_IN_DRIVERS = (*_SWARMD_DRIVERS, "macvlan", "ipvlan")
-_CLIENT_LABEL = "swarmd.client-address"
 _KEEP_STOCK_NODE = "keep a node with a stock engine for it"
 
 
@@ -114,13 +112,11 @@ def obstacles(swarm: SwarmSnapshot) -> Iterator[Obstacle]:
 
 
 def _missing_programs() -> Iterator[Obstacle]:
-    missing = [one for one in PROGRAMS if not (shutil.which(one) or shutil.which(one, path=_SBIN))]
-    if missing:
-        packages = " ".join(dict.fromkeys(PROGRAMS[one] for one in missing))
+    if missing := absent_programs():
         yield Obstacle(
             "this host",
             f"overlay networks and published ports need {', '.join(missing)}: "
-            f"`apt install {packages}`, or the like",
+            f"{install_hint(missing)}, or the like",
         )
 
 
@@ -197,7 +193,8 @@ def _too_new(service: Json, swarm: SwarmSnapshot) -> Iterator[str]:
     """A stock node ignores a setting that its engine does not know; swarmd rejects the task."""
     container = _get(service, "Spec", "TaskTemplate", "ContainerSpec") or {}
     needs = {}
-    if _get(container, "Healthcheck", "StartInterval"):
+    check = container.get("Healthcheck") or {}
+    if check.get("StartInterval") and (check.get("Test") or [])[:1] != ["NONE"]:
         needs["the start interval of its health check"] = 25
     for mount in container.get("Mounts") or ():
         for group, name, version in (
@@ -231,10 +228,10 @@ def _of_containers(swarm: SwarmSnapshot) -> Iterator[Obstacle]:
 def _of_ports(swarm: SwarmSnapshot) -> Iterator[Obstacle]:
     for service in swarm.services:
         subject = f"service {_name(service)}"
-        if _ports(service, "ingress") and not _get(service, "Spec", "Labels", _CLIENT_LABEL):
+        if _ports(service, "ingress") and not _get(service, "Spec", "Labels", CLIENT_ADDRESS_LABEL):
             text = (
                 "through the routing mesh it sees the client's address in place of one from the "
-                f"ingress network; the label {_CLIENT_LABEL}=false keeps that as it is"
+                f"ingress network; the label {CLIENT_ADDRESS_LABEL}=false keeps that as it is"
             )
             yield Obstacle(subject, text, stops=False)
         in_overlay = any(one.get("Driver") == "overlay" for one in _networks(service, swarm))

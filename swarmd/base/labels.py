@@ -13,6 +13,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 NAMESPACE_LABEL = "com.docker.stack.namespace"  # docker's own: the name of an object's stack
+# With the value "false", a service's tasks see a node's address in place of the client's.
+CLIENT_ADDRESS_LABEL = "swarmd.client-address"
 DEPENDS_ON_LABEL = "swarmd.depends-on"
 CONDITIONS = ("started", "healthy", "completed")
 PRIVILEGES = ("devices", "gpus", "ipc", "pid", "privileged", "security-opt")

@@ -7,7 +7,12 @@ from typing import Any
 import pytest
 
 from swarmctl.commands import preflight
-from swarmd.worker.network import requirements
+from swarmd import api
+from swarmd.base.programs import PROGRAMS
+from swarmd.engineapi.convert.fields import Fields
+from swarmd.engineapi.convert.task import task_spec
+from swarmd.worker.executor.container import unsupported
+from swarmd.worker.executor.fields import ineffective
 from tests.cli.conftest import Run
 from tests.harness.fakes.fakedaemon import FakeDaemon
 
@@ -58,7 +63,7 @@ def serve(daemon: FakeDaemon, changed: Json) -> None:
 @pytest.fixture(autouse=True)
 def programs(monkeypatch: pytest.MonkeyPatch) -> set[str]:
     """Return the programs that this host seems to have."""
-    present = set(requirements.PROGRAMS)
+    present = set(PROGRAMS)
     monkeypatch.setattr("shutil.which", lambda name, path=None: name if name in present else None)
     return present
 
@@ -124,8 +129,35 @@ def test_changes_are_listed_but_are_no_failure(run: Run, daemon: FakeDaemon) -> 
 
 
 def test_missing_programs(run: Run, daemon: FakeDaemon, programs: set[str]) -> None:
-    assert preflight.PROGRAMS == requirements.PROGRAMS
     programs -= {"nft", "conntrack"}
     serve(daemon, {})
     ran = run("preflight")
     assert ran.exit == 1 and "`apt install nftables conntrack`" in ran.out
+
+
+@pytest.mark.parametrize(("engine", "api_version"), [(24, 43), (25, 44), (26, 45), (27, 46)])
+@pytest.mark.parametrize(
+    "container",
+    [
+        {},
+        {"Hosts": ["10.0.0.1 db", "# a comment"]},
+        {"Hosts": ["db:10.0.0.1"]},
+        {"Hosts": ["db # 10.0.0.1"]},
+        {"Healthcheck": {"Test": ["CMD", "true"], "StartInterval": 10**9}},
+        {"Healthcheck": {"Test": ["NONE"], "StartInterval": 10**9}},
+        {"Mounts": [{"Type": "cluster"}]},
+        {"Mounts": [{"Type": "bind", "BindOptions": {"ReadOnlyForceRecursive": True}}]},
+        {"Mounts": [{"Type": "bind", "BindOptions": {"ReadOnlyNonRecursive": True}}]},
+        {"Mounts": [{"Type": "volume", "VolumeOptions": {"Subpath": "a"}}]},
+        {"Mounts": [{"Type": "tmpfs", "TmpfsOptions": {"Options": [["exec"]]}}]},
+    ],
+    ids=str,
+)
+def test_it_stops_what_the_executor_rejects_and_nothing_else(
+    container: Json, engine: int, api_version: int
+) -> None:
+    found = service(**container)
+    swarm = preflight.SwarmSnapshot({}, [node(version=f"{engine}.0.0")], [], [found], [], [], [])
+    task = api.Task(spec=task_spec(Fields(found["Spec"]["TaskTemplate"], "swarm.TaskSpec")))
+    rejected = unsupported(task) or ineffective(task, (1, api_version))
+    assert any(preflight.obstacles(swarm)) == bool(rejected)

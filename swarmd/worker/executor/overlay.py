@@ -11,6 +11,7 @@ from typing import Literal
 
 from swarmd import api
 from swarmd.base.errors import InvalidArgument
+from swarmd.base.labels import CLIENT_ADDRESS_LABEL
 from swarmd.cluster.model.names import task_name
 from swarmd.cluster.model.networks import is_ingress, is_overlay
 from swarmd.worker.network import protocol
@@ -98,7 +99,7 @@ def task_config(
     """
     overlays = [one for one in task.networks if is_overlay(one.network)]
     started = task.status.state >= api.TaskState.STARTING
-    label = task.service_annotations.labels.get(protocol.CLIENT_ADDRESS_LABEL, "")
+    label = task.service_annotations.labels.get(CLIENT_ADDRESS_LABEL, "")
     return TaskConfig(
         id=task.id,
         state=state,

@@ -13,6 +13,7 @@ from ipaddress import IPv4Address, IPv4Interface
 from itertools import groupby
 
 from swarmd.base import metrics
+from swarmd.base.programs import find_program
 from swarmd.worker.network import listings
 from swarmd.worker.network.changes import (
     device_settings,
@@ -39,7 +40,6 @@ from swarmd.worker.network.objects import (
     SecurityPolicy,
     Translation,
 )
-from swarmd.worker.network.requirements import find_program
 
 _APPLIED = metrics.counter(
     "network_rules_applied_total", "Commands that changed the kernel's state", "program"

@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
-from swarmd.worker.network.requirements import find_program
+from swarmd.base.programs import find_program
 
 T = TypeVar("T")
 

@@ -36,8 +36,6 @@ DEFAULT_GOSSIP_PORT = 7946
 DEFAULT_MANAGER_PORT = 2377
 # Within `service_directory`. The service cannot unmount it: whoever started the service does.
 ROUTER_MOUNT = Path("state/router.ns")
-# With the value "false", a service's tasks see a node's address in place of the client's.
-CLIENT_ADDRESS_LABEL = "swarmd.client-address"
 
 Id = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9][A-Za-z0-9_.-]{0,127}\Z")]
 Mac = Annotated[str, Meta(pattern=r"\A[0-9a-f]{2}(:[0-9a-f]{2}){5}\Z")]

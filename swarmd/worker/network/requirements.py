@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
-import shutil
 import sys
 from pathlib import Path
 
+from swarmd.base.programs import absent_programs, install_hint
+
 # By name, with the numbers of capabilities(7).
 CAPABILITIES = {"CAP_NET_BIND_SERVICE": 10, "CAP_NET_ADMIN": 12, "CAP_SYS_ADMIN": 21}
-# Each program with the Debian package that holds it.
-PROGRAMS = {"ip": "iproute2", "bridge": "iproute2", "nft": "nftables", "conntrack": "conntrack"}
 
 
 def command_line(run_dir: Path) -> list[str]:
@@ -23,20 +22,14 @@ def command_line(run_dir: Path) -> list[str]:
     return [sys.executable, "-P", "-m", "swarmd.worker.network", "--run-dir", str(run_dir)]
 
 
-def find_program(name: str) -> str | None:
-    """Return the path of a program, looking also where only root's PATH usually does."""
-    return shutil.which(name) or shutil.which(name, path="/usr/local/sbin:/usr/sbin:/sbin")
-
-
 def missing_programs() -> list[str]:
     """Return a sentence that says what to install, or nothing if all programs are there."""
-    missing = [name for name in PROGRAMS if find_program(name) is None]
+    missing = absent_programs()
     if not missing:
         return []
-    packages = " ".join(dict.fromkeys(PROGRAMS[name] for name in missing))
     return [
         f"overlay networks and published ports need {', '.join(missing)}, which this host lacks: "
-        f"install with `apt install {packages}`, or the like on your system"
+        f"install with {install_hint(missing)}, or the like on your system"
     ]
 
 

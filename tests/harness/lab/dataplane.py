@@ -23,6 +23,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from swarmd.base.errors import Unavailable
+from swarmd.base.programs import PROGRAMS, find_program
 from swarmd.worker.network.client import NetworkClient
 from swarmd.worker.network.layout import Layout
 from swarmd.worker.network.protocol import (
@@ -38,7 +39,7 @@ from swarmd.worker.network.protocol import (
     TaskResult,
     TaskState,
 )
-from swarmd.worker.network.requirements import PROGRAMS, command_line, find_program
+from swarmd.worker.network.requirements import command_line
 from tests.harness.lab.daemons import daemon_place
 from tests.harness.lab.engines import gate, require_netns
 from tests.harness.lab.lan import Host, Lan, wait_until

@@ -11,12 +11,13 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import InvalidArgument, SwarmError, Unavailable
+from swarmd.base.labels import CLIENT_ADDRESS_LABEL
 from swarmd.worker.executor import Container, Health, Phase, TaskFailed
 from swarmd.worker.executor.endpoints import DRAIN_SECONDS, Endpoints
 from swarmd.worker.executor.networks import LocalEndpoint, with_networks
 from swarmd.worker.executor.overlay import MTU_OPTION, VNI_OPTION, network_of, task_config
 from swarmd.worker.executor.tasknetworks import TaskNetworks
-from swarmd.worker.network.protocol import CLIENT_ADDRESS_LABEL, TaskConfig, TaskResult, TaskState
+from swarmd.worker.network.protocol import TaskConfig, TaskResult, TaskState
 from tests.harness.virtual import run_virtual
 
 S = api.TaskState
