@@ -52,7 +52,10 @@ class Response:
             raise CliError(f"Error reading remote info: {error}") from None
 
     def chunks(self) -> Iterator[bytes]:
-        """Yield the bytes of the body as they arrive, until it ends."""
+        """Yield the bytes of the body as they arrive, until it ends.
+
+        Raises `CliError` if the connection breaks, or ends before the announced length.
+        """
         with _reading():
             while chunk := self._raw.read1(_CHUNK_BYTES):
                 yield chunk

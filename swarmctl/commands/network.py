@@ -220,7 +220,8 @@ def ipam(options: Options) -> dict[str, Any]:
     """Return the network's IPAM settings: ranges, gateways and aux addresses by subnet.
 
     An invalid subnet is refused here only if a range or address has to be matched with it.
-    Otherwise the daemon refuses it with its own text.
+    Otherwise the daemon refuses it with its own text. Raises `CliError` for overlapping subnets,
+    and for a range or address that fits no subnet.
     """
     subnets, ranges, gateways = options["subnet"], options["ip-range"], options["gateway"]
     if len(subnets) < len(ranges) or len(subnets) < len(gateways):

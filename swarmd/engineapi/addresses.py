@@ -80,8 +80,8 @@ def _parts(text: str) -> tuple[str, str] | None:
 def with_defaults(text: str, name: str) -> str:
     """Add the default host and port where the address has none.
 
-    An empty address is refused with a 400 that contains `name`. Text that cannot be read is
-    returned unchanged, as in stock engines.
+    Raises `HTTPError` (400) with `name` for an empty address. Text that cannot be read is returned
+    unchanged, as in stock engines.
     """
     if not text:
         raise bad_request(f"invalid {name} {quote(text)}: invalid empty address")

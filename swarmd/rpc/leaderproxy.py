@@ -142,6 +142,8 @@ class LeaderProxy:
         """Handle a unary call with `local`, or forward it to the leader.
 
         If the connection to the leader breaks, the call is repeated once, on the next leader.
+        Raises the handler's or the leader's `SwarmError`, or the broken connection's if the call
+        cannot be repeated.
         """
         try:
             hop = await self._responder(method, origin)

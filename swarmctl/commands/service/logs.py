@@ -157,7 +157,10 @@ class Prefixes:
         self._known: dict[tuple[str, ...], bytes] = {}
 
     def line(self, line: bytes) -> bytes:
-        """Replace the details in `[time] details text` by the names of the task and its node."""
+        """Replace the details in `[time] details text` by the names of the task and its node.
+
+        Raises `CliError` if the details are malformed or lack an id.
+        """
         stamped = 1 if self._options["timestamps"] else 0
         parts = line.split(b" ", 1 + stamped)
         if len(parts) < 2 + stamped:

@@ -52,7 +52,7 @@ class Containers:
         ]
 
     async def list(self, call: ClassicCall) -> web.StreamResponse:
-        """Handle `docker ps`."""
+        """Handle `docker ps`. Raises `HTTPError` (404) if `before` names no container."""
         cluster, filters = call.cluster, call.filters()
         limit = call.number("limit")
         everything = call.flag("all") or limit > 0 or "exited" in filters.get("status")
@@ -99,7 +99,10 @@ class Containers:
         return as_json(info)
 
     async def rename(self, call: ClassicCall) -> web.StreamResponse:
-        """Rename the container. Names are unique in the whole cluster, not only on one engine."""
+        """Rename the container. Names are unique in the whole cluster, not only on one engine.
+
+        Raises `AlreadyExists` if the name is taken.
+        """
         engine, container = call.container()
         name = call.query.get("name", "")
         if call.cluster.name_is_taken(name):
@@ -114,7 +117,10 @@ class Containers:
         return await call.forward(engine, path, refresh=_after(container.id))
 
     async def exec_create(self, call: ClassicCall) -> web.StreamResponse:
-        """Create an exec on the container's engine and remember which engine that is."""
+        """Create an exec on the container's engine and remember which engine that is.
+
+        Raises `HTTPError` (400) if the request has no command.
+        """
         engine, container = call.container()
         body = await call.body()
         if not body.get("Cmd"):

@@ -65,7 +65,10 @@ class Images:
         return await feed_everywhere(call, "Loading Image", "/images/load")
 
     async def save(self, call: ClassicCall) -> web.StreamResponse:
-        """Handle `docker save`: several images as one archive, from an engine that has them all."""
+        """Handle `docker save`: several images as one archive, from an engine that has them all.
+
+        Raises `HTTPError` (404) if no healthy engine has them all.
+        """
         names = [value for key, value in call.pairs if key == "names"]
         for engine in call.cluster.members():
             if engine.healthy and all(_has(engine, name) for name in names):
@@ -75,7 +78,10 @@ class Images:
         )
 
     async def build(self, call: ClassicCall) -> web.StreamResponse:
-        """Build an image on a node that fits the constraints and reservations in the request."""
+        """Build an image on a node that fits the constraints and reservations in the request.
+
+        Raises `HTTPError` (501) if the client asks for BuildKit.
+        """
         if call.query.get("version") == "2":
             raise HTTPError(501, "BuildKit is not supported in clustering mode: DOCKER_BUILDKIT=0")
         arguments = _arguments(call.query.get("buildargs", ""))

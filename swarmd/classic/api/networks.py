@@ -104,7 +104,10 @@ class Volumes:
         return as_json({"Volumes": lines, "Warnings": None})
 
     async def inspect(self, call: ClassicCall) -> web.StreamResponse:
-        """Handle `docker volume inspect` for one volume."""
+        """Handle `docker volume inspect` for one volume.
+
+        Raises `HTTPError` (404) if there is none.
+        """
         name = call.names["name"]
         found = find_volume(call.cluster, name)
         if found is None:
@@ -112,7 +115,10 @@ class Volumes:
         return as_json(found.volume)
 
     async def create(self, call: ClassicCall) -> web.StreamResponse:
-        """Create a volume: NODE/NAME on that node, a plain name on every healthy engine."""
+        """Create a volume: NODE/NAME on that node, a plain name on every healthy engine.
+
+        Raises `HTTPError` (500) if no engine is healthy.
+        """
         body = await call.body()
         name = str(body.get("Name") or "") or call.cluster.entropy.token(32).hex()
         config = ContainerConfig({"Labels": body.get("Labels")})
@@ -133,7 +139,10 @@ class Volumes:
         return as_json(made, 201)
 
     async def remove(self, call: ClassicCall) -> web.StreamResponse:
-        """Remove a volume: NODE/NAME from that node, a plain name from every engine that has it."""
+        """Remove a volume: NODE/NAME from that node, a plain name from every engine that has it.
+
+        Raises `HTTPError`: 404 if there is none, or an engine's status if one refuses.
+        """
         name = call.names["name"]
         targets = [
             found

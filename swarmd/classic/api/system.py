@@ -45,7 +45,7 @@ class System:
         return as_json(information.version())
 
     async def not_offered(self, call: ClassicCall) -> web.StreamResponse:
-        """Refuse a request that Swarm v1 does not support, with status 501."""
+        """Raise `HTTPError` (501) for a request that Swarm v1 does not support."""
         raise HTTPError(501, "Not supported in clustering mode.")
 
     async def events(self, call: ClassicCall) -> web.StreamResponse:

@@ -94,7 +94,7 @@ def duration_option(name: str, text: str) -> float:
 
 @contextlib.contextmanager
 def refusing() -> Iterator[None]:
-    """Print a `SwarmError` or `OSError` of this block on standard error, and exit with status 1."""
+    """Print a `SwarmError` or `OSError` of this block on standard error; raise `SystemExit(1)`."""
     try:
         yield
     except SwarmError as error:
@@ -106,7 +106,10 @@ def refusing() -> Iterator[None]:
 
 
 def run(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Run `work` until it ends or a signal stops it."""
+    """Run `work` until it ends or a signal stops it.
+
+    Raises the first error of `work`, taken out of its exception group.
+    """
 
     async def until_signal() -> None:
         stop = asyncio.Event()

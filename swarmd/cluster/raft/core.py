@@ -109,7 +109,10 @@ class Raft:
     # -- sending ---------------------------------------------------------------------------
 
     def send(self, message: raftpb.Message) -> None:
-        """Queue a message. The driver sends it when all that the message promises is on disk."""
+        """Queue a message. The driver sends it when all that the message promises is on disk.
+
+        Raises `InvariantViolation` for an election message without a term.
+        """
         set_sender(message, self.id)
         kind = message.type
         if kind in _ELECTION:
@@ -160,7 +163,10 @@ class Raft:
             self.say(f"follows {leader:x}")
 
     def become_candidate(self) -> None:
-        """Start the next term as its candidate, with this member's own vote (paper, 5.2)."""
+        """Start the next term as its candidate, with this member's own vote (paper, 5.2).
+
+        Raises `InvariantViolation` on a leader.
+        """
         if self.role is Role.LEADER:
             raise InvariantViolation("raft: a leader cannot become a candidate")
         self.reset(self.term + 1)
@@ -170,7 +176,10 @@ class Raft:
         self.say("stands for election")
 
     def become_pre_candidate(self) -> None:
-        """Ask whether an election could be won; term and vote stay (thesis 9.6)."""
+        """Ask whether an election could be won; term and vote stay (thesis 9.6).
+
+        Raises `InvariantViolation` on a leader.
+        """
         if self.role is Role.LEADER:
             raise InvariantViolation("raft: a leader cannot become a pre-candidate")
         self.votes = {}
@@ -181,7 +190,10 @@ class Raft:
         self.say("asks for pre-votes")
 
     def become_leader(self) -> None:
-        """Become leader of the current term. The caller appends the term's first entry."""
+        """Become leader of the current term. The caller appends the term's first entry.
+
+        Raises `InvariantViolation` on a follower.
+        """
         if self.role is Role.FOLLOWER:
             raise InvariantViolation("raft: a follower cannot become leader at once")
         self.reset(self.term)

@@ -109,7 +109,7 @@ def send_append(raft: Raft, to: int, progress: Progress, *, even_if_empty: bool 
 def send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
     """Send the newest snapshot to member `to`, if the leader has heard from it recently.
 
-    Returns whether a message was queued.
+    Returns whether a message was queued. Raises `InvariantViolation` if there is no snapshot.
     """
     if not progress.recent_active:
         return False

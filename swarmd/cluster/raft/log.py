@@ -54,7 +54,7 @@ class RaftLog:
         return self.storage.term(index)
 
     def last_term(self) -> int:
-        """Term of the last entry."""
+        """Term of the last entry. Raises `InvariantViolation` if the storage has lost it."""
         term = self.term(self.last_index())
         if term is None:
             raise InvariantViolation(f"raft: no term for the last index {self.last_index()}")
@@ -181,7 +181,10 @@ class RaftLog:
         return entries + more
 
     def next_committed(self) -> tuple[raftpb.Entry, ...]:
-        """Return the next committed entries for the driver, up to `committed_size_max` bytes."""
+        """Return the next committed entries for the driver, up to `committed_size_max` bytes.
+
+        Raises `InvariantViolation` if one was compacted before it was applied.
+        """
         if not self.has_next_committed():
             return ()
         entries = self.slice(self.applying + 1, self.committed + 1, self.committed_size_max)

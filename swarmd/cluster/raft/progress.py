@@ -18,7 +18,10 @@ class Inflights:
         self._indexes: deque[int] = deque()
 
     def add(self, index: int) -> None:
-        """Note a message whose last entry is `index`; indexes never go down."""
+        """Note a message whose last entry is `index`; indexes never go down.
+
+        Raises `InvariantViolation` if the window is full.
+        """
         if self.is_full():
             raise InvariantViolation(f"raft: more than {self.capacity} messages in flight")
         self._indexes.append(index)
@@ -118,7 +121,10 @@ class Progress:
         return self.flow_paused or self.state is ProgressState.SNAPSHOT
 
     def sent_entries(self, count: int) -> None:
-        """Note that an append with `count` entries from `next` on was sent."""
+        """Note that an append with `count` entries from `next` on was sent.
+
+        Raises `InvariantViolation` while a snapshot is pending.
+        """
         if self.state is ProgressState.REPLICATE:
             if count:
                 self.next += count

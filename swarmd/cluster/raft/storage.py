@@ -67,7 +67,7 @@ class MemoryStorage:
     def append(self, entries: Sequence[raftpb.Entry]) -> None:
         """Append `entries`. Existing entries from the first new index on are replaced.
 
-        Entries the snapshot already covers are left out. A gap is a bug of the driver.
+        Entries the snapshot already covers are left out. A gap raises `InvariantViolation`.
         """
         if not entries:
             return

@@ -87,7 +87,7 @@ def _ipam_config(config: api.IPAMConfig) -> Json:
 
 
 def check_subnets(fields: Fields) -> None:
-    """Refuse invalid subnets with status 500, as a stock engine does before it asks a manager."""
+    """Raise `HTTPError` (500) for an invalid subnet, as a stock engine does before a manager."""
     for item in fields.child("IPAM").children("Config"):
         subnet = item.text("Subnet")
         if parse_cidr(subnet) is None:
@@ -95,7 +95,7 @@ def check_subnets(fields: Fields) -> None:
 
 
 def check_name_and_scope(fields: Fields) -> None:
-    """Refuse a cluster network without a name (status 500) or with the scope `local` (403)."""
+    """Raise `HTTPError` for a cluster network without a name (500) or with scope `local` (403)."""
     name, driver = fields.text("Name"), fields.text("Driver")
     if not name.strip():
         raise HTTPError(500, f"invalid name: {name}")

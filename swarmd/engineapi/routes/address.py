@@ -23,7 +23,8 @@ async def show(context: Context, call: RestCall) -> web.StreamResponse:
 async def update(context: Context, call: RestCall) -> web.StreamResponse:
     """Change the address known to other managers, and the one this manager listens on.
 
-    Returns the new addresses, with warnings.
+    Returns the new addresses, with warnings. Raises `HTTPError` with the reason if the node cannot
+    move.
     """
     fields = await call.fields("AddressUpdate")
     known = _known(context)

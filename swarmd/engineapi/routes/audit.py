@@ -17,6 +17,7 @@ async def entries(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the audit entries after number `after`, but none that were changed by hand.
 
     `Problems` lists damage and changes of the log. It is only filled if all entries are requested.
+    Raises `HTTPError`: 400 if `after` is no number, 503 unless this node is a manager.
     """
     local = context.backend.local()
     if not local.is_manager:

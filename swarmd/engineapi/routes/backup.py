@@ -26,7 +26,10 @@ _PIECE_BYTES = 1 << 20
 
 
 async def create(context: Context, call: RestCall) -> web.StreamResponse:
-    """Return this manager's state as a backup. Works without a leader."""
+    """Return this manager's state as a backup. Works without a leader.
+
+    Raises `HTTPError` if this node is no manager, or its state cannot be read.
+    """
     _refuse_others(context)
     try:
         data = await context.backend.backup()
@@ -49,6 +52,7 @@ async def unlock_key(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the unlock key as this manager knows it, to encrypt a backup with.
 
     Unlike /swarm/unlockkey it works without a leader. The backup itself contains the same key.
+    Raises `HTTPError` if this node is no manager.
     """
     _refuse_others(context)
     try:
@@ -62,6 +66,8 @@ async def restore(context: Context, call: RestCall) -> web.StreamResponse:
     """Start as the only manager of the cluster whose backup is the request's body.
 
     Its join tokens may have been revoked since, so they are replaced, unless `keepTokens` is set.
+    Raises `HTTPError`: 503 if the node is in a swarm, 500 if the tokens could not be replaced, and
+    with the reason if the backup cannot be used.
     """
     if context.backend.local().state != "inactive":
         raise unavailable(texts.ALREADY_IN_SWARM)
@@ -96,7 +102,10 @@ async def restore(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def recovery(context: Context, call: RestCall) -> web.StreamResponse:
-    """Return quorum, members and log position as this manager sees them."""
+    """Return quorum, members and log position as this manager sees them.
+
+    Raises `HTTPError` if this node is no manager.
+    """
     _refuse_others(context)
     try:
         found = await context.backend.outlook()

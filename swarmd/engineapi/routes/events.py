@@ -57,7 +57,10 @@ def includes(filters: Filters, event: Mapping[str, Any]) -> bool:
 
 
 async def events(context: Context, call: RestCall) -> web.StreamResponse:
-    """Send past events from `since` on, then new ones until `until` or a disconnect."""
+    """Send past events from `since` on, then new ones until `until` or a disconnect.
+
+    Raises `HTTPError` (400) if `since` is after `until`.
+    """
     filters = call.filters()
     since, end = _time(call, "since"), _time(call, "until")
     if end is not None and since is not None and end < since:

@@ -12,7 +12,10 @@ from swarmd.engineapi.routes import Table
 
 
 async def peers(context: Context, call: RestCall) -> web.StreamResponse:
-    """Return the nodes that take part in gossip, each with the ids of its overlay networks."""
+    """Return the nodes that take part in gossip, each with the ids of its overlay networks.
+
+    Raises `HTTPError` (503) unless this node is a manager.
+    """
     local = context.backend.local()
     if not local.control_available:
         raise why_no_manager(local)
@@ -34,7 +37,10 @@ async def peers(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def check(context: Context, call: RestCall) -> web.StreamResponse:
-    """Test the overlay network `?network=`, or all, from this node, which may be a worker."""
+    """Test the overlay network `?network=`, or all, from this node, which may be a worker.
+
+    Raises `HTTPError` outside a swarm, or if the test cannot be run.
+    """
     local = context.backend.local()
     if local.state != "active":
         raise why_no_manager(local)

@@ -185,7 +185,10 @@ async def _local(context: Context, call: RestCall, id: str, on_engine: list[Json
 
 
 async def create(context: Context, call: RestCall) -> web.StreamResponse:
-    """Create the network in the cluster if the driver or scope says so, else on the engine."""
+    """Create the network in the cluster if the driver or scope says so, else on the engine.
+
+    Raises `HTTPError`: 409 if the name is taken, 503 if a local network finds no engine.
+    """
     call.old_json_check()
     fields = await call.fields("types.NetworkCreateRequest")
     name = fields.text("Name")
@@ -273,7 +276,10 @@ async def _check_create(context: Context, fields: Fields, name: str, *, unique: 
 
 
 async def remove(context: Context, call: RestCall) -> web.StreamResponse:
-    """Remove the network that the path names, from the cluster or from the engine."""
+    """Remove the network that the path names, from the cluster or from the engine.
+
+    Raises `HTTPError` (404) if neither has it.
+    """
     local = await _local_networks(context.engine)
     cluster = await _cluster_networks(context)
     names = {

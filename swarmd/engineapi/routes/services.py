@@ -258,7 +258,10 @@ async def get_task(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def explain_task(context: Context, call: RestCall) -> web.StreamResponse:
-    """Return, for each node, why a task cannot run there. Stock engines do not have this path."""
+    """Return, for each node, why a task cannot run there. Stock engines do not have this path.
+
+    Raises `HTTPError` if this node is no manager, or the task does not exist.
+    """
     local = context.backend.local()
     if not local.is_manager:
         raise why_no_manager(local)

@@ -38,6 +38,7 @@ async def init(context: Context, call: RestCall) -> web.StreamResponse:
     """Start a cluster with default settings, then apply those in the request.
 
     As in stock engines these are two steps: if the settings are refused, the swarm stays active.
+    Raises `HTTPError`: 400 for an invalid request, or the reason why the manager did not start.
     """
     fields = await call.fields("swarm.InitRequest")
     forced = fields.flag("ForceNewCluster")
@@ -166,7 +167,10 @@ async def engine_subnets(context: Context) -> list[str]:
 
 
 async def join(context: Context, call: RestCall) -> web.StreamResponse:
-    """Join the cluster that the first of the given addresses belongs to."""
+    """Join the cluster that the first of the given addresses belongs to.
+
+    Raises `HTTPError`: 400 without an address, 503 if the node is in a swarm.
+    """
     fields = await call.fields("swarm.JoinRequest")
     if context.backend.local().state != "inactive":
         raise unavailable(texts.ALREADY_IN_SWARM)
@@ -203,7 +207,10 @@ def _join_advertise(text: str, port: str, around: addresses.HostNetwork) -> str:
 
 
 async def leave(context: Context, call: RestCall) -> web.StreamResponse:
-    """Leave the swarm. A manager needs `force` unless the others keep a quorum."""
+    """Leave the swarm. A manager needs `force` unless the others keep a quorum.
+
+    Raises `HTTPError` (503) outside a swarm, and where `force` is needed but missing.
+    """
     local = context.backend.local()
     force = call.flag("force")
     if local.state == "inactive":
@@ -255,7 +262,10 @@ async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def update(context: Context, call: RestCall) -> web.StreamResponse:
-    """Replace the whole spec, and rotate tokens and keys if asked for."""
+    """Replace the whole spec, and rotate tokens and keys if asked for.
+
+    Raises `HTTPError` (400) if the spec has another name than `default`.
+    """
     fields = await call.fields("swarm.Spec")
     version = call.object_version("swarm")
     rotation = api.KeyRotation(
@@ -290,7 +300,11 @@ async def unlock_key(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def unlock(context: Context, call: RestCall) -> web.StreamResponse:
-    """Start a locked manager with its key."""
+    """Start a locked manager with its key.
+
+    Raises `HTTPError`: 400 for a malformed key, 401 for a wrong one, 409 if the manager is not
+    locked, 503 if the node is no manager.
+    """
     text = (await call.fields("swarm.UnlockRequest")).text("UnlockKey")
     local = context.backend.local()
     if local.control_available:

@@ -189,6 +189,7 @@ class NodeCA:
         """Store a certificate request: to renew, if the caller has a certificate, else to join.
 
         The requested role is ignored: a renewal gets the node's role, a new node that of its token.
+        Raises `InvalidArgument` for a request without a CSR or with an invalid token.
         """
         if not request.csr or len(request.csr) > CSR_BYTES_MAX:
             raise InvalidArgument("InvalidArgument")

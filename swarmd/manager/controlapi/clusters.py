@@ -56,7 +56,8 @@ class ClusterCalls(ObjectCalls):
         """Replace the spec; rotate tokens, unlock key and root CA as requested.
 
         The new root CA is computed before the transaction, because external CAs may have to be
-        asked. The transaction checks that the cluster has not changed since.
+        asked. The transaction checks that the cluster has not changed since, and raises `Conflict`
+        otherwise.
         """
         demand(request, "cluster_id", "cluster_version", "spec")
         check_cluster_spec(request.spec)

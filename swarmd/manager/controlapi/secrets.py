@@ -20,7 +20,7 @@ class SecretCalls(ObjectCalls):
     async def create_secret(
         self, request: api.CreateSecretRequest, peer: object
     ) -> api.CreateSecretResponse:
-        """Store a new secret. A secret with a driver is refused: managers run no plugins."""
+        """Store a new secret. Raises `SwarmError` if it has a driver: managers run no plugins."""
         demand(request, "spec")
         check_secret_spec(request.spec)
         driver = request.spec.driver.name

@@ -138,7 +138,7 @@ def check_networks(view: View, spec: api.ServiceSpec) -> None:
 
 
 def check_ports(view: View, spec: api.ServiceSpec, service_id: str = "") -> None:
-    """Refuse published ports that other services use. `service_id`: the service being updated."""
+    """Raise `InvalidArgument` for a port that a service other than `service_id` publishes."""
     services = view.all(api.Service) if spec.endpoint.ports else ()
     if conflict := port_conflict(spec, (other for other in services if other.id != service_id)):
         raise InvalidArgument(conflict)

@@ -50,7 +50,8 @@ class History(Protocol):
 def replay(history: History, resume_from: int, wanted: Wanted) -> list[tuple[int, list[Event]]]:
     """Return (index, events) for each log entry after `resume_from`.
 
-    The events do not contain the objects as they were before the change.
+    The events do not contain the objects as they were before the change. Raises `SwarmError` if the
+    log does not hold them all.
     """
     now = history.applied_index()
     if resume_from > now:

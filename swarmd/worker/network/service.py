@@ -121,7 +121,10 @@ class NetworkService:
             self._changed.set()
 
     async def put_task(self, task: TaskConfig) -> TaskResult:
-        """Add or change a task. If it is rejected, all stays as it was."""
+        """Add or change a task. If it is rejected, all stays as it was.
+
+        Raises `InvalidArgument` if the task can never run here, `Unavailable` if it may later.
+        """
         await self._require_encryption(task)
         self._require_member()
         old = self.config.tasks.get(task.id)

@@ -141,7 +141,8 @@ class RaftMembershipService:
     async def leave(self, request: api.LeaveRequest, peer: Peer) -> api.LeaveResponse:
         """Remove a member, if the others keep a quorum.
 
-        Errors have code Unknown, as in stock managers.
+        Raises `SwarmError` otherwise, or if this is not the leader: code Unknown, as in stock
+        managers.
         """
         if not self._node.id:
             raise SwarmError(NOT_YET_MEMBER)
