@@ -7,7 +7,6 @@ Both run on the leader and share one `Broker`. A client that reads slowly slows 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import AsyncIterator
 
 from swarmd import api
@@ -24,6 +23,7 @@ from swarmd.base.errors import (
 )
 from swarmd.cluster.store import Action, Batch, Store
 from swarmd.manager.logbroker.routing import Routing, Subscription, check_selector
+from swarmd.manager.outbox import Outbox
 from swarmd.rpc.peer import Peer
 
 NOT_RUNNING = "broker is not running"
@@ -33,8 +33,6 @@ UNKNOWN_ID = "unknown subscription ID"
 DIFFERENT_IDS = "different subscription IDs in the same session"
 TOO_SLOW = "too many log subscriptions wait to be read"
 
-OUTBOX_MESSAGES_MAX = 64
-OUTBOX_BYTES_MAX = 1 << 20
 SUBSCRIPTIONS_WAITING_MAX = 1000
 # Maximum details (attributes) in all lines of one message. The lines after that lose theirs.
 DETAILS_PER_MESSAGE_MAX = 20_000
@@ -42,59 +40,6 @@ DETAILS_PER_MESSAGE_MAX = 20_000
 # refused. Nodes send few lines together, each with some 80 bytes of ids.
 LINES_PER_MESSAGE_MAX = 4096
 CONTEXT_BYTES_MAX = 512
-
-
-class LogOutbox:
-    """The log messages that wait for one client.
-
-    While there are too many, the nodes that send them have to wait.
-    """
-
-    def __init__(self) -> None:
-        self._items: deque[api.SubscribeLogsMessage] = deque()
-        self._bytes = 0
-        self._changed = asyncio.Event()  # wakes the reader
-        self._writable = asyncio.Event()  # wakes the writers
-        self._writable.set()
-        self.finished = False  # nothing more will be added; the reader takes the rest
-        self.abandoned = False  # the reader has gone
-
-    @property
-    def _full(self) -> bool:
-        return len(self._items) >= OUTBOX_MESSAGES_MAX or self._bytes >= OUTBOX_BYTES_MAX
-
-    async def put(self, item: api.SubscribeLogsMessage) -> None:
-        """Add a message when there is room; drop it if the reader has gone."""
-        while self._full and not self.abandoned:
-            self._writable.clear()
-            await self._writable.wait()
-        if not self.abandoned:
-            self._items.append(item)
-            self._bytes += item.ByteSize()
-            self._changed.set()
-
-    async def get(self) -> api.SubscribeLogsMessage | None:
-        """Return the next message; None after the last one."""
-        while not self._items:
-            if self.finished:
-                return None
-            self._changed.clear()
-            await self._changed.wait()
-        self._writable.set()
-        item = self._items.popleft()
-        self._bytes -= item.ByteSize()
-        return item
-
-    def finish(self) -> None:
-        """Note that no more messages will be added."""
-        self.finished = True
-        self._changed.set()
-
-    def abandon(self) -> None:
-        """Drop all messages and release the writers, because the reader has gone."""
-        self.abandoned = True
-        self._items.clear()
-        self._writable.set()
 
 
 class Feed:
@@ -121,7 +66,7 @@ class _Term:
     def __init__(self, store: Store) -> None:
         self.store = store
         self.routing = Routing()
-        self.outboxes: dict[str, LogOutbox] = {}
+        self.outboxes: dict[str, Outbox[api.SubscribeLogsMessage]] = {}
         self.feeds: dict[str, dict[int, Feed]] = {}
         self.closed = False
 
@@ -218,7 +163,7 @@ class Logs:
         """
         check_selector(request)
         term = self._broker.require()
-        outbox = LogOutbox()
+        outbox: Outbox[api.SubscribeLogsMessage] = Outbox()
         subscription = term.routing.open(self._broker.new_id(), request, term.store.view())
         term.outboxes[subscription.id] = outbox
         try:

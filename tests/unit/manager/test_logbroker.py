@@ -15,6 +15,7 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Code, InvalidArgument, NotFound, PermissionDenied, SwarmError
 from swarmd.cluster.store import Store, edit
 from swarmd.manager.logbroker import Broker, broker, routing
+from swarmd.manager.outbox import OUTBOX_BYTES_MAX, OUTBOX_MESSAGES_MAX
 from tests.harness.manager.localstore import LocalCommitter, RpcClient
 from tests.harness.waiting import soon
 
@@ -355,7 +356,7 @@ async def test_a_slow_client_slows_the_node_down(world: World) -> None:
         stream = world.subscribe(task_ids=["t1"])
         first = tasks.spawn(soon(stream), "client")
         id = (await heard(nodes["a"])).id
-        limit = broker.OUTBOX_MESSAGES_MAX
+        limit = OUTBOX_MESSAGES_MAX
         texts = [str(n) for n in range(limit + 10)]
         sent = tasks.spawn(world.publish("a", *(lines(id, "a", t) for t in texts)), "node")
         got = [m.data.decode() for m in (await first).messages]
@@ -373,7 +374,7 @@ async def test_a_writer_is_let_go_when_the_client_leaves(world: World) -> None:
         stream = world.subscribe(follow=True, task_ids=["t1"])
         first = tasks.spawn(soon(stream), "client")
         id = (await heard(nodes["a"])).id
-        many = (lines(id, "a", "x") for _ in range(broker.OUTBOX_MESSAGES_MAX * 3))
+        many = (lines(id, "a", "x") for _ in range(OUTBOX_MESSAGES_MAX * 3))
         sent = tasks.spawn(world.publish("a", *many), "node")
         await first
         await stream.aclose()
@@ -426,7 +427,7 @@ async def test_large_messages_for_a_slow_client_are_bounded_by_their_bytes(world
         await soon_result(first)
         await asyncio.sleep(0.1)
         (outbox,) = world.broker.require().outboxes.values()
-        assert sum(item.ByteSize() for item in outbox._items) < 3 * broker.OUTBOX_BYTES_MAX
+        assert sum(item.ByteSize() for item in outbox._items) < 3 * OUTBOX_BYTES_MAX
         for _ in range(19):
             await soon(client)
         await soon_result(writing)
