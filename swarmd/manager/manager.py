@@ -27,6 +27,7 @@ from swarmd.cluster.controllers.signer import Signer, SignExternally
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.store import Event, Store
+from swarmd.manager.agentbroker import AgentBroker, TaskControl
 from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.caserver import CA, CAServer, NodeCA, StoreAuthorizer
 from swarmd.manager.caserver.external import CfsslClient, ExternalSigner
@@ -145,6 +146,7 @@ class Manager:
             self._ca.rejections.note_host_name,
         )
         self._broker = Broker(self.store, entropy)
+        self._agent_broker = AgentBroker(self.store)
         self._joining = self._make_joining()
         self._authorizer = StoreAuthorizer(self.store, config.organization, self.raft.is_leader)
         self._raft_service = RaftService(self.raft, self._peers, self._raft_open, self._is_manager)
@@ -227,6 +229,8 @@ class Manager:
             self._dispatcher,
             self._broker.log_broker,
             self._broker.logs,
+            self._agent_broker,
+            TaskControl(self._agent_broker, self._entropy),
             Control(needs),
             ResourceAllocator(self.committer, self._clock, self._entropy),
             Watch(self.store),
@@ -510,6 +514,7 @@ class Manager:
             [
                 ("dispatcher", self._dispatcher.run),
                 ("logbroker", self._broker.run),
+                ("agentbroker", self._agent_broker.run),
                 ("ca", self._ca.run),
                 ("control-loops", run_loops),
             ],

@@ -18,6 +18,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmd.base.errors import Code, SwarmError
+from swarmd.rpc import methods
 from swarmd.rpc.peer import Peer
 from swarmd.rpc.tls import Credentials
 from tests.wire.rpc_kit import (
@@ -55,9 +56,23 @@ class Rule:
         return "[" + " ".join(self.roles) + "]"
 
 
+MANAGERS, NODES = ("swarm-manager",), ("swarm-worker", "swarm-manager")
+# The methods that only swarmd has.
+OWN_RULES = [
+    Rule("Audit/Search", MANAGERS, False),
+    Rule("TaskControl/Exec", MANAGERS, True),
+    Rule("TaskControl/SendExecInput", MANAGERS, True),
+    Rule("TaskControl/GetStats", MANAGERS, True),
+    Rule("AgentBroker/ListenRequests", NODES, True),
+    Rule("AgentBroker/AcceptExec", NODES, True),
+    Rule("AgentBroker/PublishExecOutput", NODES, True),
+    Rule("AgentBroker/ReportStats", NODES, True),
+]
+
+
 def rules() -> list[Rule]:
     lines = [line for line in FACTS.read_text().splitlines() if not line.startswith("#")]
-    return [
+    return OWN_RULES + [
         Rule(
             f"{row['service'].rpartition('.')[2]}/{row['method']}",
             () if row["roles"] == "insecure" else tuple(row["roles"].split(",")),
@@ -289,7 +304,8 @@ def _expected(kind: Kind, rule: Rule) -> Expected:
 
 
 def test_the_matrix_covers_the_whole_wire() -> None:
-    assert len(rules()) == 65
+    assert len(rules()) == 65 + len(OWN_RULES)
+    assert {rule.short for rule in rules()} == {one.short for one in methods.table().values()}
     assert {rule.roles for rule in rules()} == {
         (),
         ("swarm-manager",),

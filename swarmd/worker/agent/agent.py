@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 from google.protobuf.message import Message
@@ -22,6 +23,7 @@ from swarmd.cluster.model.nodes import STOPPING_LABEL, is_stopping
 from swarmd.cluster.model.states import has_ended
 from swarmd.rpc.peer import RpcClient
 from swarmd.worker.agent.logs import LogBatcher, collect
+from swarmd.worker.agent.requests import Requests
 from swarmd.worker.agent.session import CALL_SECONDS, Session
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
@@ -186,12 +188,12 @@ class Agent:
         """
         async with Tasks() as tasks:
             tasks.spawn(self._worker.run(), "agent-worker")
-            await self._keep_sessions(ready)
+            await self._keep_sessions(ready, Requests(self._worker, tasks))
 
-    async def _keep_sessions(self, ready: asyncio.Event) -> None:
+    async def _keep_sessions(self, ready: asyncio.Event, requests: Requests) -> None:
         while True:
             try:
-                await self._one_session(ready)
+                await self._one_session(ready, requests)
             except (SwarmError, OSError) as error:
                 failure = error if isinstance(error, SwarmError) else SwarmError(str(error))
                 self._backoff = next_backoff(self._backoff)
@@ -202,7 +204,7 @@ class Agent:
                 self._host.on_session(failure)
                 await asyncio.sleep(self._entropy.uniform(0, self._backoff))
 
-    async def _one_session(self, ready: asyncio.Event) -> None:
+    async def _one_session(self, ready: asyncio.Event, requests: Requests) -> None:
         """Open a session and serve it. Returns when a new session must be opened."""
         self._recheck.clear()
         self._reopen = False
@@ -210,7 +212,7 @@ class Agent:
         client = self._client = await self._connect()
         try:
             session = Session(client, self, self._session_id)
-            await self._serve(session, description, ready)
+            await self._serve(session, description, ready, partial(requests.listen, client))
         finally:
             self._client = None
             try:
@@ -220,7 +222,11 @@ class Agent:
                 log.debug("closing the connection: %s", error)
 
     async def _serve(
-        self, session: Session, description: api.NodeDescription, ready: asyncio.Event
+        self,
+        session: Session,
+        description: api.NodeDescription,
+        ready: asyncio.Event,
+        take_requests: Callable[[], Coroutine[Any, Any, None]],
     ) -> None:
         self._reported = {}
 
@@ -240,6 +246,7 @@ class Agent:
                 tasks.spawn(session.run(description, registered), "agent-run")
                 await opened.wait()
                 tasks.spawn(self._report(session), "agent-reports")
+                tasks.spawn(take_requests(), "agent-requests")
                 await self._until_described_anew(description)
         except BaseExceptionGroup as group:
             _, others = group.split(SwarmError)

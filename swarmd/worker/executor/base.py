@@ -12,6 +12,7 @@ from msgspec import Struct, field
 from swarmd import api
 from swarmd.base.confidential import Confidential
 from swarmd.base.errors import SwarmError, Unavailable
+from swarmd.worker.executor.usage import Sample
 
 NO_EXECUTOR = "no container executor on this node"
 
@@ -81,6 +82,42 @@ class ApiSocket(Protocol):
         ...
 
 
+class Process(Protocol):
+    """A command in the container of a task. Call `start` first and, in any case, `close` last."""
+
+    async def start(self) -> None:
+        """Start the command. Raises `SwarmError`."""
+        ...
+
+    async def read(self) -> api.ExecOutput | None:
+        """Return the next piece of standard output or standard error; None at the end of both."""
+        ...
+
+    async def write(self, data: bytes) -> None:
+        """Write to standard input, as fast as the command takes it; b"" ends the input."""
+        ...
+
+    async def resize(self, size: api.TerminalSize) -> None:
+        """Set the size of the terminal, if there is one."""
+        ...
+
+    async def signal(self, name: str) -> None:
+        """Send a signal, named without SIG. Raises `SwarmError` with the reason if it cannot."""
+        ...
+
+    async def wait_exited(self) -> None:
+        """Return when the command has exited, even with output unread; never if that is unknown."""
+        ...
+
+    async def wait(self) -> int:
+        """Return the exit code, after the end of the output. Raises `SwarmError`."""
+        ...
+
+    async def close(self) -> None:
+        """End the command if it still runs. Raises nothing."""
+        ...
+
+
 class Executor(Protocol):
     """Runs the containers of tasks. Calls may be repeated: what is done already is not done again.
 
@@ -141,6 +178,14 @@ class Executor(Protocol):
         """Iterate over the container's output; with `options.follow` until the container ends."""
         ...
 
+    async def exec(self, task: api.Task, spec: api.ExecSpec) -> Process:
+        """Return a command for the task's running container, not started yet."""
+        ...
+
+    async def sample(self, task: api.Task) -> Sample | None:
+        """Return the counters of the task's container; None unless it runs."""
+        ...
+
 
 async def remove_abandoned(executor: Executor) -> str:
     """Remove the tasks of swarms that this node has left. Returns why one is left, or ""."""
@@ -191,6 +236,14 @@ class NoExecutor:
     async def tasks(self, node_id: str) -> list[str]:
         """Return an empty list; there are no containers."""
         return []
+
+    async def exec(self, task: api.Task, spec: api.ExecSpec) -> Process:
+        """Refuse the command: raise `TaskFailed`."""
+        raise TaskFailed(NO_EXECUTOR)
+
+    async def sample(self, task: api.Task) -> Sample | None:
+        """Return None; there are no containers."""
+        return None
 
     async def logs(
         self, task: api.Task, options: api.LogSubscriptionOptions

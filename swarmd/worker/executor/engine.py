@@ -32,6 +32,7 @@ from swarmd.worker.executor.base import (
     NoEngine,
     Payloads,
     Phase,
+    Process,
     TaskFailed,
 )
 from swarmd.worker.executor.container import (
@@ -51,8 +52,10 @@ from swarmd.worker.executor.networks import with_networks
 from swarmd.worker.executor.ownership import ContainerRecord, Records, task_by_name
 from swarmd.worker.executor.payloads import files_of, with_host_owners
 from swarmd.worker.executor.privileges import add_privileges, granted
+from swarmd.worker.executor.process import EngineProcess
 from swarmd.worker.executor.status import container_of, finished_at, stopped_from_outside
 from swarmd.worker.executor.tasknetworks import TaskNetworks
+from swarmd.worker.executor.usage import Sample, container_sample
 
 log = logging.getLogger(__name__)
 
@@ -297,6 +300,23 @@ class EngineExecutor:
                         yield message
         for message in reader.rest():
             yield message
+
+    async def exec(self, task: api.Task, spec: api.ExecSpec) -> Process:
+        """Return a command for the task's running container, not started yet."""
+        info = await self._inspect(task) if task.spec.HasField("container") else None
+        with translated():
+            if info is None or container_of(info).phase is not Phase.RUNNING:
+                raise TaskFailed(f"the container of task {task.id} is not running")
+        return EngineProcess(self._calls(), info, spec, translated)
+
+    async def sample(self, task: api.Task) -> Sample | None:
+        """Return the counters of the task's container; None unless it runs."""
+        record = self._records.get(task.id)
+        if record is None or not record.container_id:
+            return None
+        with translated():
+            path = f"/containers/{segment(record.container_id)}/stats"
+            return container_sample(await self._calls().get(path, stream=False, **{"one-shot": 1}))
 
     # Parts
 

@@ -60,6 +60,7 @@ class Line:
         self.session = Stream()
         self.assignments: list[Stream] = []
         self.subscriptions = Stream()
+        self.listens: list[float] = []
         self.requests: list = []
         self.heartbeats: list[float] = []
         self.reports: asyncio.Queue = asyncio.Queue()
@@ -104,6 +105,9 @@ class Line:
                 return self.assignments[-1].read()
             case "LogBroker/ListenSubscriptions":
                 return self.subscriptions.read()
+            case "AgentBroker/ListenRequests":
+                self.listens.append(now())
+                return Stream(self.manager.listen_error).read()
         raise AssertionError(method)
 
     async def client_stream(self, method, requests, *, timeout=None, metadata=()):
@@ -125,6 +129,7 @@ class Manager:
         self.lines: list[Line] = []
         self.attempts: list[float] = []
         self.refusal: Exception | None = None
+        self.listen_error: SwarmError = Unimplemented("unknown service swarmd.v1.AgentBroker")
         self.period = 5.0
         self.silent = False
         self.first = api.SessionMessage(session_id="sid")
@@ -470,6 +475,28 @@ async def test_a_manager_without_log_broker_keeps_its_session(world: World) -> N
         await asyncio.sleep(60)
         assert world.manager.lines == [line]
         assert world.node.sessions == [""]
+
+
+@agent_test
+async def test_a_stock_manager_is_asked_for_requests_once_in_a_session(world: World) -> None:
+    async with world.running():
+        line = await world.next_session()
+        await asyncio.sleep(3600)
+        assert world.manager.lines == [line]
+        assert len(line.listens) == 1
+
+
+@agent_test
+async def test_a_failing_stream_of_requests_is_retried_slowly_in_the_same_session(
+    world: World,
+) -> None:
+    world.manager.listen_error = Unavailable("the leader of the swarm has changed")
+    async with world.running():
+        line = await world.next_session()
+        await asyncio.sleep(130)
+        assert world.manager.lines == [line]
+        pauses = [round(b - a) for a, b in itertools.pairwise(line.listens)]
+        assert pauses == [1, 2, 4, 8, 16, 30, 30, 30]
 
 
 @agent_test

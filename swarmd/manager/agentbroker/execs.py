@@ -1,0 +1,81 @@
+"""The commands in progress: for each, the messages that wait for the node and for the client."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Literal
+
+from swarmd import api
+from swarmd.base.errors import NotFound, ResourceExhausted, SwarmError
+from swarmd.manager.outbox import Outbox
+
+# Each takes two of the 250 streams that a worker's connection may have.
+EXECS_PER_NODE_MAX = 64
+# The same text for an id that does not exist and for one of another node.
+UNKNOWN_EXEC = "unknown exec ID"
+
+Stream = Literal["SendExecInput", "AcceptExec", "PublishExecOutput"]
+
+
+class Exec:
+    """One command, between the manager `caller_id` that serves the client and node `node_id`."""
+
+    def __init__(self, spec: api.ExecSpec, caller_id: str, node_id: str) -> None:
+        self.spec = spec
+        self.caller_id = caller_id
+        self.node_id = node_id
+        self.input: Outbox[api.ExecInput] = Outbox()
+        self.output: Outbox[api.ExecOutput] = Outbox()
+        self.error: SwarmError | None = None
+        """The first reason for which it was ended."""
+        self.unopened: dict[Stream, str] = {
+            "SendExecInput": caller_id,
+            "AcceptExec": node_id,
+            "PublishExecOutput": node_id,
+        }
+        """The streams that are still to come, each with the only node that may open it."""
+
+    def end(self, error: SwarmError | None = None) -> None:
+        """Hang up on the node. The client gets the output that waits, and then `error`."""
+        self.error = self.error or error
+        self.input.abandon()
+        self.input.finish()
+        self.output.finish()
+
+
+class Execs:
+    """All commands in progress, by id."""
+
+    def __init__(self) -> None:
+        self.by_id: dict[str, Exec] = {}
+        self._counts: Counter[str] = Counter()
+
+    @contextmanager
+    def running(self, id: str, one: Exec) -> Iterator[None]:
+        """Register a command in a `with` block, and end it after it. Raises `ResourceExhausted`."""
+        if self._counts[one.node_id] >= EXECS_PER_NODE_MAX:
+            raise ResourceExhausted(
+                f"{EXECS_PER_NODE_MAX} commands already run on the task's node: end one of them"
+            )
+        self.by_id[id] = one
+        self._counts[one.node_id] += 1
+        try:
+            yield
+        finally:
+            del self.by_id[id]
+            self._counts -= Counter([one.node_id])
+            one.output.abandon()
+            one.end()
+
+    def open(self, id: str, stream: Stream, node_id: str) -> Exec:
+        """Return the command for which `node_id` opens a stream.
+
+        Raises `NotFound` if that stream is not for this node, or was opened before.
+        """
+        one = self.by_id.get(id)
+        if one is None or one.unopened.get(stream) != node_id:
+            raise NotFound(UNKNOWN_EXEC)
+        del one.unopened[stream]
+        return one
