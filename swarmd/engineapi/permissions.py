@@ -12,7 +12,7 @@ from typing import Any
 from aiohttp import web
 from msgspec import Struct
 
-from swarmd.engineapi.lookups import CONFIG, NETWORK, SECRET, SERVICE, ObjectKind
+from swarmd.engineapi.lookups import CONFIG, NETWORK, SECRET, SERVICE, TASK, ObjectKind
 
 
 class Permission(Enum):
@@ -96,6 +96,8 @@ RULES: dict[tuple[str, str], Rule] = {
     ("GET", "/tasks/*/logs"): _read("task-logs"),
     ("GET", "/tasks/*/why"): _read("task-explain"),
     ("GET", "/swarmd/tasks/changes"): _read("task-watch"),
+    ("POST", "/swarmd/tasks/*/exec"): _deploy("task-exec", TASK),
+    ("GET", "/swarmd/stats"): _read("stats"),
     # Secrets and configs
     ("GET", "/secrets"): _read("secret-list"),
     ("GET", "/secrets/*"): _read("secret-inspect"),

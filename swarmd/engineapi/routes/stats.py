@@ -1,0 +1,71 @@
+"""GET /swarmd/stats: the CPU and memory that nodes and tasks use now. No stock path."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from aiohttp import web
+
+from swarmd import api
+from swarmd.base.errors import Unimplemented
+from swarmd.engineapi.call import RestCall
+from swarmd.engineapi.context import Context
+from swarmd.engineapi.errors import HTTPError
+from swarmd.engineapi.lookups import NODE, SERVICE, find
+from swarmd.engineapi.routes import Table
+
+STOCK_LEADER = (
+    "stats need a leader that runs this version of swarmd, and the leader is a stock manager or "
+    "older: use `docker stats` on the nodes"
+)
+
+
+async def stats(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return the use of all nodes and tasks, or of those of each `?service=` and `?node=`.
+
+    See docs/reference/exec.md.
+    """
+    control, request = context.control(), api.GetStatsRequest()
+    for name in call.query.getall("service", ()):
+        request.service_ids.append((await find(control, SERVICE, name)).id)
+    for name in call.query.getall("node", ()):
+        request.node_ids.append((await find(control, NODE, name)).id)
+    try:
+        response: api.GetStatsResponse = await context.ask("TaskControl/GetStats", request)
+    except Unimplemented:
+        raise HTTPError(501, STOCK_LEADER) from None
+    return call.replies.json(
+        {
+            "Nodes": [_node(node) for node in response.nodes],
+            "Tasks": [_task(task, node) for node in response.nodes for task in node.tasks],
+        }
+    )
+
+
+def _node(node: api.NodeStats) -> dict[str, Any]:
+    return {
+        "ID": node.node_id,
+        "Hostname": node.hostname,
+        **({} if node.error else _usage(node.usage)),
+        "Capacity": _usage(node.capacity),
+        "Error": node.error,
+    }
+
+
+def _task(task: api.TaskStats, node: api.NodeStats) -> dict[str, Any]:
+    return {
+        "ID": task.task_id,
+        "Name": task.name,
+        "ServiceID": task.service_id,
+        "NodeID": node.node_id,
+        **_usage(task.usage),
+        "Limits": _usage(task.limits),
+        "Pids": task.usage.pids,
+    }
+
+
+def _usage(usage: api.Usage) -> dict[str, int]:
+    return {"NanoCPUs": usage.nano_cpus, "MemoryBytes": usage.memory_bytes}
+
+
+ROUTES: Table = {("GET", "/swarmd/stats"): stats}
