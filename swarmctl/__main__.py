@@ -22,6 +22,7 @@ from swarmctl.commands import (
     preflight,
     recover,
     secret_config,
+    stats,
     swarm,
     system,
     task,
@@ -43,6 +44,7 @@ DOCKER_COMMAND_HINT = (
     "docker has that command. Let it talk to swarmd, which passes on what is for the engine:\n"
     "    docker -H unix:///run/swarmd/swarmd.sock ..."
 )
+EXEC_HINT = "For a task on any node: swarmctl task exec -it SERVICE sh"
 INVALID_OPTION_EXIT_CODE = 125
 
 
@@ -119,6 +121,7 @@ for _command in (
     secret_config.secret,
     service,
     stack,
+    stats.stats,
     system.system,
     task.task,
     token.token,
@@ -143,6 +146,8 @@ def main(args: Sequence[str] | None = None) -> int:
         error.show()
         if any(error.message.startswith(f"No such command {name!r}") for name in DOCKER_COMMANDS):
             warn(DOCKER_COMMAND_HINT)
+        if error.message.startswith("No such command 'exec'"):
+            warn(EXEC_HINT)
         return INVALID_OPTION_EXIT_CODE if _is_about_option(error) else 1
     except click.Abort:
         return 130

@@ -75,6 +75,11 @@ class Response:
                 pending = pending[end:]
                 yield found
 
+    def read_ahead(self) -> bytes:
+        """After an upgrade, return the first bytes of the raw stream: all that are buffered."""
+        with _reading():
+            return self._raw.fp.read1(_CHUNK_BYTES)
+
     def close(self) -> None:
         """Stop reading the body."""
         self._raw.close()
@@ -172,6 +177,18 @@ class Client:
     def upload(self, path: str, data: bytes, query: Mapping[str, str] | None = None) -> Response:
         """Send a POST request with a tar file."""
         return self.call("POST", path, query, data)
+
+    def upgrade(self, path: str, body: Any) -> tuple[socket.socket, bytes]:
+        """Send a POST request that makes the connection a raw stream, on which the daemon begins.
+
+        Returns the socket, which `close` closes, and the first bytes of the stream.
+        """
+        target = f"/v{self.api_version}{path}"
+        response = self._send("POST", target, body, {"Connection": "Upgrade", "Upgrade": "tcp"})
+        if response.status != 101:
+            self._checked(response, target)
+            raise self._failed(f"unable to upgrade to tcp, received {response.status}")
+        return self._connection.sock, response.read_ahead()
 
     def delete(self, path: str, query: Mapping[str, str] | None = None) -> Response:
         """Send a DELETE request."""

@@ -1,6 +1,6 @@
-"""Tasks: ls, why.
+"""Tasks: ls, why, exec.
 
-Docker has neither. Both also work with stock engines, but `why` then explains less.
+Docker has none of them. The first two also work with stock engines, but `why` then explains less.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import click
 
 from swarmctl.clickext import Group
 from swarmctl.client import Client
+from swarmctl.commands.task_exec import task_exec
 from swarmctl.commands.task_table import print_tasks, task_table_options
 from swarmctl.commands.task_why import why
 from swarmctl.options import Options, filter_query, pass_client, pass_options
@@ -16,7 +17,7 @@ from swarmctl.options import Options, filter_query, pass_client, pass_options
 
 @click.group(cls=Group)
 def task() -> None:
-    """List tasks, and explain why they wait or failed."""
+    """List tasks, explain why they wait or failed, and run commands in them."""
 
 
 @task.command(aliases=["list"])
@@ -29,4 +30,5 @@ def ls(client: Client, options: Options) -> None:
     print_tasks(client, options, tasks, short=not options["no-trunc"] and not options["quiet"])
 
 
+task.add_command(task_exec)
 task.add_command(why)

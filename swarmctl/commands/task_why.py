@@ -37,7 +37,7 @@ _OUT_OF_MEMORY, _UNHEALTHY = ": out of memory", "unhealthy container"
 _EXIT_CODES = {126: "the command cannot be run", 127: "the command was not found"}
 
 
-def _references(client: Client) -> list[str]:
+def task_references(client: Client) -> list[str]:
     """Return the names of services and of their slots, for completion."""
     services = {one["ID"]: one["Spec"]["Name"] for one in client.get("/services").json()}
     slots = {
@@ -49,7 +49,7 @@ def _references(client: Client) -> list[str]:
 
 
 @click.command(cls=Command)
-@click.argument("reference", metavar="SERVICE|TASK", shell_complete=complete_from(_references))
+@click.argument("reference", metavar="SERVICE|TASK", shell_complete=complete_from(task_references))
 @pass_client
 def why(client: Client, reference: str) -> None:
     """Explain why tasks wait or failed.
