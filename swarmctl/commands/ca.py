@@ -115,7 +115,7 @@ def watch(client: Client, progress: ProgressLines | None) -> bool:
     done = False
     try:
         while True:
-            swarm = client.get("/swarm").json()
+            swarm = client.get("/swarm", {"tokens": "false"}).json()
             if done:
                 return True
             done = _report(swarm, client.get("/nodes").json(), progress)

@@ -16,6 +16,7 @@ from swarmd.base.aio import ChannelClosed
 from swarmd.base.errors import InvalidArgument, PermissionDenied, SwarmError, Unavailable
 from swarmd.cluster.allocator.ledger import Ledger
 from swarmd.cluster.audit import StoredLog
+from swarmd.cluster.audit.search import NodeLogs
 from swarmd.cluster.ca.errors import CAError
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.recovery import RecoveryPreview
@@ -38,6 +39,7 @@ from swarmd.engineapi.backend import (
 )
 from swarmd.engineapi.errors import status_and_message
 from swarmd.engineapi.interfaces import Interfaces
+from swarmd.manager.audit.requestlog import RequestLog
 from swarmd.manager.manager import Manager
 from swarmd.manager.services.watchapi import message
 from swarmd.manager.watch import StoreWatch
@@ -71,12 +73,17 @@ class NodeBackend:
     """Implements `engineapi.Backend` over a `SwarmNode`."""
 
     def __init__(
-        self, node: SwarmNode, engine: LocalEngine | None = None, network: NodeNetwork | None = None
+        self,
+        node: SwarmNode,
+        engine: LocalEngine | None = None,
+        network: NodeNetwork | None = None,
+        requests: RequestLog | None = None,
     ) -> None:
         """`engine`: the container engine that runs this node's tasks; None without one."""
         self._node = node
         self._engine = engine
         self._network = network
+        self._requests = requests
 
     async def init(self, request: InitRequest) -> str:
         """Start a new cluster, or continue the existing one as its only manager.
@@ -193,12 +200,24 @@ class NodeBackend:
         """Return what `swarm init --force-new-cluster` would do on this node. Changes nothing."""
         return await self._node.outlook()
 
-    async def audit(self, look: Callable[[StoredLog], T], after: int = 0) -> T | None:
-        """Call `look` with this manager's audit log; return its result.
+    async def audit(self, look: Callable[[StoredLog], T]) -> T:
+        """Call `look` with this manager's log of the swarm's changes; return its result."""
+        return await self._manager().audit.read(look)
 
-        Returns None, without a call, if the log has no entry after number `after`.
-        """
-        return await self._manager().audit.read(look, after)
+    async def search_audit(self, query: api.AuditQuery) -> list[NodeLogs]:
+        """Search the audit logs of all managers; without a manager, this node's requests."""
+        try:
+            manager = self._manager()
+        except Unavailable:
+            if self._requests is None:
+                raise
+            node_id = self.local().node_id
+            return [NodeLogs(node_id, "this node", await self._requests.search(query, node_id))]
+        return await manager.audit_search.search_all(query, manager.raft.members())
+
+    def audit_warning(self) -> str:
+        """Return a sentence while requests cannot be written to the audit log; else ""."""
+        return self._requests.warning if self._requests is not None else ""
 
     async def leader_without(self, service: str) -> str:
         """Return the leader's node id if its Health service does not know `service`; else "".

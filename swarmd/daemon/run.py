@@ -35,9 +35,11 @@ from swarmd.daemon.stackdump import write_stacks
 from swarmd.daemon.tasksocket import TaskSocket
 from swarmd.daemon.ui import serve_ui
 from swarmd.engineapi.app import EngineAPI
+from swarmd.engineapi.audit import Auditor
 from swarmd.engineapi.host import read_host_facts
 from swarmd.engineapi.interfaces import system_interfaces
 from swarmd.engineapi.server import APIServer, TcpListen
+from swarmd.manager.audit.requestlog import RequestLog
 from swarmd.net.descriptors import raise_limit
 from swarmd.node.dependencies import NodeDeps
 from swarmd.node.netservice import ServiceProcess
@@ -84,12 +86,14 @@ async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) ->
     )
     if config.engine != "none":
         task_socket.open()
-    node, rest_api, engine = build(config, task_socket)
+    requests = RequestLog(config.state_dir / "audit", SystemClock())
+    node, rest_api, engine = build(config, task_socket, requests)
     node_ready, api_ready, hub_ready, ui_ready = (asyncio.Event() for _ in range(4))
     metrics = MetricsServer(partial(all_metrics, node))
     # Nested, so that requests in progress are answered before the node stops.
     async with Tasks() as below, contextlib.aclosing(metrics), Tasks() as above:
         below.spawn(task_socket.run(), "task-socket")
+        below.spawn(requests.run(asyncio.Event()), "request-log")
         below.spawn(node.run(node_ready), "node")
         await node_ready.wait()
         await metrics.listen(config.metrics_addr)
@@ -153,7 +157,7 @@ def calm_collector() -> None:
 
 
 def build(
-    config: DaemonConfig, task_socket: TaskSocket
+    config: DaemonConfig, task_socket: TaskSocket, requests: RequestLog
 ) -> tuple[SwarmNode, APIServer, DockerEngine]:
     """Create the node, the REST API and the local engine's describer, with all that they need."""
     clock, entropy = SystemClock(), SystemEntropy()
@@ -190,6 +194,7 @@ def build(
         engine,
         lambda: executor,
         network=network,
+        requests=requests,
     )
     readdress = partial(at_start, config.advertise_addr, system_interfaces)
     node = SwarmNode(StateDir(config.state_dir / "swarm"), deps, readdress)
@@ -201,13 +206,14 @@ def build(
         root_dir=str(config.state_dir),
     )
     app = EngineAPI(
-        NodeBackend(node, engine, network),
+        NodeBackend(node, engine, network, requests),
         facts,
         clock,
         find_engine=find,
         is_task=Records(records).is_task,
         default_advertise=config.advertise_addr,
     )
+    app.auditor = Auditor(app.context, requests)
     app.context.networks = NodeLocalNetworks(network)
     listeners = [task_socket.listener] if task_socket.listener else []
     paths, tcp = unix_paths(config), tcp_listeners(config)

@@ -16,6 +16,7 @@ from swarmd.base.clock import Clock
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import InvariantViolation, SwarmError
 from swarmd.engineapi import registry
+from swarmd.engineapi.audit import Auditor
 from swarmd.engineapi.authentication import Authenticator
 from swarmd.engineapi.backend import Backend, HostFacts
 from swarmd.engineapi.call import BODY_BYTES_MAX, Replies, RestCall
@@ -110,6 +111,7 @@ class EngineAPI:
             default_advertise=default_advertise,
             entropy=SystemEntropy(),
         )
+        self.auditor: Auditor | None = None  # set it before `application` is called
         # Receives an `InvariantViolation`. The server raises it, which ends the process.
         self.broken: asyncio.Future[None] | None = None
         self._newest = NEWEST
@@ -142,6 +144,8 @@ class EngineAPI:
         """Return a new aiohttp application with all routes; other paths go to the engine."""
         middlewares = [self._errors, self.authenticator.middleware, self._default_route]
         application = web.Application(middlewares=middlewares, client_max_size=BODY_BYTES_MAX)
+        if self.auditor is not None:
+            self.auditor.install(application)
         for table in _TABLES:
             for (method, path), route in table.items():
                 pattern = path.replace("*", "{id:[^/]+}")

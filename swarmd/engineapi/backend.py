@@ -11,6 +11,7 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.base.confidential import Confidential
 from swarmd.cluster.audit import StoredLog
+from swarmd.cluster.audit.search import NodeLogs
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.recovery import RecoveryPreview
 from swarmd.cluster.scheduler.why import Verdict
@@ -241,11 +242,19 @@ class Backend(Protocol):
         """Return what a forced new cluster would cause on this node, without changing anything."""
         ...
 
-    async def audit(self, look: Callable[[StoredLog], T], after: int = 0) -> T | None:
-        """Run `look` on this manager's audit log in a thread, and return its result.
+    async def audit(self, look: Callable[[StoredLog], T]) -> T:
+        """Run `look` on this manager's log of the swarm's changes in a thread; return its result.
 
-        Returns None if the log has no entry after number `after`. Raises `Unavailable`.
+        Raises `SwarmError` if there is no log.
         """
+        ...
+
+    async def search_audit(self, query: api.AuditQuery) -> Sequence[NodeLogs]:
+        """Search the audit logs of all managers; on another node, its own. Raises `SwarmError`."""
+        ...
+
+    def audit_warning(self) -> str:
+        """Return a sentence while requests cannot be written to the audit log; else ""."""
         ...
 
     async def leader_without(self, service: str) -> str:

@@ -10,6 +10,7 @@ from aiohttp import web
 from msgspec import Struct
 from multidict import CIMultiDict
 
+from swarmd import api
 from swarmd.engineapi.authentication import principal_of
 from swarmd.engineapi.convert.fields import Fields, fields_of
 from swarmd.engineapi.errors import HTTPError, bad_request
@@ -50,8 +51,31 @@ class Subject(Struct, frozen=True):
     name: str = ""
 
 
-# Where a request keeps its `Subject`, so that the middlewares see what a route has set.
-SUBJECT_KEY = web.RequestKey("subject", Subject)
+class AuditNotes(Struct):
+    """What a route, or the authorization, tells the audit log about a request. No secrets."""
+
+    subject: Subject | None = None
+    detail: str = ""
+    change: str = ""  # if managers record the change themselves: its key in `cluster.audit.search`
+    skipped: bool = False  # the response has nothing for which its route is audited
+
+
+_NOTES_KEY = web.RequestKey("notes", AuditNotes)
+
+
+def notes_of(request: web.BaseRequest) -> AuditNotes:
+    """Return the notes of a request. Middlewares and the route share them."""
+    notes: AuditNotes | None = request.get(_NOTES_KEY)
+    if notes is None:
+        notes = request[_NOTES_KEY] = AuditNotes()
+    return notes
+
+
+def subject_of(stored: api.Node | api.Service | api.Secret | api.Config | api.Network) -> Subject:
+    """Return a stored object as the subject of a request."""
+    if isinstance(stored, api.Node):
+        return Subject("node", stored.id, stored.description.hostname)
+    return Subject(type(stored).__name__.lower(), stored.id, stored.spec.annotations.name)
 
 
 class Replies:
@@ -115,12 +139,16 @@ class RestCall:
     @property
     def subject(self) -> Subject | None:
         """The object that the request is about. Whoever looks it up sets this, before acting."""
-        subject: Subject | None = self.request.get(SUBJECT_KEY)
-        return subject
+        return self.audit.subject
 
     @subject.setter
     def subject(self, subject: Subject) -> None:
-        self.request[SUBJECT_KEY] = subject
+        self.audit.subject = subject
+
+    @property
+    def audit(self) -> AuditNotes:
+        """What the audit log is told about this request."""
+        return notes_of(self.request)
 
     def flag(self, name: str) -> bool:
         """Return the query value `name` as a boolean.

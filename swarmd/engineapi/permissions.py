@@ -85,6 +85,7 @@ RULES: dict[tuple[str, str], Rule] = {
     # Services
     ("GET", "/services"): _read("service-list"),
     ("GET", "/services/*"): _read("service-inspect"),
+    ("GET", "/swarmd/services/*/audit"): _read("service-audit"),
     ("GET", "/services/*/logs"): _read("service-logs"),
     ("POST", "/services/create"): _deploy("service-create"),
     ("POST", "/services/*/update"): _deploy("service-update", SERVICE),

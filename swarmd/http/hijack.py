@@ -50,6 +50,7 @@ class Handler(web.RequestHandler):
         "asked",
         "client",
         "lost_callbacks",
+        "on_raw",
         "raw",
         "request",
     )
@@ -57,6 +58,8 @@ class Handler(web.RequestHandler):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.raw: RawInput | None = None
+        self.on_raw: Callable[[], None] | None = None
+        """Called when this connection becomes a raw stream."""
         self.asked = False
         """True once a request has arrived."""
         self.client: object = None
@@ -100,6 +103,8 @@ class Handler(web.RequestHandler):
         """
         held, self._held = self._held, None
         self.raw = source
+        if self.on_raw is not None:
+            self.on_raw()
         self._resume()
         if held:
             source.feed_data(held)

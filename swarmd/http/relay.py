@@ -158,8 +158,13 @@ async def _send_body(request: web.BaseRequest, engine: Connection) -> None:
         engine.abort()
 
 
-class _RelayedResponse(web.StreamResponse):
+class RelayedResponse(web.StreamResponse):
     """A response to the client. It has a `Server` header only if the engine's response had one."""
+
+    last_piece = b""
+    """The end of the body that was sent: all of a short one."""
+    is_complete = False
+    """False if the client or the engine broke off."""
 
     async def _prepare_headers(self) -> None:
         named = "Server" in self.headers
@@ -172,14 +177,16 @@ async def send_response(
     request: web.BaseRequest, engine: Connection, head: Head, headers: CIMultiDict[str]
 ) -> web.StreamResponse:
     """Send the engine's response to the client as it arrives, with `headers` instead of its own."""
-    response = _RelayedResponse(status=head.status, reason=head.reason, headers=headers)
+    response = RelayedResponse(status=head.status, reason=head.reason, headers=headers)
     empty = request.method == "HEAD" or head.status in (204, 304)
     if head.length is None and not empty and request.version >= (1, 1):
         response.enable_chunked_encoding()
     await response.prepare(request)
     try:
         async for piece in engine.body(head, empty=empty):
+            response.last_piece = piece
             await response.write(piece)
+        response.is_complete = True
         await response.write_eof()
     except OSError:
         # It is too late for an error response. The incomplete body tells the client.

@@ -29,6 +29,8 @@ from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.store import Event, Store
 from swarmd.manager.agentbroker import AgentBroker, TaskControl
 from swarmd.manager.audit.auditlog import AuditLog
+from swarmd.manager.audit.requestlog import RequestLog
+from swarmd.manager.audit.service import AuditService
 from swarmd.manager.caserver import CA, CAServer, NodeCA, StoreAuthorizer
 from swarmd.manager.caserver.external import CfsslClient, ExternalSigner
 from swarmd.manager.commit import Committer
@@ -75,7 +77,7 @@ class ManagerConfig(Struct, frozen=True):
     otherwise None. `joiner` knows the managers to ask when this one is not a member yet; None for
     one that starts alone. `wanted_addr`: the "host:port" by which the others should know this
     manager; empty if the one in the member list may stay. `audit`: the directory of the audit log;
-    None for no log.
+    None for no log. `requests`: the daemon's log of REST requests, which other managers search.
     """
 
     member_files: MemberFiles
@@ -86,6 +88,7 @@ class ManagerConfig(Struct, frozen=True):
     joiner: Joiner | None = None
     wanted_addr: str = ""
     audit: Path | None = None
+    requests: RequestLog | None = None
 
 
 class Manager:
@@ -134,6 +137,9 @@ class Manager:
         self._cas = CfsslClient(pair)
         self.audit = AuditLog(
             config.audit, self.store, self.raft.applied_index, clock, lambda: bool(self.raft.id)
+        )
+        self.audit_search = AuditService(
+            config.member_files.node_id, self.store, self.audit, config.requests, self._dial_manager
         )
         self._ca = self._make_ca()
         self._dispatcher = Dispatcher(
@@ -237,6 +243,7 @@ class Manager:
             self._raft_service,
             self._joining,
             self._health,
+            self.audit_search,
         ]
 
     def _is_manager(self, node_id: str) -> bool:

@@ -8,6 +8,7 @@ from msgspec import Struct
 
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
+from swarmd.manager.audit.requestlog import RequestLog
 from swarmd.node.identity import Dial
 from swarmd.node.network import NodeNetwork
 from swarmd.worker.agent import LocalEngine
@@ -26,3 +27,4 @@ class NodeDeps(Struct, frozen=True):
     executor: Callable[[], Executor] | None = None
     tick_seconds: float = 1.0
     network: NodeNetwork | None = None
+    requests: RequestLog | None = None  # other managers search it through this node's manager

@@ -161,4 +161,5 @@ class ManagerRunner:
             joiner=self.log if self._start is None else None,
             wanted_addr=self.settings.advertise_addr,
             audit=self._state.audit,
+            requests=self._deps.requests,
         )

@@ -244,7 +244,7 @@ def test_audit_and_events_are_filtered_while_typing(scene: Scene) -> None:
     main.get_by_label("Filter").press_sequentially("ROTATE manag")
     expect(rows.filter(has_not_text="token-rotate")).to_have_count(0)
     expect(rows.first).to_contain_text("manager")
-    main.get_by_label("Filter").fill("network create back")
+    main.get_by_label("Filter").fill("network-create back by uid=")
     expect(rows).to_have_count(1)
     scene.page.set_viewport_size(PHONE)
     details = rows.locator(".text").bounding_box()

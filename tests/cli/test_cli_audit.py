@@ -6,9 +6,11 @@ import json
 import time
 from typing import Any
 
+import msgspec
 import pytest
 
 from swarmctl.commands import audit
+from swarmd.cluster.audit import Record
 from tests.cli.conftest import Run
 from tests.harness.fakes.fakedaemon import FakeDaemon, Reply
 
@@ -16,69 +18,105 @@ NOW = 1_795_278_390.0  # 2026-11-21T16:26:30Z
 
 
 def an_entry(number: int, **more: Any) -> dict[str, Any]:
-    return {
-        "Number": number,
-        "Time": "2026-11-21T16:26:30Z",
-        "Action": "node-join",
-        "Result": "ok",
-        "Node": "",
-        "Detail": "",
-        "By": "",
-        "Address": "",
-        "Hash": f"hash{number}",
-        **more,
-    }
+    record = Record(number, "2026-11-21T16:26:30Z", "node-join", "ok", id=f"id{number}")
+    return {**msgspec.to_builtins(record), **more}
+
+
+def response(*entries: dict[str, Any], **more: Any) -> dict[str, Any]:
+    empty = {"Truncated": False, "Cursor": "0", "Logs": [], "Problems": [], "Warnings": []}
+    return {"Entries": entries, **empty, **more}
 
 
 LOG = [
-    an_entry(1, Node="w1", Detail="as worker with token t1", Address="10.0.0.7"),
+    an_entry(1, ObjectID="w1", Detail="as worker with token t1", Address="10.0.0.7"),
     an_entry(2, Result="refused", Detail="expired t1\x1b", Address="10.0.0.8"),
 ]
 
 
 def test_entries_are_lines(run: Run, daemon: FakeDaemon) -> None:
-    daemon.on("GET", "/swarmd/audit", {"Entries": LOG, "Problems": ["entry 3 was changed"]})
+    names = {"ObjectID": "s1", "ObjectName": "web", "User": "vic", "Source": "m1"}
+    request = an_entry(3, Action="service-remove", Result="refused", Status=403, **names)
+    found = response(*LOG, request, Problems=["entry 3 was changed"], Warnings=["m2 is away"])
+    daemon.on("GET", "/swarmd/audit", found)
     ran = run("audit")
     assert ran.out == (
         "2026-11-21T16:26:30Z node-join w1 as worker with token t1 (address=10.0.0.7)\n"
         "2026-11-21T16:26:30Z node-join refused expired t1\\x1b (address=10.0.0.8)\n"
+        "2026-11-21T16:26:30Z service-remove refused web (id=s1, status=403, user=vic, on=m1)\n"
     )
-    assert ran.err == "WARNING: the audit log was changed: entry 3 was changed\n"
-    assert run("audit", "--format", "{{.Number}} {{.Result}}").out == "1 ok\n2 refused\n"
+    assert ran.err == (
+        "WARNING: the audit log was changed: entry 3 was changed\nWARNING: m2 is away\n"
+    )
+    assert run("audit", "--format", "{{.Number}} {{.Result}}").out == "1 ok\n2 refused\n3 refused\n"
 
 
 def test_a_host_name_cannot_add_lines(run: Run, daemon: FakeDaemon) -> None:
     entry = an_entry(1, Detail="host w\n2026 node-remove")
-    daemon.on("GET", "/swarmd/audit", {"Entries": [entry], "Problems": []})
+    daemon.on("GET", "/swarmd/audit", response(entry))
     shown = run("audit", "--format", "{{.Number}} {{.Detail}}").out
     assert shown == "1 host w\\n2026 node-remove\n"
     assert json.loads(run("audit", "--format", "json").out) == entry, "JSON has its own escapes"
 
 
-def test_follow_asks_for_what_is_new(
+def test_a_name_cannot_pass_for_other_fields_or_control_the_terminal(
+    run: Run, daemon: FakeDaemon
+) -> None:
+    entry = an_entry(1, ObjectName="a (user=bob)\x9b\u202e", Detail="(user=bob)", User="eve")
+    daemon.on("GET", "/swarmd/audit", response(entry))
+    assert run("audit").out.endswith(" 'a (user=bob)\\x9b\\u202e' '(user=bob)' (user=eve)\n")
+    shown = run("audit", "--format", "json").out
+    assert shown.rstrip("\n").isprintable() and json.loads(shown) == entry
+
+
+def test_filters_go_to_the_daemon(
     run: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for after, entries in (0, LOG), (2, []), (2, [an_entry(3)]):
-        daemon.on("GET", f"/swarmd/audit?after={after}", {"Entries": entries, "Problems": []})
+    monkeypatch.setattr(time, "time", lambda: 1000.0)
+    daemon.on("GET", "/swarmd/audit", response(Truncated=True))
+    ran = run("audit", "--user", "vic", "--object", "web", "--since", "1m", "--until", "990")
+    assert daemon.asked()[-1].endswith(
+        "?limit=1000&object=web&since=940&until=990&user=vic&verify=true"
+    )
+    assert "--tail all" in ran.err
+    assert "give a number" in run("audit", "--tail", "some").err
+
+
+def test_all_entries_come_in_pages_and_each_once(run: Run, daemon: FakeDaemon) -> None:
+    early = an_entry(3, Time="2026-11-21T16:26:29.5Z")
+    first = response(*LOG, Truncated=True, Cursor="a")
+    daemon.on("GET", "/swarmd/audit?after=0&verify=true", first)
+    daemon.on("GET", "/swarmd/audit?after=a", response(early, an_entry(1, User="alice")))
+    assert run("audit", "-n", "all", "--format", "{{.Number}}{{.User}}").out == "3\n1alice\n2\n"
+
+
+def test_follow_prints_what_is_new_once_and_with_its_user(
+    run: Run, daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    daemon.on("GET", "/swarmd/audit", response(*LOG, Cursor="a", Warnings=["m2 is away"]))
+    second = response(LOG[0], an_entry(3), an_entry(4), Cursor="b", Warnings=["m2 is away"])
+    daemon.on("GET", "/swarmd/audit?after=a", second)
+    daemon.on("GET", "/swarmd/audit?after=b", response(an_entry(3, User="alice"), Cursor="c"))
 
     def wait(seconds: float) -> None:
-        if "/swarmd/audit?after=3" in daemon.asked()[-1]:
+        if "after=b" in daemon.asked()[-1]:
             raise KeyboardInterrupt
 
-    daemon.on("GET", "/swarmd/audit?after=3", {"Entries": [], "Problems": []})
     monkeypatch.setattr(audit.time, "sleep", wait)
-    ran = run("audit", "-f", "--format", "{{.Number}}")
-    assert (ran.exit, ran.out) == (130, "1\n2\n3\n")
+    ran = run("audit", "-f", "--format", "{{.Number}}{{.User}}")
+    assert (ran.exit, ran.out) == (130, "1\n2\n3alice\n4\n")
+    assert ran.err.count("m2 is away") == 1
+
+
+CHECKED = {"Source": "m1", "Log": "swarm", "First": 1, "Last": 2, "Hash": "hash2", "Gaps": []}
 
 
 def test_verify(run: Run, daemon: FakeDaemon) -> None:
-    whole: dict[str, Any] = {"Entries": LOG, "Problems": []}
+    whole = response(Logs=[CHECKED])
     daemon.on("GET", "/swarmd/audit", whole, {**whole, "Problems": ["entry 3 is missing"]})
     ran = run("audit", "--verify")
     assert (ran.exit, ran.out) == (
         0,
-        "2 entries since 2026-11-21T16:26:30Z, none changed or missing.\n"
-        "Entry 2 has the hash hash2\n",
+        "2 entries, none changed or missing.\nm1, swarm log: entry 2 has the hash hash2\n",
     )
     ran = run("audit", "--verify")
     assert (ran.exit, ran.out) == (1, "")
@@ -86,13 +124,13 @@ def test_verify(run: Run, daemon: FakeDaemon) -> None:
 
 
 def test_verify_warns_of_a_gap(run: Run, daemon: FakeDaemon) -> None:
-    gap = {**LOG[1], "Action": "log-gap", "Time": "2026-11-22T08:00:00Z"}
-    daemon.on("GET", "/swarmd/audit", {"Entries": [LOG[0], gap], "Problems": []})
+    daemon.on(
+        "GET", "/swarmd/audit", response(Logs=[{**CHECKED, "Gaps": ["2026-11-22T08:00:00Z"]}])
+    )
     ran = run("audit", "--verify")
     assert (ran.exit, ran.err) == (
         0,
-        "WARNING: this manager may have missed changes before 2026-11-22T08:00:00Z (entry 2): "
-        "ask another manager for them\n",
+        "WARNING: m1, swarm log: it may have missed changes before 2026-11-22T08:00:00Z\n",
     )
 
 

@@ -6,15 +6,21 @@ import pytest
 
 from tests.harness.lab.engines import require_netns, wait_until
 from tests.harness.lab.lan import Lan
-from tests.harness.lab.quorum import init, keep_short_log, leader, wait_leader, wait_listed
+from tests.harness.lab.quorum import init, keep_short_log, wait_leader, wait_listed
+from tests.harness.lab.rest import Rest
 from tests.harness.lab.swarmds import Swarmd
 
 pytestmark = [pytest.mark.netns, pytest.mark.timeout(300)]
 
 
-def told(at: Swarmd) -> list[str]:
-    form = "{{.Action}} {{.Result}} {{.Node}} {{.Detail}}"
-    return [line.strip() for line in at.ctl("audit", "--format", form).stdout.splitlines()]
+def told(at: Swarmd, *options: str) -> list[str]:
+    form = "{{.Action}} {{.Result}} {{.ObjectName}} {{.Detail}} {{.User}} {{.Source}}"
+    lines = at.ctl("audit", "--format", form, *options).stdout.splitlines()
+    return [" ".join(line.split()) for line in lines]
+
+
+def ids(at: Swarmd) -> list[str]:
+    return sorted(at.ctl("audit", "--format", "{{.ID}}").stdout.split())
 
 
 def test_every_manager_tells_the_same_after_the_leader_died() -> None:
@@ -41,21 +47,44 @@ def test_every_manager_tells_the_same_after_the_leader_died() -> None:
         m2.ctl("join-token", "--rotate", "-q", "worker")
         w1.ctl("join", "--token", m3.token(), f"{m3.ip}:2377")
         wait_listed(m2, w1="Ready")
+        assert "WARNING: manager m1 did not respond" in m3.ctl("audit").stderr
         m1.start()
-        wait_until("m1 has caught up", lambda: told(m1)[-1:] == ["node-register ok " + named(m2)])
-        history = [line for line in told(m1) if "refused" not in line]
-        assert told(m2)[-len(told(m3)) + 1 :] == told(m3)[1:]
-        assert history[-4:] == told(m2)[-4:]
-        assert "token-rotate ok  worker" in history
-        lead = m2 if leader(m2) == "m2" else m3
-        by = lead.ctl("audit", "--format", "{{.Action}} {{.Address}}").stdout.splitlines()
-        assert f"token-rotate {m2.ip}" in by and f"node-join {w1.ip}" in by
+        wait_listed(m2, m1="Ready Reachable")
+        wait_until("all tell the same", lambda: ids(m1) == ids(m2) == ids(m3))
+        history = told(m3)
+        actions = [line.split()[0] for line in history if " ok" in line]
+        once = ("swarm-init", "token-create", "token-rotate")
+        assert [actions.count(action) for action in (*once, "node-join")] == [1, 1, 1, 4]
+        assert "swarm-begin" not in actions and "swarm-update" not in actions
+        assert "token-rotate ok worker uid=0 m2" in told(m1, "--user", "uid=0")
+        assert "swarm-inspect ok with the join tokens uid=0 m3" in history
+        by = m1.ctl("audit", "--format", "{{.Action}} {{.Address}}", "--object", "w1").stdout
+        assert f"node-join {w1.ip}" in by.splitlines()
 
+        m3.ctl("service", "create", "-d", "--no-resolve-image", "--name", "web", "a")
+        m1.ctl("service", "update", "-d", "--replicas", "0", "web")
+        assert told(m2, "--object", "web") == [
+            "service-create ok web uid=0 m3",
+            "service-update ok web uid=0 m1",
+        ]
+        with Rest(m2.socket) as rest:
+            changed = rest.call("GET", "/swarmd/services/web/audit?limit=1")
+        assert [one["Action"] for one in changed["Entries"]] == ["service-update"]
+
+        # A worker has its own requests, also after it has left.
+        w1.ctl("leave")
+        own = [line.split()[:2] for line in told(w1)]
+        assert own == [["swarm-join", "failed"], ["swarm-join", "ok"], ["swarm-leave", "ok"]]
+        m2.ctl("node", "rm", "--force", "w1")
+        removals = [line for line in told(m3) if line.startswith("node-remove")]
+        assert removals == ["node-remove ok w1 uid=0 m2"]
+
+        assert "none changed or missing" in m2.ctl("audit", "--verify").stdout
         (segment,) = (m1.state_dir / "swarm" / "audit").glob("*.log")
         segment.write_bytes(segment.read_bytes().replace(b"wrong token", b"right token"))
-        verified = m1.ctl("audit", "--verify", check=False)
-        assert verified.returncode == 1 and "was changed" in verified.stderr
-        assert "none changed or missing" in m2.ctl("audit", "--verify").stdout
+        verified = m2.ctl("audit", "--verify", check=False)
+        assert verified.returncode == 1 and "m1, swarm log: entry" in verified.stderr
+        assert "m2" not in verified.stderr
         for node in (m1, m2, m3, w1):
             assert made.rpartition("-")[2] not in node.log
 
@@ -85,9 +114,3 @@ def test_a_manager_that_catches_up_from_a_snapshot_says_so() -> None:
         m3.start()
         wait_until("m3 tells of a gap", lambda: "log-gap" in m3.ctl("audit", check=False).stdout)
         assert "may have missed changes" in m3.ctl("audit", "--verify").stderr
-
-
-def named(at: Swarmd) -> str:
-    """Return the worker's name in the audit log."""
-    found = at.ctl("node", "inspect", "w1", "--format", "{{.ID}}").stdout.strip()
-    return f"{found} host w1"

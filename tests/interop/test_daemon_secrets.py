@@ -165,7 +165,8 @@ def test_no_secret_is_logged(place: Path) -> None:
     assert " debug " in manager.log
     for daemon in everybody:
         assert secrets.found_in(daemon.log) == []
-        audit = b"".join(path.read_bytes() for path in (daemon.swarm_dir / "audit").glob("*.log"))
+        audit = b"".join(path.read_bytes() for path in daemon.swarm_dir.parent.rglob("0*.log"))
+        assert b'"User"' in audit
         assert secrets.found_in(audit.decode()) == []
         # The mask in the log is only a safety net. It must not have been needed.
         assert "[redacted]" not in daemon.log

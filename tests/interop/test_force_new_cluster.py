@@ -52,7 +52,7 @@ def test_the_last_of_three_goes_on_with_everything(place: Path) -> None:
         m3.restart()
         m3.wait_ready("m3")
         assert managers(m3) == {"m3": m3.addr}
-        told = m3.get("/swarmd/audit")
+        told = m3.get("/swarmd/audit?verify=true")
         actions = [entry["Action"] for entry in told["Entries"]]
         # Replaying the old log adds no entries.
         assert told["Problems"] == []

@@ -19,6 +19,7 @@ from swarmd.base.clock import ManualClock
 from swarmd.base.errors import NotFound, Unavailable
 from swarmd.base.images import ImageReference
 from swarmd.cluster.audit import StoredLog
+from swarmd.cluster.audit.search import NodeLogs
 from swarmd.cluster.model.managers import Remote
 from swarmd.engineapi import (
     APIServer,
@@ -29,6 +30,7 @@ from swarmd.engineapi import (
     LocalState,
     registry,
 )
+from swarmd.engineapi.audit import Auditor
 from swarmd.engineapi.backend import (
     Changes,
     GossipNode,
@@ -39,6 +41,7 @@ from swarmd.engineapi.backend import (
 )
 from swarmd.engineapi.engine import EngineClient, Head
 from swarmd.engineapi.interfaces import Interface
+from swarmd.manager.audit.requestlog import RequestLog
 
 T = TypeVar("T")
 FIXTURES = Path(__file__).resolve().parents[1] / "fixtures"
@@ -151,6 +154,8 @@ class FakeBackend:
     becomes: LocalState | None = None
     stock_leader: str = ""
     kept: StoredLog | None = None
+    requests: RequestLog | None = None  # `serving` runs it, and records requests in it
+    other_logs: Sequence[NodeLogs] = ()
     explained: TaskExplanation = field(
         default_factory=lambda: TaskExplanation(api.Task(id="t"), ())
     )
@@ -184,10 +189,22 @@ class FakeBackend:
         """Record an unlock."""
         self._do("unlock", key)
 
-    async def audit(self, look: Callable[[StoredLog], T], after: int = 0) -> T | None:
+    async def audit(self, look: Callable[[StoredLog], T]) -> T:
         """Run `look` on the audit log set by the test."""
-        self._do("audit", after)
-        return look(self.kept) if self.kept is not None else None
+        self._do("audit", None)
+        if self.kept is None:
+            raise Unavailable("this manager keeps no audit log")
+        return look(self.kept)
+
+    async def search_audit(self, query: api.AuditQuery) -> Sequence[NodeLogs]:
+        """Search the log of requests, if the test has set one."""
+        self._do("search_audit", query)
+        found = await self.requests.search(query, NODE_ID) if self.requests else ()
+        return [NodeLogs(NODE_ID, "se1", found), *self.other_logs]
+
+    def audit_warning(self) -> str:
+        """Return the warning of the log of requests."""
+        return self.requests.warning if self.requests else ""
 
     async def leader_without(self, service: str) -> str:
         """Return the leader set by the test."""
@@ -330,6 +347,9 @@ async def serving(
     server = APIServer(app, unix_paths=[path], group="")
     ready = asyncio.Event()
     async with Tasks() as tasks:
+        if backend.requests is not None:
+            app.auditor = Auditor(app.context, backend.requests)
+            tasks.spawn(backend.requests.run(asyncio.Event()), "request-log")
         tasks.spawn(server.run(ready), "server")
         async with asyncio.timeout(10):
             await ready.wait()

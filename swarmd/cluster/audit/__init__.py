@@ -1,4 +1,4 @@
-"""The audit log: its entries for changes of the swarm, and the check that none was changed."""
+"""The audit logs: their entries, the check that none was changed, and the search in them."""
 
 from swarmd.cluster.audit.chain import (
     START,
@@ -6,24 +6,40 @@ from swarmd.cluster.audit.chain import (
     Tail,
     decode,
     encode,
-    entries_after,
     problems,
     unchanged_since,
 )
-from swarmd.cluster.audit.entry import LOG_BEGIN, LOG_GAP, OK, REFUSED, Entry
+from swarmd.cluster.audit.entry import (
+    FAILED,
+    INTERRUPTED,
+    LOG_BEGIN,
+    LOG_GAP,
+    OK,
+    REFUSAL_LOG,
+    REFUSED,
+    REQUEST_LOG,
+    SWARM_LOG,
+    Entry,
+    Record,
+)
 
 __all__ = [
+    "FAILED",
+    "INTERRUPTED",
     "LOG_BEGIN",
     "LOG_GAP",
     "OK",
+    "REFUSAL_LOG",
     "REFUSED",
+    "REQUEST_LOG",
     "START",
+    "SWARM_LOG",
     "Entry",
+    "Record",
     "StoredLog",
     "Tail",
     "decode",
     "encode",
-    "entries_after",
     "problems",
     "unchanged_since",
 ]

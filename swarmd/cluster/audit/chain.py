@@ -7,14 +7,14 @@ of the line before.
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from hashlib import sha256
 from itertools import accumulate
 from typing import Any
 
 from msgspec import Struct
 
-from swarmd.cluster.audit.entry import LOG_BEGIN, TOKEN_ROTATION, Entry
+from swarmd.cluster.audit.entry import LOG_BEGIN, LOG_GAP, TOKEN_ROTATION, Entry
 from swarmd.gocompat.times import show_time
 
 # Maximum problems reported for one log. Further ones are left out.
@@ -22,6 +22,9 @@ PROBLEMS_MAX = 20
 # Maximum bytes that an entry's detail takes in the log; it may contain texts chosen by a node. The
 # rest is cut off.
 DETAIL_MAX = 500
+NAME_MAX = 200  # the same for names and ids, which clients choose
+
+_encode_json = json.JSONEncoder(separators=(",", ":")).encode
 
 
 class Tail(Struct, frozen=True):
@@ -44,28 +47,44 @@ class StoredLog(Struct, frozen=True):
 
 def encode(before: Tail, entry: Entry) -> tuple[bytes, Tail]:
     """Return `entry` as the line that follows the line `before`, and its number and hash."""
-    millis = max(0, round(entry.time * 1000))
     shown = {
         "Number": before.number + 1,
-        "Time": show_time(millis // 1000, millis % 1000 * 1_000_000),
+        "Time": show_seconds(entry.time),
         "Action": entry.action,
         "Result": entry.result,
         "Node": entry.node,
-        "Detail": _shortened(entry.detail),
+        "Detail": _shortened(entry.detail, DETAIL_MAX),
         "By": entry.by,
         "Address": entry.address,
         "Previous": before.hash,
     }
-    body = json.dumps(shown, separators=(",", ":")).encode()
+    of_request = {
+        "User": _shortened(entry.user, NAME_MAX),
+        "Status": entry.status,
+        "Kind": entry.kind,
+        "ObjectID": _shortened(entry.object_id, NAME_MAX),
+        "ObjectName": _shortened(entry.object_name, NAME_MAX),
+        "Change": entry.change,
+    }
+    shown |= {name: value for name, value in of_request.items() if value}
+    body = _encode_json(shown).encode()
     digest = sha256(body).hexdigest()
     return digest.encode() + b" " + body + b"\n", Tail(before.number + 1, digest)
 
 
-def _shortened(detail: str) -> str:
-    """Cut a text to `DETAIL_MAX` bytes of JSON, where one character may take twelve."""
-    detail = detail[:DETAIL_MAX]
-    sizes = accumulate(len(json.dumps(character)) - 2 for character in detail)
-    return detail[: sum(size <= DETAIL_MAX for size in sizes)]
+def show_seconds(time: float) -> str:
+    """Return seconds since the epoch as the log has them: RFC 3339 in UTC, with milliseconds."""
+    millis = max(0, round(time * 1000))
+    return show_time(millis // 1000, millis % 1000 * 1_000_000)
+
+
+def _shortened(text: str, bytes_max: int) -> str:
+    """Cut a text to `bytes_max` bytes of JSON, where one character may take twelve."""
+    text = text[:bytes_max]
+    if len(text) * 12 <= bytes_max or len(json.dumps(text)) - 2 <= bytes_max:
+        return text
+    sizes = accumulate(len(json.dumps(character)) - 2 for character in text)
+    return text[: sum(size <= bytes_max for size in sizes)]
 
 
 def decode(line: bytes) -> dict[str, Any] | None:
@@ -83,28 +102,24 @@ def decode(line: bytes) -> dict[str, Any] | None:
     return {**found, "Hash": digest.decode()}
 
 
-def entries_after(kept: StoredLog, number: int) -> list[dict[str, Any]]:
-    """Return the entries with a higher number than `number`, without lines that were changed."""
-    found = []
-    for line in reversed(kept.lines):
-        entry = decode(line)
-        if entry is not None and entry["Number"] <= number:
-            break
-        if entry is not None:
-            found.append(entry)
-    return found[::-1]
-
-
 def problems(kept: StoredLog) -> list[str]:
     """Return a text for each problem of the log: lines changed, removed, added or moved."""
+    return check(kept.first, kept.last, kept.lines)[0]
+
+
+def check(first: int, last: Tail, lines: Iterable[bytes]) -> tuple[list[str], list[str]]:
+    """Return the `problems` of a log that is read line by line, and the times of its `LOG_GAP`s."""
+    gaps: list[str] = []
     found: list[str] = []
-    expected, before = kept.first, START.hash if kept.first == 1 else None
-    for line in kept.lines:
+    expected, before = first, START.hash if first == 1 else None
+    for line in lines:
         entry = decode(line)
         if entry is None:
             found.append(f"entry {expected} was changed")
             expected, before = expected + 1, None
             continue
+        if entry.get("Action") == LOG_GAP:
+            gaps.append(str(entry.get("Time")))
         number = entry["Number"]
         if number > expected:
             found.append(_missing(expected, number - 1))
@@ -113,13 +128,13 @@ def problems(kept: StoredLog) -> list[str]:
         elif before not in (None, entry["Previous"]):
             found.append(f"entry {number - 1} was replaced")
         expected, before = number + 1, entry["Hash"]
-    if expected <= kept.last.number:
-        found.append(_missing(expected, kept.last.number))
-    elif expected > kept.last.number + 1:
-        found.append(f"entries after {kept.last.number} were added")
-    elif before not in (None, kept.last.hash):
-        found.append(f"entry {kept.last.number} was replaced")
-    return found[:PROBLEMS_MAX]
+    if expected <= last.number:
+        found.append(_missing(expected, last.number))
+    elif expected > last.number + 1:
+        found.append(f"entries after {last.number} were added")
+    elif before not in (None, last.hash):
+        found.append(f"entry {last.number} was replaced")
+    return found[:PROBLEMS_MAX], gaps[-PROBLEMS_MAX:]
 
 
 def _missing(first: int, last: int) -> str:

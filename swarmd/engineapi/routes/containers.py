@@ -158,6 +158,7 @@ async def connect(
     body, attacher = await _object(call), networks.attacher
     container, settings = body.get("Container"), body.get("EndpointConfig") or {}
     if container and isinstance(container, str) and isinstance(settings, dict):
+        call.audit.detail = f"container {container!a}"
         if call.path.endswith("/connect"):
             done = await attacher.connect(call.ident, container, settings)
         else:

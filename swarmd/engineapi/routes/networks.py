@@ -19,7 +19,7 @@ from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.base.timestamps import nanoseconds
 from swarmd.cluster.model.networks import is_ingress, is_predefined, original_of
 from swarmd.engineapi import texts
-from swarmd.engineapi.call import RestCall
+from swarmd.engineapi.call import RestCall, Subject, subject_of
 from swarmd.engineapi.context import Context, why_no_manager
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.convert.fields import Fields
@@ -192,17 +192,20 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
     call.old_json_check()
     fields = await call.fields("types.NetworkCreateRequest")
     name = fields.text("Name")
+    call.subject = Subject("network", name=name)
     if await _name_taken(context, name):
         raise HTTPError(409, f"network with name {name} already exists")
     if not _is_swarm_scoped(fields):
         if context.engine is None:
             raise unavailable(texts.NO_ENGINE)
-        return call.replies.json(
-            await _create_local(context.engine, call, fields.text("Driver")), 201
-        )
+        created = await _create_local(context.engine, call, fields.text("Driver"))
+        if isinstance(created, dict):
+            call.subject = Subject("network", str(created.get("Id", "")), name)
+        return call.replies.json(created, 201)
     await _check_create(context, fields, name, unique=_wants_unique(call, fields))
     spec = network_spec(fields)
     reply = await context.ask("Control/CreateNetwork", api.CreateNetworkRequest(spec=spec))
+    call.subject = subject_of(reply.network)
     return call.replies.json({"Id": reply.network.id, "Warning": ""}, 201)
 
 
@@ -291,6 +294,7 @@ async def remove(context: Context, call: RestCall) -> web.StreamResponse:
     names |= {network.id: network.spec.annotations.name for network in cluster}
     ambiguous = "network {term} is ambiguous ({count} matches found based on {by})"
     id = _unique(names, call.ident, ambiguous)
+    call.subject = Subject("network", id, names[id])
     scopes = {network["Id"]: network.get("Scope") for network in local}
     if id in scopes and scopes[id] != "swarm":
         if context.engine is None:
@@ -314,6 +318,7 @@ async def prune(context: Context, call: RestCall) -> web.StreamResponse:
         deleted += [name for name in report.get("NetworksDeleted") or [] if not original_of(name)]
     if context.backend.local().control_available:
         deleted += await _prune_cluster(context, filters, _until(context, filters))
+    call.audit.detail = " ".join(deleted)
     return call.replies.json({"NetworksDeleted": deleted or None})
 
 

@@ -6,7 +6,8 @@ from aiohttp import web
 
 from swarmd import api
 from swarmd.base.errors import NotFound
-from swarmd.engineapi.call import RestCall
+from swarmd.cluster.audit import search
+from swarmd.engineapi.call import RestCall, subject_of
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.node import node_json, node_spec
 from swarmd.engineapi.filters import node_filters
@@ -45,8 +46,10 @@ async def remove_node(context: Context, call: RestCall) -> web.StreamResponse:
     control = context.control()
     # Whoever removes a node that is listed twice most likely means the one that is down.
     node = await find(control, NODE, call.ident, strict=True)
+    call.subject = subject_of(node)
     request = api.RemoveNodeRequest(node_id=node.id, force=call.flag("force"))
     await control.unary("Control/RemoveNode", request, timeout=CALL_SECONDS)
+    call.audit.change = search.removed(node.id)
     return call.replies.empty()
 
 
@@ -60,21 +63,26 @@ async def update_node(context: Context, call: RestCall) -> web.StreamResponse:
         # Try the text as a full id first. This saves the look-up, which is half the cost of this
         # call.
         try:
-            await _update(control, call.ident, version, spec)
+            await _update(control, call, call.ident, version, spec)
             return call.replies.empty()
         except NotFound:
             pass
-    await _update(control, (await find(control, NODE, call.ident)).id, version, spec)
+    node = await find(control, NODE, call.ident)
+    call.subject = subject_of(node)
+    await _update(control, call, node.id, version, spec)
     return call.replies.empty()
 
 
-async def _update(control: RpcClient, id: str, version: int, spec: api.NodeSpec) -> None:
+async def _update(
+    control: RpcClient, call: RestCall, id: str, version: int, spec: api.NodeSpec
+) -> None:
     # A new request each time, because a manager in the same process keeps the message.
     request = api.UpdateNodeRequest()  # filled field by field, which takes half the time
     request.node_id = id
     request.spec.CopyFrom(spec)
     request.node_version.index = version
-    await control.unary("Control/UpdateNode", request, timeout=CALL_SECONDS)
+    reply = await control.unary("Control/UpdateNode", request, timeout=CALL_SECONDS)
+    call.subject, call.audit.change = subject_of(reply.node), search.updated(reply.node)
 
 
 ROUTES: Table = {

@@ -9,7 +9,7 @@ from aiohttp import web
 from msgspec import Struct
 
 from swarmd import api
-from swarmd.engineapi.call import RestCall
+from swarmd.engineapi.call import RestCall, Subject, subject_of
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.convert.fields import Fields
@@ -75,13 +75,16 @@ class _StoredRoutes(Struct, frozen=True):
     async def _create(self, context: Context, call: RestCall) -> web.StreamResponse:
         """Create a secret or config. Returns its id."""
         spec = await self._spec(call)
+        call.subject = Subject(self.kind.noun, name=spec.annotations.name)
         if call.version < _TEMPLATING_SINCE and spec.HasField("templating"):
             raise bad_request(
                 f"{self.kind.noun} templating is not supported on the specified API version: "
                 "{}.{}".format(*call.version)
             )
         reply = await self.kind.ask(context.control(), "Create", spec=spec)
-        return call.replies.json({"ID": getattr(reply, self.kind.noun).id}, 201)
+        created = getattr(reply, self.kind.noun)
+        call.subject = subject_of(created)
+        return call.replies.json({"ID": created.id}, 201)
 
     async def _update(self, context: Context, call: RestCall) -> web.StreamResponse:
         """Replace the spec of a secret or config. Managers accept changes of labels only."""
@@ -100,7 +103,9 @@ class _StoredRoutes(Struct, frozen=True):
 
     async def _change(self, context: Context, call: RestCall, verb: str, **fields: Any) -> None:
         control = context.control()
-        fields[f"{self.kind.noun}_id"] = (await find(control, self.kind, call.ident)).id
+        found = await find(control, self.kind, call.ident)
+        call.subject = subject_of(found)
+        fields[f"{self.kind.noun}_id"] = found.id
         await self.kind.ask(control, verb, **fields)
 
 

@@ -7,7 +7,7 @@ from aiohttp import web
 from swarmd import api
 from swarmd.base.entropy import base36
 from swarmd.base.errors import NotFound, SwarmError
-from swarmd.engineapi.call import RestCall
+from swarmd.engineapi.call import RestCall, Subject, subject_of
 from swarmd.engineapi.context import Context, why_no_manager
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.convert.service import (
@@ -106,6 +106,7 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     # 40 random bits are enough: a name that is taken is refused like any other.
     spare_name = "service-" + base36(int.from_bytes(context.entropy.token(5), "big"))
     spec = service_spec(fields, call.version, spare_name)
+    call.subject = Subject("service", name=spec.annotations.name)
     await _resolve_networks(context, control, spec)
     auth = call.request.headers.get(AUTH_HEADER, "")
     if auth:
@@ -113,6 +114,7 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     warnings = await _pin(context, call, spec)
     request = api.CreateServiceRequest(spec=spec)
     reply = await control.unary("Control/CreateService", request, timeout=CALL_SECONDS)
+    call.subject = subject_of(reply.service)
     out: Json = {"ID": reply.service.id}
     if warnings:
         out["Warnings"] = warnings
@@ -181,12 +183,14 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     spec = service_spec(fields, call.version, "")
     await _resolve_networks(context, control, spec)
     service = await find(control, SERVICE, call.ident)
+    call.subject = subject_of(service)
     _carry_auth(call, spec, service)
     warnings = await _pin(context, call, spec)
     request = api.UpdateServiceRequest(
         service_id=service.id, spec=spec, rollback=_rollback(call.query.get("rollback", ""))
     )
     request.service_version.index = version
+    call.audit.detail = "rollback" if request.rollback else ""
     await control.unary("Control/UpdateService", request, timeout=CALL_SECONDS)
     return call.replies.json({"Warnings": warnings})
 
@@ -228,6 +232,7 @@ async def remove_service(context: Context, call: RestCall) -> web.StreamResponse
     """Remove a service. Its tasks stop afterwards."""
     control = context.control()
     service = await find(control, SERVICE, call.ident)
+    call.subject = subject_of(service)
     request = api.RemoveServiceRequest(service_id=service.id)
     await control.unary("Control/RemoveService", request, timeout=CALL_SECONDS)
     return call.replies.empty()

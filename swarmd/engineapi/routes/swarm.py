@@ -8,11 +8,12 @@ from aiohttp import web
 
 from swarmd import api
 from swarmd.base.errors import Code, SwarmError
+from swarmd.cluster.audit import search
 from swarmd.cluster.ca.errors import InvalidUnlockKey
 from swarmd.cluster.ca.unlock import format_unlock_key, parse_unlock_key
 from swarmd.engineapi import addresses, texts
 from swarmd.engineapi.backend import InitRequest, JoinRequest, LocalState
-from swarmd.engineapi.call import RestCall
+from swarmd.engineapi.call import RestCall, Subject
 from swarmd.engineapi.context import Context, why_no_manager
 from swarmd.engineapi.convert.cluster import (
     cluster_spec,
@@ -42,6 +43,7 @@ async def init(context: Context, call: RestCall) -> web.StreamResponse:
     """
     fields = await call.fields("swarm.InitRequest")
     forced = fields.flag("ForceNewCluster")
+    call.audit.detail = "force-new-cluster" if forced else ""
     _refuse_member(context.backend.local(), forced)
     listen = addresses.with_defaults(fields.text("ListenAddr"), "ListenAddr")
     await refuse_second_node(context)
@@ -83,7 +85,7 @@ async def init(context: Context, call: RestCall) -> web.StreamResponse:
     except SwarmError as error:
         raise plain(error) from error
     context.events.poke()
-    await _merge(context, spec, forced)
+    await _merge(context, call, spec, forced)
     return call.replies.json(node_id)
 
 
@@ -126,11 +128,13 @@ def _refuse_member(local: LocalState, forced: bool) -> None:
         raise unavailable(texts.WORKER_MANAGER_CALL)
 
 
-async def _merge(context: Context, fields: Fields, forced: bool) -> None:
+async def _merge(context: Context, call: RestCall, fields: Fields, forced: bool) -> None:
     try:
         cluster = await context.cluster()
     except SwarmError as error:
         raise HTTPError(500, f"error on listing clusters: {error.status_text}") from error
+    call.subject = Subject("swarm", cluster.id)
+    call.audit.change = "" if forced else search.created(cluster.id)
     try:
         spec = (merge_forced if forced else merge_spec)(fields, cluster.spec)
         if not spec.annotations.name:
@@ -192,6 +196,7 @@ async def join(context: Context, call: RestCall) -> web.StreamResponse:
         availability=fields.text("Availability"),
     )
     warnings = await context.backend.join(request)
+    call.subject = Subject("node", context.backend.local().node_id, context.host.hostname)
     context.events.poke()
     return call.replies.json({"Warnings": warnings}) if warnings else call.replies.empty()
 
@@ -213,6 +218,7 @@ async def leave(context: Context, call: RestCall) -> web.StreamResponse:
     """
     local = context.backend.local()
     force = call.flag("force")
+    call.subject = Subject("node", local.node_id, context.host.hostname)
     if local.state == "inactive":
         raise unavailable(texts.NO_SWARM)
     if local.state == "locked" and not force:
@@ -257,8 +263,17 @@ def _quorum_warning(nodes: Iterable[api.Node], own_id: str) -> str:
 
 
 async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
-    """Return the cluster with its join tokens."""
-    return call.replies.json(swarm_json(await context.cluster()))
+    """Return the cluster with its join tokens.
+
+    Clients that poll send `tokens=false`: only a response with tokens is in the audit log.
+    """
+    cluster = await context.cluster()
+    shown = swarm_json(cluster)
+    if "tokens" in call.query and not call.flag("tokens"):
+        shown["JoinTokens"] = {"Worker": "", "Manager": ""}
+    call.subject, call.audit.detail = Subject("swarm", cluster.id), "with the join tokens"
+    call.audit.skipped = not any(shown.get("JoinTokens", {}).values())
+    return call.replies.json(shown)
 
 
 async def update(context: Context, call: RestCall) -> web.StreamResponse:
@@ -280,7 +295,9 @@ async def update(context: Context, call: RestCall) -> web.StreamResponse:
     request.spec.CopyFrom(cluster_spec(fields))
     request.spec.annotations.name = "default"
     request.cluster_version.index = version
-    await context.ask("Control/UpdateCluster", request)
+    call.subject = Subject("swarm", cluster_id)
+    reply = await context.ask("Control/UpdateCluster", request)
+    call.audit.change = search.updated(reply.cluster)
     return call.replies.empty()
 
 

@@ -134,6 +134,8 @@ async def info(context: Context, call: RestCall) -> web.StreamResponse:
             engine_warnings = [f"WARNING: {texts.ENGINE_IN_SWARM}"]
     out["Swarm"] = swarm
     warnings = [*(out.get("Warnings") or []), *engine_warnings, *swarm.get("Warnings", [])]
+    if audit_warning := context.backend.audit_warning():
+        warnings.append(f"WARNING: {audit_warning}")
     out["Warnings"] = warnings or None
     return call.replies.json(out)
 

@@ -11,9 +11,10 @@ from aiohttp import web
 from swarmd import api
 from swarmd.base.errors import AlreadyExists, SwarmError
 from swarmd.cluster import admission, audit
+from swarmd.cluster.audit import search
 from swarmd.cluster.ca.tokens import join_token, parse_token, root_hash
 from swarmd.engineapi import texts
-from swarmd.engineapi.call import RestCall
+from swarmd.engineapi.call import RestCall, Subject
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.jointoken import grant_of, token_json
 from swarmd.engineapi.errors import HTTPError, not_found
@@ -45,6 +46,8 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
             payload=admission.encode(grant),
         ),
     )
+    call.subject = Subject("token", reply.resource.id)
+    call.audit.change = search.created(reply.resource.id)
     shown = token_json(reply.resource, grant.root_hash, now)
     return call.replies.json(
         {**shown, "Token": text, "Warnings": await _warnings(context)}, status=201
@@ -81,7 +84,7 @@ async def _permanent_since(context: Context) -> dict[str, str]:
         return {role: time for role, time in since.items() if time}
 
     try:
-        return await context.backend.audit(look) or {}
+        return await context.backend.audit(look)
     except SwarmError:
         return {}
 
@@ -96,7 +99,9 @@ async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
 async def revoke(context: Context, call: RestCall) -> web.StreamResponse:
     """Delete a join token with limits. Nodes that joined with it stay in the swarm."""
     resource = await _find(context, call.ident)
+    call.subject = Subject("token", resource.id)
     await context.ask("Control/RemoveResource", api.RemoveResourceRequest(resource_id=resource.id))
+    call.audit.change = search.removed(resource.id)
     return call.replies.empty(204)
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import TypeVar
@@ -19,7 +19,7 @@ from swarmd import api
 from swarmd.base.aio import SerialExecutor, until
 from swarmd.base.clock import Clock, SystemClock
 from swarmd.base.errors import Unavailable
-from swarmd.cluster.audit import LOG_BEGIN, LOG_GAP, OK, Entry, StoredLog
+from swarmd.cluster.audit import LOG_BEGIN, LOG_GAP, OK, SWARM_LOG, Entry, StoredLog
 from swarmd.cluster.audit.changes import entries_of
 from swarmd.cluster.store import Action, Batch, Event, Store
 from swarmd.manager.audit.files import AuditFiles
@@ -243,21 +243,32 @@ class AuditLog:
     def _is_new(self) -> bool:
         return self._files is not None and not self._files.last.number and not self._pending
 
-    async def read(self, look: Callable[[StoredLog], T], after: int = 0) -> T | None:
+    async def read(self, look: Callable[[StoredLog], T]) -> T:
         """Read the log in a thread, pass it to `look`, and return the result of `look`.
 
-        Returns None if the log has no entry after number `after`. Raises `Unavailable`.
+        Raises `Unavailable`.
         """
+        return await self._with_files(lambda files: look(files.read()))
+
+    async def search(
+        self, query: api.AuditQuery, node_id: str, changes: Collection[str]
+    ) -> api.AuditExcerpt:
+        """Return the entries for `query`, and those of `changes`. Raises `Unavailable`."""
+        return await self._with_files(
+            lambda files: files.search(SWARM_LOG, query, node_id, changes=changes)
+        )
+
+    async def _with_files(self, work: Callable[[AuditFiles], T]) -> T:
         executor, files = self._executor, self._files
         if executor is None or files is None:
             raise Unavailable("this manager keeps no audit log")
         self._make_entries()
         if self._pending:
             await self._write(executor, files)
-        if after >= files.last.number > 0:
-            return None
+        if self._executor is None:
+            raise Unavailable("this manager has stopped")
         try:
-            return await executor.run(lambda: look(files.read()))
+            return await executor.run(lambda: work(files))
         except OSError as error:
             raise Unavailable(f"the audit log cannot be read: {error}") from error
 

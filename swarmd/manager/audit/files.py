@@ -4,7 +4,7 @@
     head               the first and the last line, and the last Raft entry that caused a line
 
 The head is written after the lines. At the next start, lines that it does not name yet are removed;
-they are written again when the Raft log is replayed.
+those for changes of the store are written again when the Raft log is replayed.
 """
 
 from __future__ import annotations
@@ -12,10 +12,14 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Sequence
+from bisect import bisect_right
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 
+from swarmd import api
 from swarmd.cluster.audit import START, Entry, StoredLog, Tail, decode, encode
+from swarmd.cluster.audit.chain import check
+from swarmd.cluster.audit.search import search
 
 # Maximum size of a file and maximum number of files. When all are full, the oldest is deleted.
 SEGMENT_BYTES_MAX = 1 << 20
@@ -25,10 +29,11 @@ _HEAD_BYTES = 256  # written in place, so its length never changes
 
 
 class AuditFiles:
-    """The files of one manager's audit log. Call `open` first."""
+    """The files of one audit log. Call `open` first."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, segments_max: int = SEGMENTS_MAX) -> None:
         self._directory = directory
+        self._segments_max = segments_max
         self._head_path = directory / "head"
         self.first = 1
         self.last = START
@@ -40,6 +45,7 @@ class AuditFiles:
 
         Returns a warning if lines may be missing and the checksums cannot show it; else "".
         """
+        self._directory.parent.mkdir(mode=0o700, exist_ok=True)
         self._directory.mkdir(mode=0o700, exist_ok=True)
         if self._read_head():
             self._drop_unfinished()
@@ -85,25 +91,29 @@ class AuditFiles:
 
         `applied`: index of the last Raft entry that caused an audit entry.
         """
-        first, last, lines = self.first, self.last, []
-        for entry in entries:
-            line, last = encode(last, entry)
-            lines.append(line)
+        first, (lines, last) = self.first, self._encode(entries)
         segments = self._segments()
         if not segments or segments[-1].stat().st_size >= SEGMENT_BYTES_MAX:
             segments.append(self._directory / f"{self.last.number + 1:012}.log")
-        if len(segments) > SEGMENTS_MAX:
-            first = _first_line(segments[-SEGMENTS_MAX])
+        if len(segments) > self._segments_max:
+            first = _first_line(segments[-self._segments_max])
         size = segments[-1].stat().st_size if segments[-1].exists() else 0
         try:
-            _write_end(segments[-1], b"".join(lines))
+            _write_end(segments[-1], lines)
             self._write_head(first, last, applied)
         except OSError:
             os.truncate(segments[-1], size)
             raise
         self.first, self.last, self.applied = first, last, applied
-        for old in segments[:-SEGMENTS_MAX]:
+        for old in segments[: -self._segments_max]:
             old.unlink(missing_ok=True)
+
+    def _encode(self, entries: Sequence[Entry]) -> tuple[bytes, Tail]:
+        last, lines = self.last, []
+        for entry in entries:
+            line, last = encode(last, entry)
+            lines.append(line)
+        return b"".join(lines), last
 
     def _write_head(self, first: int, last: Tail, applied: int) -> None:
         head = {"First": first, "Last": last.number, "Hash": last.hash, "Applied": applied}
@@ -119,6 +129,51 @@ class AuditFiles:
         """Return the whole audit log. Raises `OSError`."""
         data = b"".join(segment.read_bytes() for segment in self._segments())
         return StoredLog(self.first, self.last, data.splitlines())
+
+    def search(
+        self,
+        log: str,
+        query: api.AuditQuery,
+        node_id: str,
+        pending: Sequence[Entry] = (),
+        changes: Collection[str] = (),
+    ) -> api.AuditExcerpt:
+        """Return the entries for `query`, with one file in memory at a time. See `search.search`.
+
+        `pending` are entries that are not written yet. `log` and `node_id` name this log in the
+        query. A log that cannot be read has an `error`.
+        """
+        unwritten, last = self._encode(pending)
+        after = query.after.get(f"{node_id}.{log}", 0)
+        after = after if after <= last.number else 0  # else the log was deleted and begun again
+        try:
+            segments = self._segments()
+            contents = self._contents(segments, unwritten, 0 if changes else after, query.forward)
+            is_known = after == last.number and not changes
+            excerpt = search(() if is_known else contents, log, query, after, changes)
+            if query.verify:
+                lines = (line for one in segments for line in one.read_bytes().splitlines())
+                problems, gaps = check(self.first, self.last, lines)
+                excerpt.problems.extend(problems)
+                excerpt.gaps.extend(gaps)
+        except OSError as error:
+            text = f"cannot be read ({error.strerror or error})"
+            return api.AuditExcerpt(log=log, position=after, error=text)
+        if not (query.forward and excerpt.truncated):
+            excerpt.position = last.number
+        excerpt.first, excerpt.last, excerpt.hash = self.first, self.last.number, self.last.hash
+        return excerpt
+
+    def _contents(
+        self, segments: Sequence[Path], unwritten: bytes, after: int, forward: bool
+    ) -> Iterator[bytes]:
+        """Yield the contents of the files that have entries after the number `after`."""
+        start = max(0, bisect_right(segments, after + 1, key=_first_line) - 1)
+        if forward:
+            yield from map(Path.read_bytes, segments[start:])
+        yield unwritten
+        if not forward:
+            yield from map(Path.read_bytes, reversed(segments[start:]))
 
 
 def _first_line(segment: Path) -> int:

@@ -26,13 +26,24 @@ class EntryRate:
         many entries were left out before. `address`: that of the node in the entry; empty if
         unknown.
         """
-        if not self._bucket.take(now, kind):
-            counts = self._left_out.setdefault(kind, Counter())
-            known = address in counts or len(counts) < ADDRESSES_MAX
-            counts[address if known else _OTHERS] += 1
+        if not self.allows(kind, now, address):
             return None
+        left_out = self.summary(kind)
+        return f"{detail} ({left_out})" if left_out else detail
+
+    def allows(self, kind: str, now: float, address: str) -> bool:
+        """Whether an entry is within the limit. If not, it is counted for `summary`."""
+        if self._bucket.take(now, kind):
+            return True
+        counts = self._left_out.setdefault(kind, Counter())
+        known = address in counts or len(counts) < ADDRESSES_MAX
+        counts[address if known else _OTHERS] += 1
+        return False
+
+    def summary(self, kind: str) -> str:
+        """Return a text about the entries left out since the last call; "" if there are none."""
         left_out = self._left_out.pop(kind, None)
-        return f"{detail} ({_summary(left_out)})" if left_out else detail
+        return _summary(left_out) if left_out else ""
 
 
 def _summary(counts: Counter[str]) -> str:

@@ -13,7 +13,7 @@ interface Entry {
   readonly time: number;
   readonly source: "audit" | "event";
   readonly action: string;
-  readonly refused: boolean;
+  readonly result: string; // empty if it went well
   readonly detail: string;
 }
 
@@ -24,6 +24,7 @@ const PAUSE = 3000; // milliseconds between two looks at the audit log, which ha
 let filter = "";
 let source = "";
 let log: readonly Json[] = [];
+let cursor = ""; // where the next reading goes on
 /** What is wrong with the log itself, which is not over when it was read once. */
 let problem = "";
 let refusal = "";
@@ -35,7 +36,7 @@ function show(app: App): Child {
   const found = matching(all, filter, source);
   const columns: Column<Entry>[] = [
     { title: "Time", cell: (entry) => h("time", { datetime: new Date(entry.time).toISOString() }, clock(entry.time, app.now)) },
-    { title: "What", cell: (entry) => entry.refused ? state("bad", `${entry.action} refused`) : entry.action },
+    { title: "What", cell: (entry) => entry.result ? state("bad", `${entry.action} ${entry.result}`) : entry.action },
     { title: "Details", class: "text", cell: (entry) => entry.detail },
     { title: "From", class: "wide", cell: (entry) => entry.source === "audit" ? "audit log" : "events" },
   ];
@@ -85,7 +86,7 @@ function search(app: App): Described {
 export function matching(all: readonly Entry[], asked: string, from: string): Entry[] {
   const words = asked.toLowerCase().split(/\s+/).filter(Boolean);
   return all.filter((entry) => {
-    const line = `${entry.action} ${entry.refused ? "refused" : ""} ${entry.detail}`.toLowerCase();
+    const line = `${entry.action} ${entry.result} ${entry.detail}`.toLowerCase();
     return (from === "" || from === entry.source) && words.every((word) => line.includes(word));
   });
 }
@@ -96,7 +97,7 @@ function entries(swarm: Swarm): Entry[] {
     time: event.time,
     source: "event",
     action: `${event.kind} ${event.action}`,
-    refused: false,
+    result: "",
     detail: [event.name || event.id.slice(0, 12), event.detail].filter(Boolean).join(", "),
   }));
   return [...log.map((entry) => audited(entry, swarm)), ...events].sort((a, b) => b.time - a.time);
@@ -104,16 +105,18 @@ function entries(swarm: Swarm): Entry[] {
 
 function audited(entry: Json, swarm: Swarm): Entry {
   const named = (id: string): string => swarm.nodes.get(id)?.name ?? id;
-  const by = text(entry, "By");
+  const by = text(entry, "User") || named(text(entry, "By"));
   const address = text(entry, "Address");
   const node = text(entry, "Node");
+  const result = text(entry, "Result");
+  const object = text(entry, "ObjectName") || (node && named(node));
   return {
-    key: `audit ${String(entry["Number"])}`,
+    key: `audit ${text(entry, "ID")}`,
     time: time(entry, "Time"),
     source: "audit",
     action: text(entry, "Action"),
-    refused: text(entry, "Result") !== "ok",
-    detail: [node && named(node), text(entry, "Detail"), by && `by ${named(by)}`, address && `from ${address}`].filter(Boolean).join(", "),
+    result: result === "ok" ? "" : result,
+    detail: [object, text(entry, "Detail"), by && `by ${by}`, address && `from ${address}`].filter(Boolean).join(", "),
   };
 }
 
@@ -121,12 +124,19 @@ function audited(entry: Json, swarm: Swarm): Entry {
 async function read(app: App): Promise<void> {
   reading = true;
   try {
-    const answer = await app.api.get("/swarmd/audit", { after: String(log.at(-1)?.["Number"] ?? 0) });
-    log = [...log, ...items(answer, "Entries")].slice(-KEPT_MAX);
+    const answer = await app.api.get("/swarmd/audit", cursor ? { after: cursor } : { verify: "true" });
+    cursor = text(answer, "Cursor");
+    // Each manager may send the same change. Only one of them knows its user.
+    const known = new Map(log.map((entry) => [text(entry, "ID"), entry]));
+    for (const entry of items(answer, "Entries")) {
+      if (!known.has(text(entry, "ID")) || text(entry, "User")) known.set(text(entry, "ID"), entry);
+    }
+    log = [...known.values()].slice(-KEPT_MAX);
     const problems = answer["Problems"];
     const changed = Array.isArray(problems) && problems.length > 0;
     if (changed) problem = `The audit log was changed: ${problems.join(", ")}`;
-    refusal = "";
+    const warnings = answer["Warnings"];
+    refusal = Array.isArray(warnings) ? warnings.join("; ") : "";
   } catch (error) {
     refusal = error instanceof Error ? error.message : String(error);
   }

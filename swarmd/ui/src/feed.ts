@@ -186,7 +186,7 @@ export class Feed {
     while (!signal.aborted) {
       this.swarm.heard = Date.now();
       await sleep(5 * SECOND);
-      await this.api.get("/swarm", {}, signal);
+      await this.api.get("/swarm", { tokens: "false" }, signal);
     }
   }
 

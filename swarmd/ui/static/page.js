@@ -1266,6 +1266,7 @@ var PAUSE = 3e3;
 var filter = "";
 var source = "";
 var log = [];
+var cursor = "";
 var problem = "";
 var refusal = "";
 var reading = false;
@@ -1275,7 +1276,7 @@ function show(app) {
   const found = matching(all, filter, source);
   const columns2 = [
     { title: "Time", cell: (entry2) => h("time", { datetime: new Date(entry2.time).toISOString() }, clock(entry2.time, app.now)) },
-    { title: "What", cell: (entry2) => entry2.refused ? state("bad", `${entry2.action} refused`) : entry2.action },
+    { title: "What", cell: (entry2) => entry2.result ? state("bad", `${entry2.action} ${entry2.result}`) : entry2.action },
     { title: "Details", class: "text", cell: (entry2) => entry2.detail },
     { title: "From", class: "wide", cell: (entry2) => entry2.source === "audit" ? "audit log" : "events" }
   ];
@@ -1320,7 +1321,7 @@ function search(app) {
 function matching(all, asked, from) {
   const words2 = asked.toLowerCase().split(/\s+/).filter(Boolean);
   return all.filter((entry2) => {
-    const line = `${entry2.action} ${entry2.refused ? "refused" : ""} ${entry2.detail}`.toLowerCase();
+    const line = `${entry2.action} ${entry2.result} ${entry2.detail}`.toLowerCase();
     return (from === "" || from === entry2.source) && words2.every((word) => line.includes(word));
   });
 }
@@ -1330,34 +1331,42 @@ function entries(swarm) {
     time: event.time,
     source: "event",
     action: `${event.kind} ${event.action}`,
-    refused: false,
+    result: "",
     detail: [event.name || event.id.slice(0, 12), event.detail].filter(Boolean).join(", ")
   }));
   return [...log.map((entry2) => audited(entry2, swarm)), ...events].sort((a, b) => b.time - a.time);
 }
 function audited(entry2, swarm) {
   const named = (id) => swarm.nodes.get(id)?.name ?? id;
-  const by = text(entry2, "By");
+  const by = text(entry2, "User") || named(text(entry2, "By"));
   const address = text(entry2, "Address");
   const node2 = text(entry2, "Node");
+  const result = text(entry2, "Result");
+  const object = text(entry2, "ObjectName") || node2 && named(node2);
   return {
-    key: `audit ${String(entry2["Number"])}`,
+    key: `audit ${text(entry2, "ID")}`,
     time: time2(entry2, "Time"),
     source: "audit",
     action: text(entry2, "Action"),
-    refused: text(entry2, "Result") !== "ok",
-    detail: [node2 && named(node2), text(entry2, "Detail"), by && `by ${named(by)}`, address && `from ${address}`].filter(Boolean).join(", ")
+    result: result === "ok" ? "" : result,
+    detail: [object, text(entry2, "Detail"), by && `by ${by}`, address && `from ${address}`].filter(Boolean).join(", ")
   };
 }
 async function read2(app) {
   reading = true;
   try {
-    const answer = await app.api.get("/swarmd/audit", { after: String(log.at(-1)?.["Number"] ?? 0) });
-    log = [...log, ...items(answer, "Entries")].slice(-KEPT_MAX);
+    const answer = await app.api.get("/swarmd/audit", cursor ? { after: cursor } : { verify: "true" });
+    cursor = text(answer, "Cursor");
+    const known2 = new Map(log.map((entry2) => [text(entry2, "ID"), entry2]));
+    for (const entry2 of items(answer, "Entries")) {
+      if (!known2.has(text(entry2, "ID")) || text(entry2, "User")) known2.set(text(entry2, "ID"), entry2);
+    }
+    log = [...known2.values()].slice(-KEPT_MAX);
     const problems = answer["Problems"];
     const changed2 = Array.isArray(problems) && problems.length > 0;
     if (changed2) problem = `The audit log was changed: ${problems.join(", ")}`;
-    refusal = "";
+    const warnings = answer["Warnings"];
+    refusal = Array.isArray(warnings) ? warnings.join("; ") : "";
   } catch (error) {
     refusal = error instanceof Error ? error.message : String(error);
   }
@@ -1819,7 +1828,7 @@ var Feed = class {
     while (!signal.aborted) {
       this.swarm.heard = Date.now();
       await sleep(5 * SECOND);
-      await this.api.get("/swarm", {}, signal);
+      await this.api.get("/swarm", { tokens: "false" }, signal);
     }
   }
   #takeTask(change3) {

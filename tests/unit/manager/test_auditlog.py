@@ -279,7 +279,7 @@ async def test_what_is_cut_or_changed_is_found_after_a_restart_too(
     async with following(directory, World()) as audit:
         (found,) = await audit.read(problems) or ()
         assert found.startswith(problem)
-        assert await audit.read(problems, after=7) is None
+        assert list((await audit.search(api.AuditQuery(verify=True), "m1", ())).problems) == [found]
 
 
 async def test_a_log_without_its_head_goes_on_and_says_so(tmp_path: Path) -> None:
