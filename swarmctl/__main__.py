@@ -29,6 +29,7 @@ from swarmctl.commands import (
     token,
     ui,
     update_address,
+    user,
     version,
 )
 from swarmctl.commands.service.group import service
@@ -127,6 +128,7 @@ for _command in (
     token.token,
     ui.ui,
     update_address.update_address,
+    user.user,
     version.version,
 ):
     cli.add_command(_command)

@@ -23,6 +23,19 @@ MAX_ERROR_BYTES = 1 << 20
 _CHUNK_BYTES = 1 << 16
 _NO_HOST = "api.moby.localhost"  # the Host header where the address has no name
 
+# What to do about an error of OpenSSL whose reason ends like this.
+_TLS_HINTS = (
+    (
+        "ALERT_HANDSHAKE_FAILURE",
+        "\nUsers can connect to a manager only, and only while it is unlocked. "
+        "`swarmctl info` on that host says what is missing.",
+    ),
+    (
+        "ALERT_CERTIFICATE_EXPIRED",
+        "\nYour certificate has expired. An admin gives you a new one with `swarmctl user renew`.",
+    ),
+)
+
 
 class Response:
     """A response whose body can be read as a whole or as a stream.
@@ -271,7 +284,8 @@ class Client:
                 f"{self.endpoint.url}: {error.strerror or error}"
             )
         if isinstance(error, ssl.SSLError):
-            return self._failed(f"tls: {error.reason or error}")
+            hint = next((text for end, text in _TLS_HINTS if str(error.reason).endswith(end)), "")
+            return self._failed(f"tls: {error.reason or error}{hint}")
         if isinstance(error, http.client.BadStatusLine) and self.endpoint.tls is None:
             return ConnectError(
                 f"malformed HTTP response {str(error)!r}.\n"

@@ -152,6 +152,7 @@ def tls_context(files: TLSPaths) -> ssl.SSLContext:
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # as in Go, a CA need not be a root
     if not files.verify:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

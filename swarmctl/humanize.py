@@ -7,7 +7,7 @@ import unicodedata
 from typing import TypeAlias
 
 from swarmd.gocompat.durations import SECOND
-from swarmd.gocompat.times import parse_time
+from swarmd.gocompat.times import ZERO_TIME, parse_time
 from swarmd.gocompat.units import age_text
 
 ID_SHOWN = 12
@@ -41,6 +41,18 @@ def short_id(id: str) -> str:
     """Return the first twelve characters of an id, without a prefix like `sha256:`."""
     head, colon, rest = id.partition(":")
     return (rest if colon else head)[:ID_SHOWN]
+
+
+def expiry(stamp: str, now: float) -> str:
+    """Return when something ends, at the RFC 3339 time `stamp`: `in 5 minutes`, `2 hours ago`.
+
+    Go's zero time is `never`. `now` is in seconds since the epoch.
+    """
+    end = parse_time(stamp)
+    if end is None or stamp == ZERO_TIME:
+        return "never"
+    left = round(end / SECOND - now)
+    return f"in {age_text(left)}".lower() if left > 0 else ago(stamp, now)
 
 
 def ago(stamp: str, now: float) -> str:

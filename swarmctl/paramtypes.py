@@ -60,6 +60,14 @@ def size(text: str) -> int:
     return int(number * _SIZES[unit[0]])
 
 
+def _duration_with_days(text: str) -> int:
+    """Return the nanoseconds in a Go duration that may begin with whole days: `90d`, `1d12h`."""
+    found = re.fullmatch(r"([0-9]{1,5})d([0-9].*)?", text)
+    if found is None:
+        return parse_duration(text)
+    return int(found[1]) * parse_duration("24h") + parse_duration(found[2] or "0")
+
+
 def _network(text: str) -> str:
     """Return a CIDR prefix in canonical form."""
     if "/" not in text:
@@ -179,6 +187,7 @@ LABEL = Parsed("label", _label)
 KEY_VALUE = Parsed("key=value", str)
 FILTER = Parsed("filter", _filter)  # (name, value); None for an empty text
 DURATION = Parsed("duration", parse_duration)  # nanoseconds
+DAYS = Parsed("duration", _duration_with_days)  # nanoseconds
 INT = Parsed("int", integer(INT64_MIN, INT64_MAX))
 UINT = Parsed("uint", integer(0, UINT64_MAX))
 UINT32 = Parsed("uint32", integer(0, 2**32 - 1))

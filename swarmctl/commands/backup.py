@@ -6,6 +6,7 @@ libraries would slow the start of every other command.
 
 from __future__ import annotations
 
+import contextlib
 import os
 from collections.abc import Mapping
 from typing import Any
@@ -138,9 +139,9 @@ def verify(options: Options, path: str) -> None:
 def restore(client: Client, options: Options, path: str) -> None:
     """Restore a swarm from a backup, with this node as its only manager."""
     data, manifest, _ = _read(options, path)
-    names = {"listen-addr": "listenAddr", "advertise-addr": "advertiseAddr"}
-    names["data-path-addr"] = "dataPathAddr"
-    query = {names[flag]: str(options[flag]) for flag in names if flag in options.changed}
+    flags = {"listen-addr": "listenAddr", "advertise-addr": "advertiseAddr"}
+    flags["data-path-addr"] = "dataPathAddr"
+    query = {flags[flag]: str(options[flag]) for flag in flags if flag in options.changed}
     if options["keep-tokens"]:
         query["keepTokens"] = "1"
     with only_swarmd("restore backups"):
@@ -155,3 +156,7 @@ def restore(client: Client, options: Options, path: str) -> None:
     else:
         echo("All join tokens of the backup are replaced or revoked: see 'swarmctl join-token'.")
     warn("WARNING: nodes that were removed since the backup are members again.")
+    with contextlib.suppress(CliError):  # the restore has succeeded all the same
+        if names := [user["Name"] for user in client.get("/swarmd/users").json()]:
+            listed = ", ".join(names)
+            warn(f"WARNING: the backup's users are valid, even if revoked since: {listed}")

@@ -13,7 +13,7 @@ from swarmctl.clickext import Group
 from swarmctl.client import Client
 from swarmctl.commands.lookup import node_path, path_of, remove_each
 from swarmctl.errors import CliError, only_swarmd
-from swarmctl.humanize import ago
+from swarmctl.humanize import ago, expiry
 from swarmctl.options import (
     Options,
     availability_option,
@@ -25,10 +25,8 @@ from swarmctl.options import (
 )
 from swarmctl.output import Listing, echo, parse, print_objects, print_typed, warn
 from swarmctl.paramtypes import CIDRS, DURATION, LABEL, UINT32, pairs
-from swarmd.gocompat.durations import SECOND
 from swarmd.gocompat.template import Struct
-from swarmd.gocompat.times import ZERO_TIME, parse_time
-from swarmd.gocompat.units import age_text
+from swarmd.gocompat.times import ZERO_TIME
 
 Token = dict[str, Any]
 
@@ -120,7 +118,8 @@ def _print_commands(client: Client, made: Token) -> None:
     """Print the commands with which new nodes join. The token is not shown again later."""
     uses, role, text = made["Uses"], made["Role"], made["Token"]
     nodes = {0: f"any number of {role}s", 1: f"one {role}"}.get(uses, f"{uses} {role}s")
-    end = "does not expire" if made["ExpiresAt"] == ZERO_TIME else f"expires {_end(made)}"
+    when = expiry(made["ExpiresAt"], time.time())
+    end = "does not expire" if made["ExpiresAt"] == ZERO_TIME else f"expires {when}"
     addr = _manager_address(client)
     echo(
         f"Join token {made['ID']} admits {nodes} and {end}.\n"
@@ -140,15 +139,6 @@ def _manager_address(client: Client) -> str:
         return str(client.get(node_path(node_id)).json()["ManagerStatus"]["Addr"])
     except (CliError, KeyError):
         return "MANAGER:2377"
-
-
-def _end(token: Token) -> str:
-    """Return when a token expires or expired: `in 5 minutes`, `2 hours ago`, `never`."""
-    end, now = parse_time(token["ExpiresAt"]), time.time()
-    if end is None or token["ExpiresAt"] == ZERO_TIME:
-        return "never"
-    left = round(end / SECOND - now)
-    return f"in {age_text(left)}".lower() if left > 0 else ago(token["ExpiresAt"], now)
 
 
 def _tokens(client: Client) -> list[Token]:
@@ -177,7 +167,7 @@ def ls(client: Client, output_format: str, quiet: bool) -> None:
                 "ID": token["ID"],
                 "Role": token["Role"],
                 "State": token["State"],
-                "Expires": _end(token),
+                "Expires": expiry(token["ExpiresAt"], time.time()),
                 "Nodes": f"{token['Used']}/{token['Uses'] or '-'}",
                 "Description": token["Description"],
                 "CreatedAt": ago(token["CreatedAt"], time.time()),

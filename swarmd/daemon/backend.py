@@ -247,6 +247,10 @@ class NodeBackend:
             task = found[0]
         return TaskExplanation(task, verdicts(view, task))
 
+    def stored_resource(self, name: str) -> api.Resource | None:
+        """Return a resource in this manager's own copy of the store. Raises `Unavailable`."""
+        return self._manager().store.view().named(api.Resource, name)
+
     def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
         """Count the addresses of a network, in this manager's own copy of the store."""
         return Ledger.of(self._manager().store.view()).usage(network_id)

@@ -5,13 +5,16 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from swarmd.base.errors import SwarmError
+from swarmd.engineapi.authentication import CertificateRoles
+from swarmd.engineapi.listenertls import TcpListen
+from swarmd.rpc.address import split
 
 
 class TLSFiles(Struct, frozen=True):
-    """Files for the REST API over TCP and for the web UI, which always use mutual TLS."""
+    """The operator's own files for the REST API over TCP and for the web UI."""
 
     ca_cert: Path
     cert: Path
@@ -47,12 +50,20 @@ class DaemonConfig(Struct, frozen=True):
     pidfile: Path | None = None
     metrics_addr: str = ""
     tls: TLSFiles | None = None
+    tls_names: tuple[str, ...] = ()
+    tls_roles: CertificateRoles = field(default_factory=CertificateRoles)
     advertise_addr: str = ""
     gossip_listen: str = "auto"
     network_service: str = "auto"
     allow_privileges: tuple[str, ...] = ()
     discovery: Discovery | None = None
     ui: UIOptions | None = None
+
+    def tcp_listen(self, address: str) -> TcpListen:
+        """Return the settings of a listener at "host:port". Raises `InvalidArgument`."""
+        tls = self.tls
+        ca, cert, key = map(str, (tls.ca_cert, tls.cert, tls.key)) if tls else ("", "", "")
+        return TcpListen(*split(address), ca, cert, key, self.tls_names)
 
 
 def is_root() -> bool:

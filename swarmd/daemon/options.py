@@ -19,6 +19,8 @@ from swarmd import COMMIT, VERSION
 from swarmd.base import labels, logs
 from swarmd.base.errors import SwarmError
 from swarmd.classic.discovery.server import parse_listen
+from swarmd.cluster.access import users
+from swarmd.cluster.access.principal import Principal, Role
 from swarmd.daemon.config import (
     DaemonConfig,
     Discovery,
@@ -28,6 +30,8 @@ from swarmd.daemon.config import (
     default_state_dir,
 )
 from swarmd.daemon.run import main
+from swarmd.engineapi.authentication import CertificateRoles
+from swarmd.engineapi.listenertls import is_certifiable
 from swarmd.rpc.address import split
 
 
@@ -106,9 +110,28 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
 @click.option("--log-format", type=click.Choice(["text", "json"]), default="text")
 @click.option("--pidfile", type=click.Path(path_type=Path), help="File for the process id.")
 @click.option("--metrics-addr", default="", help="ADDR:PORT for Prometheus metrics.")
-@click.option("--tlscacert", type=click.Path(path_type=Path), help="CA of TCP clients.")
-@click.option("--tlscert", type=click.Path(path_type=Path), help="Certificate for TCP.")
-@click.option("--tlskey", type=click.Path(path_type=Path), help="Key for TCP.")
+@click.option("--tlscacert", type=click.Path(path_type=Path), help="Your own CA of TCP clients.")
+@click.option("--tlscert", type=click.Path(path_type=Path), help="Your own certificate for TCP.")
+@click.option("--tlskey", type=click.Path(path_type=Path), help="Its key.")
+@click.option(
+    "--tls-san",
+    multiple=True,
+    metavar="NAME|IP",
+    help="Further name or address in the certificate that the daemon makes for TCP.",
+)
+@click.option(
+    "--tls-role",
+    multiple=True,
+    metavar="CN=ROLE[:STACK,...]",
+    help="Role of the client of --tlscacert with this common name.",
+)
+@click.option(
+    "--tls-default-role",
+    type=click.Choice(["admin", "viewer", "none"]),
+    default="admin",
+    show_default=True,
+    help="Role of the other clients of --tlscacert.",
+)
 @click.option("--ui-listen", default="", help="ADDR:PORT of the web UI, with mutual TLS.")
 @click.option("--ui-allow-changes", is_flag=True, help="Let the web UI change the swarm.")
 @click.option(
@@ -160,7 +183,7 @@ def resolve(options: dict[str, Any]) -> DaemonConfig:
     if any(files) and not all(files):
         raise click.UsageError("--tlscacert, --tlscert and --tlskey go together")
     for host in hosts:
-        check_host(host, has_tls=all(files))
+        check_host(host)
     engine = options["engine"]
     if engine not in ("auto", "none") and not engine.startswith("unix://"):
         raise click.UsageError(f"--engine: want auto, none or unix://PATH, not {engine!r}")
@@ -175,16 +198,52 @@ def resolve(options: dict[str, Any]) -> DaemonConfig:
         pidfile=options["pidfile"],
         metrics_addr=options["metrics_addr"],
         tls=TLSFiles(*files) if all(files) else None,
+        tls_names=check_names(options["tls_san"], has_files=all(files)),
+        tls_roles=resolve_roles(options, has_files=all(files)),
         advertise_addr=options["advertise_addr"],
         gossip_listen=check_gossip(options["gossip_listen"]),
         network_service=options["network_service"],
         allow_privileges=check_privileges(options["allow_privileges"]),
         discovery=resolve_discovery(options),
-        ui=resolve_ui(options, has_tls=all(files)),
+        ui=resolve_ui(options),
     )
 
 
-def resolve_ui(options: dict[str, Any], *, has_tls: bool) -> UIOptions | None:
+def check_names(values: tuple[str, ...], *, has_files: bool) -> tuple[str, ...]:
+    """Return the names and addresses in the values of --tls-san. Raises `click.UsageError`."""
+    names = tuple(name.strip() for value in values for name in value.split(","))
+    if names and has_files:
+        raise click.UsageError("--tls-san: with --tlscert the daemon makes no certificate")
+    for name in names:
+        if not is_certifiable(name):
+            raise click.UsageError(f"--tls-san: want a DNS name or an IP address, not {name!r}")
+    return names
+
+
+def resolve_roles(options: dict[str, Any], *, has_files: bool) -> CertificateRoles:
+    """Return the rights of the clients of --tlscacert. Raises `click.UsageError`."""
+    named: dict[str, Principal] = {}
+    for value in options["tls_role"]:
+        name, _, rights = value.rpartition("=")
+        role, _, listed = rights.partition(":")
+        stacks = tuple(listed.split(",")) if listed else ()
+        if not name or name in named:
+            raise click.UsageError(f"--tls-role {value}: want CN=ROLE[:STACK,...], once for a CN")
+        try:
+            named[name] = Principal(f"cert:{name}", users.parse_role(role), stacks)
+            users.check_rights(named[name].role, stacks, ())
+        except SwarmError as error:
+            raise click.UsageError(f"--tls-role {value}: {error.message}") from error
+    default = options["tls_default_role"]
+    if (named or default != Role.ADMIN) and not has_files:
+        raise click.UsageError(
+            "--tls-role and --tls-default-role need --tlscacert: "
+            "users have the role that `swarmctl user` gives them"
+        )
+    return CertificateRoles(named, None if default == "none" else Role(default))
+
+
+def resolve_ui(options: dict[str, Any]) -> UIOptions | None:
     """Return the settings of the web UI, or None if it is not served.
 
     Raises `click.UsageError` if they are unsafe.
@@ -194,11 +253,6 @@ def resolve_ui(options: dict[str, Any], *, has_tls: bool) -> UIOptions | None:
         if changes:
             raise click.UsageError("--ui-allow-changes needs --ui-listen")
         return None
-    if not has_tls:
-        raise click.UsageError(
-            f"--ui-listen {listen}: needs --tlscacert, --tlscert and --tlskey "
-            "(without certificates, use `swarmctl ui`)"
-        )
     try:
         split(listen)
     except SwarmError as error:
@@ -249,14 +303,14 @@ def check_gossip(listen: str) -> str:
     return listen
 
 
-def check_host(host: str, *, has_tls: bool) -> None:
-    """Raise `click.UsageError` if the API would not be protected at `host`: TCP needs TLS."""
+def check_host(host: str) -> None:
+    """Raise `click.UsageError` if `host` is no address for the API."""
     if host.startswith("unix://") and len(host) > len("unix://"):
         return
     if host.startswith("tcp://"):
-        if not has_tls:
-            raise click.UsageError(
-                f"-H {host}: a TCP listener needs --tlscacert, --tlscert and --tlskey"
-            )
+        try:
+            split(host.removeprefix("tcp://"))
+        except SwarmError as error:
+            raise click.UsageError(f"-H {host}: {error.message}") from error
         return
     raise click.UsageError(f"-H {host}: want unix://PATH or tcp://ADDR:PORT")

@@ -38,7 +38,8 @@ from swarmd.engineapi.app import EngineAPI
 from swarmd.engineapi.audit import Auditor
 from swarmd.engineapi.host import read_host_facts
 from swarmd.engineapi.interfaces import system_interfaces
-from swarmd.engineapi.server import APIServer, TcpListen
+from swarmd.engineapi.listenertls import TcpListen
+from swarmd.engineapi.server import APIServer
 from swarmd.manager.audit.requestlog import RequestLog
 from swarmd.net.descriptors import raise_limit
 from swarmd.node.dependencies import NodeDeps
@@ -46,7 +47,6 @@ from swarmd.node.netservice import ServiceProcess
 from swarmd.node.network import SUBJECT, TURNED_OFF, NodeNetwork
 from swarmd.node.statedir import StateDir
 from swarmd.node.swarm import LocalNodeState, SwarmNode
-from swarmd.rpc.address import split
 from swarmd.rpc.client import dial
 from swarmd.worker.agent.describe import host_description
 from swarmd.worker.executor import EngineExecutor, MemoryFiles
@@ -101,8 +101,9 @@ async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) ->
         if config.discovery is not None:
             above.spawn(serve_discovery(config, config.discovery, hub_ready), "discovery")
             await hub_ready.wait()
-        if config.ui is not None and config.tls is not None:
-            above.spawn(serve_ui(config.ui, config.tls, rest_api.api, ui_ready), "page")
+        if config.ui is not None:
+            listen = config.tcp_listen(config.ui.listen)
+            above.spawn(serve_ui(config.ui, listen, rest_api.api, ui_ready), "page")
             await ui_ready.wait()
         # The REST API starts last: scripts take its first response as a sign that the whole daemon
         # is ready.
@@ -214,6 +215,7 @@ def build(
         default_advertise=config.advertise_addr,
     )
     app.auditor = Auditor(app.context, requests)
+    app.authenticator.roles = config.tls_roles
     app.context.networks = NodeLocalNetworks(network)
     listeners = [task_socket.listener] if task_socket.listener else []
     paths, tcp = unix_paths(config), tcp_listeners(config)
@@ -244,14 +246,9 @@ async def serve_discovery(config: DaemonConfig, options: Discovery, ready: async
 
 
 def tcp_listeners(config: DaemonConfig) -> list[TcpListen]:
-    """Return the TCP addresses on which the REST API listens, each with its TLS files."""
-    listeners = []
-    for host in config.hosts:
-        if host.startswith("tcp://") and config.tls is not None:
-            name, port = split(host.removeprefix("tcp://"))
-            files = (str(config.tls.ca_cert), str(config.tls.cert), str(config.tls.key))
-            listeners.append(TcpListen(name, port, *files))
-    return listeners
+    """Return the TCP addresses on which the REST API listens, with their TLS settings."""
+    addresses = [host.removeprefix("tcp://") for host in config.hosts if host.startswith("tcp://")]
+    return [config.tcp_listen(address) for address in addresses]
 
 
 def prepare_directories(config: DaemonConfig) -> None:

@@ -1,6 +1,6 @@
 """Serves the web UI that shows the swarm, with mutual TLS.
 
-The web UI gets its data from this daemon's own REST API.
+The web UI gets its data from this daemon's own REST API, with the rights of the browser's user.
 """
 
 from __future__ import annotations
@@ -11,15 +11,19 @@ import os
 import socket
 from contextlib import AsyncExitStack
 
+from aiohttp import web
+
 from swarmd import VERSION
 from swarmd.base.errors import SwarmError
-from swarmd.daemon.config import TLSFiles, UIOptions
+from swarmd.cluster.access.principal import Principal
+from swarmd.daemon.config import UIOptions
 from swarmd.engineapi.app import EngineAPI
-from swarmd.engineapi.server import TcpListen, tls_context
+from swarmd.engineapi.authentication import acting_as
+from swarmd.engineapi.listenertls import ListenerTLS, TcpListen
 from swarmd.http.client import HEAD_BYTES_MAX, Dialer
 from swarmd.http.server import RawServer
-from swarmd.rpc.address import split
 from swarmd.ui.app import UIInfo
+from swarmd.ui.daemon import ClientDialer
 from swarmd.ui.server import UIAddress, serving
 
 log = logging.getLogger("swarmd")
@@ -28,37 +32,45 @@ log = logging.getLogger("swarmd")
 class InProcessDialer(Dialer):
     """Connects the web UI with the REST API in this process, through a pair of sockets."""
 
-    def __init__(self, api: EngineAPI) -> None:
+    def __init__(self, server: RawServer, client: Principal) -> None:
+        """The API, served by `server`, takes all calls for those of `client`."""
         super().__init__("this daemon", "the REST API")
-        self._api = api
-        self._server: RawServer | None = None
+        self._protocol = acting_as(server, client)
 
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Make a pair of sockets, give one to the API, and return streams for the other.
 
         Raises `OSError`.
         """
-        if self._server is None:
-            self._server = await RawServer.of(self._api.application())
         ours, theirs = socket.socketpair()
-        await asyncio.get_running_loop().connect_accepted_socket(self._server, theirs)
+        await asyncio.get_running_loop().connect_accepted_socket(self._protocol, theirs)
         return await asyncio.open_unix_connection(sock=ours, limit=HEAD_BYTES_MAX)
 
 
+async def client_dialer(api: EngineAPI) -> ClientDialer:
+    """Return the function by which a browser's calls reach `api` as its certificate's owner."""
+    server = await RawServer.of(api.application())
+
+    async def dialer_for(request: web.BaseRequest) -> Dialer:
+        return InProcessDialer(server, await api.authenticator.authenticate(request))
+
+    return dialer_for
+
+
 async def serve_ui(
-    options: UIOptions, files: TLSFiles, api: EngineAPI, ready: asyncio.Event
+    options: UIOptions, listen: TcpListen, api: EngineAPI, ready: asyncio.Event
 ) -> None:
     """Serve the web UI until cancelled. Raises `SwarmError` if it cannot listen.
 
     Raises `OSError` if a TLS file cannot be used.
     """
-    host, port = split(options.listen)
-    listen = TcpListen(host, port, str(files.ca_cert), str(files.cert), str(files.key))
+    host, context = listen.host, api.context
+    tls = ListenerTLS(listen, context.backend, context.clock, context.interfaces)
     facts = UIInfo(f"swarmd on {os.uname().nodename}", VERSION, options.changes)
-    address = UIAddress(host, port, tls_context(listen))
+    address, dialer = UIAddress(host, listen.port, tls.context), await client_dialer(api)
     async with AsyncExitStack() as stack:
         try:
-            ui = await stack.enter_async_context(serving(InProcessDialer(api), facts, address))
+            ui = await stack.enter_async_context(serving(dialer, facts, address))
         except OSError as error:
             text = f"--ui-listen {options.listen}: {error.strerror or error}"
             raise SwarmError(text) from error

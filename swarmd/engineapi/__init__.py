@@ -10,7 +10,8 @@ from swarmd.engineapi.backend import (
 )
 from swarmd.engineapi.errors import HTTPError
 from swarmd.engineapi.host import read_host_facts
-from swarmd.engineapi.server import APIServer, TcpListen
+from swarmd.engineapi.listenertls import TcpListen
+from swarmd.engineapi.server import APIServer
 
 __all__ = [
     "APIServer",

@@ -49,6 +49,7 @@ from swarmd.engineapi.routes import (
     users,
 )
 from swarmd.engineapi.routes.engine import pass_on
+from swarmd.engineapi.usersessions import UserSessions
 from swarmd.http.server import add_versioned_route
 
 logger = logging.getLogger("engineapi")
@@ -98,7 +99,8 @@ class EngineAPI:
         address that other nodes use if a client gives none.
         """
         self.events = EventLog(backend, clock)
-        self.authenticator = Authenticator()
+        sessions = UserSessions(backend.control, clock)
+        self.authenticator = Authenticator(sessions, clock)
         self.context = Context(
             backend=backend,
             host=host,
@@ -110,6 +112,7 @@ class EngineAPI:
             describe_image=describe_image,
             default_advertise=default_advertise,
             entropy=SystemEntropy(),
+            sessions=sessions,
         )
         self.auditor: Auditor | None = None  # set it before `application` is called
         # Receives an `InvariantViolation`. The server raises it, which ends the process.

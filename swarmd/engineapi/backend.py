@@ -273,6 +273,10 @@ class Backend(Protocol):
         """
         ...
 
+    def stored_resource(self, name: str) -> api.Resource | None:
+        """Return the resource `name` in the local manager's state. Raises `Unavailable`."""
+        ...
+
     def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
         """Return subnet -> (addresses in use, addresses left for tasks) of a cluster network."""
         ...

@@ -19,9 +19,11 @@ from swarmd.engineapi.engine import EngineClient, EngineFacts
 from swarmd.engineapi.errors import HTTPError, plain, unavailable
 from swarmd.engineapi.eventlog import EventLog
 from swarmd.engineapi.interfaces import Interfaces
+from swarmd.engineapi.listenertls import ListenerTLS
 from swarmd.engineapi.localnetworks import LocalNetworks
 from swarmd.engineapi.lookups import CALL_SECONDS
 from swarmd.engineapi.taskcache import TaskJsonCache
+from swarmd.engineapi.usersessions import UserSessions
 from swarmd.rpc.peer import RpcClient
 
 # Asks a registry, with credentials, for an image's digest and platforms. See `registry.describe`.
@@ -58,6 +60,8 @@ class Context(Struct):
     entropy: Entropy
     find_engine: Callable[[], str | None]
     describe_image: DescribeImage
+    sessions: UserSessions
+    listeners: list[ListenerTLS] = field(default_factory=list)  # of the REST API, on TCP
     networks: LocalNetworks | None = None
     engine_facts: EngineFacts | None = None
     default_advertise: str = ""

@@ -71,6 +71,14 @@ RULES: dict[tuple[str, str], Rule] = {
     ("GET", "/swarmd/tokens"): _admin("token-list"),
     ("GET", "/swarmd/tokens/*"): _admin("token-inspect"),
     ("DELETE", "/swarmd/tokens/*"): _admin("token-revoke"),
+    # Users
+    ("POST", "/swarmd/users"): _admin("user-create"),
+    ("GET", "/swarmd/users"): _admin("user-list", audited=False),
+    ("GET", "/swarmd/users/*"): _admin("user-inspect", audited=False),
+    ("POST", "/swarmd/users/*/update"): _admin("user-update"),
+    ("POST", "/swarmd/users/*/renew"): _admin("user-renew"),
+    ("DELETE", "/swarmd/users/*"): _admin("user-revoke"),
+    ("DELETE", "/swarmd/user-ca"): _admin("user-revoke-all"),
     # Backups
     ("POST", "/swarmd/backup"): _admin("backup-create"),
     ("GET", "/swarmd/backup/unlockkey"): _admin("backup-key-read"),

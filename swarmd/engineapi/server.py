@@ -7,21 +7,18 @@ import grp
 import logging
 import os
 import socket
-import ssl
-from collections.abc import Iterator, Sequence
-from contextlib import AsyncExitStack, contextmanager
-
-from msgspec import Struct
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
 
 from swarmd.base.aio import Tasks
 from swarmd.engineapi.app import EngineAPI
 from swarmd.engineapi.authentication import TASK, acting_as
+from swarmd.engineapi.listenertls import ListenerTLS, TcpListen
 from swarmd.http.connlimit import limited, listen_mutual
 from swarmd.http.server import RawServer
 from swarmd.http.unixsocket import listen_unix
 from swarmd.net import descriptors
 from swarmd.net.descriptors import share
-from swarmd.net.tls import new_context
 
 logger = logging.getLogger("engineapi")
 
@@ -31,19 +28,6 @@ BACKLOG_MAX = 512
 # Maximum connections to the unix sockets, and as many to the TCP addresses. Lower if the system
 # allows few open files. At the limit the oldest connection without a request is closed.
 CLIENTS_MAX = 1024
-
-
-class TcpListen(Struct, frozen=True):
-    """A TCP address and the files for mutual TLS.
-
-    Clients need a certificate issued by `ca_file`.
-    """
-
-    host: str
-    port: int
-    ca_file: str
-    cert_file: str
-    key_file: str
 
 
 class APIServer:
@@ -73,7 +57,7 @@ class APIServer:
         """
         self.api.broken = asyncio.get_running_loop().create_future()
         web_server = await RawServer.of(self.api.application())
-        most = share(descriptors.REST / 2, CLIENTS_MAX)
+        most, context = share(descriptors.REST / 2, CLIENTS_MAX), self.api.context
         async with AsyncExitStack() as stack:
             # Clean-up runs from the last entry to the first: listeners close before the connections
             # end.
@@ -81,6 +65,7 @@ class APIServer:
             stack.callback(self.api.events.end)
             tasks = await stack.enter_async_context(Tasks())
             tasks.spawn(self.api.events.run(), "engineapi-events")
+            tasks.spawn(context.sessions.run(), "user-sessions")
             for path in self._unix_paths:
                 await listen_unix(stack, limited(web_server, most, most), path, BACKLOG_MAX)
                 _give_to_group(path, self._group)
@@ -95,10 +80,13 @@ class APIServer:
                 )
                 stack.callback(served.close)
             for listen in self._tcp:
-                context, each = tls_context(listen), max(1, most // 2)
+                tls = ListenerTLS(listen, context.backend, context.clock, context.interfaces)
+                each = max(1, most // 2)
                 where = {"host": listen.host, "port": listen.port, "backlog": BACKLOG_MAX}
-                server = await listen_mutual(stack, web_server, context, most, each, **where)
-                self.ports.append(server.sockets[0].getsockname()[1])
+                server = await listen_mutual(stack, web_server, tls.context, most, each, **where)
+                tls.port = server.sockets[0].getsockname()[1]
+                context.listeners.append(tls)
+                self.ports.append(tls.port)
             ready.set()
             await self.api.broken
 
@@ -112,26 +100,3 @@ def _give_to_group(path: str, group: str) -> None:
     ):  # no such group, or no right to assign it (EINVAL in a user namespace)
         logger.debug("socket %s stays with this user's own group", path)
     os.chmod(path, SOCKET_MODE)
-
-
-@contextmanager
-def _named(files: str) -> Iterator[None]:
-    """Add the names of the files to errors in this block, because OpenSSL leaves them out."""
-    try:
-        yield
-    except OSError as error:  # includes ssl.SSLError
-        raise OSError(f"TLS files {files}: {error.strerror or error}") from error
-
-
-def tls_context(listen: TcpListen) -> ssl.SSLContext:
-    """Return the settings for mutual TLS.
-
-    Raises `OSError` with the names of the files that cannot be loaded.
-    """
-    context = new_context(ssl.PROTOCOL_TLS_SERVER)
-    with _named(f"{listen.cert_file} with {listen.key_file}"):
-        context.load_cert_chain(listen.cert_file, listen.key_file)
-    with _named(listen.ca_file):
-        context.load_verify_locations(listen.ca_file)
-    context.verify_mode = ssl.CERT_REQUIRED
-    return context

@@ -16,7 +16,7 @@ from typing import Any, cast
 from swarmd.base.errors import invariant
 from swarmd.base.ratelimit import LogThrottle
 from swarmd.http.hijack import Handler
-from swarmd.http.tls import TLSLayer, secured
+from swarmd.http.tls import TLSLayer, secured_by
 from swarmd.net.limits import ConnectionLimiter, network_of, peer_of
 
 # At most one line a minute, even if a client takes all connections on purpose.
@@ -41,17 +41,22 @@ def limited(
 async def listen_mutual(
     stack: AsyncExitStack,
     server: Callable[[], asyncio.Protocol],
-    context: ssl.SSLContext,
+    context: Callable[[], ssl.SSLContext],
     clients_max: int,
     per_address_max: int,
     **where: Any,
 ) -> asyncio.Server:
     """Listen with mutual TLS and the limits of `limited` until `stack` closes. Raises `OSError`.
 
-    `where` is for `create_server`.
+    `context` returns the settings for a new connection. `where` is for `create_server`.
     """
-    invariant(context.verify_mode == ssl.CERT_REQUIRED, "a handshake must prove a certificate")
-    factory = limited(secured(server, context), clients_max, per_address_max)
+
+    def checked() -> ssl.SSLContext:
+        made = context()
+        invariant(made.verify_mode == ssl.CERT_REQUIRED, "a handshake must prove a certificate")
+        return made
+
+    factory = limited(secured_by(server, checked), clients_max, per_address_max)
     listener = await asyncio.get_running_loop().create_server(factory, **where)
     stack.callback(listener.close)
     return listener

@@ -141,6 +141,8 @@ class TLSTransport(asyncio.Transport):
         tls = self._layer.tls
         if tls.server_side and name == "sslcontext":
             return tls.context
+        if tls.server_side and name == "ssl_object":
+            return tls
         if tls.server_side and name == "peercert":
             return tls.getpeercert()
         return self._tcp.get_extra_info(name, default)
@@ -222,8 +224,15 @@ def secured(
     """Return `factory` with TLS added to its connections, or unchanged if `context` is None."""
     if context is None:
         return factory
+    return secured_by(factory, lambda: context)
+
+
+def secured_by(
+    factory: Callable[[], asyncio.Protocol], context: Callable[[], ssl.SSLContext]
+) -> Callable[[], asyncio.Protocol]:
+    """Return `factory` with TLS added. `context` is asked for the settings of each connection."""
     throttle = Throttle()
-    return lambda: _ServerLayer(context, factory(), throttle)
+    return lambda: _ServerLayer(context(), factory(), throttle)
 
 
 async def open_secured(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 
 # The group for key exchange: OpenSSL's name of P-256, which every TLS 1.3 client must support.
@@ -26,6 +27,17 @@ def new_context(protocol: int) -> ssl.SSLContext:
         context.options |= ssl.OP_NO_TICKET
         context.num_tickets = 0
     return context
+
+
+def load_pair(context: ssl.SSLContext, cert_pem: bytes, key_pem: bytes) -> None:
+    """Load a certificate and its key. OpenSSL only takes file names, so use a file in memory."""
+    fd = os.memfd_create("swarmd-pair", os.MFD_CLOEXEC)
+    try:
+        with os.fdopen(os.dup(fd), "wb") as file:
+            file.write(key_pem.rstrip() + b"\n" + cert_pem)
+        context.load_cert_chain(f"/proc/self/fd/{fd}")
+    finally:
+        os.close(fd)
 
 
 def record_size(data: bytes, at: int = 0) -> int:

@@ -10,7 +10,6 @@ See docs/reference/protocol.md#tls.
 
 from __future__ import annotations
 
-import os
 import ssl
 from collections.abc import Iterable
 from contextlib import suppress
@@ -22,7 +21,7 @@ from msgspec.structs import replace
 
 from swarmd.base.confidential import Confidential
 from swarmd.cluster.ca import chains
-from swarmd.net.tls import new_context
+from swarmd.net.tls import load_pair, new_context
 
 # The cipher suites that stock nodes offer and accept below TLS 1.3. For TLS 1.3 OpenSSL's defaults
 # apply.
@@ -156,14 +155,3 @@ def _prepared(context: ssl.SSLContext, credentials: Credentials) -> ssl.SSLConte
     if credentials.cert_pem:
         load_pair(context, credentials.cert_pem, credentials.key_pem)
     return context
-
-
-def load_pair(context: ssl.SSLContext, cert_pem: bytes, key_pem: bytes) -> None:
-    """Load a certificate and its key. OpenSSL only takes file names, so use a file in memory."""
-    fd = os.memfd_create("swarmd-pair", os.MFD_CLOEXEC)
-    try:
-        with os.fdopen(os.dup(fd), "wb") as file:
-            file.write(key_pem.rstrip() + b"\n" + cert_pem)
-        context.load_cert_chain(f"/proc/self/fd/{fd}")
-    finally:
-        os.close(fd)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import logging
+from contextlib import closing
 from typing import Any, NamedTuple
 
 from aiohttp import web
@@ -15,7 +16,7 @@ from swarmd.base.clock import Clock
 from swarmd.http.errors import HTTPError
 from swarmd.ui.access import HostCheck, Sessions
 from swarmd.ui.calls import pass_on, target_of
-from swarmd.ui.daemon import Daemon
+from swarmd.ui.daemon import ClientDialer, Daemon
 from swarmd.ui.files import StaticFile, find_file
 
 log = logging.getLogger("ui")
@@ -49,7 +50,12 @@ class UIApp:
     """Handles the browser's requests for the web UI that shows one daemon's swarm."""
 
     def __init__(
-        self, daemon: Daemon, facts: UIInfo, host_check: HostCheck, sessions: Sessions, clock: Clock
+        self,
+        daemon: Daemon | ClientDialer,
+        facts: UIInfo,
+        host_check: HostCheck,
+        sessions: Sessions,
+        clock: Clock,
     ) -> None:
         self._daemon = daemon
         self._facts = facts
@@ -63,7 +69,12 @@ class UIApp:
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Handle one request. Every error becomes a status and a JSON message."""
         try:
-            return await self._dispatch(request)
+            self._host_check.check_host(request)
+            if isinstance(self._daemon, Daemon):
+                return await self._dispatch(request, self._daemon)
+            # No connection outlives the request, so none serves a client with another's rights.
+            with closing(Daemon(await self._daemon(request))) as daemon:
+                return await self._dispatch(request, daemon)
         except HTTPError as error:
             return _json({"message": error.message}, error.status)
         except web.HTTPRequestEntityTooLarge:
@@ -74,8 +85,7 @@ class UIApp:
             log.exception("%s request failed", request.method)
             return _json({"message": "internal error"}, 500)
 
-    async def _dispatch(self, request: web.BaseRequest) -> web.StreamResponse:
-        self._host_check.check_host(request)
+    async def _dispatch(self, request: web.BaseRequest, daemon: Daemon) -> web.StreamResponse:
         raw = request.raw_path
         path = raw.partition("?")[0]
         if path == "/session":
@@ -89,7 +99,9 @@ class UIApp:
             self._sessions.check(_bearer(request))
             changes = self._facts.changes
             target = target_of(request.method, raw.removeprefix(API), changes=changes)
-            return await pass_on(request, self._daemon, target, changes, _RESPONSE_HEADERS)
+            return await pass_on(request, daemon, target, changes, _RESPONSE_HEADERS)
+        if "Origin" in request.headers:  # a link from another page has none, and may lead here
+            self._host_check.check_client(request)
         if request.method not in ("GET", "HEAD"):
             raise HTTPError(405, "method not allowed")
         file = find_file(path)

@@ -33,6 +33,7 @@ READS = frozenset(
         "/swarmd/certificates",
         "/swarmd/tasks/changes",
         "/swarmd/tokens",
+        "/swarmd/whoami",
         "/tasks",
         "/tasks/*/why",
     }

@@ -9,13 +9,21 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import NamedTuple
+
+from aiohttp import web
 
 from swarmd.http.client import HEAD_BYTES_MAX, Connection, Dialer, Head, TcpClient, UnixClient
 
 _NOUN = "the daemon"
+
+ClientDialer = Callable[[web.BaseRequest], Awaitable[Dialer]]
+"""Authenticates a browser's request, and returns a dialer whose calls have that client's rights.
+
+Raises `HTTPError` for a client that is refused.
+"""
 
 
 class DaemonAddress(NamedTuple):

@@ -19,7 +19,7 @@ from swarmd.http.connlimit import limited, listen_mutual
 from swarmd.http.server import RawServer
 from swarmd.ui.access import HostCheck, Sessions, loopback_names
 from swarmd.ui.app import UIApp, UIInfo
-from swarmd.ui.daemon import Daemon, DaemonAddress
+from swarmd.ui.daemon import ClientDialer, Daemon, DaemonAddress
 
 # Maximum connections of browsers, each of which opens up to six. At the limit, the oldest one
 # without a request is closed.
@@ -34,12 +34,13 @@ WAITING_MAX = 1024
 class UIAddress(NamedTuple):
     """The address on which the web UI is served.
 
-    Port 0 takes a free one. Without TLS, `host` must be a loopback address.
+    Port 0 takes a free one. Without TLS, `host` must be a loopback address. `tls` returns the
+    settings for a new connection.
     """
 
     host: str
     port: int
-    tls: ssl.SSLContext | None = None
+    tls: Callable[[], ssl.SSLContext] | None = None
 
 
 class RunningUI(NamedTuple):
@@ -50,7 +51,9 @@ class RunningUI(NamedTuple):
 
 
 @asynccontextmanager
-async def serving(dialer: Dialer, facts: UIInfo, address: UIAddress) -> AsyncIterator[RunningUI]:
+async def serving(
+    dialer: Dialer | ClientDialer, facts: UIInfo, address: UIAddress
+) -> AsyncIterator[RunningUI]:
     """Serve the web UI for the daemon behind `dialer` until the block ends. Raises `OSError`."""
     clock, sessions = SystemClock(), Sessions(SystemEntropy())
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
@@ -58,10 +61,11 @@ async def serving(dialer: Dialer, facts: UIInfo, address: UIAddress) -> AsyncIte
     bound = socket.create_server((address.host, address.port), family=family, backlog=BROWSERS_MAX)
     port = int(bound.getsockname()[1])
     host_check = HostCheck(None if address.tls is not None else loopback_names(address.host, port))
-    daemon = Daemon(dialer)
+    daemon = Daemon(dialer) if isinstance(dialer, Dialer) else dialer
     ui = UIApp(daemon, facts._replace(needs_key=address.tls is None), host_check, sessions, clock)
     async with AsyncExitStack() as stack:
-        stack.callback(daemon.close)
+        if isinstance(daemon, Daemon):
+            stack.callback(daemon.close)
         server = RawServer(ui.handle)
         stack.push_async_callback(server.shut_down)
         where: dict[str, Any] = {"sock": bound, "backlog": ACCEPTED_AT_ONCE}

@@ -185,7 +185,7 @@ def test_words_after_the_image_belong_to_the_container(run: Run, daemon: FakeDae
         ("swarm join a b", "unexpected extra argument", 1),
         ("node nope", "No such command", 1),
         ("nope", "No such command", 1),
-        ("servce ls", "Did you mean one of: 'secret', 'service'?", 1),
+        ("servce ls", "Did you mean one of: 'secret', 'service', 'user'?", 1),
         ("node inspct", "Did you mean 'inspect'?", 1),
         ("help node inspct", "Did you mean 'inspect'?", 1),
         ("help node ls x", "No such command", 1),

@@ -18,7 +18,7 @@ import pytest
 
 from swarmctl.commands.ui import can_browse, listen_address
 from swarmd.engineapi import TcpListen
-from swarmd.engineapi.server import tls_context
+from swarmd.engineapi.listenertls import tls_context
 from tests.cli.conftest import Run
 from tests.harness.ca.tlsfiles import Authority
 from tests.harness.fakes.fakedaemon import FakeDaemon, serving

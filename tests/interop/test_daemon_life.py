@@ -94,7 +94,7 @@ def test_text_log_lines_carry_time_level_and_logger(place: Path) -> None:
     ("args", "text"),
     [
         (["--config", "/nonexistent/swarmd.toml"], "No such file or directory"),
-        (["-H", "tcp://127.0.0.1:2375"], "needs --tlscacert, --tlscert and --tlskey"),
+        (["--tlscert", "cert.pem"], "go together"),
         (["--no-such-flag"], "No such option"),
     ],
 )

@@ -215,6 +215,10 @@ class FakeBackend:
         self._do("explain", reference)
         return self.explained
 
+    def stored_resource(self, name: str) -> api.Resource | None:
+        """Return None: the simulated manager has no store."""
+        return None
+
     def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
         """Return the counts of a network without tasks."""
         return {"10.0.1.0/24": (3, 253)}

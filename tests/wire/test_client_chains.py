@@ -17,9 +17,8 @@ import pytest
 from swarmd.http.tls import secured
 from swarmd.net import clientchain, throttle
 from swarmd.net.clientchain import CERTIFICATES_MAX, PARTS_MAX, ChainCheck
-from swarmd.net.tls import new_context
+from swarmd.net.tls import load_pair, new_context
 from swarmd.net.tlsconnection import TlsConnection
-from swarmd.rpc.tls import load_pair
 from tests.wire.rpc_kit import Root, serving
 
 WAYS = pytest.mark.parametrize(

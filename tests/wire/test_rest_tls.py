@@ -19,9 +19,10 @@ from cryptography.x509.oid import NameOID
 
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
-from swarmd.daemon.ui import InProcessDialer
+from swarmd.daemon.ui import client_dialer
 from swarmd.engineapi import APIServer, EngineAPI, TcpListen
 from swarmd.engineapi import server as engineapi_server
+from swarmd.engineapi.listenertls import tls_context
 from swarmd.http import tls
 from swarmd.ui.app import UIInfo
 from swarmd.ui.server import UIAddress, serving
@@ -131,8 +132,9 @@ async def page(folder: Path) -> AsyncIterator[tuple[int, Callable[..., ssl.SSLCo
     """Do the same as `listening` for the page."""
     async with listening(folder) as (_, client):
         files = (str(folder / name) for name in ("client.pem", "server.pem", "server.key"))
-        place = UIAddress("127.0.0.1", 0, engineapi_server.tls_context(TcpListen("", 0, *files)))
-        link = InProcessDialer(EngineAPI(FakeBackend(), HOST, ManualClock()))
+        context = tls_context(TcpListen("", 0, *files))
+        place = UIAddress("127.0.0.1", 0, lambda: context)
+        link = await client_dialer(EngineAPI(FakeBackend(), HOST, ManualClock()))
         async with serving(link, UIInfo("d", "1"), place) as shown:
             yield shown.port, client
 

@@ -10,20 +10,22 @@ import re
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from swarmd.base.aio import cancel_and_wait
+from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import SwarmError
-from swarmd.daemon.config import TLSFiles, UIOptions
+from swarmd.daemon.config import UIOptions
 from swarmd.daemon.ui import serve_ui
+from swarmd.engineapi import EngineAPI, TcpListen
 from swarmd.http.errors import HTTPError
 from swarmd.ui.access import KEY_SECONDS, SESSIONS_MAX, Sessions
 from swarmd.ui.app import SECURITY
 from swarmd.ui.files import FOLDER, find_file
 from tests.harness.ca.tlsfiles import Authority
+from tests.wire.rest_kit import HOST, FakeBackend
 from tests.wire.ui_kit import Browser, RecordingDaemon, browsing, listening, showing
 
 
@@ -173,12 +175,13 @@ async def test_a_daemon_logs_where_its_ui_is_or_names_the_option(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     authority, ready = Authority(tmp_path / "ca"), asyncio.Event()
-    api: Any = RecordingDaemon()
+    api = EngineAPI(FakeBackend(), HOST, ManualClock())
     own = authority.issue("server")
-    files = TLSFiles(authority.ca, own.cert, own.key)
+    ca, cert, key = map(str, (authority.ca, own.cert, own.key))
 
     async def serve(port: int) -> None:
-        await serve_ui(UIOptions(f"127.0.0.1:{port}", changes=False), files, api, ready)
+        listen = TcpListen("127.0.0.1", port, ca, cert, key)
+        await serve_ui(UIOptions(f"127.0.0.1:{port}", changes=False), listen, api, ready)
 
     with caplog.at_level(logging.INFO):
         served = asyncio.ensure_future(serve(0))

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from swarmd.base.clock import ManualClock
-from swarmd.daemon.ui import InProcessDialer
+from swarmd.daemon.ui import client_dialer
 from swarmd.engineapi import EngineAPI, TcpListen
-from swarmd.engineapi.server import tls_context
+from swarmd.engineapi.listenertls import tls_context
 from swarmd.http.client import TcpClient
 from swarmd.http.errors import HTTPError
 from swarmd.ui import access
@@ -28,8 +28,8 @@ async def test_a_certificate_opens_a_session_and_nothing_else_does(
     authority = Authority(tmp_path / "ca")
     server, client = authority.issue("server"), authority.issue("client")
     files = TcpListen("127.0.0.1", 0, *map(str, (authority.ca, server.cert, server.key)))
-    link = InProcessDialer(EngineAPI(FakeBackend(), HOST, ManualClock()))
-    place = UIAddress(files.host, files.port, tls_context(files))
+    link = await client_dialer(EngineAPI(FakeBackend(), HOST, ManualClock()))
+    place = UIAddress(files.host, files.port, lambda: tls_context(files))
     async with asyncio.timeout(20), serving(link, UIInfo("d", "1"), place) as shown:
         address = f"127.0.0.1:{shown.port}"
         page = TcpClient(address, "page", authority.client_context(client), host=address)

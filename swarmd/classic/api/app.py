@@ -53,9 +53,7 @@ class ClassicAPI:
     def __init__(self, cluster: Cluster, creator: ContainerCreator, *, cors: bool = False) -> None:
         self._cluster = cluster
         self.cors = cors
-        self.origin_check: OriginCheck | None = (
-            None  # set by the server when it asks for no certificates
-        )
+        self.origin_check: OriginCheck | None = None  # set by the server
         # Set when a request met a bug. The server raises it, which ends the process.
         self.broken: asyncio.Future[None] | None = None
         self._routes: list[Route] = [

@@ -48,7 +48,9 @@ class ClassicServer:
             api.origin_check = OriginCheck(frozenset(names))
             if api.cors and names:
                 log.warning("--api-enable-cors has no effect without TLS: web pages are refused")
-        elif context.verify_mode is not ssl.CERT_REQUIRED and not api.cors:
+        elif api.cors:
+            log.warning("--api-enable-cors: any web page can use the certificate in a browser")
+        else:
             api.origin_check = OriginCheck(None)
         self.ports: list[int] = []  # of the TCP listeners, once serving
 

@@ -18,6 +18,7 @@ from swarmd.base.clock import Clock
 from swarmd.base.errors import InvalidArgument, NotFound, ResourceExhausted, SwarmError
 from swarmd.base.ratelimit import LogThrottle, TokenBucket
 from swarmd.classic.discovery.registry import DEFAULT_TTL_SECONDS, TokenRegistry, is_token
+from swarmd.http.origin import is_from_web_page
 from swarmd.net.limits import network_of
 
 # Clients can cause one of these lines per request, so most are left out.
@@ -62,7 +63,7 @@ class DiscoveryService:
             return _text(status, error.message if status != 500 else "internal error")
 
     async def _dispatch(self, request: web.BaseRequest) -> web.Response:
-        if "Origin" in request.headers:
+        if is_from_web_page(request):
             return _text(403, "requests of web pages are refused")
         prefix, found, rest = request.path.rstrip("/").rpartition("/clusters")
         token = rest[1:]

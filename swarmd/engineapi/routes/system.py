@@ -136,6 +136,8 @@ async def info(context: Context, call: RestCall) -> web.StreamResponse:
     warnings = [*(out.get("Warnings") or []), *engine_warnings, *swarm.get("Warnings", [])]
     if audit_warning := context.backend.audit_warning():
         warnings.append(f"WARNING: {audit_warning}")
+    obstacles = {listener.obstacle() for listener in context.listeners} - {""}
+    warnings += [f"WARNING: nobody can connect over TCP: {text}" for text in obstacles]
     out["Warnings"] = warnings or None
     return call.replies.json(out)
 

@@ -1,12 +1,31 @@
-"""The users of the API, below /swarmd. Stock engines do not have these paths."""
+"""The users of the API, below /swarmd. Stock engines do not have these paths.
+
+Users and their CA are stored with stock Control calls, so all of this also works while a stock
+manager leads. The shapes are in docs/reference/users.md.
+"""
 
 from __future__ import annotations
 
-from aiohttp import web
+from contextlib import suppress
 
-from swarmd.engineapi.call import RestCall
+from aiohttp import web
+from google.protobuf.any_pb2 import Any as Payload
+from msgspec.structs import replace
+
+from swarmd import api
+from swarmd.base.errors import AlreadyExists, NotFound
+from swarmd.cluster.access import authority, users
+from swarmd.cluster.access.users import User
+from swarmd.cluster.ca.certificates import SigningCA
+from swarmd.engineapi.call import RestCall, Subject
 from swarmd.engineapi.context import Context
+from swarmd.engineapi.convert.common import Json
+from swarmd.engineapi.convert.fields import Fields
+from swarmd.engineapi.convert.user import certificate_request, name_of, user_json, user_of
+from swarmd.engineapi.errors import HTTPError, not_found
 from swarmd.engineapi.routes import Table
+
+_NO_LISTENER = "this daemon does not listen on TCP: start a manager with -H tcp://0.0.0.0:2376"
 
 
 async def whoami(context: Context, call: RestCall) -> web.StreamResponse:
@@ -22,6 +41,159 @@ async def whoami(context: Context, call: RestCall) -> web.StreamResponse:
     )
 
 
+async def create(context: Context, call: RestCall) -> web.StreamResponse:
+    """Create a user, and sign its certificate for the key in the request's CSR."""
+    fields = await call.fields("swarmd.User")
+    user = user_of(fields.text("Name"), fields)
+    call.subject = Subject("user", name=user.name)
+    user, issued = await _issue(context, user, fields)
+    try:
+        stored = await _create(
+            context, users.EXTENSION, users.resource_name(user.name), users.encode(user)
+        )
+    except AlreadyExists:
+        text = f"user {user.name} exists: `swarmctl user renew` gives it a new certificate"
+        raise HTTPError(409, text) from None
+    call.subject = Subject("user", stored.id, user.name)
+    return call.replies.json({**user_json(stored, context.clock.now()), **issued}, status=201)
+
+
+async def listing(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return all users by name, also expired ones."""
+    found = sorted(await _resources(context, users.EXTENSION), key=name_of)
+    return call.replies.json([user_json(stored, context.clock.now()) for stored in found])
+
+
+async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return one user."""
+    return call.replies.json(user_json(await _find(context, call), context.clock.now()))
+
+
+async def update(context: Context, call: RestCall) -> web.StreamResponse:
+    """Replace a user's role, stacks and grants. Its certificate stays."""
+    version, fields = call.object_version("user"), await call.fields("swarmd.User")
+    stored = await _find(context, call)
+    old = _readable(stored)
+    user = replace(user_of(old.name, fields), fingerprint=old.fingerprint, expires=old.expires)
+    stored = await _replace(context, call, stored.id, version, user)
+    return call.replies.json(user_json(stored, context.clock.now()))
+
+
+async def renew(context: Context, call: RestCall) -> web.StreamResponse:
+    """Give a user a new certificate. The one before opens nothing from then on."""
+    fields = await call.fields("swarmd.User")
+    stored = await _find(context, call)
+    user, issued = await _issue(context, _readable(stored), fields)
+    stored = await _replace(context, call, stored.id, stored.meta.version.index, user)
+    return call.replies.json({**user_json(stored, context.clock.now()), **issued})
+
+
+async def revoke(context: Context, call: RestCall) -> web.StreamResponse:
+    """Delete a user. When this responds, no manager accepts its certificate any more."""
+    stored = await _find(context, call)
+    context.sessions.discard(call.request.protocol)
+    await _remove(context, stored)
+    await context.sessions.outlast_leases()
+    return call.replies.empty(204)
+
+
+async def reset(context: Context, call: RestCall) -> web.StreamResponse:
+    """Delete all users and their CA, and return their names. The next user gets a new CA."""
+    context.sessions.discard(call.request.protocol)
+    found = await _resources(context, users.EXTENSION)
+    for stored in (*found, *await _resources(context, authority.EXTENSION)):
+        await _remove(context, stored)
+    await context.sessions.outlast_leases()
+    return call.replies.json({"Revoked": sorted(map(name_of, found))})
+
+
+async def _issue(context: Context, user: User, fields: Fields) -> tuple[User, Json]:
+    """Sign a certificate. Returns `user` with it, and what a client needs to connect."""
+    key, ttl = certificate_request(fields)
+    ca = await _authority(context)
+    signed = authority.sign_user(ca, user.name, key, context.clock.now(), ttl, context.entropy)
+    listeners = context.listeners
+    roots = dict.fromkeys([ca.cert_pem, *(one.server_roots for one in listeners)])
+    issued = {
+        "Certificate": signed.pem.decode(),
+        "CACertificate": b"".join(roots).decode(),
+        "Hosts": [one.url for one in listeners],
+        "Warnings": [] if listeners else [_NO_LISTENER],
+    }
+    return replace(user, fingerprint=signed.fingerprint, expires=signed.expires), issued
+
+
+async def _authority(context: Context) -> SigningCA:
+    """Return the users' CA. It is made when it is first needed."""
+    while not (found := await _resources(context, authority.EXTENSION)):
+        made = authority.encode(authority.new_authority(context.clock.now(), context.entropy))
+        with suppress(AlreadyExists):  # another request was faster
+            await _create(context, authority.EXTENSION, authority.EXTENSION, made)
+    return authority.decode(found[0].payload.value)
+
+
+async def _resources(context: Context, kind: str) -> list[api.Resource]:
+    request = api.ListResourcesRequest(filters=api.ListResourcesRequest.Filters(kind=kind))
+    return list((await context.ask("Control/ListResources", request)).resources)
+
+
+async def _find(context: Context, call: RestCall) -> api.Resource:
+    """Return the user with the name, or else the whole id, in the path. Raises a 404."""
+    found = await _resources(context, users.EXTENSION)
+    stored = {**{one.id: one for one in found}, **{name_of(one): one for one in found}}.get(
+        call.ident
+    )
+    if stored is None:
+        raise not_found(f"user {call.ident} not found")
+    call.subject = Subject("user", stored.id, name_of(stored))
+    return stored
+
+
+def _readable(stored: api.Resource) -> User:
+    user = users.decode(stored.payload)
+    if user is None:
+        raise HTTPError(409, f"user {name_of(stored)} is of a later release: ask such a manager")
+    return user
+
+
+async def _create(context: Context, kind: str, name: str, payload: Payload) -> api.Resource:
+    with suppress(AlreadyExists):
+        extension = api.CreateExtensionRequest(annotations=api.Annotations(name=kind))
+        await context.ask("Control/CreateExtension", extension)
+    annotations = api.Annotations(name=name)
+    request = api.CreateResourceRequest(annotations=annotations, kind=kind, payload=payload)
+    created: api.Resource = (await context.ask("Control/CreateResource", request)).resource
+    return created
+
+
+async def _replace(
+    context: Context, call: RestCall, resource_id: str, version: int, user: User
+) -> api.Resource:
+    """Store `user`, and wait until no manager goes by what was stored before."""
+    context.sessions.discard(call.request.protocol)
+    request = api.UpdateResourceRequest(
+        resource_id=resource_id,
+        resource_version=api.Version(index=version),
+        payload=users.encode(user),
+    )
+    updated: api.Resource = (await context.ask("Control/UpdateResource", request)).resource
+    await context.sessions.outlast_leases()
+    return updated
+
+
+async def _remove(context: Context, stored: api.Resource) -> None:
+    with suppress(NotFound):
+        request = api.RemoveResourceRequest(resource_id=stored.id)
+        await context.ask("Control/RemoveResource", request)
+
+
 ROUTES: Table = {
     ("GET", "/swarmd/whoami"): whoami,
+    ("POST", "/swarmd/users"): create,
+    ("GET", "/swarmd/users"): listing,
+    ("GET", "/swarmd/users/*"): inspect,
+    ("POST", "/swarmd/users/*/update"): update,
+    ("POST", "/swarmd/users/*/renew"): renew,
+    ("DELETE", "/swarmd/users/*"): revoke,
+    ("DELETE", "/swarmd/user-ca"): reset,
 }

@@ -189,7 +189,7 @@ def test_tls_alone_verifies_nobody(tmp_path: Path) -> None:
         contexts(tls=False, verify=True, ca="/none", **pair)
 
 
-def test_web_pages_are_refused_where_clients_need_no_certificate(tmp_path: Path) -> None:
+def test_web_pages_are_refused_unless_tls_and_cors_are_asked_for(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca")
     files = authority.issue("m")
     pair = {"ca": str(authority.ca), "cert": str(files.cert), "key": str(files.key)}
@@ -204,7 +204,7 @@ def test_web_pages_are_refused_where_clients_need_no_certificate(tmp_path: Path)
     assert found == [plain, plain, OriginCheck(None), None]
     api = ClassicAPI(cast(Any, None), cast(Any, None))
     ClassicServer(api, ["Master.example:2375"], verified)
-    assert api.origin_check is None
+    assert api.origin_check == OriginCheck(None)
 
 
 async def test_create_join_and_list_against_a_service(tmp_path: Path) -> None:

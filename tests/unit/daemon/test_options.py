@@ -109,8 +109,17 @@ def test_command_line_beats_environment_beats_file(tmp_path: Path) -> None:
     assert settings.hostname == "line"
 
 
+FILES = ["--tlscacert", "ca.pem", "--tlscert", "cert.pem", "--tlskey", "key.pem"]
 REFUSED: list[tuple[list[str], str]] = [
-    (["-H", "tcp://127.0.0.1:2375"], "needs --tlscacert, --tlscert and --tlskey"),
+    (["-H", "tcp://127.0.0.1"], "missing port"),
+    (["--tls-san", "a b"], "want a DNS name or an IP address"),
+    ([*FILES, "--tls-san", "a.example"], "the daemon makes no certificate"),
+    (["--tls-role", "ci=viewer"], "need --tlscacert"),
+    (["--tls-default-role", "viewer"], "need --tlscacert"),
+    ([*FILES, "--tls-role", "viewer"], "want CN=ROLE"),
+    ([*FILES, "--tls-role", "ci=viewer", "--tls-role", "ci=admin"], "once for a CN"),
+    ([*FILES, "--tls-role", "ci=root"], "use viewer, deployer or admin"),
+    ([*FILES, "--tls-role", "ci=admin:shop"], "only a deployer has stacks"),
     (["-H", "fd://"], "want unix://PATH or tcp://ADDR:PORT"),
     (["-H", "unix://"], "want unix://PATH or tcp://ADDR:PORT"),
     (["--tlscert", "c.pem"], "go together"),
@@ -118,7 +127,7 @@ REFUSED: list[tuple[list[str], str]] = [
     (["--discovery-listen", "0.0.0.0:7000"], "needs a certificate and key"),
     (["--discovery-listen", "127.0.0.1:7000", "--discovery-tlscert", "c"], "go together"),
     (["--discovery-tlskey", "k.pem"], "need --discovery-listen"),
-    (["--ui-listen", "127.0.0.1:0"], "needs --tlscacert, --tlscert and --tlskey"),
+    (["--ui-listen", "127.0.0.1"], "missing port"),
     (["--ui-allow-changes"], "needs --ui-listen"),
     (["--log-level", "loud"], "Invalid value for '--log-level'"),
 ]
@@ -182,3 +191,16 @@ def test_privileges_are_allowed_by_name(tmp_path: Path) -> None:
         assert isinstance(settings, DaemonConfig)
         assert settings.allow_privileges == expected
     assert "or all, not 'root'" in str(resolved(["--allow-privileges=root"]))
+
+
+def test_file_gives_roles_to_the_clients_of_the_own_ca(tmp_path: Path) -> None:
+    file = tmp_path / "swarmd.toml"
+    file.write_text('tls-role = ["a=b=admin", "ci=deployer:shop,blog"]\ntls-default-role = "none"')
+    settings = resolved([*FILES, "--config", str(file)])
+    assert isinstance(settings, DaemonConfig)
+    rights = {cn: (one.name, one.role, one.stacks) for cn, one in settings.tls_roles.named.items()}
+    assert rights == {
+        "a=b": ("cert:a=b", "admin", ()),
+        "ci": ("cert:ci", "deployer", ("shop", "blog")),
+    }
+    assert settings.tls_roles.default is None

@@ -1,0 +1,108 @@
+"""The users of the REST API, and how they are stored.
+
+Each is a `Resource` whose payload is the `User` as JSON. See docs/decisions/0081-users.md.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+import msgspec
+from google.protobuf.any_pb2 import Any as Payload
+from msgspec import Struct
+
+from swarmd.base.errors import InvalidArgument
+from swarmd.cluster.access.principal import Principal, Role
+
+EXTENSION = "swarmd.user"
+"""The kind of these resources."""
+VALID, EXPIRED, REVOKED, REPLACED = "valid", "expired", "revoked", "replaced"
+# Maximum number of one user's stacks, and of its grants.
+RIGHTS_MAX = 256
+_TYPE_URL = "type.swarmd/user"
+# Lower case, because the store compares names without case. A common name has at most 64 letters.
+_NAME = re.compile(r"[a-z0-9][a-z0-9_.@-]{0,63}")
+_STACK = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
+_NAME_OF_TASKS = "task"
+
+
+class User(Struct, frozen=True, forbid_unknown_fields=True):
+    """One user. An unknown field may be a limit of a later release, so it cannot be ignored."""
+
+    name: str
+    role: Role
+    stacks: tuple[str, ...] = ()
+    grants: tuple[str, ...] = ()
+    fingerprint: str = ""
+    """SHA-256, in hexadecimal, of the only certificate that identifies this user."""
+    expires: float = 0.0
+    """The end of that certificate, in seconds since the epoch."""
+
+    def principal(self, address: str) -> Principal:
+        """Return this user as the client of a request from the IP address `address`."""
+        return Principal(self.name, self.role, self.stacks, self.grants, address)
+
+
+def state(user: User | None, fingerprint: str, now: float) -> str:
+    """Return `VALID` if the certificate with `fingerprint` identifies `user`, else the reason.
+
+    `user` is what is stored under the certificate's name, or None.
+    """
+    if user is None:
+        return REVOKED
+    if user.fingerprint != fingerprint:
+        return REPLACED
+    return VALID if now < user.expires else EXPIRED
+
+
+def check_name(name: str) -> None:
+    """Raise `InvalidArgument` if no user can have this name."""
+    if not _NAME.fullmatch(name):
+        raise InvalidArgument(
+            f"invalid user name {name[:80]!r}: use up to 64 lower-case letters, digits and "
+            "_ . @ -, and begin with a letter or digit"
+        )
+    if name == _NAME_OF_TASKS:
+        raise InvalidArgument(f"the name {name} is reserved for the socket in tasks")
+
+
+def parse_role(text: str) -> Role:
+    """Return the role with this name. Raises `InvalidArgument`."""
+    try:
+        return Role(text)
+    except ValueError:
+        raise InvalidArgument(f"invalid role {text!r}: use viewer, deployer or admin") from None
+
+
+def check_rights(role: Role, stacks: Sequence[str], grants: Sequence[str]) -> None:
+    """Raise `InvalidArgument` unless a client with `role` can have these stacks and grants."""
+    if role is not Role.DEPLOYER and (stacks or grants):
+        raise InvalidArgument(
+            f"only a deployer has stacks and grants: the role {role} holds for the whole swarm"
+        )
+    if max(len(stacks), len(grants)) > RIGHTS_MAX:
+        raise InvalidArgument(f"a deployer can have at most {RIGHTS_MAX} stacks and as many grants")
+    for stack in stacks:
+        if not _STACK.fullmatch(stack):
+            raise InvalidArgument(
+                f"invalid stack name {stack[:80]!r}: give each stack by its whole name"
+            )
+
+
+def resource_name(name: str) -> str:
+    """Return the name of the `Resource` for the user `name`."""
+    return f"{EXTENSION}.{name}"
+
+
+def encode(user: User) -> Payload:
+    """Return the payload of the user's `Resource`."""
+    return Payload(type_url=_TYPE_URL, value=msgspec.json.encode(user))
+
+
+def decode(payload: Payload) -> User | None:
+    """Read the payload of a user's `Resource`; None if this release cannot."""
+    try:
+        return msgspec.json.decode(payload.value, type=User)
+    except msgspec.DecodeError:
+        return None
