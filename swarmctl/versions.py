@@ -12,11 +12,11 @@ from typing import Any
 
 from swarmctl.client import Client
 from swarmctl.errors import ApiError
+from swarmd.base.labels import VERSION_OF_LABEL
 from swarmd.gocompat.times import parse_time
 
 Json = dict[str, Any]
 KINDS = ("secret", "config")
-VERSION_OF_LABEL = "swarmd.version-of"
 NAME_CHARS_MAX = 64
 
 

@@ -29,6 +29,7 @@ from swarmctl.options import (
 )
 from swarmctl.output import echo, is_terminal, stdin_text, warn
 from swarmctl.paramtypes import CIDRS, DURATION, UINT32
+from swarmd.base.labels import TOKENS_FOR_ADMINS
 from swarmd.gocompat.durations import show_duration
 from swarmd.gocompat.strconv import quote
 
@@ -217,6 +218,8 @@ def join_token(client: Client, role: str, quiet: bool, rotate: bool) -> None:
             "the permanent join tokens of this swarm are turned off: "
             f"use 'swarmctl token create --role {role}'"
         )
+    if swarm["JoinTokens"][role.capitalize()] == TOKENS_FOR_ADMINS:
+        raise CliError("permission denied: join tokens need the role admin")
     if rotate:
         update_swarm(client, swarm, (role,))
         if not quiet:

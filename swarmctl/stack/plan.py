@@ -17,7 +17,7 @@ from swarmctl.stack.checks import check_stack
 from swarmctl.stack.compose import Json
 from swarmctl.stack.convert import Stack
 from swarmctl.stack.diff import differences
-from swarmd.base.labels import NAMESPACE_LABEL, dependencies_of
+from swarmd.base.labels import NAMESPACE_LABEL, VERSION_OF_LABEL, dependencies_of
 
 
 @dataclass
@@ -200,7 +200,7 @@ def _external(stack: Stack, kind: str, name: str, listed: list[Json]) -> Json | 
 
 def _relabel(kind: str, old: Json, labels: Json) -> Iterator[Step]:
     before = old["Spec"]["Labels"]
-    after = labels | {key: before[key] for key in before if key == versions.VERSION_OF_LABEL}
+    after = labels | {key: before[key] for key in before if key == VERSION_OF_LABEL}
     if details := _lines({"Labels": before}, {"Labels": after}):
         yield Step("update", kind, _name(old), old["Spec"] | {"Labels": after}, old, details)
 

@@ -90,6 +90,9 @@ class ServiceConverter:
             }
         )
         set_privileges(task, self._privileges(task["ContainerSpec"]))
+        if labels.SOCKET_LABEL in own:  # as the daemon does, so that a plan finds no difference
+            task["ContainerSpec"]["Labels"][labels.LIMITED_SOCKET_LABEL] = "true"
+            task["Placement"].setdefault("Constraints", []).append(labels.LIMITED_SOCKET_CONSTRAINT)
         mode = self._mode()
         spec = {
             "Name": self._context.service_name(self._key),

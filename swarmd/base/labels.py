@@ -21,6 +21,14 @@ PRIVILEGES = ("devices", "gpus", "ipc", "pid", "privileged", "security-opt")
 ALLOW_LABEL_PREFIX = "swarmd.allow."
 """With a name of `PRIVILEGES`: the engine label, with the value `true`, of nodes that allow it."""
 ALLOW_FLAG = "--allow-privileges"
+VERSION_OF_LABEL = "swarmd.version-of"  # of a secret or config: the name of its first version
+SOCKET_LABEL = "swarmd.socket"
+"""Of a service, with the value `viewer`: its tasks' Docker socket has a viewer's rights."""
+LIMITED_SOCKET_LABEL = "swarmd.socket-limited"
+"""With the value `true`: of such a service's containers, and of engines that can run them."""
+LIMITED_SOCKET_CONSTRAINT = f"engine.labels.{LIMITED_SOCKET_LABEL}==true"
+TOKENS_FOR_ADMINS = "only-admins-may-read-join-tokens"  # what others get in their place
+DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 
 _DEPENDENCY = re.compile(rf"([\w-]+)(?::({'|'.join(CONDITIONS)}))?(:optional)?", re.ASCII)
 _CDI_DEVICE = re.compile(r"[\w.-]+/[\w.-]+=[\w.:-]+", re.ASCII)

@@ -32,7 +32,7 @@ from swarmd.daemon.metrics import MetricsServer
 from swarmd.daemon.notify import is_host_stopping, notify
 from swarmd.daemon.reload import Reloader
 from swarmd.daemon.stackdump import write_stacks
-from swarmd.daemon.tasksocket import TaskSocket
+from swarmd.daemon.tasksocket import TaskSockets
 from swarmd.daemon.ui import serve_ui
 from swarmd.engineapi.app import EngineAPI
 from swarmd.engineapi.audit import Auditor
@@ -81,19 +81,18 @@ async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) ->
     """Run the node, the REST API and the metrics endpoint until a signal arrives."""
     stop, hangup = asyncio.Event(), asyncio.Event()
     handle_signals(config, stop, hangup)
-    task_socket = TaskSocket(
-        config.run_dir / "api", partial(find_engine, config.engine), unix_paths(config)
-    )
-    if config.engine != "none":
+    sockets = TaskSockets(config.run_dir, partial(find_engine, config.engine), unix_paths(config))
+    for task_socket in sockets.by_role.values() if config.engine != "none" else ():
         task_socket.open()
     requests = RequestLog(config.state_dir / "audit", SystemClock())
-    node, rest_api, engine = build(config, task_socket, requests)
+    node, rest_api, engine = build(config, sockets, requests)
     node_ready, api_ready, hub_ready, ui_ready = (asyncio.Event() for _ in range(4))
     metrics = MetricsServer(partial(all_metrics, node))
     # Nested, so that requests in progress are answered before the node stops.
     async with Tasks() as below, contextlib.aclosing(metrics), Tasks() as above:
-        below.spawn(task_socket.run(), "task-socket")
         below.spawn(requests.run(asyncio.Event()), "request-log")
+        for task_socket in sockets.by_role.values():
+            below.spawn(task_socket.run(), "task-socket")
         below.spawn(node.run(node_ready), "node")
         await node_ready.wait()
         await metrics.listen(config.metrics_addr)
@@ -158,7 +157,7 @@ def calm_collector() -> None:
 
 
 def build(
-    config: DaemonConfig, task_socket: TaskSocket, requests: RequestLog
+    config: DaemonConfig, sockets: TaskSockets, requests: RequestLog
 ) -> tuple[SwarmNode, APIServer, DockerEngine]:
     """Create the node, the REST API and the local engine's describer, with all that they need."""
     clock, entropy = SystemClock(), SystemEntropy()
@@ -166,9 +165,7 @@ def build(
     engine, own_id = DockerEngine(find, config.allow_privileges), daemon_id(config.state_dir)
     obstacle = partial(network_obstacle, config, engine)
     process, calls = ServiceProcess(config.run_dir), partial(engine_calls, find)
-    network = NodeNetwork(
-        process, calls, obstacle, config.gossip_listen, on_leave=task_socket.release
-    )
+    network = NodeNetwork(process, calls, obstacle, config.gossip_listen, on_leave=sockets.release)
     payload_dirs = [config.run_dir / "tasks"]
     if os.geteuid() != 0 and (private := os.environ.get("XDG_RUNTIME_DIR")):
         payload_dirs.append(Path(private, f"swarmd-{own_id}"))
@@ -184,7 +181,7 @@ def build(
         records,
         clock,
         networks=network.tasks,
-        api_socket=task_socket,
+        api_sockets=sockets.by_role,
         allowed_privileges=config.allow_privileges,
     )
     deps = NodeDeps(
@@ -217,7 +214,8 @@ def build(
     app.auditor = Auditor(app.context, requests)
     app.authenticator.roles = config.tls_roles
     app.context.networks = NodeLocalNetworks(network)
-    listeners = [task_socket.listener] if task_socket.listener else []
+    app.context.listen_ports = listen_ports(config)
+    listeners = sockets.listeners()
     paths, tcp = unix_paths(config), tcp_listeners(config)
     return node, APIServer(app, unix_paths=paths, listeners=listeners, tcp=tcp), engine
 
@@ -229,6 +227,15 @@ def network_obstacle(config: DaemonConfig, engine: DockerEngine) -> str:
     if config.gossip_listen == "none":
         return f"{TURNED_OFF}--gossip-listen none"
     return engine.overlay_obstacle and f"{SUBJECT} {engine.overlay_obstacle}"
+
+
+def listen_ports(config: DaemonConfig) -> frozenset[int]:
+    """Return the ports in the daemon's options, which no deployer's service may take over."""
+    addresses = [host for host in config.hosts if host.startswith("tcp://")]
+    addresses += [config.metrics_addr, config.gossip_listen]
+    addresses += [each.listen for each in (config.ui, config.discovery) if each is not None]
+    ends = (address.rpartition(":")[2] for address in addresses)
+    return frozenset(int(end) for end in ends if end.isdecimal())
 
 
 def unix_paths(config: DaemonConfig) -> list[str]:

@@ -16,17 +16,18 @@ import socket
 import struct
 import subprocess
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from swarmd.base.entropy import SystemEntropy, new_id
+from swarmd.base.labels import DOCKER_SOCKETS
+from swarmd.cluster.access.principal import Principal, Role
 from swarmd.daemon import socketkeeper
 from swarmd.worker.executor.base import TaskFailed
 
 log = logging.getLogger(__name__)
 
-USUAL_PATHS = ("/var/run/docker.sock", "/run/docker.sock")
 KEEPER_TIMEOUT_SECONDS = 5.0
 KEEPER_RESTART_SECONDS = 1.0
 BACKLOG = 512
@@ -63,8 +64,17 @@ class TaskSocket:
 
     def stands_for(self, source: str) -> bool:
         """True if a bind mount of the host's path `source` is to get this socket instead."""
-        known = filter(None, (*USUAL_PATHS, self._find_engine(), *self._api_paths))
-        return os.path.realpath(source) in {os.path.realpath(path) for path in known}
+        return Path(os.path.realpath(source)) in self._replaced()
+
+    def is_bypassed_by(self, source: str) -> bool:
+        """True if the host's path `source` is, or contains, another socket of swarmd or Docker."""
+        siblings = self._directory.parent.resolve().glob("api*/*")
+        real = os.path.realpath(source)
+        return any(path.is_relative_to(real) for path in (*self._replaced(), *siblings))
+
+    def _replaced(self) -> set[Path]:
+        known = filter(None, (*DOCKER_SOCKETS, self._find_engine(), *self._api_paths))
+        return {Path(os.path.realpath(path)) for path in known}
 
     def is_lost(self, source: str) -> bool:
         """True if `source` is a socket of an earlier run on which nobody listens any more."""
@@ -162,6 +172,28 @@ class TaskSocket:
         keeper.setblocking(False)
         self._keeper = keeper
         self._kept.set()
+
+
+class TaskSockets:
+    """The socket with an admin's rights, and the one with a viewer's."""
+
+    def __init__(
+        self, run_dir: Path, find_engine: Callable[[], str | None], api_paths: Sequence[str]
+    ) -> None:
+        self.by_role = {
+            Role.ADMIN: TaskSocket(run_dir / "api", find_engine, api_paths),
+            Role.VIEWER: TaskSocket(run_dir / "api-ro", find_engine, api_paths),
+        }
+
+    def listeners(self) -> dict[socket.socket, Principal]:
+        """Return the open sockets, each with whom its clients are taken for."""
+        pairs = self.by_role.items()
+        return {each.listener: Principal("task", role) for role, each in pairs if each.listener}
+
+    def release(self) -> None:
+        """Let the keepers end: no container has a socket any more."""
+        for each in self.by_role.values():
+            each.release()
 
 
 def _listening(path: Path) -> socket.socket:

@@ -18,6 +18,7 @@ from swarmd.base.errors import InvariantViolation, SwarmError
 from swarmd.engineapi import registry
 from swarmd.engineapi.audit import Auditor
 from swarmd.engineapi.authentication import Authenticator
+from swarmd.engineapi.authorization import authorize
 from swarmd.engineapi.backend import Backend, HostFacts
 from swarmd.engineapi.call import BODY_BYTES_MAX, Replies, RestCall
 from swarmd.engineapi.context import NEWEST, OLDEST, Context, DescribeImage
@@ -200,7 +201,8 @@ class EngineAPI:
                 f"client version {prefix} is too new. Maximum supported API version is "
                 f"{self._newest[0]}.{self._newest[1]}"
             )
-        return await route(self.context, RestCall(request, path, version, self._replies))
+        call = RestCall(request, path, version, self._replies)
+        return await route(await authorize(self.context, call), call)
 
     async def _try_probe(self) -> None:
         try:

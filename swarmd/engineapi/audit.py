@@ -129,16 +129,17 @@ class Auditor:
 
     @web.middleware
     async def _before_route(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Prepare the entry of a request that is authorized.
+        """Prepare the entry of a request that is authenticated.
 
         Raises a 503 `HTTPError` if the entry would be lost. Admins go on: they must free the disk.
         """
         pending = request[_PENDING_KEY]
         if pending.audited:
             is_change = request.method not in _READS
-            if is_change and self._sink.is_full and _client(request).role is not Role.ADMIN:
+            is_admin = _client(request).role is Role.ADMIN  # only they will reach the engine
+            if is_change and self._sink.is_full and not is_admin:
                 raise unavailable(LOG_FULL)
-            if pending.engine is not None and pending.engine.lookup:
+            if is_admin and pending.engine is not None and pending.engine.lookup:
                 await self._look_up(notes_of(request), pending.engine)
         return await handler(request)
 

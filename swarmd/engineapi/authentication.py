@@ -26,7 +26,6 @@ from swarmd.http.origin import OriginCheck, is_local
 from swarmd.http.server import RawServer
 from swarmd.net.limits import peer_of
 
-TASK = Principal("task", Role.ADMIN)
 _UCRED = struct.Struct("iII")  # pid, uid and gid: unix(7)
 _INVALID_USER = {
     users.REVOKED: "user {} was revoked",

@@ -68,6 +68,10 @@ class Context(Struct):
     # Whether an entry of the engine's list of containers belongs to a task.
     is_task: Callable[[dict[str, Any]], bool] = lambda listed: False
     task_texts: TaskJsonCache = field(default_factory=TaskJsonCache)
+    # The TCP ports on which this daemon serves operators.
+    listen_ports: frozenset[int] = frozenset()
+    # Only in the copy for one request of a viewer or deployer: see `authorization`.
+    restrict: Callable[[RpcClient], RpcClient] | None = None
     _seen: tuple[RpcClient, str] | None = None
     _engine: EngineClient | None = None
 
@@ -84,7 +88,7 @@ class Context(Struct):
         Raises a 503 with the stock engine's text when this node cannot reach a manager.
         """
         try:
-            return self.backend.control()
+            control = self.backend.control()
         except SwarmError as error:
             # No call was made. The state is read only in this case, because this runs for every
             # request.
@@ -92,6 +96,7 @@ class Context(Struct):
             if not local.control_available:
                 raise why_no_manager(local) from error
             raise plain(error) from error
+        return control if self.restrict is None else self.restrict(control)
 
     async def ask(self, method: str, request: Message) -> Any:
         """Call a gRPC method of the manager, such as `Control/GetNode`, and return its response.

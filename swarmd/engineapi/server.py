@@ -7,12 +7,13 @@ import grp
 import logging
 import os
 import socket
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 
 from swarmd.base.aio import Tasks
+from swarmd.cluster.access.principal import Principal
 from swarmd.engineapi.app import EngineAPI
-from swarmd.engineapi.authentication import TASK, acting_as
+from swarmd.engineapi.authentication import acting_as
 from swarmd.engineapi.listenertls import ListenerTLS, TcpListen
 from swarmd.http.connlimit import limited, listen_mutual
 from swarmd.http.server import RawServer
@@ -38,13 +39,16 @@ class APIServer:
         api: EngineAPI,
         *,
         unix_paths: Sequence[str] = (),
-        listeners: Sequence[socket.socket] = (),
+        listeners: Mapping[socket.socket, Principal] | None = None,
         group: str = "docker",
         tcp: Sequence[TcpListen] = (),
     ) -> None:
-        """`listeners` are unix sockets that listen already; their files are left alone."""
+        """`listeners` are unix sockets that listen already, with who their clients are.
+
+        Their files are left alone.
+        """
         self.api = api
-        self._listeners = list(listeners)
+        self._listeners = dict(listeners or {})
         self._unix_paths = list(unix_paths)
         self._group = group
         self._tcp = list(tcp)
@@ -69,10 +73,10 @@ class APIServer:
             for path in self._unix_paths:
                 await listen_unix(stack, limited(web_server, most, most), path, BACKLOG_MAX)
                 _give_to_group(path, self._group)
-            for listener in self._listeners:
+            for listener, principal in self._listeners.items():
                 # A limit of their own: tasks must not crowd out the operator.
                 factory, loop = (
-                    limited(acting_as(web_server, TASK), most // 2, most // 2),
+                    limited(acting_as(web_server, principal), most // 2, most // 2),
                     asyncio.get_running_loop(),
                 )
                 served = await loop.create_unix_server(

@@ -11,8 +11,8 @@ from swarmctl.stack import compose
 from swarmctl.stack.compose import Json, Project, Source
 from swarmctl.stack.convert import Stack, convert
 from swarmctl.stack.plan import Stored, plan
-from swarmctl.versions import VERSION_OF_LABEL, references
-from swarmd.base.labels import NAMESPACE_LABEL
+from swarmctl.versions import references
+from swarmd.base.labels import NAMESPACE_LABEL, VERSION_OF_LABEL
 from tests.harness.lab.compose import require_compose
 
 EXTERNAL = {"name": "key", "external": True}

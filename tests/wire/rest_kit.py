@@ -88,7 +88,7 @@ class FakeControl:
         self.responses: dict[str, Any] = {}
         self.calls: list[tuple[str, Message]] = []
 
-    async def unary(self, method: str, request: Message, *, timeout: float | None = None) -> Any:
+    async def unary(self, method: str, request: Message, **options: object) -> Any:
         """Answer one call from the table. A Get without an answer finds nothing."""
         self.calls.append((method, request))
         response = self.responses.get(method)
@@ -103,7 +103,7 @@ class FakeControl:
         return response(request) if callable(response) else response
 
     async def server_stream(
-        self, method: str, request: Message, *, timeout: float | None = None
+        self, method: str, request: Message, **options: object
     ) -> AsyncIterator[Any]:
         """Yield the answers from the table. An error ends them."""
         self.calls.append((method, request))

@@ -6,6 +6,7 @@ from swarmd import api
 from swarmd.base.errors import InvalidArgument
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.access import authority, users
+from swarmd.cluster.access.grants import parse_grant
 from swarmd.cluster.access.users import User
 from swarmd.cluster.ca.keys import PublicKey
 from swarmd.engineapi.convert.common import Json, time_text
@@ -21,8 +22,8 @@ TTL_MAX_NANOSECONDS = 3653 * 24 * 3600 * SECOND
 def user_of(name: str, fields: Fields) -> User:
     """Return a user without a certificate, with the rights in `fields`. Raises a 400."""
     stacks = tuple(sorted(set(fields.strings("Stacks") or ())))
-    grants = tuple(sorted(set(fields.strings("Grants") or ())))
     try:
+        grants = tuple(sorted(set(map(parse_grant, fields.strings("Grants") or ()))))
         users.check_name(name)
         role = users.parse_role(fields.text("Role"))
         users.check_rights(role, stacks, grants)

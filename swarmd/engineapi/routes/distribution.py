@@ -12,10 +12,11 @@ from urllib.parse import quote
 from aiohttp import web
 
 from swarmd.base import images
+from swarmd.cluster.access.principal import Role
 from swarmd.engineapi import registry
 from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context
-from swarmd.engineapi.errors import bad_request, unavailable
+from swarmd.engineapi.errors import HTTPError, bad_request, not_found, unavailable
 from swarmd.engineapi.routes import Table
 from swarmd.http.errors import Unreachable
 
@@ -26,9 +27,14 @@ LOOKUP_SECONDS_MAX = 3.0
 
 async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the digest and the platforms of an image."""
-    return call.replies.json(
-        await look_up(context, call.ident, call.request.headers.get(AUTH_HEADER, ""))
-    )
+    try:
+        found = await look_up(context, call.ident, call.request.headers.get(AUTH_HEADER, ""))
+    except HTTPError:
+        if call.principal.role is Role.ADMIN:
+            raise
+        # The error quotes whatever listens at the address, which only this host may reach.
+        raise not_found(f"image {call.ident} could not be looked up in its registry") from None
+    return call.replies.json(found)
 
 
 async def look_up(context: Context, image: str, auth: str) -> Any:

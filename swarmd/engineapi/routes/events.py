@@ -14,6 +14,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from swarmd.base.aio import Channel, ChannelClosed, Tasks
+from swarmd.cluster.access.principal import Role
 from swarmd.engineapi.call import STRICT_SINCE, RestCall, encode_json
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import Json
@@ -68,7 +69,9 @@ async def events(context: Context, call: RestCall) -> web.StreamResponse:
     now = int(context.clock.now() * 1e9)
     if end == 0:  # stock engines send all past events for this, and no new ones
         end = now
-    client = None if filters.get("scope") == ["swarm"] else context.engine
+    # The engine's events tell, among others, the commands that were run in any container.
+    is_admin = call.principal.role is Role.ADMIN
+    client = context.engine if is_admin and filters.get("scope") != ["swarm"] else None
     response, mark = _response(call)
     # Listening starts before past events are read, so that no event is missed in between.
     with context.events.listen() as channel:

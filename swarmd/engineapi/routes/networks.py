@@ -19,6 +19,7 @@ from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.base.timestamps import nanoseconds
 from swarmd.cluster.model.networks import is_ingress, is_predefined, original_of
 from swarmd.engineapi import texts
+from swarmd.engineapi.authorization import require_admin
 from swarmd.engineapi.call import RestCall, Subject, subject_of
 from swarmd.engineapi.context import Context, why_no_manager
 from swarmd.engineapi.convert.common import Json
@@ -196,6 +197,7 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
     if await _name_taken(context, name):
         raise HTTPError(409, f"network with name {name} already exists")
     if not _is_swarm_scoped(fields):
+        require_admin(call, "the network would be the engine's: it has not the driver overlay")
         if context.engine is None:
             raise unavailable(texts.NO_ENGINE)
         created = await _create_local(context.engine, call, fields.text("Driver"))
@@ -297,6 +299,7 @@ async def remove(context: Context, call: RestCall) -> web.StreamResponse:
     call.subject = Subject("network", id, names[id])
     scopes = {network["Id"]: network.get("Scope") for network in local}
     if id in scopes and scopes[id] != "swarm":
+        require_admin(call, "the network is the engine's")
         if context.engine is None:
             raise not_found(f"network {call.ident} not found")
         return await relay(call.request, context.engine)

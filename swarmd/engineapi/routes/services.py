@@ -5,8 +5,11 @@ from __future__ import annotations
 from aiohttp import web
 
 from swarmd import api
+from swarmd.base import images
 from swarmd.base.entropy import base36
 from swarmd.base.errors import NotFound, SwarmError
+from swarmd.cluster.access.principal import Role
+from swarmd.cluster.model.tasksocket import apply_socket_label, check_socket_label
 from swarmd.engineapi.call import RestCall, Subject, subject_of
 from swarmd.engineapi.context import Context, why_no_manager
 from swarmd.engineapi.convert.common import Json
@@ -107,6 +110,7 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     spare_name = "service-" + base36(int.from_bytes(context.entropy.token(5), "big"))
     spec = service_spec(fields, call.version, spare_name)
     call.subject = Subject("service", name=spec.annotations.name)
+    _limit_socket(spec, None)
     await _resolve_networks(context, control, spec)
     auth = call.request.headers.get(AUTH_HEADER, "")
     if auth:
@@ -119,6 +123,12 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     if warnings:
         out["Warnings"] = warnings
     return call.replies.json(out, 201)
+
+
+def _limit_socket(spec: api.ServiceSpec, stored: api.ServiceSpec | None) -> None:
+    """This is not left to the leader, which may be a stock manager."""
+    apply_socket_label(spec, stored)
+    check_socket_label(spec)
 
 
 async def _pin(context: Context, call: RestCall, spec: api.ServiceSpec) -> list[str] | None:
@@ -184,6 +194,7 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     await _resolve_networks(context, control, spec)
     service = await find(control, SERVICE, call.ident)
     call.subject = subject_of(service)
+    _limit_socket(spec, service.spec)
     _carry_auth(call, spec, service)
     warnings = await _pin(context, call, spec)
     request = api.UpdateServiceRequest(
@@ -216,8 +227,15 @@ def _carry_auth(call: RestCall, spec: api.ServiceSpec, service: api.Service) -> 
         before = service.previous_spec
     if not before.task.HasField("container"):
         raise HTTPError(500, "service does not use container tasks")
-    if before.task.container.HasField("pull_options"):
+    # The credentials may be an admin's, and nodes send them to whichever registry the image names.
+    moves = _registry(spec) != _registry(before) and call.principal.role is not Role.ADMIN
+    if before.task.container.HasField("pull_options") and not moves:
         options.CopyFrom(before.task.container.pull_options)
+
+
+def _registry(spec: api.ServiceSpec) -> str | None:
+    reference = images.parse(spec.task.container.image)
+    return None if reference is None else reference.domain
 
 
 def _rollback(text: str) -> api.UpdateServiceRequest.Rollback:

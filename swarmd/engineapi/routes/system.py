@@ -10,6 +10,7 @@ from aiohttp import web
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
+from swarmd.cluster.access.principal import Role
 from swarmd.cluster.model.nodes import swarmd_version
 from swarmd.engineapi import texts
 from swarmd.engineapi.backend import HostFacts
@@ -132,6 +133,8 @@ async def info(context: Context, call: RestCall) -> web.StreamResponse:
             engine_warnings = [f"WARNING: {error.message}"]
         if engine_in_swarm(out) and swarm["LocalNodeState"] != "inactive":
             engine_warnings = [f"WARNING: {texts.ENGINE_IN_SWARM}"]
+    if call.principal.role is not Role.ADMIN:  # a proxy's URL may contain a password
+        out |= {"HttpProxy": "", "HttpsProxy": ""}
     out["Swarm"] = swarm
     warnings = [*(out.get("Warnings") or []), *engine_warnings, *swarm.get("Warnings", [])]
     if audit_warning := context.backend.audit_warning():

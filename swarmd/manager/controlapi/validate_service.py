@@ -14,6 +14,7 @@ from swarmd.base.errors import FailedPrecondition, InvalidArgument, Unimplemente
 from swarmd.cluster.model.extensions import dependencies
 from swarmd.cluster.model.networks import ingress_problem, is_ingress
 from swarmd.cluster.model.ports import port_conflict, port_key
+from swarmd.cluster.model.tasksocket import check_socket_label
 from swarmd.cluster.store import View
 from swarmd.gocompat.strconv import quote
 from swarmd.manager.controlapi.durations import nanoseconds
@@ -50,6 +51,7 @@ def check_service_spec(spec: api.ServiceSpec) -> None:
         _check_update(spec.update)
     if spec.HasField("endpoint"):
         _check_endpoint(spec.endpoint)
+    check_socket_label(spec)
     try:
         labels.dependencies_of(spec.annotations.labels)
         labels.privileges_of(spec.task.container.labels)

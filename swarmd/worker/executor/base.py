@@ -73,6 +73,10 @@ class ApiSocket(Protocol):
         """True if a bind mount of the host's path `source` is to get this socket instead."""
         ...
 
+    def is_bypassed_by(self, source: str) -> bool:
+        """True if the host's path `source` is, or contains, another socket of swarmd or Docker."""
+        ...
+
     def share(self) -> str:
         """Return the path to mount, which works over restarts of swarmd. Raises `TaskFailed`."""
         ...

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import re
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
 from contextlib import aclosing, contextmanager, suppress
 from copy import deepcopy
 from functools import partial
@@ -20,7 +20,10 @@ from swarmd.base import images
 from swarmd.base.aio import uninterrupted
 from swarmd.base.clock import Clock
 from swarmd.base.errors import SwarmError, Unavailable
+from swarmd.base.labels import DOCKER_SOCKETS, NAMESPACE_LABEL, SOCKET_LABEL
+from swarmd.cluster.access.principal import Role
 from swarmd.cluster.model.names import task_name
+from swarmd.cluster.model.tasksocket import wants_limited_socket
 from swarmd.cluster.model.templating import ExpandError, expand_container
 from swarmd.http.client import UnixClient
 from swarmd.http.errors import HTTPError, Unreachable
@@ -84,14 +87,14 @@ class EngineExecutor:
         clock: Clock,
         *,
         networks: TaskNetworks | None = None,
-        api_socket: ApiSocket | None = None,
+        api_sockets: Mapping[Role, ApiSocket] | None = None,
         allowed_privileges: Collection[str] = (),
     ) -> None:
         """`find` returns the path of the engine's socket, or None while there is no engine.
 
         `node` describes this host: specs may contain templates such as `{{.Node.Hostname}}`.
         `records` is the directory in which the executor notes what it has made. Without
-        `networks` tasks cannot have overlay networks; without `api_socket` they get the engine's.
+        `networks` tasks cannot have overlay networks; without `api_sockets` they get the engine's.
         """
         self._find = find
         self._node = node
@@ -99,7 +102,7 @@ class EngineExecutor:
         self._records = Records(records)
         self._clock = clock
         self._networks = networks or TaskNetworks(self._calls, Endpoints.without_service())
-        self._api_socket = api_socket
+        self._api_sockets = api_sockets or {}
         self._allowed_privileges = allowed_privileges
         # When the events were last asked for again, as after a restart of the engine; at first 0.
         self._followed_at: float | None = None
@@ -187,14 +190,14 @@ class EngineExecutor:
         ]
         body = create_request(task, spec, mounts)
         add_privileges(body["HostConfig"], granted(task, self._allowed_privileges))
-        self._give_api_socket(body)
+        self._give_api_socket(task, body)
         creates_sources = any(mount.bind_options.createmountpoint for mount in spec.mounts)
         if creates_sources and await self._api_version() < (1, 42):
             body["HostConfig"] = with_legacy_binds(body["HostConfig"])
         try:
             with translated():
                 for volume in volume_requests(spec):
-                    await self._calls().post("/volumes/create", volume)
+                    _check_stack(volume, await self._calls().post("/volumes/create", volume))
                 async with self._networks.prepared(task, spec) as endpoints:
                     creation = self._create(task, with_networks(body, endpoints))
                     await uninterrupted(creation, CREATE_GRACE_SECONDS)
@@ -334,19 +337,30 @@ class EngineExecutor:
                 if why := discarded(body["HostConfig"], info["HostConfig"], warnings):
                     raise TaskFailed(why)
 
-    def _give_api_socket(self, body: Json) -> None:
+    def _give_api_socket(self, task: api.Task, body: Json) -> None:
         """Let a task that mounts the engine's socket talk to swarmd, which knows the swarm."""
-        socket = self._api_socket
+        is_limited = wants_limited_socket(task)
+        socket = self._api_sockets.get(Role.VIEWER if is_limited else Role.ADMIN)
+        if socket is None and is_limited:
+            raise TaskFailed("this node has no Docker socket with a viewer's rights")
         for mount in body["HostConfig"]["Mounts"]:
-            if socket and mount["Type"] == "bind" and socket.stands_for(mount["Source"]):
+            if socket is None or mount["Type"] != "bind":
+                continue
+            if socket.stands_for(mount["Source"]):
                 mount["Source"] = socket.share()
                 mount.get("BindOptions", {}).pop("CreateMountpoint", None)
+            elif is_limited and socket.is_bypassed_by(mount["Source"]):
+                raise TaskFailed(
+                    f"{mount['Source']} contains a Docker socket with all rights, but the service "
+                    f"has the label {SOCKET_LABEL}: mount {DOCKER_SOCKETS[0]} alone"
+                )
 
     def _check_api_socket(self, task: api.Task, info: Json) -> None:
         """Fail a task whose socket is dead, so that managers replace it."""
-        if self._api_socket and max(task.status.state, task.desired_state) <= api.TaskState.RUNNING:
+        socket = self._api_sockets.get(Role.VIEWER if wants_limited_socket(task) else Role.ADMIN)
+        if socket and max(task.status.state, task.desired_state) <= api.TaskState.RUNNING:
             sources = (one.get("Source") or "" for one in info.get("Mounts") or [])
-            if any(map(self._api_socket.is_lost, sources)):
+            if any(map(socket.is_lost, sources)):
                 raise TaskFailed(SOCKET_LOST)
 
     async def _was_stopped(self, info: Json) -> bool:
@@ -483,6 +497,17 @@ class EngineConflict(TaskFailed):
 
 
 _KINDS = {404: ContainerNotFound, 409: EngineConflict}
+
+
+def _check_stack(wanted: Json, found: Json | None) -> None:
+    """Refuse the volume `b_c` of the stack `a` if it exists as `c` of the stack `a_b`, or so."""
+    name = wanted["Name"]
+    own, other = ((each.get("Labels") or {}).get(NAMESPACE_LABEL) for each in (wanted, found or {}))
+    if own and other and own != other and all(name.startswith(f"{s}_") for s in (own, other)):
+        raise TaskFailed(
+            f"volume {name} on this node belongs to the stack {other}, not to {own}: choose "
+            "another name, or declare it as external"
+        )
 
 
 def _path(container: Json) -> str:

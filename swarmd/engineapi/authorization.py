@@ -1,0 +1,279 @@
+"""Decides whether a client may do what it asks for. Start at `authorize`.
+
+The table in `permissions` admits a role to a route. What the route then sends to the manager goes
+through a `RestrictedClient`. So the policy sees the very ids and specs that are stored, whichever
+route, API version or spelling they came from.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable, AsyncIterator, Sequence
+from functools import partial
+from typing import Any
+
+from google.protobuf.message import Message
+from msgspec.structs import replace
+
+from swarmd import api
+from swarmd.base.errors import Conflict, NotFound
+from swarmd.base.labels import TOKENS_FOR_ADMINS
+from swarmd.cluster.access import policy, users
+from swarmd.cluster.access.policy import ADMIN, Facts, Need
+from swarmd.cluster.access.principal import Principal, Role
+from swarmd.cluster.model.names import task_name
+from swarmd.engineapi.call import RestCall, Subject
+from swarmd.engineapi.context import Context
+from swarmd.engineapi.errors import HTTPError
+from swarmd.engineapi.lookups import CONFIG, NETWORK, RESOURCE, SECRET, SERVICE, ObjectKind, find
+from swarmd.engineapi.permissions import Permission, rule_of
+from swarmd.rpc.peer import Metadata, RpcClient
+
+# How many missing rights a 403 names, and in how many characters each.
+REASONS_MAX, REASON_LENGTH_MAX = 10, 400
+_KINDS: dict[str, ObjectKind[Any]] = {
+    kind.noun.capitalize(): kind for kind in (SERVICE, SECRET, CONFIG, NETWORK)
+}
+_READS = ("Control/Get", "Control/List")
+_ROLLBACK = api.UpdateConfig.FailureAction.ROLLBACK
+
+
+class Forbidden(HTTPError):
+    """A 403 that names the missing rights. `right` is the first, as `bind:/etc`."""
+
+    def __init__(self, call: RestCall, needs: Sequence[Need]) -> None:
+        principal, action = call.principal, rule_of(call.request).action
+        reasons = "; ".join(map(_explain, needs[:REASONS_MAX]))
+        super().__init__(
+            403, f"permission denied: {action} by {principal.name} ({principal.role}): {reasons}"
+        )
+        self.right = needs[0].right[:REASON_LENGTH_MAX]
+
+
+def _explain(need: Need) -> str:
+    kind, _, name = need.right[:REASON_LENGTH_MAX].partition(":")
+    right = f"the {kind} {name}" if kind in ("role", "stack") else f"the grant {kind}:{name}"
+    return f"{need.reason[:REASON_LENGTH_MAX]} (needs {right})"
+
+
+def require_admin(call: RestCall, reason: str) -> None:
+    """Raise `Forbidden` unless the client is an admin. For branches that go to the engine."""
+    if call.principal.role is not Role.ADMIN:
+        raise Forbidden(call, [Need(ADMIN, reason)])
+
+
+async def authorize(context: Context, call: RestCall) -> Context:
+    """Return the context in which the route may serve `call`. Raises `Forbidden`.
+
+    If the route has a `Rule.target`, `call.ident` is then the id of the object that was checked.
+    """
+    principal, rule = call.principal, rule_of(call.request)
+    if principal.role is Role.ADMIN:
+        return context
+    if rule.permission is Permission.ADMIN:
+        require_admin(call, f"{call.request.method} {call.path} is for admins")
+    if not call.request.raw_path.startswith("/") or "#" in call.request.raw_path:
+        require_admin(call, "the engine could read this target as another path")
+    if rule.permission is Permission.DEPLOY and principal.role is not Role.DEPLOYER:
+        raise Forbidden(call, [Need("role:deployer", "viewers only read")])
+    context = replace(context, restrict=partial(RestrictedClient, context, call, {}))
+    if rule.target is not None:
+        control = context.control()
+        assert isinstance(control, RestrictedClient)
+        call.ident = await control.find_own(rule.target, call.ident)
+    return context
+
+
+class RestrictedClient:
+    """The manager's client for one request of a viewer or deployer. Implements `RpcClient`.
+
+    It removes from responses what the client may not read, and raises `Forbidden` for all unary
+    calls but reads and the writes that the policy allows.
+    """
+
+    def __init__(
+        self, context: Context, call: RestCall, checked: dict[str, Any], control: RpcClient
+    ) -> None:
+        """`checked` keeps, for the whole request, the object in its path by id."""
+        self._context, self._call, self._checked, self._control = context, call, checked, control
+        self._principal: Principal = call.principal
+
+    async def unary(
+        self,
+        method: str,
+        request: Message,
+        *,
+        timeout: float | None = None,
+        metadata: Metadata = (),
+    ) -> Any:
+        """Check the call, make it, and return its response."""
+        if not method.startswith(_READS):
+            await self._check_write(method, request)
+        response = await self._control.unary(method, request, timeout=timeout, metadata=metadata)
+        self._redact(response)
+        return response
+
+    def server_stream(
+        self,
+        method: str,
+        request: Message,
+        *,
+        timeout: float | None = None,
+        metadata: Metadata = (),
+    ) -> AsyncIterator[Any]:
+        """Make the call. Streams store nothing, so the table of routes alone decides."""
+        return self._control.server_stream(method, request, timeout=timeout, metadata=metadata)
+
+    async def client_stream(
+        self,
+        method: str,
+        requests: AsyncIterable[Any],
+        *,
+        timeout: float | None = None,
+        metadata: Metadata = (),
+    ) -> Any:
+        """Make the call, like `server_stream`."""
+        return await self._control.client_stream(
+            method, requests, timeout=timeout, metadata=metadata
+        )
+
+    async def close(self) -> None:
+        """Do nothing: the connection is shared."""
+
+    async def retire(self) -> None:
+        """Do nothing: the connection is shared."""
+
+    async def find_own(self, kind: ObjectKind[Any], text: str) -> str:
+        """Return the id of the object that `text` names. Raises `Forbidden` if it is another's.
+
+        A task also must be one that the client could have started: a shell in it has its rights.
+        """
+        found = await find(self._control, kind, text)
+        if isinstance(found, api.Task):
+            self._call.subject = Subject("task", found.id, task_name(found))
+            spec = api.ServiceSpec(annotations=found.service_annotations, task=found.spec)
+            self._refuse(policy.check_owner(self._principal, "service", spec.annotations))
+            await self._own(SERVICE, found.service_id)
+            await self._check_service(spec, spec)
+        else:
+            self._call.subject = Subject(kind.noun, found.id, found.spec.annotations.name)
+            self._checked[found.id] = found
+            await self._own(kind, found.id)
+        return str(found.id)
+
+    def _refuse(self, needs: Sequence[Need], prefix: str = "") -> None:
+        if needs:
+            raise Forbidden(self._call, [Need(right, prefix + reason) for right, reason in needs])
+
+    def _redact(self, response: Any) -> None:
+        for found in _clusters_and_configs(response):
+            if isinstance(found, api.Cluster):
+                tokens = found.root_ca.join_tokens
+                tokens.worker = tokens.manager = TOKENS_FOR_ADMINS
+                found.spec.ca_config.ClearField("external_cas")  # URLs may contain passwords
+            elif not policy.may_use(self._principal, found):
+                found.spec.ClearField("data")
+
+    async def _check_write(self, method: str, request: Any) -> None:
+        name = method.removeprefix("Control/")
+        verb, kind = name[:6], _KINDS.get(name[6:])  # the three verbs have six letters
+        is_known = name != method and verb in ("Create", "Update", "Remove")
+        if kind is None or not is_known or self._principal.role is not Role.DEPLOYER:
+            raise Forbidden(self._call, [Need(ADMIN, f"it calls {method}")])
+        if verb == "Create":
+            self._call.subject = Subject(kind.noun, "", request.spec.annotations.name)
+            await self._check_new(request.spec)
+            return
+        stored = await self._own(kind, getattr(request, f"{kind.noun}_id"))
+        if verb == "Update":
+            # The manager accepts a version only if the spec has not changed since. So with this
+            # bound, the spec that is replaced is the one that was checked.
+            if getattr(request, f"{kind.noun}_version").index > stored.meta.version.index:
+                raise Conflict
+            await self._check_update(request, stored)
+
+    async def _own(self, kind: ObjectKind[Any], id: str) -> Any:
+        stored = self._checked.get(id) or await self._get(kind, id)
+        self._refuse(policy.check_owner(self._principal, kind.noun, stored.spec.annotations))
+        return stored
+
+    async def _get(self, kind: ObjectKind[Any], id: str) -> Any:
+        return getattr(await kind.ask(self._control, "Get", **{f"{kind.noun}_id": id}), kind.noun)
+
+    async def _check_new(self, spec: policy.Spec) -> None:
+        if isinstance(spec, api.ServiceSpec):
+            await self._check_service(spec, None)
+        elif isinstance(spec, api.NetworkSpec):
+            self._refuse(policy.check_network(self._principal, spec, await self._facts(spec)))
+        else:
+            self._refuse(policy.check_payload(self._principal, spec, await self._facts(spec)))
+
+    async def _check_update(self, request: Any, stored: Any) -> None:
+        spec = request.spec
+        if not isinstance(stored, api.Service):
+            facts, old = await self._facts(spec), stored.spec.annotations
+            self._refuse(policy.check_payload(self._principal, spec, facts, old))
+        elif request.rollback == api.UpdateServiceRequest.Rollback.NONE:
+            await self._check_service(spec, stored.spec)
+            if spec.update.failure_action == _ROLLBACK and spec != stored.spec:
+                await self._check_service(stored.spec, stored.spec, "after an automatic rollback ")
+        elif stored.HasField("previous_spec"):  # managers do not store the spec of this request
+            await self._check_service(stored.previous_spec, stored.spec, "after the rollback ")
+
+    async def _check_service(
+        self, spec: api.ServiceSpec, stored: api.ServiceSpec | None, prefix: str = ""
+    ) -> None:
+        facts = await self._facts(spec)
+        self._refuse(policy.check_service(self._principal, spec, facts, stored), prefix)
+
+    async def _facts(self, spec: policy.Spec) -> Facts:
+        facts = Facts()
+        if not policy.owns(self._principal, spec.annotations):
+            return facts
+        if isinstance(spec, api.ServiceSpec):
+            facts = Facts(await self._used_by(spec), ports=await self._ports(spec))
+        if policy.names_may_collide(self._principal, spec, facts.objects):
+            services = (await SERVICE.ask(self._control, "List")).services
+            stored = await RESOURCE.ask(self._control, "List", filters={"kind": users.EXTENSION})
+            known = filter(None, (users.decode(each.payload) for each in stored.resources))
+            stacks = frozenset(stack for user in known for stack in user.stacks)
+            facts = replace(facts, services=[each.spec for each in services], stacks=stacks)
+        return facts
+
+    async def _used_by(self, spec: api.ServiceSpec) -> dict[str, policy.Usable]:
+        container = spec.task.container
+        wanted: list[tuple[ObjectKind[Any], str]] = [
+            *((SECRET, each.secret_id) for each in container.secrets),
+            *((CONFIG, each.config_id) for each in container.configs),
+            *((NETWORK, each.target) for each in (*spec.task.networks, *spec.networks)),
+        ]
+        found = {}
+        for kind, id in dict.fromkeys(wanted):
+            try:
+                found[id] = await self._get(kind, id or "-")
+            except NotFound:
+                break  # the policy refuses the spec, however long its list goes on
+        return found
+
+    async def _ports(self, spec: api.ServiceSpec) -> frozenset[int]:
+        """Return the ports of this daemon, of the managers and of the overlay networks."""
+        published = [port for port in spec.endpoint.ports if port.published_port]
+        if not published:
+            return frozenset()
+        ends = [remote.addr.rpartition(":")[2] for remote in self._context.backend.local().remotes]
+        ports = {*self._context.listen_ports, *(int(end) for end in ends if end.isdecimal())}
+        if any(port.protocol == api.PortConfig.Protocol.UDP for port in published):
+            ports.add((await self._context.cluster()).VXLANUDPPort)
+        return frozenset(ports)
+
+
+def _clusters_and_configs(response: Message) -> Sequence[api.Cluster | api.Config]:
+    match response:
+        case api.ListClustersResponse():
+            return response.clusters
+        case api.GetClusterResponse():
+            return [response.cluster]
+        case api.ListConfigsResponse():
+            return response.configs
+        case api.GetConfigResponse():
+            return [response.config]
+    return ()

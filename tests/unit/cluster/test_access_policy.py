@@ -1,0 +1,82 @@
+"""The allow-list of fields, and grants. The policy itself is tried in `wire/test_rest_roles.py`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from swarmd import api
+from swarmd.base.errors import InvalidArgument
+from swarmd.cluster.access.fields import ALLOWED, admin_fields
+from swarmd.cluster.access.grants import is_granted, parse_grant
+
+PACKAGE = "docker.swarmkit.v1."
+FOR_ADMINS = {
+    "Annotations.indices",
+    "IPAMConfig.reserved",
+    "NetworkAttachmentConfig.addresses",
+    "NetworkSpec.ingress",
+    "NetworkSpec.network",
+    "SecretSpec.driver",
+    "TaskSpec.attachment",
+    "TaskSpec.generic",
+    "TaskSpec.resource_references",
+}
+
+
+def test_each_field_of_a_spec_has_been_decided() -> None:
+    specs = (api.ServiceSpec, api.NetworkSpec, api.SecretSpec, api.ConfigSpec)
+    waiting: list[Any] = [spec.DESCRIPTOR for spec in specs]
+    found = set()
+    while waiting:
+        for field in waiting.pop().fields:
+            found.add(field.full_name)
+            inner = field.message_type
+            is_ours = inner and inner.full_name.startswith(PACKAGE)
+            if field.full_name in ALLOWED and is_ours and not inner.GetOptions().map_entry:
+                waiting.append(inner)
+    assert {name.removeprefix(PACKAGE) for name in found ^ ALLOWED} == FOR_ADMINS
+
+
+def test_fields_for_admins_are_found_at_any_depth() -> None:
+    spec = api.ServiceSpec()
+    spec.task.generic.kind = "plugin"
+    spec.task.networks.add(addresses=["10.0.0.2"])
+    spec.endpoint.ports.add().MergeFromString(b"\xf8\x07\x01")  # field 127
+    assert sorted(admin_fields(spec)) == [
+        "NetworkAttachmentConfig.addresses",
+        "TaskSpec.generic",
+        "an unknown field of PortConfig",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("grant", "right", "expected"),
+    [
+        ("capability:cap_net_admin", "capability:NET_ADMIN", True),
+        ("bind:/srv/", "bind:/srv", True),
+        ("bind:/srv", "bind:/srv:ro", True),
+        ("bind:/", "bind:/etc", False),
+        ("port:80-443", "port:443", True),
+        ("port:80", "port:8", False),
+        ("subnet:10.8.0.0/16", "subnet:10.8.3.0/24", True),
+        ("subnet:10.8.0.0/16", "subnet:10.8.0.0/15", False),
+        ("subnet:0.0.0.0/0", "subnet:fd00::/64", False),
+        ("subnet:10.8.0.0/16", "subnet:x", False),
+    ],
+)
+def test_what_a_grant_covers(grant: str, right: str, expected: bool) -> None:
+    assert is_granted(right, [parse_grant(grant)]) is expected
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *("", "db", "secret:", "secret:*", "role:admin", "stack:b", "bind:srv", "bind:/a:rw"),
+        *("bind:/{{.Service.Name}}", "port:90-80", "privilege:all", "socket:admin", "subnet:1/8"),
+    ],
+)
+def test_invalid_grant_says_what_is_expected(text: str) -> None:
+    with pytest.raises(InvalidArgument, match="expected"):
+        parse_grant(text)

@@ -1,0 +1,628 @@
+"""What viewers and deployers can do through the REST API, in front of the real Control."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from aiohttp import web
+
+from swarmd import api
+from swarmd.base.labels import NAMESPACE_LABEL
+from swarmd.cluster.access import users
+from swarmd.cluster.access.grants import parse_grant
+from swarmd.cluster.access.principal import Principal, Role
+from swarmd.engineapi.authentication import acting_as
+from swarmd.engineapi.permissions import RULES, Permission
+from swarmd.http.server import RawServer
+from swarmd.rpc.inprocess import InProcess
+from swarmd.rpc.peer import Peer
+from tests.harness.manager.controlapi import ControlHarness, a_cluster, an_ingress
+from tests.wire.rest_kit import MANAGER, WORKER, FakeBackend, Reply, Rest, serving
+
+Json = dict[str, Any]
+DATA = base64.b64encode(b"hunter2").decode()
+SOCKET = {"Type": "bind", "Source": "/var/run/docker.sock", "Target": "/var/run/docker.sock"}
+LIMITED = {"swarmd.socket": "viewer"}
+CONSTRAINT = "engine.labels.swarmd.socket-limited==true"
+
+
+def named(name: str, stack: str | None = None, **labels: str) -> Json:
+    """Return the name and labels of an object; by default in the stack that its name suggests."""
+    stack = name.rpartition("_")[0] if stack is None else stack
+    return {"Name": name, "Labels": ({NAMESPACE_LABEL: stack} if stack else {}) | labels}
+
+
+def service(name: str = "a_new", stack: str | None = None, **parts: Any) -> Json:
+    """Return a ServiceSpec. `container`, `task` and `labels` are merged in; the rest is added."""
+    spec = named(name, stack, **parts.pop("labels", {}))
+    container = {"Image": "nginx"} | parts.pop("container", {})
+    return spec | {"TaskTemplate": {"ContainerSpec": container} | parts.pop("task", {})} | parts
+
+
+def mounting(source: str, kind: str = "volume", **more: Any) -> Json:
+    return {"container": {"Mounts": [{"Type": kind, "Source": source, "Target": "/x"} | more]}}
+
+
+def volume(source: str, stack: str = "a", driver: str = "", **options: str) -> Json:
+    config = {"Name": driver, "Options": options}
+    return mounting(
+        source, VolumeOptions={"Labels": {NAMESPACE_LABEL: stack}, "DriverConfig": config}
+    )
+
+
+def inside(**fields: Any) -> Json:
+    return {"container": fields}
+
+
+def privileged(name: str, value: str) -> Json:
+    return inside(Labels={f"swarmd.{name}": value})
+
+
+def attached(network: str, **more: Any) -> Json:
+    return {"task": {"Networks": [{"Target": network} | more]}}
+
+
+def using(kind: str, name: str, called: str = "") -> Json:
+    """`<NAME>` stands for the id of the object."""
+    file = {"Name": "f", "UID": "0", "GID": "0"}
+    use = {f"{kind}ID": f"<{name}>", f"{kind}Name": called or name, "File": file}
+    return inside(**{f"{kind}s": [use]})
+
+
+def publishing(port: int, mode: str = "ingress", protocol: str = "tcp") -> Json:
+    entry = {"TargetPort": 80, "PublishedPort": port, "PublishMode": mode, "Protocol": protocol}
+    return {"EndpointSpec": {"Ports": [entry]}}
+
+
+def logging_to(driver: str, **options: str) -> Json:
+    return {"task": {"LogDriver": {"Name": driver, "Options": options}}}
+
+
+class Engine:
+    """An engine of the newest API version that has nothing, and notes what it is asked."""
+
+    def __init__(self) -> None:
+        self.asked: list[tuple[str, str]] = []
+
+    async def respond(self, request: web.BaseRequest) -> web.Response:
+        self.asked.append((request.method, request.path))
+        if request.path.endswith(("/_ping", "/info", "/version")):
+            body = {"HttpProxy": f"http://user:{DATA}@proxy"}
+            return web.json_response(body, headers={"Api-Version": "1.56"})
+        return web.json_response([], status=200 if request.path.endswith("/networks") else 404)
+
+
+class Swarm:
+    """The stacks `a`, `a_b` and `b`, and objects of no stack. Deployers have the stack `a`."""
+
+    def __init__(self, admin: Rest, harness: ControlHarness, engine: Engine) -> None:
+        self.admin, self.harness, self.engine = admin, harness, engine
+        self.ids: dict[str, str] = {}
+        self.stack = AsyncExitStack()
+        self._clients = 0
+
+    async def client(self, role: Role, *grants: str, stack: str = "a") -> Rest:
+        stacks = (stack,) if role is Role.DEPLOYER else ()
+        principal = Principal("ci", role, stacks, tuple(map(parse_grant, grants)))
+        server = await RawServer.of(self.admin.api.application())
+        self._clients += 1
+        path = f"{self.admin.path}{self._clients}"
+        loop = asyncio.get_running_loop()
+        listener = await loop.create_unix_server(acting_as(server, principal), path)
+        self.stack.push_async_callback(server.shut_down)
+        self.stack.callback(listener.close)
+        return replace(self.admin, path=path)
+
+    async def deployer(self, *grants: str, stack: str = "a") -> Rest:
+        return await self.client(Role.DEPLOYER, *grants, stack=stack)
+
+    def body(self, spec: Json) -> bytes:
+        text = json.dumps(spec)
+        for name, id in self.ids.items():
+            text = text.replace(f"<{name}>", id)
+        return text.encode()
+
+    async def create(self, client: Rest, kind: str, spec: Json, version: str = "") -> Reply:
+        reply = await client.call("POST", f"{version}/{kind}s/create", self.body(spec))
+        if reply.status == 201:
+            self.ids[spec["Name"]] = reply.json.get("ID") or reply.json["Id"]
+        return reply
+
+    async def add(self, kind: str, spec: Json) -> None:
+        reply = await self.create(self.admin, kind, spec)
+        assert reply.status == 201, reply.body
+
+    async def update(self, client: Rest, spec: Json, query: str = "", **headers: str) -> Reply:
+        index = self.stored(spec["Name"]).meta.version.index
+        target = f"/services/{spec['Name']}/update?version={index}{query}"
+        sent = {key.replace("_", "-"): value for key, value in headers.items()}
+        return await client.call("POST", target, self.body(spec), headers=sent)
+
+    def stored(self, name: str) -> api.Service:
+        return self.harness.there(api.Service, self.ids[name])
+
+    def state(self) -> list[Any]:
+        kinds = (api.Service, api.Secret, api.Config, api.Network, api.Cluster, api.Resource)
+        return [list(self.harness.store.view().all(kind)) for kind in kinds]
+
+
+@pytest.fixture
+async def swarm(tmp_path: Path) -> AsyncIterator[Swarm]:
+    harness, engine = ControlHarness(), Engine()
+    a_cluster(harness, VXLANUDPPort=7789)
+    an_ingress(harness)
+    harness.add(api.Network(id="h" * 25, spec={"annotations": {"name": "host"}}))
+    backend = FakeBackend(MANAGER, InProcess([harness.control], Peer(local=True), None))
+    path, server = str(tmp_path / "e.sock"), RawServer(engine.respond)
+    listener = await asyncio.get_running_loop().create_unix_server(server, path)
+    async with listener, serving(tmp_path, backend, engine=path) as admin:
+        admin.api.context.listen_ports = frozenset({8443})
+        made = Swarm(admin, harness, engine)
+        for name in ("a_key", "b_key", "key"):
+            await made.add("secret", named(name) | {"Data": DATA})
+        for name in ("a_conf", "b_conf"):
+            await made.add("config", named(name) | {"Data": DATA})
+        for name in ("a_net", "b_net", "proxy"):
+            await made.add("network", named(name) | {"Driver": "overlay"})
+        for name in ("a_web", "b_web", "a_b_web", "traefik"):
+            await made.add("service", service(name))
+        async with made.stack:
+            yield made
+    await server.shut_down()
+
+
+def check_refused(reply: Reply, right: str) -> None:
+    kind, _, name = right.partition(":")
+    needs = f"the {kind} {name}" if kind in ("role", "stack") else f"the grant {right}"
+    assert reply.status == 403 and f"(needs {needs})" in reply.message, (reply.status, reply.body)
+
+
+# The table of routes
+
+# All that is open to others than admins. A new row of that kind must be added here on purpose.
+FOR_VIEWERS = """
+/_ping /version /info /events /swarm /nodes /nodes/* /services /services/* /services/*/logs /tasks
+/tasks/* /tasks/*/logs /tasks/*/why /secrets /secrets/* /configs /configs/* /networks /networks/
+/networks/* /swarmd/whoami /swarmd/address /swarmd/backup/recovery /swarmd/certificates
+/swarmd/gossip /swarmd/tasks/changes /swarmd/drains /swarmd/schedules /swarmd/stats
+/swarmd/services/*/audit
+""".split()  # noqa: SIM905
+FOR_DEPLOYERS = """
+service-create service-update service-remove secret-create secret-update secret-remove
+config-create config-update config-remove network-create network-remove image-lookup
+service-run service-rebalance task-exec
+""".split()  # noqa: SIM905
+NOT_IN_THE_TABLE = [
+    ("GET", "/images/json"),
+    ("GET", "/volumes"),
+    ("GET", "/containers/x/archive?path=/"),
+    ("POST", "/containers/x/exec"),
+    ("POST", "/build"),
+    ("POST", "/session"),
+    ("POST", "/swarm%2Finit"),
+    ("GET", "//containers/json"),
+    ("GET", "/%761.41/containers/json"),
+    ("GET", "/v1.41/v1.41/containers/json"),
+    ("GET", "/services/../containers/json"),
+    ("GET", "http://docker/containers/json"),
+    ("GET", "/swarm/unlockkey/"),
+    ("GET", "/libpod/containers/json"),
+    ("PUT", "/services/a_web"),
+    ("OPTIONS", "/containers/json"),
+]
+
+
+@pytest.mark.parametrize("role", Role)
+async def test_each_role_reaches_its_routes_and_no_others(swarm: Swarm, role: Role) -> None:
+    client = await swarm.client(role)
+    swarm.admin.backend.state = WORKER  # so that no route streams, or waits for a manager
+    for (method, path), rule in RULES.items():
+        is_read = method in ("GET", "HEAD") and path in FOR_VIEWERS
+        assert is_read == (rule.permission is Permission.READ), path
+        assert (rule.action in FOR_DEPLOYERS) == (rule.permission is Permission.DEPLOY), path
+        allowed = {Role.VIEWER: is_read, Role.DEPLOYER: is_read or rule.action in FOR_DEPLOYERS}
+        for version in ("", "/v1.24"):
+            target = version + path.replace("{id:.+}", "x").replace("*", "x") + "?until=x"
+            asked = len(swarm.engine.asked), len(swarm.admin.backend.asked)
+            reply = await client.call(method, target)
+            assert (reply.status != 403) == allowed.get(role, True), (method, target, reply.body)
+            if reply.status == 403:
+                assert rule.action in reply.message and "(needs the role " in reply.message
+                assert asked == (len(swarm.engine.asked), len(swarm.admin.backend.asked))
+
+
+@pytest.mark.parametrize("role", [Role.VIEWER, Role.DEPLOYER])
+async def test_nothing_passes_to_the_engine(swarm: Swarm, role: Role) -> None:
+    client = await swarm.client(role)
+    swarm.engine.asked.clear()
+    for method, target in NOT_IN_THE_TABLE:
+        for headers in ({}, {"Connection": "Upgrade", "Upgrade": "tcp"}):
+            check_refused(await client.call(method, target, headers=headers), "role:admin")
+    assert (await client.call("HEAD", "/containers/x/archive")).status == 403
+    assert (await client.call("GET", "/events?until=1")).status == 200
+    await client.call("GET", "/networks#/../containers/json")
+    assert {path for _, path in swarm.engine.asked} <= {"/_ping", "/networks"}
+
+
+# Reading
+
+
+@pytest.mark.parametrize("role", [Role.VIEWER, Role.DEPLOYER])
+async def test_responses_have_no_token_secret_or_data_of_others(swarm: Swarm, role: Role) -> None:
+    client = await swarm.client(role)
+    paths = ["/swarm", "/info", "/secrets", "/secrets/a_key", "/configs/b_conf", "/services"]
+    paths += [f"/configs/{swarm.ids['b_conf']}", '/configs?filters={"name":["b"]}']
+    for path in paths:
+        text = json.dumps(await client.get(path))
+        assert "SWMTKN" not in text and DATA not in text, path
+    own = (await client.get("/configs/a_conf"))["Spec"].get("Data")
+    assert own == (DATA if role is Role.DEPLOYER else None)
+    assert "SWMTKN" in json.dumps(await swarm.admin.get("/swarm")), "the stored ones are intact"
+    assert (await swarm.admin.get("/configs/b_conf"))["Spec"]["Data"] == DATA
+
+
+async def test_failed_image_lookup_says_nothing_about_the_address(swarm: Swarm) -> None:
+    reply = await (await swarm.deployer()).call("GET", "/distribution/127.0.0.1:1/x/json")
+    text = "image 127.0.0.1:1/x could not be looked up in its registry"
+    assert (reply.status, reply.message) == (404, text)
+
+
+# Specs of services
+
+ESCAPES: list[tuple[Json, str]] = [
+    (mounting("/", "bind"), "bind:/"),
+    (mounting("/etc", ""), "bind:/etc"),  # without a type, it is a bind
+    (mounting("/etc/", "BIND", ReadOnly=True), "bind:/etc:ro"),
+    (
+        mounting("/etc", "bind", ReadOnly=True, BindOptions={"ReadOnlyNonRecursive": True}),
+        "bind:/etc",
+    ),
+    (mounting("/{{.Service.Name}}", "bind"), "role:admin"),
+    (inside(Mounts=[SOCKET | {"ReadOnly": True}]), "bind:/var/run/docker.sock"),
+    (inside(Mounts=[SOCKET]) | {"labels": LIMITED}, "socket:viewer"),
+    (mounting("/var/run", "bind") | {"labels": LIMITED}, "bind:/var/run"),
+    (mounting("x", "npipe"), "role:admin"),
+    (mounting("a_x", "cluster"), "volume:a_x"),
+    (mounting("/etc", "tmpfs"), "role:admin"),
+    (mounting("", "tmpfs", TmpfsOptions={"Options": [["dev"]]}), "role:admin"),
+    (mounting("", "tmpfs", Target="/x,type=bind,source=/"), "role:admin"),
+    (mounting("a_x", Target='/{{printf "%c" 44}}'), "role:admin"),
+    (volume("a_x", type="none", o="bind", device="/"), "bind:/"),
+    (volume("", type="none", o="bind", device="/root"), "bind:/root"),
+    (volume("a_x", type="ext4", device="/dev/sda1"), "volume-driver:local"),
+    (volume("a_x", driver="sshfs"), "volume-driver:sshfs"),
+    (volume("b_data"), "volume:b_data"),
+    (volume("data"), "volume:data"),
+    (volume("a_b_data"), "volume:a_b_data"),
+    (volume("a_x", stack="b"), "stack:b"),
+    (mounting("a_gone_data"), "volume:a_gone_data"),
+    (volume("a_/../b_data"), "role:admin"),
+    (volume('a_{{"b"}}_data'), "role:admin"),
+    (volume('{{index .Service.Labels "v"}}') | {"labels": {"v": "b_data"}}, "role:admin"),
+    (volume("a_{{.Task.Slot}}_data"), "role:admin"),
+    (using("Secret", "b_key"), "secret:b_key"),
+    (using("Secret", "key"), "secret:key"),
+    (using("Config", "b_conf"), "config:b_conf"),
+    (attached("b_net"), "network:b_net"),
+    (attached("<proxy>"), "network:proxy"),
+    (attached("host"), "network:host"),
+    (attached("a_net", DriverOpts={"k": "v"}), "network-option:k"),
+    (privileged("privileged", "true"), "privilege:privileged"),
+    (privileged("pid", "host"), "privilege:pid"),
+    (privileged("ipc", "host"), "privilege:ipc"),
+    (privileged("gpus", '[{"Count": -1}]'), "privilege:gpus"),
+    (privileged("devices", '["/dev/sda:/dev/x"]'), "device:/dev/sda"),
+    (privileged("security-opt", '["seccomp=unconfined"]'), "privilege:security-opt"),
+    (privileged("attachment", "x"), "label:swarmd.attachment"),
+    (inside(Labels={NAMESPACE_LABEL: "b"}), "stack:b"),
+    ({"labels": {"swarmd.tomorrow": "x"}}, "label:swarmd.tomorrow"),
+    ({"labels": {"swarmd.depends-on": "a_db,b_web:healthy"}}, "service:b_web"),
+    (inside(CapabilityAdd=["cap_sys_admin"]), "capability:SYS_ADMIN"),
+    (inside(CapabilityAdd=["ALL"], CapabilityDrop=["ALL"]), "capability:ALL"),
+    (inside(Privileges={"CredentialSpec": {"File": "x"}}), "privilege:credential-spec"),
+    (inside(Privileges={"SELinuxContext": {"Disable": True}}), "privilege:selinux"),
+    (inside(Privileges={"Seccomp": {"Mode": "unconfined"}}), "privilege:seccomp"),
+    (inside(Privileges={"AppArmor": {"Mode": "disabled"}}), "privilege:apparmor"),
+    (inside(OomScoreAdj=-1000), "privilege:oom-score-adj"),
+    (inside(Sysctls={"kernel.shmmax": "1"}), "sysctl:kernel.shmmax"),
+    (inside(Ulimits=[{"Name": "rtprio", "Soft": 99, "Hard": 99}]), "ulimit:rtprio"),
+    (logging_to("syslog"), "log-driver:syslog"),
+    (logging_to("json-file", path="/etc/cron.d/x"), "log-driver:json-file"),
+    (logging_to("", path="/etc/cron.d/x"), "role:admin"),
+    (publishing(22), "port:22"),
+    (publishing(2377, "host"), "port:2377"),
+    (publishing(8443), "port:8443"),
+    (publishing(7789, protocol="udp"), "port:7789"),
+    (publishing(65536 + 22), "role:admin"),
+]
+HARMLESS: list[Json] = [
+    volume("a_data"),
+    volume("a_db_data", driver="local"),
+    volume("{{.Service.Name}}-{{ .Task.Slot }}"),
+    mounting("a_data"),
+    mounting(""),
+    mounting("", "tmpfs", TmpfsOptions={"SizeBytes": 4096, "Options": [["exec"]]}),
+    using("Secret", "a_key"),
+    using("Config", "a_conf"),
+    attached("a_net", Aliases=["db.example.com"]),
+    privileged("security-opt", '["no-new-privileges"]'),
+    inside(CapabilityDrop=["ALL"], CapabilityAdd=["NET_BIND_SERVICE"], OomScoreAdj=500),
+    inside(Privileges={"CredentialSpec": None, "SELinuxContext": None, "NoNewPrivileges": True}),
+    inside(
+        Sysctls={"net.core.somaxconn": "1024"}, Ulimits=[{"Name": "nofile", "Soft": 1, "Hard": 1}]
+    ),
+    inside(Env=["SLOT={{.Task.Slot}}"], Hostname="{{.Node.Hostname}}", User="0"),
+    logging_to("json-file", **{"max-size": "1m"}),
+    publishing(8080),
+    {"labels": {"swarmd.depends-on": "a_b_web", "traefik.enable": "true"}},
+]
+
+
+async def test_escapes_are_refused_with_the_missing_right(swarm: Swarm) -> None:
+    deployer, before = await swarm.deployer(), swarm.state()
+    for parts, right in ESCAPES:
+        check_refused(await swarm.create(deployer, "service", service(**parts)), right)
+        check_refused(await swarm.update(deployer, service("a_web", **parts)), right)
+    assert swarm.state() == before
+
+
+async def test_the_named_grant_is_enough(swarm: Swarm) -> None:
+    for parts, right in ESCAPES:
+        if not right.startswith(("role:", "stack:")):
+            reply = await swarm.update(await swarm.deployer(right), service("a_web", **parts))
+            assert reply.status == 200, (right, reply.body)
+
+
+async def test_usual_services_need_no_grant(swarm: Swarm) -> None:
+    deployer = await swarm.deployer()
+    for number, parts in enumerate(HARMLESS):
+        reply = await swarm.create(deployer, "service", service(f"a_s{number}", **parts))
+        assert reply.status == 201, reply.body
+
+
+@pytest.mark.parametrize(
+    ("grant", "parts", "right"),
+    [
+        ("bind:/srv", mounting("/srv/link", "bind"), "bind:/srv/link"),
+        ("bind:/srv", mounting("/srv/..", "bind"), "bind:/srv/.."),
+        ("bind:/srv:ro", mounting("/srv", "bind"), "bind:/srv"),
+        ("volume:data", volume("data", type="none", o="bind", device="/"), "bind:/"),
+        ("socket:viewer", inside(Mounts=[SOCKET]), "bind:/var/run/docker.sock"),
+        ("secret:a_key", using("Secret", "b_key", called="a_key"), "secret:b_key"),
+        ("config:b_key", using("Secret", "b_key"), "secret:b_key"),
+        ("port:80-90", publishing(91), "port:91"),
+        ("network:proxy", attached("proxy", Aliases=["db"]), "alias:db"),
+        ("network:proxy", attached("proxy", Aliases=["a_b_db"]), "alias:a_b_db"),
+        ("network:proxy", attached("proxy") | inside(Hostname="Traefik"), "alias:Traefik"),
+        ("network:proxy", attached("proxy") | inside(Hostname="b_db"), "alias:b_db"),
+        ("network:proxy", attached("proxy") | inside(Hostname="pypi.test"), "alias:pypi.test"),
+        ("network:proxy", attached("proxy") | inside(Hostname='{{"x"}}'), 'alias:{{"x"}}'),
+    ],
+)
+async def test_grant_gives_no_more(swarm: Swarm, grant: str, parts: Json, right: str) -> None:
+    check_refused(
+        await swarm.create(await swarm.deployer(grant), "service", service(**parts)), right
+    )
+
+
+async def test_short_name_may_be_an_alias_unless_it_is_anothers(swarm: Swarm) -> None:
+    deployer = await swarm.deployer("network:proxy")
+    for short, status in (("db", 201), ("traefik", 403)):
+        spec = service(f"a_{short}", **attached("proxy", Aliases=[short]))
+        assert (await swarm.create(deployer, "service", spec)).status == status
+
+
+async def test_old_api_versions_get_the_same_checks(swarm: Swarm) -> None:
+    deployer = await swarm.deployer()
+    spec = service(Networks=[{"Target": "b_net"}])
+    check_refused(await swarm.create(deployer, "service", spec, "/v1.24"), "network:b_net")
+    spec = service(container={"mounts": [{"type": "bind", "SOURCE": "/", "target": "/x"}]})
+    check_refused(await swarm.create(deployer, "service", spec, "/v1.24"), "bind:/")
+
+
+# Names and owners
+
+
+@pytest.mark.parametrize("kind", ["service", "secret", "config", "network"])
+async def test_new_objects_need_the_stacks_label_and_name(swarm: Swarm, kind: str) -> None:
+    deployer, before = await swarm.deployer(), swarm.state()
+    rest = service() | {"Data": DATA, "Driver": "overlay" if kind == "network" else None}
+    for head, right in [
+        (named("b_x"), "stack:b"),
+        (named("a_x", ""), "role:admin"),
+        (named("b_x", "a"), "role:admin"),
+        (named("a_b_x", "a"), "role:admin"),
+        (named("a_B_x", "a"), "role:admin"),
+        (named(swarm.ids["b_web"], "a"), "role:admin"),
+        (named(swarm.ids["b_key"][:4], "a"), "role:admin"),
+    ]:
+        check_refused(await swarm.create(deployer, kind, rest | head), right)
+    assert swarm.state() == before
+    assert (await swarm.create(deployer, kind, rest | named("a_c_x", "a"))).status == 201
+    assert (await deployer.call("DELETE", f"/{kind}s/a_c_x")).status in (200, 204)
+
+
+async def test_objects_of_others_cannot_be_changed_by_any_name(swarm: Swarm) -> None:
+    deployer, before = await swarm.deployer("secret:b_key", "network:b_net"), swarm.state()
+    others = {"service": "b_web", "secret": "b_key", "config": "b_conf", "network": "b_net"}
+    for kind, name in others.items():
+        for text in (name, swarm.ids[name], swarm.ids[name][:8]):
+            check_refused(await deployer.call("DELETE", f"/{kind}s/{text}"), "stack:b")
+            if kind != "network":  # for a secret, the response would tell whether Data is right
+                body = service(name, "a") | {"Data": DATA}
+                reply = await deployer.call("POST", f"/{kind}s/{text}/update?version=0", body)
+                check_refused(reply, "stack:b")
+    check_refused(await deployer.call("DELETE", "/services/traefik"), "role:admin")
+    check_refused(await deployer.call("DELETE", "/services/a_b_web"), "stack:a_b")
+    check_refused(await deployer.call("DELETE", "/networks/ingress"), "role:admin")
+    check_refused(await swarm.update(deployer, service("a_web", "b")), "stack:b")
+    assert swarm.state() == before
+
+
+async def test_longer_stack_cannot_take_a_volume_of_the_shorter(swarm: Swarm) -> None:
+    await swarm.add("service", service("a_db", **volume("a_b_data")))
+    deployer = await swarm.deployer(stack="a_b")
+    spec = service("a_b_x", **volume("a_b_data", "a_b"))
+    check_refused(await swarm.create(deployer, "service", spec), "volume:a_b_data")
+    spec = service("a_b_x", **volume("a_b_other", "a_b"))
+    assert (await swarm.create(deployer, "service", spec)).status == 201
+
+
+async def test_stack_without_services_keeps_its_names_for_its_deployer(swarm: Swarm) -> None:
+    user = users.User("other", Role.DEPLOYER, ("a_c",))
+    swarm.harness.add(api.Extension(id="e", annotations={"name": users.EXTENSION}))
+    name = api.Annotations(name=users.resource_name(user.name))
+    payload = users.encode(user)
+    swarm.harness.add(api.Resource(id="u", annotations=name, kind=users.EXTENSION, payload=payload))
+    reply = await swarm.create(await swarm.deployer(), "service", service("a_c_web", "a"))
+    check_refused(reply, "role:admin")
+
+
+async def test_shell_needs_the_rights_of_its_task(swarm: Swarm) -> None:
+    """A task keeps the spec and the labels that its service had when it was made."""
+    deployer = await swarm.deployer()
+    for id, then, now, right in [
+        ("t1", service("b_web"), "b_web", "stack:b"),
+        ("t2", service("b_web", "a"), "b_web", "stack:b"),
+        ("t3", service("a_web", "b"), "a_web", "stack:b"),
+        ("t4", service("a_web", **mounting("/", "bind")), "a_web", "bind:/"),
+        ("t5", service("a_web", **using("Secret", "b_key")), "a_web", "secret:b_key"),
+        ("t6", service("a_web", **using("Secret", "a_key")), "a_web", ""),
+    ]:
+        await swarm.update(swarm.admin, then)
+        spec = swarm.stored(now).spec
+        task = api.Task(id=id, service_id=swarm.ids[now], spec=spec.task)
+        task.service_annotations.CopyFrom(spec.annotations)
+        swarm.harness.add(task)
+        await swarm.update(swarm.admin, service(now))
+        reply = await deployer.call("POST", f"/swarmd/tasks/{id}/exec", {"Cmd": ["sh"]})
+        if right:
+            check_refused(reply, right)
+        else:
+            assert "Upgrade" in reply.message, "the route was reached"
+
+
+async def test_versions_belong_to_their_first_name(swarm: Swarm) -> None:
+    deployer = await swarm.deployer("secret:key")
+
+    def version(name: str, stack: str, of: str) -> Json:
+        return named(name, stack, **{"swarmd.version-of": of}) | {"Data": DATA}
+
+    check_refused(await swarm.create(deployer, "secret", version("a_k", "a", "key")), "role:admin")
+    index = (await deployer.get("/secrets/a_key"))["Version"]["Index"]
+    target = f"/secrets/a_key/update?version={index}"
+    check_refused(await deployer.call("POST", target, version("a_key", "a", "key")), "role:admin")
+    assert (await swarm.create(deployer, "secret", version("a_key.v2", "a", "a_key"))).status == 201
+    await swarm.add("secret", version("key.v2", "", "key"))
+    assert (
+        await swarm.update(deployer, service("a_web", **using("Secret", "key.v2")))
+    ).status == 200
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields", "right"),
+    [
+        ("secret", {"Driver": {"Name": "vault"}}, "role:admin"),
+        ("network", {"Driver": "bridge"}, "role:admin"),
+        ("network", {"Driver": "overlay", "ConfigOnly": True}, "role:admin"),
+        ("network", {"Driver": "macvlan", "Scope": "swarm"}, "network-driver:macvlan"),
+        ("network", {"Driver": "overlay", "Ingress": True}, "role:admin"),
+        ("network", {"Driver": "overlay", "ConfigFrom": {"Network": "lan"}}, "role:admin"),
+        ("network", {"Driver": "overlay", "IPAM": {"Driver": "x"}}, "role:admin"),
+        ("network", {"Driver": "overlay", "Options": {"dsr": ""}}, "network-option:dsr"),
+        (
+            "network",
+            {"Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.0.0.0/8"}]}},
+            "subnet:10.0.0.0/8",
+        ),
+    ],
+)
+async def test_drivers_and_addresses(swarm: Swarm, kind: str, fields: Json, right: str) -> None:
+    deployer = await swarm.deployer("subnet:10.0.0.0/16")
+    check_refused(await swarm.create(deployer, kind, named("a_x") | fields), right)
+    assert ("POST", "/networks/create") not in swarm.engine.asked
+
+
+# What an admin has left in the stack
+
+
+async def test_rollback_needs_the_rights_of_the_spec_that_returns(swarm: Swarm) -> None:
+    deployer, plain = await swarm.deployer(), service("a_web")
+    assert (
+        await swarm.update(swarm.admin, service("a_web", **mounting("/", "bind")))
+    ).status == 200
+    automatic = plain | {"UpdateConfig": {"FailureAction": "rollback"}}
+    check_refused(await swarm.update(deployer, automatic), "bind:/")
+    assert (await swarm.update(deployer, plain)).status == 200
+    check_refused(await swarm.update(deployer, plain, "&rollback=previous"), "bind:/")
+    assert (await swarm.update(deployer, automatic)).status == 200
+    assert (await swarm.update(deployer, automatic, "&rollback=previous")).status == 200
+
+
+async def test_update_cannot_replace_a_spec_that_was_not_checked(swarm: Swarm) -> None:
+    """The deployer holds back its body until an admin has moved the service to another stack."""
+    deployer, body = await swarm.deployer(), json.dumps(service("a_web")).encode()
+    guess = max(each.meta.version.index for each in swarm.state()[0]) + 1
+    reader, writer = await asyncio.open_unix_connection(deployer.path)
+    head = f"POST /v1.41/services/a_web/update?version={guess} HTTP/1.1\r\nHost: d\r\n"
+    writer.write(f"{head}Content-Length: {len(body)}\r\nExpect: 100-continue\r\n\r\n".encode())
+    await reader.readuntil(b"\r\n\r\n")
+    await deployer.get("/services")  # meanwhile the first request has been admitted
+    await swarm.update(swarm.admin, service("a_web", "b"))
+    assert swarm.stored("a_web").meta.version.index == guess
+    writer.write(body)
+    assert b" 200 " not in await reader.readline()
+    writer.close()
+    assert swarm.stored("a_web").spec.annotations.labels[NAMESPACE_LABEL] == "b"
+
+
+@pytest.mark.parametrize("query", ["", "&registryAuthFrom=previous-spec"])
+async def test_stored_credentials_stay_with_their_registry(swarm: Swarm, query: str) -> None:
+    deployer = await swarm.deployer()
+    for image, kept in (("corp.test/web:2", "c2VjcmV0"), ("evil.test/web", "")):
+        for _ in range(2):
+            spec = service("a_web", container={"Image": "corp.test/web"})
+            await swarm.update(swarm.admin, spec, X_Registry_Auth="c2VjcmV0")
+        reply = await swarm.update(deployer, service("a_web", container={"Image": image}), query)
+        assert reply.status == 200
+        assert swarm.stored("a_web").spec.task.container.pull_options.registry_auth == kept
+
+
+# The label that limits the socket
+
+
+async def test_socket_label_replaces_tasks_and_keeps_them_on_swarmd(swarm: Swarm) -> None:
+    before = swarm.stored("traefik").spec.task
+    assert (await swarm.update(swarm.admin, service("traefik", labels=LIMITED))).status == 200
+    task = swarm.stored("traefik").spec.task
+    assert task.container != before.container and task.placement.constraints == [CONSTRAINT]
+    shown = (await swarm.admin.get("/services/traefik"))["Spec"]
+    await swarm.update(swarm.admin, shown)
+    assert swarm.stored("traefik").spec.task == task
+    await swarm.update(swarm.admin, shown | {"Labels": {}})
+    task = swarm.stored("traefik").spec.task
+    assert task.container == before.container and not task.placement.constraints
+
+
+@pytest.mark.parametrize(
+    "parts",
+    [
+        {"labels": {"swarmd.socket": "veiwer"}},
+        {"labels": {"swarmd.socket": ""}},
+        {"labels": {"swarmd.sockets": "viewer"}},
+        {"labels": {"Swarmd.Socket": "viewer"}},
+        inside(Labels=LIMITED),
+        inside(Labels={"swarmd.socket-limited": "true"}),
+    ],
+)
+async def test_mistaken_socket_label_is_an_error(swarm: Swarm, parts: Json) -> None:
+    reply = await swarm.create(swarm.admin, "service", service(**parts))
+    assert (reply.status, "expected swarmd.socket=viewer" in reply.message) == (400, True)
