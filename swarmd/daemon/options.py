@@ -178,12 +178,15 @@ def resolve(options: dict[str, Any]) -> DaemonConfig:
     except SwarmError as error:
         raise click.UsageError(error.message) from error
     run_dir = options["run_dir"] or default_run_dir(state_dir)
-    hosts = tuple(options["hosts"]) or (f"unix://{run_dir}/swarmd.sock",)
+    hosts = tuple(options["hosts"])
     files = [options[name] for name in ("tlscacert", "tlscert", "tlskey")]
     if any(files) and not all(files):
         raise click.UsageError("--tlscacert, --tlscert and --tlskey go together")
     for host in hosts:
         check_host(host)
+    # Users cannot create the first user, nor unlock a manager: somebody else must get in.
+    if not any(all(files) or host.startswith("unix://") for host in hosts):
+        hosts = (f"unix://{run_dir}/swarmd.sock", *hosts)
     engine = options["engine"]
     if engine not in ("auto", "none") and not engine.startswith("unix://"):
         raise click.UsageError(f"--engine: want auto, none or unix://PATH, not {engine!r}")

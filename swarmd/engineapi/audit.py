@@ -20,6 +20,7 @@ from swarmd.base.errors import SwarmError
 from swarmd.base.logs import mask
 from swarmd.cluster.access.principal import Principal, Role
 from swarmd.cluster.audit import FAILED, INTERRUPTED, OK, REFUSED, Entry
+from swarmd.engineapi.authentication import ClientRejected
 from swarmd.engineapi.call import AuditNotes, Subject, notes_of
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.engineactions import EngineAction, engine_action
@@ -67,7 +68,7 @@ def without_secrets(text: str) -> str:
 class _Pending:
     """A request in progress."""
 
-    __slots__ = ("action", "audited", "began", "engine", "request")
+    __slots__ = ("action", "audited", "began", "engine", "rejected", "request")
 
     def __init__(self, request: web.Request) -> None:
         rule = rule_of(request)
@@ -75,6 +76,7 @@ class _Pending:
         self.action, self.audited = rule.action, rule.audited
         self.began: float | None = None  # when its stream began; then it has an entry already
         self.engine: EngineAction | None = None
+        self.rejected: Principal | None = None  # the client, if the authentication refused it
         if rule.action.startswith(("engine-", "container-")):
             self.engine = engine_action(request.method, request.path, request.query)
             self.action = self.engine.action
@@ -112,6 +114,10 @@ class Auditor:
             response = await handler(request)
             status = response.status
             return response
+        except ClientRejected as error:
+            status, notes_of(request).detail = error.status, error.reason
+            pending.rejected = Principal(error.name, Role.VIEWER, address=error.address)
+            raise
         except (HTTPError, SwarmError) as error:
             status, _ = status_and_message(error)
             if status == 502 and request.transport is None:
@@ -217,7 +223,7 @@ class Auditor:
             self._sink.add_change(entry)
 
     def _entry(self, pending: _Pending, action: str, result: str, status: int) -> Entry:
-        client, notes = _client(pending.request), notes_of(pending.request)
+        client, notes = pending.rejected or _client(pending.request), notes_of(pending.request)
         subject, detail = notes.subject, notes.detail
         if (named := pending.engine) is not None:
             subject = subject or Subject(named.kind, name=named.name)

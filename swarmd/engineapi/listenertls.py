@@ -25,7 +25,6 @@ from swarmd.base.errors import SwarmError
 from swarmd.base.ratelimit import LogThrottle
 from swarmd.cluster.access import authority
 from swarmd.cluster.ca import chains, pem
-from swarmd.cluster.ca.certificates import SigningCA
 from swarmd.engineapi.backend import Backend
 from swarmd.engineapi.interfaces import Interfaces
 from swarmd.net.tls import load_pair, new_context
@@ -36,6 +35,7 @@ logger.addFilter(LogThrottle())
 # The host's addresses are read at most once in this time, however many clients connect.
 ADDRESSES_SECONDS = 2.0
 _DNS_NAME = re.compile(r"(\*\.)?[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*", re.IGNORECASE | re.ASCII)
+_NO_CHECK_TIME = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which Python does not name
 _ALL_ADDRESSES = ("", "0.0.0.0", "::")
 _LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
@@ -70,8 +70,7 @@ class ListenerTLS:
         self.server_roots = _server_roots(listen) if listen.cert_file else b""
         """What clients must trust besides the users' CA to accept this listener, as PEM."""
         self._context = tls_context(listen)
-        self._ca: SigningCA | None = None
-        self._stored = b""  # the payload from which `_ca` was read
+        self._stored = b""  # the users' CA that `_context` was made for
         self._hosts: tuple[str, ...] = ()  # in the certificate
         self._signed_at = 0.0
         self._addresses: tuple[str, ...] = ()
@@ -82,17 +81,10 @@ class ListenerTLS:
 
         While there is no certificate to show, every handshake fails.
         """
-        changed = self._follow_ca()
-        if self._listen.cert_file:
-            if changed and self._ca is not None:
-                # An earlier CA stays trusted. That admits nobody: its users are gone with it.
-                self._context.load_verify_locations(cadata=self._ca.cert_pem.decode())
-        elif self._ca is not None:
-            self._renew(self._ca, forced=changed)
-        else:
-            logger.warning("a connection over TCP was refused: %s", self.obstacle())
-            if changed:
-                self._context = tls_context(self._listen)
+        try:
+            self._update(self._stored_ca())
+        except (OSError, SwarmError) as error:  # the event loop would close the listener
+            logger.error("the TLS settings cannot be renewed, so the old ones stay: %s", error)
         return self._context
 
     def obstacle(self) -> str:
@@ -125,24 +117,35 @@ class ListenerTLS:
             return b""
         return found.payload.value if found is not None else b""
 
-    def _follow_ca(self) -> bool:
-        """Read the users' CA from this manager's store. Returns whether it has changed."""
-        stored = self._stored_ca()
-        if stored == self._stored:
-            return False
-        self._ca = authority.decode(stored) if stored else None
+    def _update(self, stored: bytes) -> None:
+        """Bring the settings in line with the users' CA in this manager's store; b"" for none."""
+        is_new = stored != self._stored
+        if self._listen.cert_file:
+            if stored and is_new:
+                # An earlier CA stays trusted. That admits nobody: its users are gone with it.
+                ca_pem = authority.decode(stored).cert_pem
+                self._context.load_verify_locations(cadata=ca_pem.decode())
+        elif stored:
+            self._renew(stored, forced=is_new)
+        else:
+            logger.warning("a connection over TCP was refused: %s", self.obstacle())
+            if is_new:
+                self._context = tls_context(self._listen)
         self._stored = stored
-        return True
 
-    def _renew(self, ca: SigningCA, *, forced: bool) -> None:
+    def _renew(self, stored: bytes, *, forced: bool) -> None:
         now, hosts = self._clock.now(), self._wanted_hosts()
         is_young = 0 <= now - self._signed_at < authority.SERVER_LIFETIME_SECONDS / 2
         if is_young and hosts == self._hosts and not forced:
             return
+        ca = authority.decode(stored)
         pair = authority.sign_server(ca, hosts, now, SystemEntropy())
         context = tls_context(self._listen)
         load_pair(context, pair.cert_pem, pair.key_pem)
         context.load_verify_locations(cadata=ca.cert_pem.decode())
+        # Only users get this far, and each request checks their end. So an expired one is told what
+        # to do, and is in the audit log.
+        context.verify_flags |= _NO_CHECK_TIME
         self._context, self._hosts, self._signed_at = context, hosts, now
 
     def _wanted_hosts(self) -> tuple[str, ...]:

@@ -92,6 +92,7 @@ async def test_first_users_at_the_same_time_get_one_ca(tmp_path: Path) -> None:
         ({"Role": "admin", "Stacks": ["shop"]}, "only a deployer"),
         ({"Role": "deployer", "Stacks": ["shop*"]}, "invalid stack name"),
         ({"Role": "deployer", "Stacks": [""]}, "invalid stack name"),
+        ({"Role": "deployer", "Grants": ["db"]}, "invalid grant"),
         ({"TTL": 0}, "between one second and ten years"),
         ({"TTL": 4000 * DAY * SECOND}, "between one second and ten years"),
         ({"CSR": "x"}, "invalid CSR"),
@@ -165,6 +166,15 @@ async def test_end_of_rights_holds_on_other_managers_and_ends_connections(
         for connection in hers:
             await connection.ended()
         assert (await his.send(WHOAMI))[0] == 200
+
+
+async def test_certificate_that_expired_long_ago_is_told_so(tmp_path: Path) -> None:
+    async with a_swarm(tmp_path, ago=2 * DAY) as swarm:
+        manager = await swarm.manager()
+        ann = await manager.user("ann", TTL=DAY * SECOND)
+        swarm.clock.advance(2 * DAY)
+        status, error = await manager.whoami(ann)
+        assert status == 403 and "swarmctl user renew ann" in error["message"]
 
 
 async def test_manager_that_is_cut_off_fails_closed(

@@ -147,10 +147,10 @@ class Manager:
 class Swarm:
     """The shared store and clock, and the managers that were started on them."""
 
-    def __init__(self, folder: Path, stack: AsyncExitStack, tasks: Tasks) -> None:
+    def __init__(self, folder: Path, stack: AsyncExitStack, tasks: Tasks, now: float) -> None:
         self.harness = ControlHarness()
         self.clock = self.harness.clock
-        self.clock.advance(time.time() - self.clock.now())  # OpenSSL goes by the real time
+        self.clock.advance(now - self.clock.now())
         a_cluster(self.harness)
         self.tasks = tasks
         self._folder = folder
@@ -175,7 +175,10 @@ class Swarm:
 
 
 @asynccontextmanager
-async def a_swarm(folder: Path) -> AsyncIterator[Swarm]:
-    """Yield a swarm without managers. They stop at the end of the block."""
+async def a_swarm(folder: Path, ago: float = 0) -> AsyncIterator[Swarm]:
+    """Yield a swarm without managers. They stop at the end of the block.
+
+    Its clock begins `ago` seconds before the real time, by which OpenSSL goes.
+    """
     async with asyncio.timeout(60), Tasks() as tasks, AsyncExitStack() as stack:
-        yield Swarm(folder, stack, tasks)
+        yield Swarm(folder, stack, tasks, time.time() - ago)

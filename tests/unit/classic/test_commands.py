@@ -24,6 +24,7 @@ from swarmd.classic.commands.program import program
 from swarmd.classic.commands.tls import contexts
 from swarmd.classic.discovery.registry import is_token
 from swarmd.classic.discovery.server import DiscoveryListen, DiscoveryServer
+from swarmd.http.client import TcpClient
 from swarmd.http.origin import OriginCheck
 from tests.harness.ca.tlsfiles import Authority
 
@@ -205,6 +206,23 @@ def test_web_pages_are_refused_unless_tls_and_cors_are_asked_for(tmp_path: Path)
     api = ClassicAPI(cast(Any, None), cast(Any, None))
     ClassicServer(api, ["Master.example:2375"], verified)
     assert api.origin_check == OriginCheck(None)
+
+
+async def test_certificate_of_a_browser_does_not_serve_a_web_page(tmp_path: Path) -> None:
+    authority, ready = Authority(tmp_path / "ca"), asyncio.Event()
+    files = authority.issue("m")
+    pair = {"ca": str(authority.ca), "cert": str(files.cert), "key": str(files.key)}
+    context = contexts(tls=False, verify=True, **pair).server
+    server = ClassicServer(ClassicAPI(cast(Any, None), cast(Any, None)), ["127.0.0.1:0"], context)
+    async with Tasks() as tasks:
+        tasks.spawn(server.run(ready), "server")
+        await ready.wait()
+        client = TcpClient(f"127.0.0.1:{server.ports[0]}", "m", authority.client_context(files))
+        head, _ = await client.call("GET", "/_ping", headers={"Origin": "https://evil.example"})
+        assert head.status == 403
+        # As `curl -d` sends it: the body is read, although it is not labelled as JSON.
+        head, text = await client.call("POST", "/containers/create", body=b"{")
+        assert head.status == 400 and b"Content-Type" not in text
 
 
 async def test_create_join_and_list_against_a_service(tmp_path: Path) -> None:

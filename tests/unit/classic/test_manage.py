@@ -379,6 +379,7 @@ async def test_cors_headers_are_sent_when_asked_for() -> None:
         ({"Content-Type": ""}, 400),
         ({"Origin": "http://evil.example"}, 403),
         ({"Origin": "null"}, 403),
+        ({"Sec-Fetch-Site": "cross-site"}, 403),
         ({"Host": "evil.example:2375"}, 403),  # the name resolves to 127.0.0.1 in the meantime
         ({"Host": "127.0.0.1.evil.example"}, 403),
         ({"Host": "localhost:2375"}, 201),

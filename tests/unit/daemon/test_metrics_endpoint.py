@@ -31,6 +31,7 @@ async def test_web_pages_cannot_read_the_metrics(page: MetricsServer) -> None:
     assert await status(page) == await status(page, "localhost:9324") == 200
     assert await status(page, "evil.example.com") == 403  # the name resolves to 127.0.0.1 by now
     assert await status(page, Origin="http://evil.example.com") == 403
+    assert await status(page, **{"Sec-Fetch-Site": "cross-site"}) == 403  # as for an image
 
 
 async def test_on_a_network_address_prometheus_may_use_any_name(page: MetricsServer) -> None:

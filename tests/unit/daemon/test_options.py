@@ -204,3 +204,13 @@ def test_file_gives_roles_to_the_clients_of_the_own_ca(tmp_path: Path) -> None:
         "ci": ("cert:ci", "deployer", ("shop", "blog")),
     }
     assert settings.tls_roles.default is None
+
+
+@pytest.mark.parametrize(
+    ("args", "sockets"),
+    [([], ["unix:///r/swarmd.sock"]), (["-H", "unix:///own"], ["unix:///own"]), (FILES, [])],
+)
+def test_daemon_for_users_only_keeps_a_unix_socket(args: list[str], sockets: list[str]) -> None:
+    settings = resolved([*args, "--run-dir", "/r", "-H", "tcp://:2376"])
+    assert isinstance(settings, DaemonConfig)
+    assert list(settings.hosts) == [*sockets, "tcp://:2376"]
