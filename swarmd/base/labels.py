@@ -16,6 +16,8 @@ NAMESPACE_LABEL = "com.docker.stack.namespace"  # docker's own: the name of an o
 # With the value "false", a service's tasks see a node's address in place of the client's.
 CLIENT_ADDRESS_LABEL = "swarmd.client-address"
 DEPENDS_ON_LABEL = "swarmd.depends-on"
+DRAIN_LABEL = "swarmd.drain"  # of a node that is being drained: the deadline
+REBALANCE_LABEL = "swarmd.rebalance"  # of a service: `auto`, or for how long a node must be back
 CONDITIONS = ("started", "healthy", "completed")
 PRIVILEGES = ("devices", "gpus", "ipc", "pid", "privileged", "security-opt")
 ALLOW_LABEL_PREFIX = "swarmd.allow."

@@ -25,6 +25,7 @@ from swarmd.cluster.controllers.rolemanager import (
 )
 from swarmd.cluster.controllers.signer import Signer, SignExternally
 from swarmd.cluster.model.defaults import ClusterStart
+from swarmd.cluster.model.moves import EXTENSION as MOVES
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.cluster.store import Event, Store
 from swarmd.manager.agentbroker import AgentBroker, TaskControl
@@ -134,6 +135,7 @@ class Manager:
         self._health = HealthService("Raft")
         self._health.set(JOIN_TOKENS, True)
         self._health.set(RELAY, True)
+        self._health.set(MOVES, True)
         self._cas = CfsslClient(pair)
         self.audit = AuditLog(
             config.audit, self.store, self.raft.applied_index, clock, lambda: bool(self.raft.id)

@@ -81,7 +81,7 @@ PLANTED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
     ),
     "a failed task is restarted beside a sound one": (planner, "_is_superseded", lambda *_: False),
     "a sound task is replaced": (rollout, "is_up_to_date", lambda *_: False),
-    "a new task need not prove itself": (rollout, "_has_proved_itself", lambda *_: True),
+    "a new task need not prove itself": (rollout, "has_proved_itself", lambda *_: True),
     "start-first never falls back": (rollout, "WAITS_FOR_PREDECESSOR", "never said"),
     "running tasks are scaled down first": (
         replicated,

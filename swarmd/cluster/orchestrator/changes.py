@@ -10,7 +10,14 @@ from collections.abc import Iterable, Sequence
 from functools import cached_property
 
 from swarmd import api
-from swarmd.cluster.orchestrator.tasks import is_global, is_lost, task_template
+from swarmd.cluster.model.moves import is_evicted
+from swarmd.cluster.orchestrator.tasks import (
+    is_down,
+    is_global,
+    is_lost,
+    is_start_first,
+    task_template,
+)
 from swarmd.cluster.planning import (
     CHANGES_PER_PLAN_MAX,
     Change,
@@ -84,6 +91,23 @@ class ServiceChanges:
         A task of an older version may still be up to date, if the contents are equal.
         """
         return task.HasField("spec_version") and task.spec_version.index == self._version
+
+    def must_leave(self, task: api.Task) -> bool:
+        """True if a task cannot stay on its node until a replacement is there.
+
+        On a drained node, a running replica of a start-first service can: it is marked and moved.
+        """
+        node = self.view.get(api.Node, task.node_id)
+        if is_evicted(task):
+            return (
+                node is None
+                or node.spec.availability != api.NodeSpec.Availability.ACTIVE
+                or is_down(node)
+            )
+        if not self.lost[task.node_id]:
+            return False
+        moves = self.service.spec.HasField("replicated") and is_start_first(self.service)
+        return not moves or task.status.state != api.TaskState.RUNNING or is_down(node)
 
     def tasks_there(self, task: api.Task) -> Sequence[api.Task]:
         """Return all tasks in the same slot as `task`; for a global service, those on its node."""

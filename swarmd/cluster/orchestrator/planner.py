@@ -8,8 +8,9 @@ from msgspec import Struct
 
 from swarmd import api
 from swarmd.cluster.model import constraints
+from swarmd.cluster.model.moves import is_evicted, origin_of
 from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted, takes_tasks
-from swarmd.cluster.orchestrator import attempts, global_, jobs, replicated, rollout
+from swarmd.cluster.orchestrator import attempts, global_, jobs, moves, replicated, rollout
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import release_at, should_restart
 from swarmd.cluster.orchestrator.rollout import Rollout
@@ -156,13 +157,20 @@ def _over(changes: ServiceChanges, tasks: Iterable[api.Task]) -> list[api.Task]:
         return [task for task in wanted if has_ended(task)]
     # Not split into functions, for speed: every plan reads all tasks of a service, perhaps
     # thousands.
-    return [task for task in wanted if task.status.state > running or lost[task.node_id]]
+    return [
+        task
+        for task in wanted
+        if task.status.state > running
+        or ((lost[task.node_id] or task.annotations.indices) and changes.must_leave(task))
+    ]
 
 
 def _cannot_complete(changes: ServiceChanges, task: api.Task) -> bool:
     """True if a job's task has failed, or its node is down. On a drained node it may finish."""
     if has_ended(task):
         return task.status.state != _State.COMPLETE
+    if is_evicted(task):
+        return changes.must_leave(task)
     if is_global(changes.service) or not changes.lost[task.node_id]:
         return False
     return is_down(changes.view.get(api.Node, task.node_id))
@@ -176,7 +184,7 @@ def _release(changes: ServiceChanges, task: api.Task) -> None:
     if _is_global_on_removed_node(changes, task):
         return
     there = changes.tasks_there(task)
-    if rollout.may_need_stop_first(task, there):
+    if rollout.may_need_stop_first(task, there) or moves.must_wait(changes.service, task, there):
         return
     at = release_at(changes.service, task, there, changes.view, changes.now)
     if at <= changes.now:
@@ -218,7 +226,7 @@ def _is_superseded(changes: ServiceChanges, task: api.Task, there: Sequence[api.
             continue
         if (created_at(other), other.id) > (created_at(task), task.id):
             return True
-        alive = not has_ended(other) and not changes.lost[other.node_id]
+        alive = not has_ended(other) and not changes.must_leave(other)
         if alive and (paused or rollout.is_clean(changes, other)):
             return True
     return False
@@ -254,6 +262,8 @@ def _matters(event: Event, task: api.Task, view: View) -> bool:
         return task.desired_state < _State.RUNNING
     if old.desired_state != task.desired_state:
         return True
+    if old.annotations != task.annotations or origin_of(task) is not None:
+        return True  # a mark has changed, or the replacement in a move has taken a step
     if has_ended(task):
         return old.status.state != task.status.state
     if old.status.state == task.status.state:

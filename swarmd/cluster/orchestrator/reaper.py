@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from operator import attrgetter
 
 from swarmd import api
+from swarmd.cluster.model.moves import is_evicted, mark_of
 from swarmd.cluster.model.states import has_ended, is_wanted
 from swarmd.cluster.orchestrator import attempts
 from swarmd.cluster.orchestrator.tasks import created_at, is_global, is_job
@@ -118,6 +119,8 @@ def _oldest_ended(held: Sequence[api.Task], count: int) -> list[api.Task]:
         # A stock manager's restarts can only be counted from its tasks.
         needed = {task.id for task in attempts.evidence(newest, held)}
         by_age = [task for task in by_age if task.id not in needed]
+    # A mark stands for a move that is not over.
+    by_age = [task for task in by_age if mark_of(task) is None or is_evicted(task)]
     return [task for task in by_age if has_ended(task) or _never_ran(task)][:count]
 
 

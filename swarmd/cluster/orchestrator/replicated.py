@@ -9,7 +9,7 @@ from typing import TypeAlias
 from swarmd import api
 from swarmd.base import limits
 from swarmd.cluster.model.states import has_ended
-from swarmd.cluster.orchestrator import rollout
+from swarmd.cluster.orchestrator import moves, rollout
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import fill, filling, still_stopping
 from swarmd.cluster.orchestrator.rollout import Rollout
@@ -56,7 +56,7 @@ def reconcile(
         if not changes.has_capacity():
             return run
     # Updates start with the highest slot, so the oldest tasks are replaced last.
-    return rollout.advance(changes, run, dict(reversed(kept.items())))
+    return rollout.advance(changes, run, moves.advance(changes, dict(reversed(kept.items()))))
 
 
 def _slots(service: api.Service, tasks: Iterable[api.Task]) -> tuple[Slots, Slots]:

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 
 from swarmd import api
 from swarmd.base.timestamps import seconds
+from swarmd.cluster.model.moves import is_evicted, origin_of
 from swarmd.cluster.model.states import has_ended, is_wanted
 from swarmd.cluster.orchestrator import attempts
 from swarmd.cluster.orchestrator.changes import ServiceChanges
@@ -23,6 +24,7 @@ from swarmd.cluster.orchestrator.tasks import (
     is_global,
     is_job,
     is_on_lost_node,
+    is_start_first,
     reported_at,
 )
 from swarmd.cluster.scheduler.successors import uses_node
@@ -84,9 +86,8 @@ def fill(
     Unless the service's order is start-first, it waits until they have stopped: they may own a
     volume.
     """
-    stop_first = changes.service.spec.update.order == api.UpdateConfig.UpdateOrder.STOP_FIRST
     nodes = (changes.view.get(api.Node, task.node_id) for task in former if uses_node(task))
-    waits = stop_first and not all(map(is_down, nodes))
+    waits = not is_start_first(changes.service) and not all(map(is_down, nodes))
     new = changes.create(slot=slot, node_id=node_id, desired=api.TaskState.READY if waits else None)
     if former and new.spec.restart.max_attempts:
         new.annotations.indices.add(key=attempts.RECORD_KEY)  # an empty record: count anew
@@ -104,6 +105,8 @@ def release_at(
     if stopping := [other for other in others if still_stopping(other, view)]:
         grace = max(seconds(other.spec.container.stop_grace_period) for other in stopping)
         delay = max(STOP_WAIT_MIN_SECONDS, grace + STOP_MARGIN_SECONDS, delay)
+        if origin_of(task) is not None:  # it was made long before the old task was told to stop
+            return max(seconds(other.meta.updated_at) for other in stopping) + delay
     elif created_at(task) > now + AHEAD_SECONDS:
         return now
     return created_at(task) + delay
@@ -127,11 +130,11 @@ def _delay(service: api.Service, task: api.Task, others: Sequence[api.Task], vie
     """Return how many seconds the replacement `task` must wait after the task that it replaces.
 
     `others` are the former tasks of the slot or node. The restart policy sets the delay. It is 0 if
-    the old task was on a drained node, if an update or a rollback replaced it, or if `task` comes
-    from `fill`.
+    the old task was on a drained node, if an update, a rollback or a move replaced it, or if
+    `task` comes from `fill`.
     """
     last = max(others, key=created_at, default=task)
-    if last.desired_state == api.TaskState.REMOVE:
+    if last.desired_state == api.TaskState.REMOVE or origin_of(task) or is_evicted(last):
         return 0.0
     if others and is_global(service) and not _ended_before(last, task):
         return 0.0  # on a node, only ended tasks are restarted

@@ -173,7 +173,7 @@ def _end_overlap(
     kept = next((task for task in clean if _runs(task)), clean[-1])
     if _runs(kept):
         older = (task for task in tasks if created_at(task) < created_at(kept))
-        if any(map(_runs, older)) and not _has_proved_itself(changes, kept, config):
+        if any(map(_runs, older)) and not has_proved_itself(changes, kept, config):
             return tasks
     elif not _needs_room_of(kept, tasks) or (kept.status.state == _State.NEW and address_is_due()):
         return tasks
@@ -186,7 +186,7 @@ def _end_overlap(
 
 def _needs_room_of(task: api.Task, tasks_there: Sequence[api.Task]) -> bool:
     """True if the scheduler or the allocator says that `task` lacks what its predecessor has."""
-    if not _is_unplaced(task):
+    if not is_unplaced(task):
         return False
     held = (each.network for other in tasks_there for each in other.networks)
     errors = {NO_ADDRESS + network.spec.annotations.name for network in held}
@@ -197,28 +197,34 @@ def _frees_address(changes: ServiceChanges, slots: TasksBySlot) -> bool:
     """True if a task of the service is stopping, or runs beside a successor that is not stuck."""
     tasks = changes.view.by(api.Task, "service", changes.service.id)
     return any(still_stopping(task, changes.view) for task in tasks) or any(
-        len(there) > 1 and not any(map(_is_unplaced, there)) for there in slots.values()
+        len(there) > 1 and not any(map(is_unplaced, there)) for there in slots.values()
     )
 
 
-def _has_proved_itself(changes: ServiceChanges, task: api.Task, config: Config) -> bool:
-    """True if a running task is healthy or has lived some seconds. If not, plan again later.
-
-    A task with a health check only runs once it is healthy. A manager cannot know of a health check
-    that is in the image.
-    """
+def has_proved_itself(changes: ServiceChanges, task: api.Task, config: Config) -> bool:
+    """True if a running task is healthy or has lived some seconds. If not, plan again later."""
     node = changes.view.get(api.Node, task.node_id)
     if node is None or node.status.state != api.NodeStatus.State.READY:
         changes.wake(changes.now + UNREPORTED_SECONDS)  # it may have failed meanwhile
         return False
-    if task.spec.container.healthcheck.test[:1] in (["CMD"], ["CMD-SHELL"]):
-        return True
-    since = reported_at(task)
-    until = since + min(max(config.monitor, PROBATION_MIN_SECONDS), PROBATION_MAX_SECONDS)
-    if until <= changes.now or since > changes.now + PROBATION_MAX_SECONDS:  # a clock was set back
+    until = probation_end(task, config, changes.now)
+    if until <= changes.now:
         return True
     changes.wake(until)
     return False
+
+
+def probation_end(task: api.Task, config: Config, now: float) -> float:
+    """Return from when on a running task counts as healthy, in seconds since the epoch.
+
+    A task with a health check only runs once it is healthy. A manager cannot know of a health check
+    that is in the image.
+    """
+    since = reported_at(task)
+    checked = task.spec.container.healthcheck.test[:1] in (["CMD"], ["CMD-SHELL"])
+    if checked or since > now + PROBATION_MAX_SECONDS:  # the latter: a clock was set back
+        return now
+    return since + min(max(config.monitor, PROBATION_MIN_SECONDS), PROBATION_MAX_SECONDS)
 
 
 def may_need_stop_first(task: api.Task, tasks_there: Sequence[api.Task]) -> bool:
@@ -235,7 +241,7 @@ def _runs(task: api.Task) -> bool:
     return task.status.state == _State.RUNNING and is_wanted(task)
 
 
-def _is_unplaced(task: api.Task) -> bool:
+def is_unplaced(task: api.Task) -> bool:
     """True if a task was looked at, and no address or no node was found for it."""
     return task.status.state <= _State.PENDING and bool(task.status.err)
 
@@ -291,7 +297,7 @@ def _begin(changes: ServiceChanges, slots: TasksBySlot) -> Rollout | None:
         return None  # the run starts after the status is stored
     # Slots without a node go first, or their old tasks would take the room that others give up.
     # Then those that do not run, as where an earlier update was at work: they are down already.
-    dirty.sort(key=lambda at: (not all(map(_is_unplaced, slots[at])), any(map(_runs, slots[at]))))
+    dirty.sort(key=lambda at: (not all(map(is_unplaced, slots[at])), any(map(_runs, slots[at]))))
     # For the same reason, the run waits for those tasks of an earlier update that it keeps.
     kept = {at: tasks[0] for at, tasks in slots.items() if len(tasks) == 1}
     work |= {at: SlotUpdate(task.id) for at, task in kept.items() if _is_inherited(changes, task)}
@@ -310,7 +316,7 @@ def _is_inherited(changes: ServiceChanges, task: api.Task) -> bool:
     starts = task.status.state < _State.RUNNING and is_wanted(task)
     if not starts or changes.is_of_present_spec(task) or not is_clean(changes, task):
         return False
-    return not _is_unplaced(task) or _is_making_room(changes, task)
+    return not is_unplaced(task) or _is_making_room(changes, task)
 
 
 def _is_making_room(changes: ServiceChanges, task: api.Task) -> bool:
@@ -492,7 +498,7 @@ def _go_on(changes: ServiceChanges, run: Rollout, config: Config, slots: TasksBy
                     del work[slot_or_node]
                 elif slot_or_node not in slots:  # its node was paused, and keeps what it has
                     del work[slot_or_node]
-                elif _is_unplaced(task) and not any(map(_runs, slots[slot_or_node])):
+                elif is_unplaced(task) and not any(map(_runs, slots[slot_or_node])):
                     unplaced[slot_or_node] = task
                 continue
             if task is not None and _runs(task) and len(slots.get(slot_or_node, ())) > 1:

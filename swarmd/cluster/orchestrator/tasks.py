@@ -21,6 +21,11 @@ def is_global(service: api.Service) -> bool:
     return service.spec.WhichOneof("mode") in ("global", "global_job")
 
 
+def is_start_first(service: api.Service) -> bool:
+    """True if a task of the service may run beside the one that replaces it."""
+    return service.spec.update.order == api.UpdateConfig.UpdateOrder.START_FIRST
+
+
 def running_state(service: api.Service) -> api.TaskState:
     """The desired state of a task that should run: COMPLETE for jobs, otherwise RUNNING."""
     return _State.COMPLETE if is_job(service) else _State.RUNNING

@@ -11,6 +11,7 @@ from typing import TypeAlias
 from swarmd import api
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model.extensions import dependencies
+from swarmd.cluster.model.moves import origin_of
 from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, fits_same_tasks, has_ended, is_wanted
 from swarmd.cluster.planning import (
     CHANGES_PER_PLAN_MAX,
@@ -249,10 +250,11 @@ class _Work:
             return  # the tasks will be removed, too
         if not self._has_room():
             return
-        if service is not None and service.HasField("update_status"):
+        group = [task for task in group if not self._assign_to_target(task)]
+        if group and service is not None and service.HasField("update_status"):
             group = self._assign_successors(group)
-            if not group:
-                return
+        if not group:
+            return
         demands = demands_of(group[0])
         state, reason = self._reasons.get(demands, (None, ""))
         if state in (self._occupancy.nodes_state, self._occupancy.state, self._state):
@@ -277,6 +279,27 @@ class _Work:
                 self._reasons[demands] = (self._valid_for(demands), reason)
             self._explain(left, reason)
 
+    def _assign_to_target(self, task: api.Task) -> bool:
+        """If a rebalance has chosen a node for `task`, assign it or write why not, and return True.
+
+        Once the task that it replaces is gone, any node is better than none.
+        """
+        origin = origin_of(task)
+        if origin is None or not origin.mark.target:
+            return False
+        old = self._view.get(api.Task, origin.task_id)
+        if old is None or not is_wanted(old):
+            return False
+        info = self._occupancy.nodes.get(origin.mark.target)
+        filters = filters_for(task, self._volumes)
+        if info is None:
+            self._explain([task], NO_NODE)
+        elif (rejection := first_failing_filter(filters, info)) is not None:
+            self._explain([task], _no_node(filters, Counter([rejection])))
+        elif self._has_room():
+            self._assign_one(task, info, ASSIGNED)
+        return True
+
     def _check_nodes(self, filters: Sequence[Filter]) -> tuple[list[NodeInfo], Counter[Filter]]:
         """Return the nodes that pass all filters, and how many others each filter has refused."""
         rejections: Counter[Filter] = Counter()
@@ -296,7 +319,8 @@ class _Work:
         Nodes are ranked without the outgoing tasks. If the best node has no room as long as a
         task's predecessor is there, the task waits for that node.
         """
-        pairs = [(task, old) for task in group if (old := predecessor_of(self._view, task))]
+        updated = (task for task in group if origin_of(task) is None)
+        pairs = [(task, old) for task in updated if (old := predecessor_of(self._view, task))]
         if not pairs:
             return group
         filters = filters_for(group[0], self._volumes)

@@ -66,7 +66,7 @@ class Spread:
             return
         groups: dict[str, list[NodeInfo]] = {}
         for info in nodes:
-            groups.setdefault(_label(info.node, levels[0]), []).append(info)
+            groups.setdefault(label_of(info.node, levels[0]), []).append(info)
         for label, members in groups.items():
             branch = Spread(members, levels[1:], ranker, tasks_of)
             heappush(self._branches, (branch._tasks, label, branch))
@@ -97,11 +97,11 @@ class Spread:
         if not levels:
             heappush(self._heap, (self._ranker(info), info))
             return
-        label = _label(info.node, levels[0])
+        label = label_of(info.node, levels[0])
         next(b for _, name, b in self._branches if name == label).put_back(info, levels[1:])
 
 
-def _label(node: api.Node, descriptor: str) -> str:
+def label_of(node: api.Node, descriptor: str) -> str:
     """The value of the label that `descriptor` names; empty if the node has none."""
     if descriptor.startswith(_PREFIXES[0]):
         return node.spec.annotations.labels.get(descriptor.removeprefix(_PREFIXES[0]), "")

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from swarmd import api
-from swarmd.base.errors import FailedPrecondition, Internal, NotFound
+from swarmd.base.errors import FailedPrecondition, Internal, InvalidArgument, NotFound
+from swarmd.base.labels import DRAIN_LABEL
 from swarmd.cluster.controllers.removal import with_removed
+from swarmd.cluster.model.moves import parse_deadline
 from swarmd.cluster.model.quorum import can_remove, is_needed
 from swarmd.cluster.store import Transaction, number
 from swarmd.manager.controlapi.filters import matches_node
@@ -48,6 +50,8 @@ class NodeCalls(ObjectCalls):
         """Replace a node's spec. A demotion is refused if the managers would lose their quorum."""
         demand(request, "node_id", "node_version", "spec")
         id, spec = request.node_id, request.spec
+        if DRAIN_LABEL in spec.annotations.labels:
+            spec = _with_valid_drain(spec)
 
         def change(tx: Transaction) -> api.Node:
             stored = find(tx, api.Node, id)
@@ -109,3 +113,16 @@ class NodeCalls(ObjectCalls):
         if cluster is None:
             raise Internal("could not fetch cluster object")
         tx.update(with_removed(cluster, (node,), self.needs.clock.now()))
+
+
+def _with_valid_drain(spec: api.NodeSpec) -> api.NodeSpec:
+    """Return a spec that has the label of a drain; without it if the node is made active."""
+    try:
+        parse_deadline(spec.annotations.labels)
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
+    draft = api.NodeSpec()
+    draft.CopyFrom(spec)
+    if spec.availability == api.NodeSpec.Availability.ACTIVE:
+        del draft.annotations.labels[DRAIN_LABEL]
+    return draft

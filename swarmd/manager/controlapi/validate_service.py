@@ -12,6 +12,7 @@ from swarmd import api
 from swarmd.base import labels, limits
 from swarmd.base.errors import FailedPrecondition, InvalidArgument, Unimplemented
 from swarmd.cluster.model.extensions import dependencies
+from swarmd.cluster.model.moves import parse_auto_rebalance
 from swarmd.cluster.model.networks import ingress_problem, is_ingress
 from swarmd.cluster.model.ports import port_conflict, port_key
 from swarmd.cluster.model.tasksocket import check_socket_label
@@ -55,6 +56,7 @@ def check_service_spec(spec: api.ServiceSpec) -> None:
     try:
         labels.dependencies_of(spec.annotations.labels)
         labels.privileges_of(spec.task.container.labels)
+        parse_auto_rebalance(spec.annotations.labels)
     except ValueError as error:
         raise InvalidArgument(str(error)) from None
 

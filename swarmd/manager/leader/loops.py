@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from swarmd.cluster.allocator import Allocator
+from swarmd.cluster.controllers.autorebalance import AutoRebalancer
 from swarmd.cluster.controllers.keymanager import KeyManager
+from swarmd.cluster.controllers.mover import Mover
 from swarmd.cluster.controllers.orphans import Orphans
 from swarmd.cluster.controllers.removal import AbsentNodes
 from swarmd.cluster.controllers.rolemanager import RoleManager
@@ -37,4 +39,6 @@ def control_loops(members: Callable[[], Sequence[Member]]) -> list[Planner]:
         Scheduler(),
         ConstraintEnforcer(),
         TaskReaper(),
+        Mover(),
+        AutoRebalancer(),
     ]

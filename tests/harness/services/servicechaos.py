@@ -7,6 +7,7 @@ time limit after the faults have ended.
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 from collections import Counter
 from collections.abc import Iterable
@@ -16,11 +17,13 @@ from typing import Any
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
-from swarmd.cluster.model import constraints
+from swarmd.cluster.controllers import drain, rebalance
+from swarmd.cluster.model import constraints, moves
 from swarmd.cluster.orchestrator import rollout
 from swarmd.cluster.orchestrator.tasks import is_job, is_lost
 from swarmd.cluster.store import edit
 from tests.harness.services import simswarm
+from tests.harness.services.moves import start_drain, start_rebalance
 from tests.harness.services.serviceinvariants import Broken, Invariants, excess_history
 from tests.harness.services.simswarm import SimSwarm
 from tests.harness.virtual import run_virtual
@@ -40,7 +43,8 @@ class Size:
     certain to work at the end.
 
     `bad`: share of tasks that fail or end by themselves. `strict`: whether the store looks
-    for objects that were edited in place, which takes long in large swarms.
+    for objects that were edited in place, which takes long in large swarms. `moves`: whether
+    operators also drain nodes step by step, and rebalance services.
     """
 
     nodes: int = 6
@@ -54,6 +58,7 @@ class Size:
     bad: float = 0.4
     converge_seconds: float = 90.0
     strict: bool = True
+    moves: bool = False
 
     @property
     def sure(self) -> int:
@@ -186,6 +191,8 @@ class _World:
         self._choose_networks(spec)
         if self._rng.random() < 0.2:
             spec.task.restart.max_attempts = self._rng.choice((1, 1000))
+        if self._size.moves and self._rng.random() < 0.3:
+            spec.annotations.labels["swarmd.rebalance"] = "5s"
         if self._rng.random() < self._size.job_share:
             self._make_job(spec)
         else:
@@ -242,7 +249,18 @@ class _World:
             *(self._power, self._lead, self._remove, self._rollback),
             *(self._describe, self._describe, self._networks, self._ports),
         )
-        await self._rng.choice(acts)()
+        more = (self._drain, self._rebalance, self._activate) * 3 if self._size.moves else ()
+        await self._rng.choice((*acts, *more))()
+
+    async def _drain(self) -> None:
+        for id in self._some_nodes():
+            await start_drain(self._swarm, id, self._rng.choice((3.0, 30.0, math.inf, math.inf)))
+
+    async def _activate(self) -> None:
+        await self._set_availability(self._some_nodes(), _Availability.ACTIVE)
+
+    async def _rebalance(self) -> None:
+        await start_rebalance(self._swarm)
 
     def _some_service(self) -> api.Service | None:
         services = self._swarm.store.view().all(api.Service)
@@ -399,7 +417,7 @@ class _World:
 async def _converge(swarm: SimSwarm, world: _World, seconds: float) -> None:
     loop = asyncio.get_running_loop()
     end = loop.time() + seconds
-    while wrong := _unsettled(swarm):
+    while wrong := _unsettled(swarm) + _unfinished_moves(swarm):
         if loop.time() > end:
             raise Broken(f"not settled {seconds} s after the faults: {wrong}")
         await world.resume()
@@ -446,6 +464,25 @@ def _unsettled(swarm: SimSwarm) -> list[str]:
         if not _is_published(service):
             wrong.append(f"{service.spec.annotations.name}: its ports are not those of its spec")
     return wrong
+
+
+def _unfinished_moves(swarm: SimSwarm) -> list[str]:
+    """Return the drains and rebalances that should have ended, and the marks that are left.
+
+    All services have room on the nodes that work at the end. Only jobs may block a drain: their
+    tasks never complete then.
+    """
+    view = swarm.store.view()
+    wrong = [f"{each}" for _, each in rebalance.stored(view) if each.state == "running"]
+    for progress in drain.drains(view, swarm.clock.now()):
+        left = [each for each in progress.tasks if each.step is not drain.Step.LAST]
+        jobs = [each for each in left if each.task.HasField("job_iteration")]
+        named = all(each.step is drain.Step.BLOCKED and each.reason for each in jobs)
+        if not jobs or jobs != left or not named or progress.timed_out:
+            steps = [(each.task.id, each.step, each.reason) for each in left]
+            wrong.append(f"the drain of {progress.node.id}: {steps}")
+    marked = (task for task in view.all(api.Task) if moves.mark_of(task))
+    return wrong + [f"task {task.id} is marked" for task in marked if not moves.is_evicted(task)]
 
 
 def _is_published(service: api.Service) -> bool:

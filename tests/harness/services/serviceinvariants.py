@@ -5,15 +5,16 @@ The cost of each check depends on the size of the change, not on the size of the
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Iterable
 from typing import TypeAlias
 
 from swarmd import api
 from swarmd.base.timestamps import seconds
-from swarmd.cluster.model import constraints
+from swarmd.cluster.model import constraints, moves
 from swarmd.cluster.model.states import has_ended, is_wanted
-from swarmd.cluster.orchestrator.tasks import is_global, is_job, is_lost
+from swarmd.cluster.orchestrator.tasks import is_down, is_global, is_job, is_lost
 from swarmd.cluster.store import Batch, Event, View, slot_key
 from tests.harness.services.simswarm import SimSwarm
 
@@ -46,6 +47,8 @@ class Invariants:
         self._restarts: Counter[tuple[object, ...]] = Counter()
         self._started: dict[str, float] = {}
         self._broken: Broken | None = None
+        self._in_turn: set[str] = set()  # ids of marked tasks that had to wait for their turn
+        self._rebalanced: dict[str, set[int]] = {}  # by service, the slots of its last rebalance
         swarm.store.subscribe(self._watch)
 
     def check(self) -> None:
@@ -67,6 +70,7 @@ class Invariants:
         for event in batch.events:
             claimed.update(self._recount(event))
             new, old = event.object, event.old
+            self._check_moves(view, event)
             if isinstance(new, api.Task) and event.action.name != "DELETE":
                 before = old if isinstance(old, api.Task) else api.Task()
                 _check_order(before, new)
@@ -120,12 +124,14 @@ class Invariants:
             return
         there = _tasks_there(view, service, task)
         wanted = [one.id for one in there if is_wanted(one) and not has_ended(one)]
-        if not is_job(service) and len(wanted) > 1 + bool(service.spec.update.order):
+        beside = service.spec.update.order or moves.origin_of(task)
+        if not is_job(service) and len(wanted) > 1 + bool(beside):
             raise Broken(f"{wanted} are wanted in one place of {service.spec.annotations.name}")
         place = (service.id, task.slot, task.node_id)
         changed = {event.object.id for event in batch.events}
         series = (task.spec_version, task.job_iteration)
-        is_restart = task.desired_state == _State.READY and any(
+        waits = task.desired_state == _State.READY and moves.origin_of(task) is None
+        is_restart = waits and any(
             one.id in changed
             and not is_wanted(one)
             and (one.spec_version, one.job_iteration) == series
@@ -135,12 +141,45 @@ class Invariants:
         if 0 < task.spec.restart.max_attempts < self._restarts[place]:
             raise Broken(f"{place} was restarted {self._restarts[place]} times")
 
+    def _check_moves(self, view: View, event: Event) -> None:
+        new, old = event.object, event.old
+        request = moves.rebalance_of(new) if isinstance(new, api.Resource) else None
+        if request is not None and not request.tried:
+            self._rebalanced[request.service_id] = set()
+        if isinstance(new, api.Task) and isinstance(old, api.Task):
+            mark = moves.mark_of(new)
+            if mark is not None and mark != moves.mark_of(old):
+                self._check_mark(view, new, mark)
+
+    def _check_mark(self, view: View, task: api.Task, mark: moves.Mark) -> None:
+        """Check that a service has no more moves than it may, and that none is made twice."""
+        service, node = view.get(api.Service, task.service_id), view.get(api.Node, task.node_id)
+        if mark.cause is moves.Cause.REBALANCE:
+            slots = self._rebalanced.setdefault(task.service_id, set())
+            if task.slot in slots:
+                raise Broken(f"one rebalance has moved slot {task.slot} twice")
+            slots.add(task.slot)
+        if service is None or node is None or is_lost(node) or not self._is_old(node):
+            return
+        if mark.cause is moves.Cause.TIMEOUT:
+            if (moves.drain_deadline(node) or math.inf) > self._swarm.clock.now():
+                raise Broken(f"task {task.id} was evicted before the timeout")
+        elif task.status.state == _State.RUNNING:
+            self._in_turn.add(task.id)
+            tasks = view.by(api.Task, "service", service.id)
+            marked = (one for one in tasks if moves.mark_of(one) and not moves.is_evicted(one))
+            slots = {one.slot for one in marked if one.id in self._in_turn}
+            if 0 < service.spec.update.parallelism < len(slots):
+                raise Broken(f"the slots {slots} of {service.spec.annotations.name} move at once")
+
     def _check_stop(self, view: View, task: api.Task) -> None:
         """Check that there is a reason to stop a running task."""
         service, node = view.get(api.Service, task.service_id), view.get(api.Node, task.node_id)
-        if service is None or node is None or is_job(service) or is_lost(node):
+        if service is None or node is None or is_job(service) or is_down(node):
             return
-        if task.status.state != _State.RUNNING:
+        if task.status.state != _State.RUNNING or moves.is_evicted(task):
+            return
+        if is_lost(node) and (is_global(service) or not service.spec.update.order):
             return
         if task.desired_state == _State.REMOVE:
             kept = [one for one in view.by(api.Task, "service", service.id) if is_wanted(one)]
@@ -149,10 +188,18 @@ class Invariants:
             if idle and len({one.slot for one in kept}) <= service.spec.replicated.replicas:
                 raise Broken(f"task {task.id} was removed before those that do not run")
             return
+        if self._is_old(service) and (is_lost(node) or self._is_old(node)):
+            self._check_replaced(view, service, task)
+
+    def _check_replaced(self, view: View, service: api.Service, task: api.Task) -> None:
+        """Check that a running task has given way to another one in the right way."""
         now = self._swarm.clock.now()
-        if any(now - seconds(obj.meta.updated_at) < PLAN_SECONDS for obj in (service, node)):
-            return
         others = [one for one in _tasks_there(view, service, task) if is_wanted(one)]
+        origins = {getattr(moves.origin_of(one), "task_id", ""): one for one in others}
+        if task.id in origins and not service.spec.update.order:
+            if origins[task.id].status.state != _State.READY:
+                raise Broken(f"task {task.id} was stopped before its replacement was ready")
+            return
         if any(one.id in self._started for one in others):
             since = min(self._started.get(one.id, now) for one in others)
             if since <= max(now - PROBATION_SECONDS + 0.01, self._started[task.id]):
@@ -166,8 +213,8 @@ class Invariants:
         elif service.spec.update.order and not any(one.status.err for one in others):
             raise Broken(f"task {task.id} was stopped first, although both had room")
 
-    def _is_old(self, task: api.Task) -> bool:
-        return self._swarm.clock.now() - seconds(task.meta.updated_at) > PLAN_SECONDS
+    def _is_old(self, obj: api.Task | api.Node | api.Service) -> bool:
+        return self._swarm.clock.now() - seconds(obj.meta.updated_at) > PLAN_SECONDS
 
     def _really_runs(self, task: api.Task) -> bool:
         """Whether a connected node really runs the task, whatever the store says."""

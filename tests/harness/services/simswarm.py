@@ -18,6 +18,8 @@ from swarmd.base.aio import Tasks
 from swarmd.base.entropy import Entropy, SeededEntropy
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.allocator import Allocator
+from swarmd.cluster.controllers.autorebalance import AutoRebalancer
+from swarmd.cluster.controllers.mover import Mover
 from swarmd.cluster.controllers.orphans import Orphans
 from swarmd.cluster.model.defaults import ingress_network
 from swarmd.cluster.orchestrator import ConstraintEnforcer, Orchestrator, TaskReaper
@@ -317,6 +319,8 @@ class SimSwarm:
             ConstraintEnforcer(),
             TaskReaper(),
             Orphans(),
+            Mover(),
+            AutoRebalancer(),
         ]
         watched = Twice if self.twice else Watched
         planners = [watched(planner) for planner in planners]

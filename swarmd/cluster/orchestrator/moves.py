@@ -1,0 +1,115 @@
+"""Replaces the marked tasks of a replicated service, for drains and rebalances alike.
+
+The replacement is created beside the marked task, which runs on until the replacement is as far as
+it can get: healthy if the service's update order is start-first, otherwise ready to start on its
+node. So a task for which no replacement can be had stays. If its mark is removed, the replacement
+is stopped. `controllers/mover.py` decides which tasks are marked, and how many at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarmd import api
+from swarmd.cluster.model.moves import Cause, Mark, Origin, mark_of, origin_of, set_origin
+from swarmd.cluster.model.states import NO_ADDRESS, has_ended, is_wanted
+from swarmd.cluster.orchestrator import attempts, rollout
+from swarmd.cluster.orchestrator.changes import ServiceChanges
+from swarmd.cluster.orchestrator.rollout import TasksBySlot
+from swarmd.cluster.orchestrator.tasks import created_at, is_start_first, reported_at
+from swarmd.cluster.scheduler.volumes import cluster_mounts
+
+# Seconds from one replacement that failed to the next. They double with each that is still stored.
+RETRY_SECONDS = 5.0
+RETRY_SECONDS_MAX = 60.0
+
+_State = api.TaskState
+
+
+def advance(changes: ServiceChanges, slots: TasksBySlot) -> TasksBySlot:
+    """Take the next step of each move. `slots` has the live tasks of each slot.
+
+    Returns them with one task for each move, so that an update does not take the two for its own.
+    An update that is under way gets both: it replaces or stops them as it needs.
+    """
+    if changes.service.update_status.state in rollout.UNDER_WAY:
+        return slots
+    return {
+        slot: _step(changes, tasks) if len(tasks) > 1 or tasks[0].annotations.indices else tasks
+        for slot, tasks in slots.items()
+    }
+
+
+def must_wait(service: api.Service, task: api.Task, tasks_there: Sequence[api.Task]) -> bool:
+    """True for a replacement that may not start yet, because of the task that it replaces."""
+    origin = origin_of(task)
+    if origin is None or not any(t.id == origin.task_id and is_wanted(t) for t in tasks_there):
+        return False
+    return not is_start_first(service) or task.status.state < _State.ASSIGNED
+
+
+def replacements(old: api.Task, mark: Mark, tasks_there: Sequence[api.Task]) -> list[api.Task]:
+    """Return the tasks that were made for this mark of `old`: by age, and a wanted one last."""
+    origin = Origin(old.id, mark)
+    found = (task for task in tasks_there if origin_of(task) == origin)
+    return sorted(found, key=lambda task: (is_wanted(task), created_at(task)))
+
+
+def _step(changes: ServiceChanges, tasks: Sequence[api.Task]) -> Sequence[api.Task]:
+    if len(tasks) == 1:
+        _replace(changes, tasks[0])
+        return tasks
+    by_id = {task.id: task for task in tasks}
+    for new in tasks:
+        origin = origin_of(new)
+        if origin is not None and (old := by_id.get(origin.task_id)) is not None:
+            gone = _loser(changes, old, new, origin.mark)
+            if gone is not None:
+                changes.desire([gone], _State.SHUTDOWN)
+            return [task for task in tasks if task is not (gone or new)]
+    return tasks
+
+
+def _replace(changes: ServiceChanges, old: api.Task) -> None:
+    """Create a replacement if `old` is marked, but not too soon after one that has failed."""
+    mark = mark_of(old)
+    if mark is None or mark.cause is Cause.TIMEOUT or not is_wanted(old) or has_ended(old):
+        return
+    if not rollout.is_clean(changes, old):
+        return
+    if failed := replacements(old, mark, changes.tasks_there(old)):
+        if mark.cause is Cause.REBALANCE:
+            return  # it has one attempt
+        pause = min(RETRY_SECONDS * 2 ** min(len(failed) - 1, 10), RETRY_SECONDS_MAX)
+        at = reported_at(failed[-1]) + pause
+        if changes.now < at <= changes.now + pause:  # it would be later if the clock was set back
+            changes.wake(at)
+            return
+    if changes.has_capacity():
+        new = changes.create(slot=old.slot, desired=_State.READY)
+        set_origin(new, Origin(old.id, mark))
+        if new.spec.restart.max_attempts:
+            new.annotations.indices.add(key=attempts.RECORD_KEY)  # a move is no restart
+
+
+def _loser(changes: ServiceChanges, old: api.Task, new: api.Task, mark: Mark) -> api.Task | None:
+    """Return which of a marked task and its replacement is to stop now; None if neither."""
+    if has_ended(old) or changes.must_leave(old):
+        return None  # it is stopped like any other such task, and `new` takes its place
+    if has_ended(new) or changes.must_leave(new):
+        return new
+    if mark_of(old) != mark or not rollout.is_clean(changes, old):
+        return new
+    if is_start_first(changes.service):
+        config = rollout.Config.of(changes.service)
+        runs = new.status.state == _State.RUNNING
+        return old if runs and rollout.has_proved_itself(changes, new, config) else None
+    if new.status.state < _State.ASSIGNED:
+        # It may lack only what the old task holds. The mover has checked that it fits otherwise.
+        lacks_address = new.status.err.startswith(NO_ADDRESS)
+        return old if lacks_address or (new.status.err and cluster_mounts(new)) else None
+    nodes = (changes.view.get(api.Node, task.node_id) for task in (old, new))
+    if any(node is None or node.status.state != api.NodeStatus.State.READY for node in nodes):
+        changes.wake(changes.now + rollout.UNREPORTED_SECONDS)
+        return None
+    return old if new.status.state >= _State.READY else None
