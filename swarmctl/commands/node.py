@@ -1,4 +1,4 @@
-"""Nodes: ls, ps, inspect, update, promote, demote, rm."""
+"""Nodes: ls, ps, inspect, update, drain, promote, demote, rm."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from swarmctl.clickext import Group
 from swarmctl.client import Client
 from swarmctl.commands.inspect import inspect_command
 from swarmctl.commands.lookup import node_names, node_path, own_node, remove_each, swarmd_version
+from swarmctl.commands.moves import drain
 from swarmctl.commands.node_pretty import pretty_node
 from swarmctl.commands.task_table import Task, print_tasks, task_table_options
 from swarmctl.errors import CliError, raise_all
@@ -263,6 +264,7 @@ def ps(client: Client, options: Options, references: Sequence[str]) -> None:
     raise_all(errors)
 
 
+node.add_command(drain)
 node.add_command(
     inspect_command(
         "nodes", "self|NODE...", _fetch, lambda _, found: pretty_node(found), node_names

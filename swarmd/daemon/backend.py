@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import socket
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TypeVar
@@ -18,6 +18,7 @@ from swarmd.cluster.allocator.ledger import Ledger
 from swarmd.cluster.audit import StoredLog
 from swarmd.cluster.audit.search import NodeLogs
 from swarmd.cluster.ca.errors import CAError
+from swarmd.cluster.controllers import drain, rebalance
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.recovery import RecoveryPreview
 from swarmd.cluster.scheduler.why import verdicts
@@ -250,6 +251,16 @@ class NodeBackend:
     def stored_resource(self, name: str) -> api.Resource | None:
         """Return a resource in this manager's own copy of the store. Raises `Unavailable`."""
         return self._manager().store.view().named(api.Resource, name)
+
+    def drains(self, now: float) -> list[drain.DrainProgress]:
+        """Return the drains that are not finished, from this manager's own copy of the store."""
+        return drain.drains(self._manager().store.view(), now)
+
+    def rebalance_preview(
+        self, service_ids: Sequence[str], now: float, *, force: bool
+    ) -> list[rebalance.Preview]:
+        """Return what rebalancing these services would do, from this manager's own copy."""
+        return rebalance.preview(self._manager().store.view(), service_ids, now, force=force)
 
     def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
         """Count the addresses of a network, in this manager's own copy of the store."""

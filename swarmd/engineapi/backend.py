@@ -12,6 +12,8 @@ from swarmd import api
 from swarmd.base.confidential import Confidential
 from swarmd.cluster.audit import StoredLog
 from swarmd.cluster.audit.search import NodeLogs
+from swarmd.cluster.controllers.drain import DrainProgress
+from swarmd.cluster.controllers.rebalance import Preview
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.recovery import RecoveryPreview
 from swarmd.cluster.scheduler.why import Verdict
@@ -275,6 +277,16 @@ class Backend(Protocol):
 
     def stored_resource(self, name: str) -> api.Resource | None:
         """Return the resource `name` in the local manager's state. Raises `Unavailable`."""
+        ...
+
+    def drains(self, now: float) -> Sequence[DrainProgress]:
+        """Return the drains that are not finished, from the local manager's state."""
+        ...
+
+    def rebalance_preview(
+        self, service_ids: Sequence[str], now: float, *, force: bool
+    ) -> Sequence[Preview]:
+        """Return what rebalancing these services would do, from the local manager's state."""
         ...
 
     def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:

@@ -99,6 +99,12 @@ RULES: dict[tuple[str, str], Rule] = {
     ("POST", "/services/*/update"): _deploy("service-update", SERVICE),
     ("DELETE", "/services/*"): _deploy("service-remove", SERVICE),
     ("GET", "/distribution/{id:.+}/json"): _deploy("image-lookup", audited=False),
+    # Drains and rebalances. The route that starts rebalances checks the stack of each service.
+    ("POST", "/swarmd/nodes/*/drain"): _admin("node-drain"),
+    ("GET", "/swarmd/drains"): _read("drain-list"),
+    ("POST", "/swarmd/rebalances"): _deploy("service-rebalance"),
+    ("GET", "/swarmd/rebalances"): _read("rebalance-list"),
+    ("DELETE", "/swarmd/services/*/rebalance"): _deploy("rebalance-cancel", SERVICE),
     # Tasks
     ("GET", "/tasks"): _read("task-list"),
     ("GET", "/tasks/*"): _read("task-inspect"),

@@ -20,7 +20,9 @@ from swarmd.base.errors import NotFound, Unavailable
 from swarmd.base.images import ImageReference
 from swarmd.cluster.audit import StoredLog
 from swarmd.cluster.audit.search import NodeLogs
+from swarmd.cluster.controllers import drain, rebalance
 from swarmd.cluster.model.managers import Remote
+from swarmd.cluster.store import Store
 from swarmd.engineapi import (
     APIServer,
     EngineAPI,
@@ -153,6 +155,7 @@ class FakeBackend:
     tasks: Channel[list[TaskChange]] = field(default_factory=lambda: Channel(100))
     becomes: LocalState | None = None
     stock_leader: str = ""
+    store: Store = field(default_factory=Store)
     kept: StoredLog | None = None
     requests: RequestLog | None = None  # `serving` runs it, and records requests in it
     other_logs: Sequence[NodeLogs] = ()
@@ -218,6 +221,16 @@ class FakeBackend:
     def stored_resource(self, name: str) -> api.Resource | None:
         """Return None: the simulated manager has no store."""
         return None
+
+    def drains(self, now: float) -> Sequence[drain.DrainProgress]:
+        """Return the drains in the store set by the test."""
+        return drain.drains(self.store.view(), now)
+
+    def rebalance_preview(
+        self, service_ids: Sequence[str], now: float, *, force: bool
+    ) -> Sequence[rebalance.Preview]:
+        """Return the moves for the store set by the test."""
+        return rebalance.preview(self.store.view(), service_ids, now, force=force)
 
     def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
         """Return the counts of a network without tasks."""

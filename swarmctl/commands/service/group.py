@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarmctl.clickext import Group
+from swarmctl.commands.moves import rebalance
 from swarmctl.commands.service import inspect, listing, logs, manage
 
 service = Group(
@@ -17,6 +18,7 @@ service = Group(
         manage.rollback,
         manage.scale,
         manage.update,
+        rebalance,
     ],
     help="Manage Swarm services.",
 )

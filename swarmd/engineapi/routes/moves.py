@@ -1,0 +1,250 @@
+"""Drains and rebalances, below /swarmd. Stock engines do not have these paths.
+
+The routes only store what is asked for; the leader's mover does the work. The shapes of requests
+and responses are in docs/reference/moves.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import islice
+from typing import Any
+
+from aiohttp import web
+
+from swarmd import api
+from swarmd.base.errors import AlreadyExists, InvalidArgument, NotFound
+from swarmd.base.labels import DRAIN_LABEL, NAMESPACE_LABEL
+from swarmd.base.timestamps import timestamp
+from swarmd.cluster.access.principal import Role
+from swarmd.cluster.controllers.drain import DrainProgress, Step
+from swarmd.cluster.controllers.moving import is_live, task_name
+from swarmd.cluster.controllers.rebalance import Preview, local_data
+from swarmd.cluster.model import moves
+from swarmd.cluster.model.moves import Rebalance, RebalanceState
+from swarmd.engineapi.call import RestCall, Subject
+from swarmd.engineapi.context import Context
+from swarmd.engineapi.convert.common import time_text
+from swarmd.engineapi.errors import HTTPError, bad_request, not_found
+from swarmd.engineapi.lookups import NODE, SERVICE, find
+from swarmd.engineapi.routes import Table
+from swarmd.gocompat.durations import SECOND
+
+DRAIN_TIMEOUT_SECONDS = 3600.0
+# Rebalances are stored so many at a time, so that the leader plans them together.
+WRITES_AT_ONCE = 64
+
+_CANNOT = (
+    "the leader (node {}) is a stock manager or an older swarmd, which cannot {}. Nothing was "
+    "changed. Let a swarmd manager lead, or use `{}`"
+)
+_RESTS = (
+    "the leader (node {}) is a stock manager or an older swarmd: no task moves until a swarmd "
+    "manager leads"
+)
+
+_Availability = api.NodeSpec.Availability
+
+
+async def drain_node(context: Context, call: RestCall) -> web.StreamResponse:
+    """Begin to drain a node. If that is under way, only a given timeout changes it."""
+    nanos = (await call.fields("swarmd.Drain")).maybe_number("Timeout")
+    if nanos is not None and nanos < 0:
+        raise bad_request("invalid timeout: give a duration such as 10m, or 0 for none")
+    node = await find(context.control(), NODE, call.ident)
+    call.subject = Subject("node", node.id, node.description.hostname)
+    instead = f"swarmctl node update --availability drain {call.ident}"
+    await _require_mover(context, "drain a node step by step", instead)
+    now, deadline = context.clock.now(), moves.drain_deadline(node)
+    if nanos is not None or deadline is None:
+        deadline = now + (DRAIN_TIMEOUT_SECONDS if nanos is None else nanos / SECOND or math.inf)
+        request = api.UpdateNodeRequest(node_id=node.id, node_version=node.meta.version)
+        request.spec.CopyFrom(node.spec)
+        request.spec.annotations.labels[DRAIN_LABEL] = moves.deadline_text(deadline)
+        if node.spec.availability == _Availability.ACTIVE:
+            request.spec.availability = _Availability.PAUSE
+        await context.ask("Control/UpdateNode", request)
+    left = None if math.isinf(deadline) else max(0, round((deadline - now) * SECOND))
+    warnings = await _data_left_behind(context, node)
+    return call.replies.json({"NodeID": node.id, "TimeLeft": left, "Warnings": warnings})
+
+
+async def _data_left_behind(context: Context, node: api.Node) -> list[str]:
+    request = api.ListTasksRequest(filters=api.ListTasksRequest.Filters(node_ids=[node.id]))
+    tasks = (await context.ask("Control/ListTasks", request)).tasks
+    return sorted(
+        f"{task_name(task)} has {data}, whose data does not move with it"
+        for task in tasks
+        if task.slot and is_live(task) and (data := local_data(task.spec))
+    )
+
+
+async def list_drains(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return the nodes that are draining and not yet empty, from this manager's own state."""
+    context.control()  # raises the usual error on a node that is no manager
+    found = [_drain_json(each) for each in context.backend.drains(context.clock.now())]
+    return call.replies.json({"Drains": found, "Warnings": await _warnings(context, bool(found))})
+
+
+def _drain_json(drain: DrainProgress) -> dict[str, Any]:
+    steps = Counter(each.step for each in drain.tasks)
+    return {
+        "NodeID": drain.node.id,
+        "Hostname": drain.node.description.hostname,
+        "Deadline": None if math.isinf(drain.deadline) else time_text(timestamp(drain.deadline)),
+        "TimedOut": drain.timed_out,
+        "Left": len(drain.tasks),
+        "Moving": steps[Step.MOVING],
+        "Blocked": steps[Step.BLOCKED],
+        "Tasks": [
+            {
+                "ID": each.task.id,
+                "Name": task_name(each.task),
+                "ServiceID": each.task.service_id,
+                "State": each.step.value,
+                "Reason": each.reason,
+            }
+            for each in drain.tasks
+        ],
+    }
+
+
+async def rebalance(context: Context, call: RestCall) -> web.StreamResponse:
+    """Begin to rebalance some services, or all that the caller may change. Returns the plan."""
+    fields = await call.fields("swarmd.Rebalance")
+    force, dry_run, now = fields.flag("Force"), fields.flag("DryRun"), context.clock.now()
+    services = await _chosen(context, call, fields.strings("Services") or ())
+    if len(services) == 1:
+        call.subject = Subject("service", services[0].id, services[0].spec.annotations.name)
+    if not dry_run:
+        await _require_mover(context, "rebalance", "swarmctl service update --force SERVICE")
+    previews = context.backend.rebalance_preview([each.id for each in services], now, force=force)
+    if not dry_run:
+        ids = (each.service.id for each in previews if each.moves)
+        await _store(context, [Rebalance(id, now, force) for id in ids])
+    return call.replies.json({"Services": [_preview_json(each) for each in previews]})
+
+
+async def _chosen(context: Context, call: RestCall, names: Sequence[str]) -> list[api.Service]:
+    principal = call.principal
+
+    def is_allowed(service: api.Service) -> bool:
+        stack = service.spec.annotations.labels.get(NAMESPACE_LABEL)
+        return principal.role is Role.ADMIN or stack in principal.stacks
+
+    found = {}
+    for name in names:
+        service = await find(context.control(), SERVICE, name)
+        if not is_allowed(service):
+            raise HTTPError(403, f"service {name} is in none of the stacks of {principal.name}")
+        if not service.spec.HasField("replicated"):
+            raise bad_request(f"service {name} is global or a job: only replicas can be moved")
+        found[service.id] = service
+    if not names:
+        listed = (await context.ask("Control/ListServices", api.ListServicesRequest())).services
+        found = {s.id: s for s in listed if s.spec.HasField("replicated") and is_allowed(s)}
+    return [found[id] for id in sorted(found)]
+
+
+def _preview_json(preview: Preview) -> dict[str, Any]:
+    return {
+        "ID": preview.service.id,
+        "Name": preview.service.spec.annotations.name,
+        "Skipped": preview.skipped,
+        "Moves": [
+            {"TaskID": m.task.id, "Name": task_name(m.task), "From": m.source, "To": m.target}
+            for m in preview.moves
+        ],
+    }
+
+
+async def _store(context: Context, requests: Sequence[Rebalance]) -> None:
+    """Store rebalances, each in place of the last one of its service."""
+    if not requests:
+        return
+    with suppress(AlreadyExists):
+        kind = api.Annotations(name=moves.EXTENSION)
+        extension = api.CreateExtensionRequest(annotations=kind, description=moves.EXTENSION_TEXT)
+        await context.ask("Control/CreateExtension", extension)
+    former = {each.service_id: resource for resource, each in await _stored(context)}
+
+    async def write(request: Rebalance) -> None:
+        payload = moves.rebalance_payload(request)
+        if (resource := former.get(request.service_id)) is not None:
+            change = api.UpdateResourceRequest(
+                resource_id=resource.id, resource_version=resource.meta.version, payload=payload
+            )
+            with suppress(InvalidArgument):  # the mover has written it: it is running already
+                await context.ask("Control/UpdateResource", change)
+            return
+        name = api.Annotations(name=moves.rebalance_name(request.service_id))
+        new = api.CreateResourceRequest(annotations=name, kind=moves.EXTENSION, payload=payload)
+        with suppress(AlreadyExists):
+            await context.ask("Control/CreateResource", new)
+
+    pending = iter(requests)
+    while batch := list(islice(pending, WRITES_AT_ONCE)):
+        for error in await asyncio.gather(*map(write, batch), return_exceptions=True):
+            if error is not None:
+                raise error
+
+
+async def _stored(context: Context) -> list[tuple[api.Resource, Rebalance]]:
+    filters = api.ListResourcesRequest.Filters(kind=moves.EXTENSION)
+    reply = await context.ask("Control/ListResources", api.ListResourcesRequest(filters=filters))
+    return [(each, found) for each in reply.resources if (found := moves.rebalance_of(each))]
+
+
+async def list_rebalances(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return the latest rebalance of each service that has had one."""
+    stored = await _stored(context)
+    found = [
+        {
+            "ServiceID": each.service_id,
+            "State": each.state.value,
+            "Automatic": each.nodes is not None,
+            "Moved": len(each.moved),
+            "Left": each.left,
+            "Message": each.message,
+            "UpdatedAt": time_text(resource.meta.updated_at),
+        }
+        for resource, each in stored
+    ]
+    running = any(each.state is RebalanceState.RUNNING for _, each in stored)
+    return call.replies.json({"Rebalances": found, "Warnings": await _warnings(context, running)})
+
+
+async def cancel_rebalance(context: Context, call: RestCall) -> web.StreamResponse:
+    """Cancel the rebalance of a service. Tasks that have not been told to stop yet stay."""
+    service = await find(context.control(), SERVICE, call.ident)
+    call.subject = Subject("service", service.id, service.spec.annotations.name)
+    for resource, each in await _stored(context):
+        if each.service_id == service.id and each.state is RebalanceState.RUNNING:
+            with suppress(NotFound):
+                request = api.RemoveResourceRequest(resource_id=resource.id)
+                await context.ask("Control/RemoveResource", request)
+            return call.replies.empty(204)
+    raise not_found(f"service {call.ident} is not being rebalanced")
+
+
+async def _require_mover(context: Context, what: str, instead: str) -> None:
+    if leader := await context.backend.leader_without(moves.EXTENSION):
+        raise HTTPError(409, _CANNOT.format(leader, what, instead))
+
+
+async def _warnings(context: Context, at_work: bool) -> list[str]:
+    leader = await context.backend.leader_without(moves.EXTENSION) if at_work else ""
+    return [_RESTS.format(leader)] if leader else []
+
+
+ROUTES: Table = {
+    ("POST", "/swarmd/nodes/*/drain"): drain_node,
+    ("GET", "/swarmd/drains"): list_drains,
+    ("POST", "/swarmd/rebalances"): rebalance,
+    ("GET", "/swarmd/rebalances"): list_rebalances,
+    ("DELETE", "/swarmd/services/*/rebalance"): cancel_rebalance,
+}
