@@ -38,15 +38,15 @@ _ROLLBACK = api.UpdateConfig.FailureAction.ROLLBACK
 
 
 class Forbidden(HTTPError):
-    """A 403 that names the missing rights. `right` is the first, as `bind:/etc`."""
+    """A 403 that names the missing rights. The first also goes into the request's audit entry."""
 
     def __init__(self, call: RestCall, needs: Sequence[Need]) -> None:
         principal, action = call.principal, rule_of(call.request).action
         reasons = "; ".join(map(_explain, needs[:REASONS_MAX]))
+        call.audit.detail = f"needs {needs[0].right[:REASON_LENGTH_MAX]}"
         super().__init__(
             403, f"permission denied: {action} by {principal.name} ({principal.role}): {reasons}"
         )
-        self.right = needs[0].right[:REASON_LENGTH_MAX]
 
 
 def _explain(need: Need) -> str:
@@ -81,6 +81,24 @@ async def authorize(context: Context, call: RestCall) -> Context:
         assert isinstance(control, RestrictedClient)
         call.ident = await control.find_own(rule.target, call.ident)
     return context
+
+
+def acting_for(context: Context, call: RestCall, *services: api.Service) -> Context:
+    """Return a context without restrictions, for a route that stores requests about `services`.
+
+    Raises `Forbidden` unless they are all the client's own.
+    """
+    for service in services if call.principal.role is not Role.ADMIN else ():
+        if needs := policy.check_owner(call.principal, "service", service.spec.annotations):
+            raise Forbidden(call, needs)
+    return replace(context, restrict=None)
+
+
+async def require_deployable(context: Context, service: api.Service) -> None:
+    """Raise `Forbidden` unless the client could have deployed `service` as it is."""
+    control = context.control()
+    if isinstance(control, RestrictedClient):
+        await control.check_service(service.spec, service.spec)
 
 
 class RestrictedClient:
@@ -153,7 +171,7 @@ class RestrictedClient:
             spec = api.ServiceSpec(annotations=found.service_annotations, task=found.spec)
             self._refuse(policy.check_owner(self._principal, "service", spec.annotations))
             await self._own(SERVICE, found.service_id)
-            await self._check_service(spec, spec)
+            await self.check_service(spec, spec)
         else:
             self._call.subject = Subject(kind.noun, found.id, found.spec.annotations.name)
             self._checked[found.id] = found
@@ -201,7 +219,7 @@ class RestrictedClient:
 
     async def _check_new(self, spec: policy.Spec) -> None:
         if isinstance(spec, api.ServiceSpec):
-            await self._check_service(spec, None)
+            await self.check_service(spec, None)
         elif isinstance(spec, api.NetworkSpec):
             self._refuse(policy.check_network(self._principal, spec, await self._facts(spec)))
         else:
@@ -213,15 +231,16 @@ class RestrictedClient:
             facts, old = await self._facts(spec), stored.spec.annotations
             self._refuse(policy.check_payload(self._principal, spec, facts, old))
         elif request.rollback == api.UpdateServiceRequest.Rollback.NONE:
-            await self._check_service(spec, stored.spec)
+            await self.check_service(spec, stored.spec)
             if spec.update.failure_action == _ROLLBACK and spec != stored.spec:
-                await self._check_service(stored.spec, stored.spec, "after an automatic rollback ")
+                await self.check_service(stored.spec, stored.spec, "after an automatic rollback ")
         elif stored.HasField("previous_spec"):  # managers do not store the spec of this request
-            await self._check_service(stored.previous_spec, stored.spec, "after the rollback ")
+            await self.check_service(stored.previous_spec, stored.spec, "after the rollback ")
 
-    async def _check_service(
+    async def check_service(
         self, spec: api.ServiceSpec, stored: api.ServiceSpec | None, prefix: str = ""
     ) -> None:
+        """Raise `Forbidden` unless the client may replace `stored` by `spec`, or create it."""
         facts = await self._facts(spec)
         self._refuse(policy.check_service(self._principal, spec, facts, stored), prefix)
 

@@ -313,6 +313,14 @@ async def test_viewer_learns_who_changed_a_service_and_nothing_else(tmp_path: Pa
         assert found["Warnings"] == ["manager m2 did not respond"]
 
 
+async def test_refusal_is_recorded_with_the_missing_right(tmp_path: Path) -> None:
+    async with audited(tmp_path) as rest, as_user(rest, "dana", Role.DEPLOYER) as deployer:
+        labelled = {**SPEC, "Name": "bank_web", "Labels": {"com.docker.stack.namespace": "bank"}}
+        await deployer.call("POST", "/services/create", labelled)
+        (entry,) = await entries(rest)
+        assert (entry["Status"], entry["Detail"]) == (403, "needs stack:bank")
+
+
 async def test_full_disk_stops_deployers_only_when_entries_would_be_lost(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

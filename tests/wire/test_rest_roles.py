@@ -193,12 +193,12 @@ FOR_VIEWERS = """
 /tasks/* /tasks/*/logs /tasks/*/why /secrets /secrets/* /configs /configs/* /networks /networks/
 /networks/* /swarmd/whoami /swarmd/address /swarmd/backup/recovery /swarmd/certificates
 /swarmd/gossip /swarmd/tasks/changes /swarmd/drains /swarmd/schedules /swarmd/stats
-/swarmd/services/*/audit
+/swarmd/services/*/audit /swarmd/rebalances
 """.split()  # noqa: SIM905
 FOR_DEPLOYERS = """
 service-create service-update service-remove secret-create secret-update secret-remove
 config-create config-update config-remove network-create network-remove image-lookup
-service-run service-rebalance task-exec
+service-run service-rebalance rebalance-cancel task-exec
 """.split()  # noqa: SIM905
 NOT_IN_THE_TABLE = [
     ("GET", "/images/json"),

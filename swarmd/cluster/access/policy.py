@@ -39,6 +39,7 @@ _SERVICE_LABELS = frozenset(
     for name in (
         "depends-on",
         "socket",
+        "rebalance",
         "job-size",
         "schedule",
         "schedule-catch-up",

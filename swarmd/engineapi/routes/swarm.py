@@ -8,6 +8,7 @@ from aiohttp import web
 
 from swarmd import api
 from swarmd.base.errors import Code, SwarmError
+from swarmd.base.labels import TOKENS_FOR_ADMINS
 from swarmd.cluster.audit import search
 from swarmd.cluster.ca.errors import InvalidUnlockKey
 from swarmd.cluster.ca.unlock import format_unlock_key, parse_unlock_key
@@ -272,7 +273,7 @@ async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
     if "tokens" in call.query and not call.flag("tokens"):
         shown["JoinTokens"] = {"Worker": "", "Manager": ""}
     call.subject, call.audit.detail = Subject("swarm", cluster.id), "with the join tokens"
-    call.audit.skipped = not any(shown.get("JoinTokens", {}).values())
+    call.audit.skipped = not set(shown["JoinTokens"].values()) - {"", TOKENS_FOR_ADMINS}
     return call.replies.json(shown)
 
 
