@@ -79,6 +79,7 @@ class _DrainWatch:
     def __init__(self, client: Client, node_id: str, name: str, progress: _Progress) -> None:
         self.unfinished: list[Json] = []
         """The tasks that had not moved when the drain was last seen before its timeout."""
+        self.timed_out = False
         self._client, self._node_id, self._name, self._progress = client, node_id, name, progress
         self._seen: dict[str, str] = {}  # by task name, its last state
 
@@ -94,7 +95,8 @@ class _DrainWatch:
         drain = next((each for each in listed["Drains"] if each["NodeID"] == self._node_id), None)
         if drain is not None:
             self._show(drain["Tasks"])
-            if not drain["TimedOut"] and drain["Deadline"]:
+            self.timed_out = drain["TimedOut"]
+            if not self.timed_out:
                 steps = ("waiting", "moving", "blocked")
                 self.unfinished = [task for task in drain["Tasks"] if task["State"] in steps]
         # The list is from the manager's own copy of the state, which may be behind the leader's.
@@ -160,7 +162,9 @@ def drain(client: Client, reference: str, timeout: int | None, detach: bool, qui
         f"`swarmctl node update --availability active {reference}` cancels it.",
     )
     left = reply["TimeLeft"]
-    if watch.unfinished and left is not None and time.monotonic() - began >= left / SECOND:
+    # The node may have been emptied between two polls.
+    is_late = watch.timed_out or (left is not None and time.monotonic() - began >= left / SECOND)
+    if watch.unfinished and is_late:
         lines = (f"  {task['Name']}: {task['Reason']}" for task in watch.unfinished)
         head = f"node {reference} is drained, but at the timeout these tasks had not been replaced:"
         raise CliError("\n".join((head, *map(printable, lines))))
@@ -199,11 +203,11 @@ def rebalance(
             _cancel(client, references)
             return
         body = {"Services": list(references), "Force": force, "DryRun": dry_run}
-        services = client.post("/swarmd/rebalances", body).json()["Services"]
-    services.sort(key=lambda service: service["Name"])
+        reply = client.post("/swarmd/rebalances", body).json()
+    services = sorted(reply["Services"], key=lambda service: service["Name"])
     skipped = [f"{each['Name']} stays: {each['Skipped']}" for each in services if each["Skipped"]]
     progress = _Progress(quiet=quiet)
-    progress.warn(skipped)
+    progress.warn([*reply["Warnings"], *skipped])
     moves = [move for service in services for move in service["Moves"]]
     if moves and (dry_run or not quiet):
         rows = [("TASK", "FROM", "TO"), *((m["Name"], m["From"], m["To"]) for m in moves)]

@@ -35,7 +35,9 @@ def drains(state: str = "", reason: str = "") -> dict[str, Any]:
 
 
 def draining(daemon: FakeDaemon, time_left: int, *nodes: Any) -> FakeDaemon:
-    daemon.on("POST", "/swarmd/nodes/w1/drain", {"NodeID": "n", "TimeLeft": time_left, "Warnings": []})
+    daemon.on(
+        "POST", "/swarmd/nodes/w1/drain", {"NodeID": "n", "TimeLeft": time_left, "Warnings": []}
+    )
     return daemon.on("GET", "/nodes/n", *nodes)
 
 
@@ -94,7 +96,7 @@ def test_a_stock_engine_cannot_do_it(run: Run, daemon: FakeDaemon, words: tuple[
 
 
 def test_a_dry_run_lists_the_moves_and_what_stays(run: Run, daemon: FakeDaemon) -> None:
-    daemon.on("POST", "/swarmd/rebalances", {"Services": SERVICES})
+    daemon.on("POST", "/swarmd/rebalances", {"Services": SERVICES, "Warnings": []})
     ran = run("service", "rebalance", "--dry-run")
     assert ran.out == "TASK      FROM      TO\nweb.2     n0        n1\n1 task would move.\n"
     assert ran.err == "WARNING: db stays: it has a volume\n"
@@ -112,7 +114,7 @@ def test_rebalance_waits_for_its_end(
         one = {"ServiceID": "w", "State": state, "Moved": 1, "Left": 0, "Message": "why"}
         return {"Rebalances": [one] if state else [], "Warnings": []}
 
-    daemon.on("POST", "/swarmd/rebalances", {"Services": SERVICES})
+    daemon.on("POST", "/swarmd/rebalances", {"Services": SERVICES, "Warnings": []})
     daemon.on("GET", "/swarmd/rebalances", listed("running"), listed(state))
     ran = run("service", "rebalance")
     assert ran.exit == status and text in ran.out + ran.err

@@ -130,7 +130,9 @@ def test_the_gap_of_a_plain_drain(lab: Lab, kind: str) -> None:
     lab.start_engines(*HOSTS)
     add = lab.stock if kind == "stock" else lab.node
     nodes = [add(name, manager=name == "a") for name in HOSTS]
-    lab.service("solo", "--publish=mode=host,published=8080,target=80", *START_FIRST, script=SLOW_WEB)
+    lab.service(
+        "solo", "--publish=mode=host,published=8080,target=80", *START_FIRST, script=SLOW_WEB
+    )
     lab.wait_running("solo")
     client = lab.lan.host("client")
     probes: list[tuple[float, bool]] = []

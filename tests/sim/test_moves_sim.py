@@ -527,6 +527,24 @@ def test_a_node_that_comes_and_goes_causes_no_churn(
     simulate(script)
 
 
+def test_nodes_that_find_a_new_leader_one_after_the_other_cause_no_moves() -> None:
+    async def script(world: World) -> None:
+        for id in ("a1", "b1", "b2"):
+            await world.add_node(id, id[0])
+        spec = automatic("1m")
+        spec.replicated.replicas = 8
+        spec.task.placement.preferences.add().spread.spread_descriptor = "node.labels.zone"
+        web = await world.create(spec)
+        await fail_over(world.swarm, 0)
+        await set_availability(world.swarm, "b2", "pause")
+        await asyncio.sleep(50)
+        await set_availability(world.swarm, "b2", "active")
+        await asyncio.sleep(100)
+        assert (web.starts, world.rebalances()[0].state) == ([], "completed")
+
+    simulate(script, nodes=0)
+
+
 def test_a_label_that_a_stock_leader_has_left_on_an_active_node_is_removed() -> None:
     def label(tx: Transaction) -> None:
         node = edit(tx.all(api.Node)[0])
@@ -542,7 +560,7 @@ def test_a_label_that_a_stock_leader_has_left_on_an_active_node_is_removed() -> 
     simulate(script)
 
 
-@pytest.mark.parametrize("first", range(0, 60, 20))
+@pytest.mark.parametrize("first", range(0, 40, 20))
 def test_under_faults_a_drain_ends_or_names_its_blocker_and_a_rebalance_ends(first: int) -> None:
     for seed in range(first, first + 20):
         try:

@@ -59,6 +59,8 @@ async def test_a_drain_pauses_the_node_and_keeps_its_deadline(tmp_path: Path) ->
         )
         assert (drain["Hostname"], drain["Left"], drain["TimedOut"]) == ("n0", 6, False)
         assert (await post(rest, "/swarmd/nodes/n0/drain", {"Timeout": 0}))["TimeLeft"] is None
+        warnings = (await post(rest, "/swarmd/rebalances", {}))["Warnings"]
+        assert warnings == ["node n0 gets no tasks: its availability is pause"]
         assert (await post(rest, "/swarmd/nodes/n1/drain", {}))["TimeLeft"] == 60 * MINUTE
 
 

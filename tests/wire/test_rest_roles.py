@@ -25,6 +25,7 @@ from swarmd.http.server import RawServer
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
 from tests.harness.manager.controlapi import ControlHarness, a_cluster, an_ingress
+from tests.harness.services.layouts import a_node, tasks_on
 from tests.wire.rest_kit import MANAGER, WORKER, FakeBackend, Reply, Rest, serving
 
 Json = dict[str, Any]
@@ -267,6 +268,24 @@ async def test_responses_have_no_token_secret_or_data_of_others(swarm: Swarm, ro
     assert own == (DATA if role is Role.DEPLOYER else None)
     assert "SWMTKN" in json.dumps(await swarm.admin.get("/swarm")), "the stored ones are intact"
     assert (await swarm.admin.get("/configs/b_conf"))["Spec"]["Data"] == DATA
+
+
+async def test_a_deployer_rebalances_only_its_own_services(swarm: Swarm) -> None:
+    swarm.admin.backend.store = swarm.harness.store
+    for id in ("n0", "n1"):
+        swarm.harness.add(a_node(id))
+    for name in ("a_web", "b_web"):
+        for task in tasks_on(swarm.stored(name), ["n0", "n0"]):
+            swarm.harness.add(task)
+    deployer, path = await swarm.deployer(), "/swarmd/rebalances"
+    assert (await deployer.call("POST", path, {"Services": ["a_web", "b_web"]})).status == 403
+    assert (await deployer.get(path))["Rebalances"] == []
+    assert (await deployer.call("POST", path, {})).status == 200
+    [stored] = (await deployer.get(path))["Rebalances"]
+    assert stored["ServiceID"] == swarm.ids["a_web"]
+    for name, status in (("b_web", 403), ("a_web", 204)):
+        reply = await deployer.call("DELETE", f"/swarmd/services/{name}/rebalance")
+        assert reply.status == status
 
 
 async def test_failed_image_lookup_says_nothing_about_the_address(swarm: Swarm) -> None:

@@ -32,6 +32,8 @@ KEY = "cluster"
 # often. The outages are forgotten when it has been up for `STEADY_SECONDS`.
 DOUBLINGS_MAX = 8
 STEADY_SECONDS = 86_400.0
+# Nodes that settle within so many seconds of each other share one rebalance.
+TOGETHER_SECONDS = 30.0
 
 _State = api.NodeStatus.State
 
@@ -105,7 +107,10 @@ class AutoRebalancer(Planner):
             settled = {node_id: at for node_id, at in times.items() if at <= uptime}
             coming += (at for at in times.values() if at > uptime)
             is_new = settled and (id not in handled or max(settled.values()) > handled[id])
-            if is_new and len(changes) < CHANGES_PER_PLAN_MAX:
+            is_close = any(
+                0 < at - uptime < min(wait / 2, TOGETHER_SECONDS) for at in times.values()
+            )
+            if is_new and not is_close and len(changes) < CHANGES_PER_PLAN_MAX:
                 request = Rebalance(id, context.now, nodes=tuple(settled))
                 if (change := _start(view, request, context)) is not None:
                     changes.append(change)

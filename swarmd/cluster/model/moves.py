@@ -180,7 +180,7 @@ class Rebalance(Struct, frozen=True):
     force: bool = False
     """Whether tasks with data on their node move, too."""
     nodes: tuple[str, ...] | None = None
-    """In an automatic one: the ids of the only nodes that take part."""
+    """In an automatic one: the ids of the only nodes that may get tasks."""
     state: RebalanceState = RebalanceState.RUNNING
     message: str = ""
     tried: tuple[int, ...] = ()

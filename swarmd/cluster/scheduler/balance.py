@@ -42,8 +42,8 @@ class Placement(Struct, frozen=True):
     movable: Sequence[api.Task]
     fixed: Sequence[str] = ()
     """A node id for each other task. One that is moving counts where it goes."""
-    nodes: Collection[str] | None = None
-    """The ids of the only nodes that take part; None for all."""
+    targets: Collection[str] | None = None
+    """The ids of the only nodes that may get further tasks; None for all."""
 
 
 class Relocation(NamedTuple):
@@ -89,17 +89,15 @@ class _Balancer:
             self._labels[level] = [label_of(info.node, level) for info in self.nodes]
         return self._labels[level]
 
-    def suitable(self, task: api.Task, among: Collection[str] | None) -> dict[int, None]:
+    def suitable(self, task: api.Task) -> dict[int, None]:
         """Return the nodes that could run `task` if they were empty, as an ordered set."""
-        demands = demands_of(task)._replace(reservations=b"", ports=(), max_replicas=None)
-        key = (demands, None if among is None else frozenset(among))
+        key = demands_of(task)._replace(reservations=b"", ports=(), max_replicas=None)
         if key not in self._suitable:
             filters = [each for each in filters_for(task, self.volumes) if each.name not in _ROOM]
             self._suitable[key] = {
                 at: None
                 for at, info in enumerate(self.nodes)
-                if (key[1] is None or info.node.id in key[1])
-                and first_failing_filter(filters, info) is None
+                if first_failing_filter(filters, info) is None
             }
         return self._suitable[key]
 
@@ -111,7 +109,8 @@ class _Service:
         self._balancer = balancer
         self._example = placement.example
         self._levels = levels_of(placement.example.spec.placement)
-        self._nodes = nodes = balancer.suitable(placement.example, placement.nodes)
+        self._nodes = nodes = balancer.suitable(placement.example)
+        self._targets = None if placement.targets is None else frozenset(placement.targets)
         filters = filters_for(placement.example, balancer.volumes)
         self._room = [each for each in filters if each.name in _ROOM]
         self._reserved: defaultdict[int, list[str]] = defaultdict(list)
@@ -205,9 +204,11 @@ class _Service:
 
     def _has_room(self, at: int, nth: int) -> bool:
         """Whether a node can have more than `nth` tasks of the service. The room is reserved."""
+        info = self._balancer.nodes[at]
+        if self._targets is not None and info.node.id not in self._targets:
+            return nth < self._has[at]
         if not self._room or nth < self._has[at] + len(self._reserved[at]):
             return True
-        info = self._balancer.nodes[at]
         if first_failing_filter(self._room, info) is not None:
             return False
         self._reserved[at].append(self._occupy(info, str(nth)))

@@ -18,15 +18,17 @@ from aiohttp import web
 
 from swarmd import api
 from swarmd.base.errors import AlreadyExists, InvalidArgument, NotFound
-from swarmd.base.labels import DRAIN_LABEL, NAMESPACE_LABEL
+from swarmd.base.labels import DRAIN_LABEL
 from swarmd.base.timestamps import timestamp
+from swarmd.cluster.access.policy import owns
 from swarmd.cluster.access.principal import Role
 from swarmd.cluster.controllers.drain import DrainProgress, Step
 from swarmd.cluster.controllers.moving import is_live, task_name
 from swarmd.cluster.controllers.rebalance import Preview, local_data
 from swarmd.cluster.model import moves
 from swarmd.cluster.model.moves import Rebalance, RebalanceState
-from swarmd.engineapi.call import RestCall, Subject
+from swarmd.engineapi.authorization import acting_for
+from swarmd.engineapi.call import RestCall, subject_of
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import time_text
 from swarmd.engineapi.errors import HTTPError, bad_request, not_found
@@ -37,6 +39,7 @@ from swarmd.gocompat.durations import SECOND
 DRAIN_TIMEOUT_SECONDS = 3600.0
 # Rebalances are stored so many at a time, so that the leader plans them together.
 WRITES_AT_ONCE = 64
+NAMES_AUDITED_MAX = 10
 
 _CANNOT = (
     "the leader (node {}) is a stock manager or an older swarmd, which cannot {}. Nothing was "
@@ -56,7 +59,7 @@ async def drain_node(context: Context, call: RestCall) -> web.StreamResponse:
     if nanos is not None and nanos < 0:
         raise bad_request("invalid timeout: give a duration such as 10m, or 0 for none")
     node = await find(context.control(), NODE, call.ident)
-    call.subject = Subject("node", node.id, node.description.hostname)
+    call.subject = subject_of(node)
     instead = f"swarmctl node update --availability drain {call.ident}"
     await _require_mover(context, "drain a node step by step", instead)
     now, deadline = context.clock.now(), moves.drain_deadline(node)
@@ -119,28 +122,42 @@ async def rebalance(context: Context, call: RestCall) -> web.StreamResponse:
     force, dry_run, now = fields.flag("Force"), fields.flag("DryRun"), context.clock.now()
     services = await _chosen(context, call, fields.strings("Services") or ())
     if len(services) == 1:
-        call.subject = Subject("service", services[0].id, services[0].spec.annotations.name)
+        call.subject = subject_of(services[0])
+    names = ", ".join(each.spec.annotations.name for each in services[:NAMES_AUDITED_MAX])
+    more = ", ..." if len(services) > NAMES_AUDITED_MAX else ""
+    call.audit.detail = f"{'dry run: ' if dry_run else 'forced: ' if force else ''}{names}{more}"
+    unrestricted = acting_for(context, call, *services)
     if not dry_run:
         await _require_mover(context, "rebalance", "swarmctl service update --force SERVICE")
     previews = context.backend.rebalance_preview([each.id for each in services], now, force=force)
     if not dry_run:
         ids = (each.service.id for each in previews if each.moves)
-        await _store(context, [Rebalance(id, now, force) for id in ids])
-    return call.replies.json({"Services": [_preview_json(each) for each in previews]})
+        await _store(unrestricted, [Rebalance(id, now, force) for id in ids])
+    shown = [_preview_json(each) for each in previews]
+    return call.replies.json({"Services": shown, "Warnings": await _absent_nodes(context)})
+
+
+async def _absent_nodes(context: Context) -> list[str]:
+    """Name the nodes that a user may expect to get tasks, as just after their maintenance."""
+    found = []
+    for node in (await context.ask("Control/ListNodes", api.ListNodesRequest())).nodes:
+        if node.spec.availability != _Availability.ACTIVE:
+            why = f"its availability is {_Availability.Name(node.spec.availability).lower()}"
+        elif node.status.state != api.NodeStatus.State.READY:
+            why = f"it is {api.NodeStatus.State.Name(node.status.state).lower()}"
+        else:
+            continue
+        found.append(f"node {node.description.hostname or node.id} gets no tasks: {why}")
+    return sorted(found)
 
 
 async def _chosen(context: Context, call: RestCall, names: Sequence[str]) -> list[api.Service]:
-    principal = call.principal
-
     def is_allowed(service: api.Service) -> bool:
-        stack = service.spec.annotations.labels.get(NAMESPACE_LABEL)
-        return principal.role is Role.ADMIN or stack in principal.stacks
+        return call.principal.role is Role.ADMIN or owns(call.principal, service.spec.annotations)
 
     found = {}
     for name in names:
         service = await find(context.control(), SERVICE, name)
-        if not is_allowed(service):
-            raise HTTPError(403, f"service {name} is in none of the stacks of {principal.name}")
         if not service.spec.HasField("replicated"):
             raise bad_request(f"service {name} is global or a job: only replicas can be moved")
         found[service.id] = service
@@ -221,7 +238,8 @@ async def list_rebalances(context: Context, call: RestCall) -> web.StreamRespons
 async def cancel_rebalance(context: Context, call: RestCall) -> web.StreamResponse:
     """Cancel the rebalance of a service. Tasks that have not been told to stop yet stay."""
     service = await find(context.control(), SERVICE, call.ident)
-    call.subject = Subject("service", service.id, service.spec.annotations.name)
+    call.subject = subject_of(service)
+    context = acting_for(context, call, service)
     for resource, each in await _stored(context):
         if each.service_id == service.id and each.state is RebalanceState.RUNNING:
             with suppress(NotFound):
