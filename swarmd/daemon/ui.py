@@ -68,9 +68,10 @@ async def serve_ui(
     tls = ListenerTLS(listen, context.backend, context.clock, context.interfaces)
     facts = UIInfo(f"swarmd on {os.uname().nodename}", VERSION, options.changes)
     address, dialer = UIAddress(host, listen.port, tls.context), await client_dialer(api)
+    on_refusal = api.auditor.add_ui_refusal if api.auditor is not None else None
     async with AsyncExitStack() as stack:
         try:
-            ui = await stack.enter_async_context(serving(dialer, facts, address))
+            ui = await stack.enter_async_context(serving(dialer, facts, address, on_refusal))
         except OSError as error:
             text = f"--ui-listen {options.listen}: {error.strerror or error}"
             raise SwarmError(text) from error

@@ -6,11 +6,12 @@ Of a client's texts only the name of the object gets there.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 from contextlib import suppress
 from functools import partial
-from typing import Protocol
+from typing import Any, Protocol
 from urllib.parse import quote
 
 from aiohttp import web
@@ -21,15 +22,17 @@ from swarmd.base.logs import mask
 from swarmd.cluster.access.principal import Principal, Role
 from swarmd.cluster.audit import FAILED, INTERRUPTED, OK, REFUSED, Entry
 from swarmd.engineapi.authentication import ClientRejected
-from swarmd.engineapi.call import AuditNotes, Subject, notes_of
+from swarmd.engineapi.authorization import Forbidden
+from swarmd.engineapi.call import AuditNotes, Subject, notes_of, subject_of
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.engineactions import EngineAction, engine_action
 from swarmd.engineapi.errors import HTTPError, status_and_message, unavailable
+from swarmd.engineapi.lookups import CONFIG, NETWORK, NODE, SECRET, SERVICE, TASK, ObjectKind, find
 from swarmd.engineapi.permissions import rule_of
 from swarmd.http import hijack
 from swarmd.http.relay import RelayedResponse
 
-# For asking the engine for a container's name and id. Without them the entry has what was typed.
+# For finding an object's name and id. Without them the entry has what was typed.
 LOOKUP_TIMEOUT_SECONDS = 2.0
 LOG_FULL = (
     "this request cannot be recorded, because the manager's audit log cannot be written: "
@@ -38,6 +41,9 @@ LOG_FULL = (
 
 _UNKNOWN = Principal("", Role.VIEWER)
 _READS = ("GET", "HEAD", "OPTIONS")
+_STORED: dict[str, ObjectKind[Any]] = {
+    kind.noun: kind for kind in (CONFIG, NETWORK, NODE, SECRET, SERVICE, TASK)
+}
 _KINDS = {"unlock": "swarm", "address": "node"}  # where an action does not begin with its kind
 _PASSWORD = re.compile(r":[^:@/]*@(?!sha\d)")  # in an address, typed in place of a name
 _TEXT_MAX = 300  # characters of a client's text that are looked at; the log keeps fewer
@@ -118,6 +124,10 @@ class Auditor:
             status, notes_of(request).detail = error.status, error.reason
             pending.rejected = Principal(error.name, Role.VIEWER, address=error.address)
             raise
+        except Forbidden as error:
+            status, notes_of(request).detail = error.status, f"needs {error.right}"
+            await self._find_subject(pending)
+            raise
         except (HTTPError, SwarmError) as error:
             status, _ = status_and_message(error)
             if status == 502 and request.transport is None:
@@ -142,10 +152,11 @@ class Auditor:
         pending = request[_PENDING_KEY]
         if pending.audited:
             is_change = request.method not in _READS
-            is_admin = _client(request).role is Role.ADMIN  # only they will reach the engine
-            if is_change and self._sink.is_full and not is_admin:
+            role = _client(request).role
+            if is_change and self._sink.is_full and role is Role.DEPLOYER:
                 raise unavailable(LOG_FULL)
-            if is_admin and pending.engine is not None and pending.engine.lookup:
+            # Only admins will reach the engine.
+            if role is Role.ADMIN and pending.engine is not None and pending.engine.lookup:
                 await self._look_up(notes_of(request), pending.engine)
         return await handler(request)
 
@@ -158,6 +169,31 @@ class Auditor:
         # The short body of a 201 has the new object's id.
         if pending is not None and response.status != 201 and response.status < 400:
             self._begin_stream(pending, response.status)
+
+    async def _find_subject(self, pending: _Pending) -> None:
+        """Find the object of a request that was refused by its role. Clients mostly send its id."""
+        notes, text = notes_of(pending.request), pending.request.match_info.get("id")
+        kind = _STORED.get(pending.action.partition("-")[0])
+        if notes.subject is None and text and kind is not None and pending.engine is None:
+            with suppress(HTTPError, SwarmError, TimeoutError, ValueError):
+                async with asyncio.timeout(LOOKUP_TIMEOUT_SECONDS):
+                    notes.subject = subject_of(await find(self._context.control(), kind, text))
+
+    def add_ui_refusal(self, request: web.BaseRequest, error: HTTPError) -> None:
+        """Record a 403 of the web UI's listener, whose request has not reached the API."""
+        client, reason = _client(request), error.message  # fixed texts, or a checked path
+        if isinstance(error, ClientRejected):
+            client, reason = Principal(error.name, Role.VIEWER, address=error.address), error.reason
+        entry = Entry(
+            self._context.clock.now(),
+            "ui-request",
+            detail=without_secrets(reason),
+            address=client.address,
+            result=REFUSED,
+            user=client.name,
+            status=error.status,
+        )
+        self._sink.add_refusal(entry)
 
     async def _look_up(self, notes: AuditNotes, named: EngineAction) -> None:
         """Ask the engine which container is meant, while it still exists."""

@@ -11,6 +11,7 @@ from msgspec import Struct
 from multidict import CIMultiDict
 
 from swarmd import api
+from swarmd.cluster.model.names import task_name
 from swarmd.engineapi.authentication import principal_of
 from swarmd.engineapi.convert.fields import Fields, fields_of
 from swarmd.engineapi.errors import HTTPError, bad_request
@@ -71,8 +72,12 @@ def notes_of(request: web.BaseRequest) -> AuditNotes:
     return notes
 
 
-def subject_of(stored: api.Node | api.Service | api.Secret | api.Config | api.Network) -> Subject:
+def subject_of(
+    stored: api.Node | api.Task | api.Service | api.Secret | api.Config | api.Network,
+) -> Subject:
     """Return a stored object as the subject of a request."""
+    if isinstance(stored, api.Task):
+        return Subject("task", stored.id, task_name(stored))
     if isinstance(stored, api.Node):
         return Subject("node", stored.id, stored.description.hostname)
     return Subject(type(stored).__name__.lower(), stored.id, stored.spec.annotations.name)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import logging
+from collections.abc import Callable
 from contextlib import closing
 from typing import Any, NamedTuple
 
@@ -20,6 +21,8 @@ from swarmd.ui.daemon import ClientDialer, Daemon
 from swarmd.ui.files import StaticFile, find_file
 
 log = logging.getLogger("ui")
+
+OnRefusal = Callable[[web.BaseRequest, HTTPError], None]
 
 API = "/api"
 SECURITY = {
@@ -56,7 +59,10 @@ class UIApp:
         host_check: HostCheck,
         sessions: Sessions,
         clock: Clock,
+        on_refusal: OnRefusal | None = None,
     ) -> None:
+        """`on_refusal` is told of each 403 that does not come from the daemon."""
+        self._on_refusal = on_refusal
         self._daemon = daemon
         self._facts = facts
         self._host_check = host_check
@@ -76,6 +82,8 @@ class UIApp:
             with closing(Daemon(await self._daemon(request))) as daemon:
                 return await self._dispatch(request, daemon)
         except HTTPError as error:
+            if error.status == 403 and self._on_refusal is not None:
+                self._on_refusal(request, error)
             return _json({"message": error.message}, error.status)
         except web.HTTPRequestEntityTooLarge:
             return _json({"message": "the request is too large"}, 413)

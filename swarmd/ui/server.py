@@ -18,7 +18,7 @@ from swarmd.http.client import Dialer
 from swarmd.http.connlimit import limited, listen_mutual
 from swarmd.http.server import RawServer
 from swarmd.ui.access import HostCheck, Sessions, loopback_names
-from swarmd.ui.app import UIApp, UIInfo
+from swarmd.ui.app import OnRefusal, UIApp, UIInfo
 from swarmd.ui.daemon import ClientDialer, Daemon, DaemonAddress
 
 # Maximum connections of browsers, each of which opens up to six. At the limit, the oldest one
@@ -52,7 +52,10 @@ class RunningUI(NamedTuple):
 
 @asynccontextmanager
 async def serving(
-    dialer: Dialer | ClientDialer, facts: UIInfo, address: UIAddress
+    dialer: Dialer | ClientDialer,
+    facts: UIInfo,
+    address: UIAddress,
+    on_refusal: OnRefusal | None = None,
 ) -> AsyncIterator[RunningUI]:
     """Serve the web UI for the daemon behind `dialer` until the block ends. Raises `OSError`."""
     clock, sessions = SystemClock(), Sessions(SystemEntropy())
@@ -62,7 +65,8 @@ async def serving(
     port = int(bound.getsockname()[1])
     host_check = HostCheck(None if address.tls is not None else loopback_names(address.host, port))
     daemon = Daemon(dialer) if isinstance(dialer, Dialer) else dialer
-    ui = UIApp(daemon, facts._replace(needs_key=address.tls is None), host_check, sessions, clock)
+    facts = facts._replace(needs_key=address.tls is None)
+    ui = UIApp(daemon, facts, host_check, sessions, clock, on_refusal)
     async with AsyncExitStack() as stack:
         if isinstance(daemon, Daemon):
             stack.callback(daemon.close)

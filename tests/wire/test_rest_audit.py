@@ -20,17 +20,23 @@ from swarmd.base.errors import InvalidArgument, Unavailable
 from swarmd.cluster.access.principal import Principal, Role
 from swarmd.cluster.audit import START, Entry, StoredLog, encode
 from swarmd.cluster.audit.search import NodeLogs
+from swarmd.daemon.config import UIOptions
+from swarmd.daemon.ui import serve_ui
+from swarmd.engineapi import TcpListen, usersessions
 from swarmd.engineapi.authentication import acting_as
 from swarmd.engineapi.engineactions import engine_action
 from swarmd.http.server import RawServer
 from swarmd.manager.audit import requestlog
 from swarmd.manager.audit.files import AuditFiles
 from swarmd.manager.audit.requestlog import RequestLog
+from tests.harness.lab.daemons import free_port
 from tests.harness.waiting import eventually
 from tests.wire.rest_kit import WORKER, FakeBackend, Rest, serving
+from tests.wire.users_kit import Credentials, a_swarm
 
 ME = f"uid={os.getuid()}"
 SECRET = "hunter2"
+SHOP = {"com.docker.stack.namespace": "shop"}
 TOKEN = f"SWMTKN-1-{'a' * 50}-{SECRET}{'b' * 18}"
 WEB = api.Service(id="service1", spec={"annotations": {"name": "web"}, "task": {"container": {}}})
 SPEC = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "a", "Env": [f"P={SECRET}"]}}}
@@ -211,6 +217,84 @@ def test_engine_requests_are_named_by_their_paths(
     assert found.audited and (found.action, found.name) == expected
 
 
+@pytest.mark.parametrize(
+    ("role", "request_line", "expected"),
+    [
+        (
+            Role.VIEWER,
+            "DELETE /services/serv",
+            "service-remove refused service service1 web needs role:deployer",
+        ),
+        (Role.VIEWER, "POST /swarmd/backup", "backup-create refused backup needs role:admin"),
+        (
+            Role.VIEWER,
+            "GET /containers/db/logs",
+            "engine-read refused engine GET /containers/db/logs needs role:admin",
+        ),
+        (Role.VIEWER, "GET /swarm", ""),
+        (
+            Role.DEPLOYER,
+            "POST /containers/db/exec",
+            "exec-create refused container db needs role:admin",
+        ),
+        (
+            Role.DEPLOYER,
+            "POST /services/create",
+            "service-create refused service shop_a needs bind:/etc",
+        ),
+    ],
+)
+async def test_refusal_names_the_object_and_the_missing_right(
+    tmp_path: Path, role: Role, request_line: str, expected: str
+) -> None:
+    mount = {"Type": "bind", "Source": "/etc", "Target": "/a"}
+    container = {"Image": "a", "Env": [f"P={SECRET}"], "Mounts": [mount]}
+    spec = {"Name": "shop_a", "Labels": SHOP, "TaskTemplate": {"ContainerSpec": container}}
+    async with audited(tmp_path) as rest, as_user(rest, "eve", role) as client:
+        method, target = request_line.split()
+        await client.call(method, target, spec)
+        assert await told(rest, "user=eve") == ([expected] if expected else [])
+
+
+async def test_users_and_their_refusals_on_both_listeners_are_recorded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(usersessions, "LEASE_SECONDS", 0.01)
+    async with a_swarm(tmp_path) as swarm:
+        manager, port, ready = await swarm.manager(), free_port("127.0.0.1"), asyncio.Event()
+        listen = TcpListen("127.0.0.1", port)
+        swarm.tasks.spawn(serve_ui(UIOptions("", changes=True), listen, manager.api, ready), "ui")
+        await ready.wait()
+        ann = await manager.user("ann", "deployer", Stacks=["shop"])
+        bob = await manager.user("bob", TTL=60 * 10**9)
+
+        async def ask(client: Credentials, *headers: str) -> None:
+            for listener in manager.port, port:
+                swarm.clock.advance(1)
+                connection = await manager.connect(client, port=listener)
+                assert (await connection.send("GET /info", *headers))[0] == 403
+
+        await ask(ann, "Origin: https://evil.example")
+        await manager.call("DELETE", "/swarmd/users/ann")
+        await ask(ann)
+        swarm.clock.advance(60)
+        await ask(bob)
+        found = (await manager.call("GET", "/swarmd/audit"))[1]["Entries"]
+    lines = {(one["Action"], one["ObjectName"], one["User"], one["Detail"]) for one in found}
+    assert len(found) == 9 and lines == {
+        ("user-create", "ann", ME, "deployer stack:shop"),
+        ("user-create", "bob", ME, "admin"),
+        ("info", "", "ann", "foreign origin"),
+        ("ui-request", "", "ann", "requests of other pages are refused"),
+        ("user-revoke", "ann", ME, ""),
+        ("info", "", "ann", "revoked"),
+        ("ui-request", "", "ann", "revoked"),
+        ("info", "", "bob", "expired"),
+        ("ui-request", "", "bob", "expired"),
+    }
+    assert {one["Address"] for one in found if one["Result"] == "refused"} == {"127.0.0.1"}
+
+
 async def test_exec_is_recorded_at_its_start_and_at_its_end(tmp_path: Path) -> None:
     async with audited(tmp_path) as rest:
         reader, writer = await asyncio.open_unix_connection(rest.path)
@@ -329,7 +413,7 @@ async def test_full_disk_stops_deployers_only_when_entries_would_be_lost(
 
     monkeypatch.setattr(requestlog, "PENDING_MAX", 2)
     async with audited(tmp_path) as rest, as_user(rest, "dana", Role.DEPLOYER) as deployer:
-        labelled = {**SPEC, "Name": "shop_web", "Labels": {"com.docker.stack.namespace": "shop"}}
+        labelled = {**SPEC, "Name": "shop_web", "Labels": SHOP}
         with monkeypatch.context() as disk:
             disk.setattr(AuditFiles, "append", full)
             replies = [await deployer.call("POST", "/services/create", labelled) for _ in range(3)]

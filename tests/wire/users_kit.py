@@ -19,8 +19,10 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import NO_LEADER, NotLeader, Unavailable
 from swarmd.engineapi import APIServer, EngineAPI, TcpListen
+from swarmd.engineapi.audit import Auditor
 from swarmd.engineapi.interfaces import Interface
 from swarmd.http.client import UnixClient
+from swarmd.manager.audit.requestlog import RequestLog
 from swarmd.net.tls import load_pair
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
@@ -164,6 +166,9 @@ class Swarm:
         app = EngineAPI(
             backend, HOST, self.clock, find_engine=lambda: engine, interfaces=lambda: interfaces
         )
+        backend.requests = RequestLog(self._folder / f"audit-{self._count}", self.clock)
+        app.auditor = Auditor(app.context, backend.requests)
+        self.tasks.spawn(backend.requests.run(asyncio.Event()), "request-log")
         manager = Manager(backend, app, str(self._folder / f"{self._count}.sock"), interfaces)
         server = APIServer(app, unix_paths=[manager.path], group="", tcp=[listen])
         ready = asyncio.Event()

@@ -120,9 +120,8 @@ def _is_about(record: Record, text: str) -> bool:
 
 def _candidates(files: Iterable[bytes], query: api.AuditQuery) -> Iterator[bytes]:
     """Yield the lines that may match. Most are ruled out without being decoded, which is slow."""
-    texts = [query.changed_service] if query.changed_service else query.objects
-    texts = [query.user] if query.user else texts
-    needles = [json.dumps(text)[1:-1].encode() for text in texts] or [b""]
+    texts = list(query.objects) or [query.changed_service or query.user]
+    needles = [json.dumps(text)[1:-1].encode() for text in texts]
     has_until = query.HasField("until_millis")
     since = show_seconds(query.since_millis // 1000)[:19].encode()
     until = show_seconds(query.until_millis // 1000)[:19].encode() if has_until else b"~"

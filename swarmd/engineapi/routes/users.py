@@ -46,6 +46,7 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
     fields = await call.fields("swarmd.User")
     user = user_of(fields.text("Name"), fields)
     call.subject = Subject("user", name=user.name)
+    call.audit.detail = _rights(user)
     user, issued = await _issue(context, user, fields)
     try:
         stored = await _create(
@@ -75,6 +76,7 @@ async def update(context: Context, call: RestCall) -> web.StreamResponse:
     stored = await _find(context, call)
     old = _readable(stored)
     user = replace(user_of(old.name, fields), fingerprint=old.fingerprint, expires=old.expires)
+    call.audit.detail = _rights(user)
     stored = await _replace(context, call, stored.id, version, user)
     return call.replies.json(user_json(stored, context.clock.now()))
 
@@ -105,6 +107,10 @@ async def reset(context: Context, call: RestCall) -> web.StreamResponse:
         await _remove(context, stored)
     await context.sessions.outlast_leases()
     return call.replies.json({"Revoked": sorted(map(name_of, found))})
+
+
+def _rights(user: User) -> str:
+    return " ".join([user.role, *(f"stack:{stack}" for stack in user.stacks), *user.grants])
 
 
 async def _issue(context: Context, user: User, fields: Fields) -> tuple[User, Json]:
