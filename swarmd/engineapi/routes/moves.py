@@ -130,6 +130,10 @@ async def rebalance(context: Context, call: RestCall) -> web.StreamResponse:
     if not dry_run:
         await _require_mover(context, "rebalance", "swarmctl service update --force SERVICE")
     previews = context.backend.rebalance_preview([each.id for each in services], now, force=force)
+    call.audit.skipped = dry_run
+    if len(services) > 1:
+        moved = (each.service.spec.annotations.name for each in previews if each.moves)
+        call.audit.detail = " ".join(moved)
     if not dry_run:
         ids = (each.service.id for each in previews if each.moves)
         await _store(unrestricted, [Rebalance(id, now, force) for id in ids])
