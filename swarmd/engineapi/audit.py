@@ -125,7 +125,7 @@ class Auditor:
             pending.rejected = Principal(error.name, Role.VIEWER, address=error.address)
             raise
         except Forbidden as error:
-            status, notes_of(request).detail = error.status, f"needs {error.right}"
+            status = error.status
             await self._find_subject(pending)
             raise
         except (HTTPError, SwarmError) as error:
