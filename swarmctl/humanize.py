@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import difflib
 import re
 import unicodedata
+from collections.abc import Iterable
 from typing import TypeAlias
 
 from swarmd.gocompat.durations import SECOND
@@ -59,6 +61,13 @@ def ago(stamp: str, now: float) -> str:
     """Return the age of an RFC 3339 time at `now` (seconds since the epoch): `5 seconds ago`."""
     nanos = parse_time(stamp)
     return f"{age_text(now - nanos / SECOND if nanos is not None else 0)} ago"
+
+
+def one_of(noun: str, wrong: str, names: Iterable[str]) -> str:
+    """Return a hint with those of `names` that are most like `wrong`, for an error."""
+    known = set(names)
+    similar = difflib.get_close_matches(wrong, known) or sorted(known, key=natural_key)[:3]
+    return f"name a {noun}, such as {', '.join(similar)}" if known else f"there is no {noun} yet"
 
 
 def capitalised(text: str) -> str:

@@ -11,13 +11,16 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from swarmctl.client import Client
-from swarmctl.errors import ApiError
-from swarmd.base.labels import VERSION_OF_LABEL
+from swarmctl.errors import ApiError, CliError
+from swarmctl.output import warn
+from swarmd.base.labels import NAMESPACE_LABEL, VERSION_OF_LABEL
 from swarmd.gocompat.times import parse_time
 
 Json = dict[str, Any]
 KINDS = ("secret", "config")
 NAME_CHARS_MAX = 64
+_NUMBER = re.compile(r"\.v(\d+)$")
+_ENDED = ("complete", "shutdown", "failed", "rejected", "orphaned", "remove")
 
 
 def base_name(stored: Json) -> str:
@@ -29,7 +32,29 @@ def base_name(stored: Json) -> str:
 def versions_of(name: str, stored: Iterable[Json]) -> list[Json]:
     """Return the versions of `name` among the API's secrets or configs. The newest is the last."""
     found = [each for each in stored if base_name(each) == name]
-    return sorted(found, key=lambda each: parse_time(each["CreatedAt"]) or 0)
+    return sorted(found, key=lambda each: parse_time(each.get("CreatedAt", "")) or 0)
+
+
+def stack_of(stored: Json) -> str:
+    """Return the name of the stack that an object of the API belongs to, or ""."""
+    return str((stored.get("Spec", stored).get("Labels") or {}).get(NAMESPACE_LABEL, ""))
+
+
+def named(kind: str, name: str, stored: Sequence[Json]) -> list[Json]:
+    """Return what `name` stands for, the newest last: its owner's versions, or one version.
+
+    Any stack can label a secret as a version, or take a name that has become free. So the owner is
+    the stack, or none, of the oldest version if that has the plain name. Raises CliError if there
+    is no such version, and several could be the owner.
+    """
+    found = versions_of(name, stored) or [each for each in stored if each["Spec"]["Name"] == name]
+    owners = {stack_of(each) for each in found}
+    if found and found[0]["Spec"]["Name"] == name:
+        owners = {stack_of(found[0])}
+    if len(owners) > 1:
+        names = ", ".join(each["Spec"]["Name"] for each in found)
+        raise CliError(f"{kind} {name}: has versions of several stacks. Name one: {names}")
+    return [each for each in found if stack_of(each) in owners]
 
 
 def next_version(spec: Json, stored: Sequence[Json]) -> Json:
@@ -38,7 +63,7 @@ def next_version(spec: Json, stored: Sequence[Json]) -> Json:
     known = [each["Spec"]["Name"] for each in versions_of(name, stored)]
     if not known and name not in taken:
         return spec
-    numbers = [int(found[1]) for each in known if (found := re.search(r"\.v(\d+)$", each))]
+    numbers = [int(found[1]) for each in known if (found := _NUMBER.search(each))]
     number = max(numbers, default=1) + 1
     while (new := f"{name[: NAME_CHARS_MAX - len(str(number)) - 2]}.v{number}") in taken:
         number += 1
@@ -91,3 +116,39 @@ def unused(kind: str, old_versions: Iterable[Json], services: Iterable[Json]) ->
     ]
     needed = {use[f"{kind.title()}Name"] for spec in specs for use in references(kind, spec)}
     return [each for each in old_versions if each["Spec"]["Name"] not in needed]
+
+
+def family_of(version: Json, stored: Iterable[Json]) -> list[Json]:
+    """Return the versions with the same name and owner as `version`. The newest is the last."""
+    found = versions_of(base_name(version), stored)
+    return [each for each in found if stack_of(each) == stack_of(version)]
+
+
+def remove_unused(client: Client, kind: str, old_versions: Sequence[Json]) -> list[Json]:
+    """Remove those of `old_versions` that no service, rollback or task needs. Returns the rest."""
+    gone = unused(kind, old_versions, client.get("/services").json() or []) if old_versions else []
+    # After a paused update, tasks can be older than the previous spec.
+    tasks = client.get("/tasks").json() or [] if gone else []
+    live = [task for task in tasks if task["Status"]["State"] not in _ENDED]
+    gone = unused(kind, gone, ({"Spec": {"TaskTemplate": task["Spec"]}} for task in live))
+    for each in gone:
+        try:
+            client.delete(f"/{kind}s/{each['ID']}")
+        except ApiError as error:
+            warn(f"failed to remove {kind} {each['Spec']['Name']}: {error.message}")
+        else:
+            warn(f"Removed {kind} {each['Spec']['Name']}, which no rollback needs any more")
+    return [each for each in old_versions if each not in gone]
+
+
+def remove_displaced(client: Client, service: Json) -> None:
+    """Remove the old versions that `service` kept only for a rollback, now that it was updated."""
+    for kind in KINDS if "PreviousSpec" in service else ():
+        before, after = (
+            {use[f"{kind.title()}Name"] for use in references(kind, service[field])}
+            for field in ("PreviousSpec", "Spec")
+        )
+        if before - after and any(_NUMBER.search(name) for name in after):
+            stored = client.get(f"/{kind}s").json() or []
+            old = [each for each in stored if each["Spec"]["Name"] in before - after]
+            remove_unused(client, kind, [e for e in old if e != family_of(e, stored)[-1]])

@@ -1,4 +1,4 @@
-"""Commands for secrets and configs: create, ls, inspect, rm."""
+"""Commands for secrets and configs: create, rotate, ls, inspect, rm."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ import click
 
 from swarmctl.clickext import Group
 from swarmctl.client import Client
+from swarmctl.commands import rotation
 from swarmctl.commands.inspect import inspect_command
 from swarmctl.commands.lookup import path_of, remove_each
 from swarmctl.errors import CliError
@@ -162,8 +163,25 @@ def _names(kind: str) -> Callable[[Client], list[str]]:
 
 
 def _add_common_commands(group: click.Group, kind: str) -> None:
-    """Add ls, inspect and rm, which are the same for secrets and configs."""
+    """Add rotate, ls, inspect and rm, which are the same for secrets and configs."""
     metavar, names = f"{kind.upper()}...", _names(kind)
+
+    @group.command(
+        help=f"Give a {kind} new content, and update the services that use it.\n\nThe new version "
+        "is named NAME.v2, NAME.v3 and so on, and keeps its path in the containers. Old versions "
+        "are removed when no rollback needs them. Run it again to complete a rotation."
+    )
+    @click.option("--detach", "-d", is_flag=True, help="Exit instead of waiting for the services.")
+    @click.option("--quiet", "-q", is_flag=True, help="Suppress progress output.")
+    @click.option(
+        "--run-jobs", is_flag=True, help="Also update jobs without a schedule, which runs them."
+    )
+    @click.argument("name", metavar=kind.upper(), shell_complete=complete_from(names))
+    @click.argument("path", metavar="FILE|-", type=click.Path(readable=False))
+    @pass_options
+    @pass_client
+    def rotate(client: Client, options: Options, name: str, path: str) -> None:
+        rotation.rotate(client, options, kind, name, _read(path, kind))
 
     @group.command(aliases=["list"], help=f"List {kind}s.")
     @filter_option()

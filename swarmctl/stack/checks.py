@@ -8,6 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 
+from swarmctl.commands.service import schedule
 from swarmctl.stack.compose import Json
 from swarmctl.stack.convert import Stack
 from swarmctl.versions import KINDS, references
@@ -30,7 +31,11 @@ def check_stack(stack: Stack) -> None:
     """Add to the stack's report what no manager accepts, whatever it has stored."""
     report = stack.report
     for key, spec in stack.services.items():
-        for name, text in (*_service_errors(spec), *_task_errors(spec["TaskTemplate"])):
+        for name, text in (
+            *_service_errors(spec),
+            *_label_errors(spec),
+            *_task_errors(spec["TaskTemplate"]),
+        ):
             report.refuse(f"services.{key}{name and '.'}{name}", text)
     for name, count in Counter(spec["Name"] for spec in stack.services.values()).items():
         if count > 1:
@@ -92,6 +97,13 @@ def _service_errors(spec: Json) -> Iterator[tuple[str, str]]:
     for kind in KINDS:
         targets = Counter(use["File"]["Name"] for use in references(kind, spec) if "File" in use)
         yield from ((f"{kind}s", f"two have the target {t}") for t, n in targets.items() if n > 1)
+
+
+def _label_errors(spec: Json) -> Iterator[tuple[str, str]]:
+    try:
+        schedule.check(spec)
+    except ValueError as error:
+        yield "deploy.labels", str(error)
 
 
 def _task_errors(task: Json) -> Iterator[tuple[str, str]]:

@@ -39,7 +39,8 @@ from swarmctl.stack import compose
 from swarmctl.stack import deploy as calls
 from swarmctl.stack.convert import convert
 from swarmctl.stack.keys import Report
-from swarmctl.stack.plan import plan, stack_of
+from swarmctl.stack.plan import plan
+from swarmctl.versions import stack_of
 from swarmd.base.labels import NAMESPACE_LABEL
 from swarmd.gocompat.durations import SECOND
 from swarmd.gocompat.template import Struct

@@ -17,6 +17,7 @@ from swarmctl import versions
 from swarmctl.client import Client
 from swarmctl.commands.lookup import path_of
 from swarmctl.commands.service.references import AUTH_HEADER, pin_image
+from swarmctl.commands.service.schedule import is_scheduled
 from swarmctl.credentials import for_image
 from swarmctl.errors import ApiError, CliError
 from swarmctl.options import filter_query
@@ -25,8 +26,9 @@ from swarmctl.progress import ProgressLines
 from swarmctl.stack.compose import Json
 from swarmctl.stack.context import IMAGE_LABEL, PREDEFINED_NETWORKS
 from swarmctl.stack.convert import Stack
-from swarmctl.stack.plan import Step, Stored, current_version, stack_of, used_networks
+from swarmctl.stack.plan import Step, Stored, current_version, used_networks
 from swarmctl.stack.readiness import Readiness, State, Status, has_given_up
+from swarmctl.versions import stack_of
 from swarmd.base.labels import NAMESPACE_LABEL
 
 POLL_SECONDS = 0.3
@@ -61,7 +63,7 @@ def read_stored(client: Client, stack: Stack, nodes: list[Json]) -> Stored:
     for service in own:
         if (service.get("UpdateStatus") or {}).get("State") == "paused":
             stored.resend[service["Spec"]["Name"]] = "its paused update goes on"
-        elif "JobStatus" in service and has_given_up(service, tasks):
+        elif "JobStatus" in service and not is_scheduled(service) and has_given_up(service, tasks):
             stored.resend[service["Spec"]["Name"]] = "the job has failed, and runs again"
     return stored
 

@@ -13,11 +13,13 @@ from dataclasses import dataclass, field, replace
 
 from swarmctl import versions
 from swarmctl.commands.service.extensions import limitations
+from swarmctl.errors import CliError
 from swarmctl.stack.checks import check_stack
 from swarmctl.stack.compose import Json
 from swarmctl.stack.convert import Stack
 from swarmctl.stack.diff import differences
-from swarmd.base.labels import NAMESPACE_LABEL, VERSION_OF_LABEL, dependencies_of
+from swarmctl.versions import stack_of
+from swarmd.base.labels import VERSION_OF_LABEL, dependencies_of
 
 
 @dataclass
@@ -55,11 +57,6 @@ class Step:
     batch: int = 0
 
 
-def stack_of(stored: Json) -> str:
-    """Return the name of the stack that an object of the API belongs to, or ""."""
-    return str((stored.get("Spec", stored).get("Labels") or {}).get(NAMESPACE_LABEL, ""))
-
-
 def current_version(stack: str, name: str, stored: Iterable[Json]) -> Json | None:
     """Return the newest version of a secret or config; the stack's own, if it has one."""
     found = versions.versions_of(name, stored)
@@ -94,7 +91,7 @@ def plan(stack: Stack, stored: Stored, *, prune: bool = False) -> list[Step]:
         if step.kind == "service" and step.action != "remove":
             previous = {"PreviousSpec": step.old["Spec"]} if step.old else {}
             staying[step.name] = {"Spec": step.spec, **previous}
-    # Another update makes the failed spec the previous one, and the last good version unused.
+    # After a paused update, tasks and a rollback still need the last good version.
     paused = any(_is_paused(each) for each in stored.services if stack_of(each) == stack.name)
     for kind in () if paused else versions.KINDS:
         old = _old_versions(stack.name, stored.files[kind], kind, steps, current)
@@ -190,12 +187,12 @@ def _file_steps(
 
 def _external(stack: Stack, kind: str, name: str, listed: list[Json]) -> Json | None:
     """Return the newest version made by the name's owner: other stacks may have their own."""
-    found = versions.versions_of(name, listed) or [each for each in listed if _name(each) == name]
-    owners = {stack_of(each) for each in found if _name(each) == name} or set(map(stack_of, found))
-    if len(owners) > 1:
-        text = f"has versions of several stacks. Name one: {', '.join(map(_name, found))}"
-        stack.report.refuse(f"{kind} {name}", text)
-    return next((each for each in reversed(found) if stack_of(each) in owners), None)
+    try:
+        found = versions.named(kind, name, listed)
+    except CliError as error:
+        stack.report.refuse(*error.message.split(": ", 1))
+        found = versions.versions_of(name, listed)
+    return found[-1] if found else None
 
 
 def _relabel(kind: str, old: Json, labels: Json) -> Iterator[Step]:

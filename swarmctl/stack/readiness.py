@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from enum import Enum
 from typing import NamedTuple
 
+from swarmctl.commands.service.schedule import is_scheduled, waiting_text
 from swarmctl.stack.compose import Json
 from swarmd.base.labels import NAMESPACE_LABEL, dependencies_of
 from swarmd.gocompat.durations import SECOND
@@ -129,6 +130,10 @@ class Readiness:
 
     def _status(self, service: Json, tasks: list[Json], now: float) -> Status:
         name, update = service["Spec"]["Name"], service.get("UpdateStatus") or {}
+        if is_scheduled(service):
+            return Status(State.READY, waiting_text(service))
+        if "JobStatus" in service and update.get("State") == "completed":
+            return Status(State.READY, "no longer scheduled")
         failures = self._failures[name]
         failures |= {task["ID"]: task for task in tasks if _state(task) in _FAILED}
         reason = _reason(list(failures.values())[-1]) if failures else ""

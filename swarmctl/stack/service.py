@@ -287,7 +287,12 @@ class ServiceConverter:
     def _mode(self) -> Json:
         mode = self._deploy.get("mode", "replicated")
         replicas = self._deploy.get("replicas", self._service.get("scale"))
-        if self._awaited and not mode.endswith("-job"):
+        scheduled = labels.SCHEDULE_LABEL in self._deploy.get("labels", {})
+        if labels.SCHEDULE_LABEL in (self._service.get("labels") or {}) and not scheduled:
+            text = "belongs below `deploy.labels`: here it would only label the containers"
+            self._refuse(f"labels.{labels.SCHEDULE_LABEL}", text)
+        implied = self._awaited or (scheduled and "mode" not in self._deploy)
+        if implied and not mode.endswith("-job"):
             mode += "-job"
         if mode in ("global", "global-job"):
             if replicas is not None:

@@ -98,6 +98,8 @@ RULES: dict[tuple[str, str], Rule] = {
     ("POST", "/services/create"): _deploy("service-create"),
     ("POST", "/services/*/update"): _deploy("service-update", SERVICE),
     ("DELETE", "/services/*"): _deploy("service-remove", SERVICE),
+    ("GET", "/swarmd/schedules"): _read("schedule-list"),
+    ("POST", "/swarmd/services/*/run"): _deploy("service-run", SERVICE),
     ("GET", "/distribution/{id:.+}/json"): _deploy("image-lookup", audited=False),
     # Drains and rebalances. The route that starts rebalances checks the stack of each service.
     ("POST", "/swarmd/nodes/*/drain"): _admin("node-drain"),

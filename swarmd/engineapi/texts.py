@@ -113,6 +113,7 @@ NEEDS_SWARMD_LEADER = (
     "dependencies between services",
     "drains without a gap",
     "rebalancing",
+    "scheduled jobs",
 )
 FEATURES_PAUSED = "a stock manager leads (node {}). Until a swarmd manager does, these rest: {}"
 # Shown as the token, so that a command with it fails with "invalid join token".

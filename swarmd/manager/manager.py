@@ -27,6 +27,7 @@ from swarmd.cluster.controllers.signer import Signer, SignExternally
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.moves import EXTENSION as MOVES
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
+from swarmd.cluster.model.schedules import EXTENSION as SCHEDULES
 from swarmd.cluster.store import Event, Store
 from swarmd.manager.agentbroker import AgentBroker, TaskControl
 from swarmd.manager.audit.auditlog import AuditLog
@@ -134,6 +135,7 @@ class Manager:
         """Set while this manager serves as a member of the cluster."""
         self._health = HealthService("Raft")
         self._health.set(JOIN_TOKENS, True)
+        self._health.set(SCHEDULES, True)
         self._health.set(RELAY, True)
         self._health.set(MOVES, True)
         self._cas = CfsslClient(pair)

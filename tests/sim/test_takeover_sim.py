@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from swarmd import api
-from swarmd.cluster.orchestrator.tasks import reported_at
+from swarmd.cluster.model.states import reported_at
 from tests.harness.services.simservice import ELECTION_SECONDS, Watched, begin, fail_over, played
 from tests.harness.services.simswarm import SimSwarm
 

@@ -16,6 +16,7 @@ from typing import Any
 
 from swarmctl.client import Client
 from swarmctl.commands.lookup import fetch_service
+from swarmctl.commands.service.schedule import is_scheduled, waiting_text
 from swarmctl.errors import CliError
 from swarmctl.humanize import printable, short_id
 from swarmctl.options import filter_query
@@ -266,7 +267,16 @@ def wait(client: Client, reference: str, quiet: bool, *, rollback: bool = False)
     Raises `CliError` if the update was paused or undone, or if the restart policy has given up.
     """
     progress = ProgressLines(sys.stdout, quiet=quiet)
-    watch = _Convergence(client, reference, progress, rollback)
+    _follow(_Convergence(client, reference, progress, rollback), progress, reference)
+
+
+def wait_for_run(client: Client, reference: str, iteration: int, quiet: bool) -> None:
+    """Wait until a job's run has ended. Raises `CliError` unless it is complete."""
+    progress = ProgressLines(sys.stdout, quiet=quiet)
+    _follow(_Convergence(client, reference, progress, False, iteration), progress, reference)
+
+
+def _follow(watch: _Convergence, progress: ProgressLines, reference: str) -> None:
     try:
         while not watch.poll(time.monotonic()):
             time.sleep(POLL_SECONDS)
@@ -280,8 +290,15 @@ class _Convergence:
     """Follows one service until it runs as wanted, and shows its progress."""
 
     def __init__(
-        self, client: Client, reference: str, progress: ProgressLines, rollback_wanted: bool
+        self,
+        client: Client,
+        reference: str,
+        progress: ProgressLines,
+        rollback_wanted: bool,
+        run: int | None = None,
     ) -> None:
+        """`run` is the iteration of a job that was started without an update."""
+        self._run = run
         self._client, self._reference, self._progress = client, reference, progress
         self._rollback_wanted = rollback_wanted
         self._cause = ""  # of a rollback that the manager began
@@ -297,7 +314,9 @@ class _Convergence:
         service = fetch_service(self._client, self._reference)
         job = service.get("JobStatus") is not None
         self._view = self._view or (_Job if job else _Running)(self._progress)
-        status = service.get("UpdateStatus") or {}
+        if is_scheduled(service):
+            return self._poll_scheduled(service, self._view)
+        status = (self._run is None and service.get("UpdateStatus")) or {}
         if self._updated(status):
             self._check_tolerated_failures(service)
             return True
@@ -321,6 +340,24 @@ class _Convergence:
             self._stalls.clear()
             return False
         return self._is_settled(service, _of_this_run(service, tasks), now)
+
+    def _poll_scheduled(self, service: Task, view: _Running | _Job) -> bool:
+        """Follow the run of a scheduled job by its history. An update starts none."""
+        if self._run is None:
+            self._progress.note(waiting_text(service))
+            return True
+        runs = [run for run in service["Schedule"]["Runs"] if run["Iteration"] == self._run]
+        nodes = {node["ID"] for node in self._client.get("/nodes").json() or []}
+        this_run = service | {"JobStatus": {"JobIteration": {"Index": self._run}}}
+        view.update(this_run, self._tasks(service), nodes, False)
+        result = runs[0]["Result"] if runs else "replaced"
+        if result == "replaced":
+            raise CliError("the run was replaced by a later one")
+        if result == "failed":
+            raise CliError(f"job failed: {printable(runs[0]['Error'], keep='')}")
+        if result == "complete":
+            self._progress.note("job complete")
+        return bool(result == "complete")
 
     def _is_settled(self, service: Task, tasks: list[Task], now: float) -> bool:
         """True if not all `tasks` run, but no more will. Raises `CliError` if that is a failure."""

@@ -16,6 +16,7 @@ service = Group(
         manage.create,
         manage.rm,
         manage.rollback,
+        manage.run,
         manage.scale,
         manage.update,
         rebalance,

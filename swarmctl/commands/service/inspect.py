@@ -9,7 +9,8 @@ from typing import Any
 from swarmctl.client import Client
 from swarmctl.commands.inspect import inspect_command
 from swarmctl.commands.lookup import path_of, service_names
-from swarmctl.commands.service.schemas import SERVICE
+from swarmctl.commands.service import schedule
+from swarmctl.commands.service.schemas import SCHEDULED_JOB, SERVICE
 from swarmctl.errors import ApiError, CliError
 from swarmctl.humanize import ago
 from swarmctl.schemas import typed
@@ -29,7 +30,8 @@ def _fetch(client: Client, reference: str) -> tuple[Struct, str]:
             raise
         raise CliError(f"Error: no such service: {reference}") from None
     raw = response.text()
-    return typed(json.loads(raw), SERVICE), escape_html(raw)
+    service = json.loads(raw)
+    return typed(service, SCHEDULED_JOB if "Schedule" in service else SERVICE), escape_html(raw)
 
 
 def _pretty(client: Client, service: Spec) -> str:
@@ -56,7 +58,8 @@ def pretty_service(service: Spec, networks: list[str], now: float) -> str:
     spec, task = service["Spec"], _task(service)
     lines = ["", f"ID:\t\t{service['ID']}", f"Name:\t\t{spec.get('Name', '')}"]
     lines += _pairs("Labels:", spec.get("Labels"), " {}", "={}")
-    lines += [*_mode(spec.get("Mode") or {}), *_status(service.get("UpdateStatus") or {}, now)]
+    lines += _mode(spec.get("Mode") or {})
+    lines += schedule.pretty(service, now) or _status(service.get("UpdateStatus") or {}, now)
     lines += _placement(task.get("Placement") or {})
     lines += _config("Update", spec.get("UpdateConfig"))
     lines += _config("Rollback", spec.get("RollbackConfig"))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from typing import Any
 
@@ -11,6 +12,7 @@ from swarmctl import images
 from swarmctl.clickext import Command
 from swarmctl.client import Client
 from swarmctl.commands.lookup import node_path, own_node, service_names
+from swarmctl.commands.service import schedule
 from swarmctl.commands.service.ports import shown
 from swarmctl.commands.task_table import print_tasks, task_table_options
 from swarmctl.errors import CliError
@@ -36,11 +38,10 @@ MODES = {
     "GlobalJob": "global job",
 }
 _COLUMNS = ("ID", "Name", "Mode", "Replicas", "Image", "Ports")
-_LISTING = Listing(
-    {name: name.upper() for name in _COLUMNS},
-    _COLUMNS,
-    {name.lower(): name for name in _COLUMNS},
-)
+_TITLES = {name: name.upper() for name in _COLUMNS} | schedule.TITLES
+_RAW = {name.lower(): name for name in _COLUMNS}
+_LISTING = Listing(_TITLES, _COLUMNS, _RAW)
+_LISTING_WITH_RUNS = Listing(_TITLES, (*_COLUMNS, "NextRun", "LastRun"), _RAW)
 
 
 @click.command(cls=Command, aliases=["list"])
@@ -65,8 +66,11 @@ def list_services(client: Client, filters: Filters, quiet: bool) -> list[Service
 
 
 def print_services(services: Sequence[Service], output_format: str, quiet: bool) -> None:
-    """Print services as `service ls` does."""
-    _LISTING.print([_row(service) for service in services], output_format, quiet)
+    """Print services as `service ls` does. Runs are shown only if there is a scheduled job."""
+    scheduled = any("Schedule" in service for service in services)
+    with_runs = scheduled or any(f".{field}" in output_format for field in schedule.TITLES)
+    rows = [_row(service, with_runs) for service in services]
+    (_LISTING_WITH_RUNS if scheduled else _LISTING).print(rows, output_format, quiet)
 
 
 def _count_tasks(client: Client, services: Sequence[Service]) -> None:
@@ -103,7 +107,7 @@ def _replicas(service: Service, mode: str) -> str:
     return f"{text} (max {most} per node)" if most and mode == "Replicated" else text
 
 
-def _row(service: Service) -> Struct:
+def _row(service: Service, with_runs: bool) -> Struct:
     spec = service["Spec"]
     mode = next((name for name in MODES if name in spec.get("Mode", {})), "")
     image = (spec["TaskTemplate"].get("ContainerSpec") or {}).get("Image", "")
@@ -116,6 +120,7 @@ def _row(service: Service) -> Struct:
             "Replicas": _replicas(service, mode),
             "Image": images.shown(image),
             "Ports": shown(service.get("Endpoint", {}).get("Ports") or []),
+            **(schedule.cells(service, time.time()) if with_runs else {}),
         },
     )
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import click
 
-from swarmctl import images
+from swarmctl import images, versions
 from swarmctl.clickext import Command
 from swarmctl.client import Client
 from swarmctl.commands.lookup import fetch_service, path_of, remove_each, service_names
-from swarmctl.commands.service import converging, extensions, references
+from swarmctl.commands.service import converging, extensions, references, schedule
 from swarmctl.commands.service.options import (
     create_options,
     detach_option,
@@ -22,7 +22,8 @@ from swarmctl.commands.service.options import (
 from swarmctl.commands.service.spec import new_service
 from swarmctl.commands.service.spec_update import change_service
 from swarmctl.credentials import for_image
-from swarmctl.errors import CliError, raise_all
+from swarmctl.errors import ApiError, CliError, raise_all
+from swarmctl.humanize import one_of
 from swarmctl.options import Options, complete_from, pass_client, pass_options
 from swarmctl.output import echo, warn
 from swarmd.gocompat.strconv import UINT64_MAX, parse_int
@@ -48,6 +49,7 @@ def _warn(warnings: Sequence[str] | None) -> None:
 
 def _extend(client: Client, options: Options, spec: Service) -> None:
     """Apply the flags that docker lacks, and say what of them this swarm cannot do."""
+    schedule.apply_flags(options, spec)
     if options.changed & extensions.FLAGS:
         try:
             extensions.apply_flags(options, spec)
@@ -131,14 +133,19 @@ def update(client: Client, options: Options, reference: str) -> None:
     _warn([warning] if warning else ())
     echo(reference)
     _wait(client, options, reference, options["quiet"], rollback=options["rollback"])
+    versions.remove_displaced(client, service)
 
 
 def _change_references(client: Client, options: Options, container: Service) -> None:
     """Change secrets, configs and the credential spec by the flags."""
+    gone = {
+        kind: references.names_in_use(client, kind, container, options[f"{kind}-rm"])
+        for kind in versions.KINDS
+    }
     secrets = [
         entry
         for entry in container.pop("Secrets", None) or []
-        if entry["SecretName"] not in options["secret-rm"]
+        if entry["SecretName"] not in gone["secret"]
     ]
     secrets += references.resolved(client, "secret", options["secret-add"])
     if secrets:
@@ -151,7 +158,7 @@ def _change_references(client: Client, options: Options, container: Service) -> 
         if (
             not replaced or entry["ConfigName"] == credential.get("Config")
             if "Runtime" in entry
-            else entry["ConfigName"] not in options["config-rm"]
+            else entry["ConfigName"] not in gone["config"]
         )
     ]
     if replaced:
@@ -227,6 +234,36 @@ def _scale_one(client: Client, name: str, text: str) -> None:
         raise CliError("scale can only be used with replicated or replicated-job mode")
     _send(client, service, {})
     echo(f"{name} scaled to {replicas}")
+
+
+@click.command(cls=Command)
+@click.option("--detach", "-d", is_flag=True, help="Exit instead of waiting for the run to end.")
+@click.option("--force", is_flag=True, help="Stop a run that is in progress.")
+@quiet_option
+@click.argument("reference", metavar="SERVICE", shell_complete=complete_from(service_names))
+@pass_options
+@pass_client
+def run(client: Client, options: Options, reference: str) -> None:
+    """Start a run of a job now."""
+    try:
+        service = fetch_service(client, reference)
+    except ApiError as error:
+        if error.code != 404:
+            raise
+        jobs = [
+            each["Spec"]["Name"] for each in client.get("/services").json() if "JobStatus" in each
+        ]
+        raise CliError(f"no such service: {reference}; {one_of('job', reference, jobs)}") from None
+    query = {"force": "true"} if options["force"] else {}
+    try:
+        started = client.post(f"/swarmd/services/{service['ID']}/run", None, query).json()
+    except ApiError as error:
+        if "page not found" not in error.message:
+            raise
+        raise CliError("this daemon is a stock engine: ask a manager that runs swarmd") from None
+    echo(reference)
+    if not options["detach"]:
+        converging.wait_for_run(client, service["ID"], started["Iteration"], options["quiet"])
 
 
 @click.command(cls=Command, aliases=["remove"])

@@ -68,6 +68,9 @@ _CREATE_DEFAULTS = {
     "rollback-monitor": "5s",
     "rollback-order": "stop-first",
     "rollback-parallelism": "1",
+    "schedule-catch-up": "1h",
+    "schedule-overlap": "skip",
+    "schedule-timezone": "UTC",
     "stop-grace-period": "10s",
     "update-delay": "0s",
     "update-failure-action": "pause",
@@ -82,6 +85,7 @@ _CHOICES = {
     "restart-condition": ("none", "on-failure", "any"),
     "rollback-failure-action": ("pause", "continue"),
     "rollback-order": _ORDERS,
+    "schedule-overlap": ("skip", "replace", "allow"),
     "update-failure-action": ("pause", "continue", "rollback"),
     "update-order": _ORDERS,
 }
@@ -162,6 +166,18 @@ _COMMON: tuple[Row, ...] = (
         UINT,
         "Maximum number of tasks rolled back simultaneously (0 to roll back all at once)",
     ),
+    (
+        "schedule",
+        STRING,
+        'Run the job at the times of a cron expression, such as "0 3 * * *"; "" removes it',
+    ),
+    ("schedule-catch-up", STRING, "How late a missed run is still made up for (h|m|s)"),
+    (
+        "schedule-overlap",
+        STRING,
+        'If the last run is still in progress at the next time ("skip", "replace", "allow")',
+    ),
+    ("schedule-timezone", STRING, 'Time zone of the schedule, such as "Europe/Berlin"'),
     (
         "stop-grace-period",
         DURATION,

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote
 
+from swarmctl import versions
 from swarmctl.client import Client
 from swarmctl.commands.lookup import path_of
 from swarmctl.errors import CliError
@@ -27,7 +28,8 @@ def network_id(client: Client, reference: str) -> str:
 def resolved(client: Client, kind: str, references: Sequence[Spec]) -> list[Spec]:
     """Return the references to secrets or configs (`kind`) with the ids added.
 
-    Raises CliError if one does not exist.
+    The name of one that was rotated stands for its newest version. Raises CliError if one does not
+    exist.
     """
     if not references:
         return []
@@ -39,11 +41,25 @@ def resolved(client: Client, kind: str, references: Sequence[Spec]) -> list[Spec
         targets.add(target)
     wanted = [("name", reference[name]) for reference in references]
     listed = client.get(f"/{kind}s", filter_query(wanted)).json() or []
-    ids = {entry["Spec"]["Name"]: entry["ID"] for entry in listed}
+    found = []
     for reference in references:
-        if reference[name] not in ids:
+        if not (known := versions.named(kind, reference[name], listed)):
             raise CliError(f"{kind} not found: {reference[name]}")
-    return [{**reference, f"{kind.title()}ID": ids[reference[name]]} for reference in references]
+        newest = {name: known[-1]["Spec"]["Name"], f"{kind.title()}ID": known[-1]["ID"]}
+        found.append(reference | newest)
+    return found
+
+
+def names_in_use(client: Client, kind: str, container: Spec, names: Sequence[str]) -> set[str]:
+    """Return `names` of secrets or configs, and those of their versions that `container` uses."""
+    found = set(names)
+    for use in container.get(f"{kind.title()}s") or ():
+        used = use[f"{kind.title()}Name"]
+        if used.rpartition(".v")[0] in names:
+            stored = client.get(path_of(kind, use[f"{kind.title()}ID"])).json()
+            if versions.base_name(stored) in names:
+                found.add(used)
+    return found
 
 
 def set_configs(client: Client, container: Spec, added: Sequence[Spec], credential: Spec) -> None:
@@ -60,8 +76,8 @@ def set_configs(client: Client, container: Spec, added: Sequence[Spec], credenti
     if configs:
         container["Configs"] = configs
     if name:
-        ids = {entry["ConfigName"]: entry["ConfigID"] for entry in configs}
-        container["Privileges"]["CredentialSpec"] = {"Config": ids[name]}
+        *_, held = (entry for entry in configs if "Runtime" in entry)
+        container["Privileges"]["CredentialSpec"] = {"Config": held["ConfigID"]}
 
 
 def pin_image(client: Client, task: Spec, headers: Mapping[str, str]) -> str:

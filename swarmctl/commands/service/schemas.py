@@ -180,3 +180,24 @@ SERVICE = Shape(
         ),
     },
 )
+_RUN = Shape(
+    "swarmd.Run",
+    {
+        "Iteration": 0,
+        "Trigger": "",
+        **dict.fromkeys(("ScheduledAt", "StartedAt", "EndedAt"), ZERO_TIME),
+        "Result": "",
+        "Error": "",
+    },
+)
+_SCHEDULE = Shape(
+    "swarmd.Schedule",
+    {
+        **dict.fromkeys(("ServiceID", "Name", "Expression", "TimeZone", "Overlap", "Error"), ""),
+        "CatchUpSeconds": 0,
+        "NextRun": ZERO_TIME,
+        "Runs": [_RUN],
+        "LastSkipped": _pointer("swarmd.Skipped", {"At": ZERO_TIME, "Reason": ""}),
+    },
+)
+SCHEDULED_JOB = SERVICE._replace(fields={**SERVICE.fields, "Schedule": _SCHEDULE})

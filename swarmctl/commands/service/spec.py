@@ -9,6 +9,7 @@ from typing import Any
 from swarmctl.errors import CliError
 from swarmctl.options import Options
 from swarmctl.paramtypes import pairs
+from swarmd.base.labels import SCHEDULE_LABEL
 from swarmd.gocompat.durations import SECOND
 
 Spec = dict[str, Any]
@@ -89,7 +90,9 @@ def mode(options: Options) -> Spec:
 
     For example `{"Replicated": {"Replicas": 3}}`. Raises CliError if a flag does not fit the mode.
     """
-    name, replicas = options["mode"] or "replicated", options["replicas"]
+    scheduled = options["schedule"] or SCHEDULE_LABEL in pairs(options["label"])
+    name = options["mode"] or ("replicated-job" if scheduled else "replicated")
+    replicas = options["replicas"]
     concurrent = options["max-concurrent"]
     if name not in _MODES:
         raise CliError(f"Unknown mode: {name}, only replicated and global supported")

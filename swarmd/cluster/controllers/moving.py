@@ -16,10 +16,10 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.cluster.model.freshness import is_up_to_date
 from swarmd.cluster.model.moves import Cause, Mark, mark_of, set_mark
-from swarmd.cluster.model.states import has_ended, is_wanted, takes_tasks
+from swarmd.cluster.model.states import has_ended, is_wanted, reported_at, takes_tasks
 from swarmd.cluster.orchestrator import rollout
 from swarmd.cluster.orchestrator.moves import replacements
-from swarmd.cluster.orchestrator.tasks import is_start_first, reported_at
+from swarmd.cluster.orchestrator.tasks import is_start_first
 from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Change, PlanContext, Update
 from swarmd.cluster.scheduler.filters import Filter, explanation, filters_for, first_failing_filter
 from swarmd.cluster.scheduler.nodes import Occupancy

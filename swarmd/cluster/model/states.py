@@ -6,6 +6,7 @@ A task's state number only grows, so states can be compared by `<`.
 from __future__ import annotations
 
 from swarmd import api
+from swarmd.base.timestamps import seconds
 from swarmd.cluster.model.nodes import lacks_engine
 
 # The status message of a waiting task that gets its node once the task that it replaces has
@@ -26,6 +27,16 @@ def has_ended(task: api.Task) -> bool:
 def is_wanted(task: api.Task) -> bool:
     """True until the task is told to stop: its desired state is at most COMPLETE."""
     return task.desired_state <= api.TaskState.COMPLETE
+
+
+def reported_at(task: api.Task) -> float:
+    """Return when the task's current status was reported, in seconds since the epoch.
+
+    The time is by a manager's clock if that was recorded, else by the node's.
+    """
+    status = task.status
+    stamp = status.applied_at if status.HasField("applied_at") else status.timestamp
+    return seconds(stamp)
 
 
 def takes_tasks(node: api.Node) -> bool:

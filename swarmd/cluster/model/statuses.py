@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Set
 
 from swarmd import api
+from swarmd.cluster.model.jobs import job_size
 
 ServiceStatus = api.ListServiceStatusesResponse.ServiceStatus
 
@@ -30,7 +31,7 @@ def service_status(
     spec = service.spec if service is not None else api.ServiceSpec()
     mode = spec.WhichOneof("mode")
     count_desired = service is not None and mode not in ("replicated", "replicated_job")
-    status.desired_tasks = spec.replicated.replicas + spec.replicated_job.max_concurrent
+    status.desired_tasks = spec.replicated.replicas + job_size(spec).concurrent
     job = service is not None and service.HasField("job_status")
     state = api.TaskState
     if job and service is not None:

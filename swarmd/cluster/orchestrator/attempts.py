@@ -13,7 +13,8 @@ from collections.abc import Sequence
 
 from swarmd import api
 from swarmd.base.timestamps import seconds
-from swarmd.cluster.orchestrator.tasks import created_at, reported_at
+from swarmd.cluster.model.states import reported_at
+from swarmd.cluster.orchestrator.tasks import created_at
 
 RECORD_KEY = "swarmd.restarts"
 # If more attempts are allowed, their times are rounded down to this many parts of the window, so

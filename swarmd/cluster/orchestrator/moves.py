@@ -12,11 +12,11 @@ from collections.abc import Sequence
 
 from swarmd import api
 from swarmd.cluster.model.moves import Cause, Mark, Origin, mark_of, origin_of, set_origin
-from swarmd.cluster.model.states import NO_ADDRESS, has_ended, is_wanted
+from swarmd.cluster.model.states import NO_ADDRESS, has_ended, is_wanted, reported_at
 from swarmd.cluster.orchestrator import attempts, rollout
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.rollout import TasksBySlot
-from swarmd.cluster.orchestrator.tasks import created_at, is_start_first, reported_at
+from swarmd.cluster.orchestrator.tasks import created_at, is_start_first
 from swarmd.cluster.scheduler.volumes import cluster_mounts
 
 # Seconds from one replacement that failed to the next. They double with each that is still stored.

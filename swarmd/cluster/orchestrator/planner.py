@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from msgspec import Struct
 
 from swarmd import api
-from swarmd.cluster.model import constraints
+from swarmd.cluster.model import constraints, schedules
 from swarmd.cluster.model.moves import is_evicted, origin_of
 from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted, takes_tasks
 from swarmd.cluster.orchestrator import attempts, global_, jobs, moves, replicated, rollout
@@ -71,6 +71,8 @@ class Orchestrator(Planner):
             return [obj.service_id] if obj.service_id and _matters(event, obj, view) else []
         if isinstance(obj, api.Node) and view.count(api.Service):
             return _concerned_by_node(event, obj, view)
+        if isinstance(obj, api.Resource):
+            return schedules.service_ids(obj)
         return []
 
     def plan(self, view: View, key: Key, context: PlanContext) -> Plan:

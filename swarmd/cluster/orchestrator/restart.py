@@ -15,7 +15,8 @@ from collections.abc import Sequence
 from swarmd import api
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.model.moves import is_evicted, origin_of
-from swarmd.cluster.model.states import has_ended, is_wanted
+from swarmd.cluster.model.schedules import default_restart_condition
+from swarmd.cluster.model.states import has_ended, is_wanted, reported_at
 from swarmd.cluster.orchestrator import attempts
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.tasks import (
@@ -25,7 +26,6 @@ from swarmd.cluster.orchestrator.tasks import (
     is_job,
     is_on_lost_node,
     is_start_first,
-    reported_at,
 )
 from swarmd.cluster.scheduler.successors import uses_node
 from swarmd.cluster.store import View
@@ -53,7 +53,8 @@ def should_restart(service: api.Service, task: api.Task, tasks_there: Sequence[a
     keep the old policy.
     """
     policy = task.spec.restart
-    condition = policy.condition if task.spec.HasField("restart") else _Condition.ANY
+    default = default_restart_condition(task.service_annotations)
+    condition = policy.condition if task.spec.HasField("restart") else default
     completed = task.status.state == api.TaskState.COMPLETE
     if condition == _Condition.NONE:
         return False

@@ -22,10 +22,16 @@ from swarmd.base.timestamps import seconds, timestamp
 from swarmd.cluster.model.freshness import is_up_to_date, keep_placement, missing_dependencies
 from swarmd.cluster.model.networks import ingress_problem
 from swarmd.cluster.model.ports import port_conflict
-from swarmd.cluster.model.states import NO_ADDRESS, WAITS_FOR_PREDECESSOR, has_ended, is_wanted
+from swarmd.cluster.model.states import (
+    NO_ADDRESS,
+    WAITS_FOR_PREDECESSOR,
+    has_ended,
+    is_wanted,
+    reported_at,
+)
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import still_stopping
-from swarmd.cluster.orchestrator.tasks import created_at, is_global, reported_at
+from swarmd.cluster.orchestrator.tasks import created_at, is_global
 from swarmd.cluster.scheduler.dependencies import waiting_reason
 from swarmd.cluster.scheduler.successors import fits_instead_of, needs_room, uses_node
 from swarmd.cluster.store import View

@@ -61,16 +61,6 @@ def created_at(task: api.Task) -> float:
     return seconds(task.meta.created_at)
 
 
-def reported_at(task: api.Task) -> float:
-    """Return when the task's current status was reported, in seconds since the epoch.
-
-    The time is by a manager's clock if that was recorded, else by the node's.
-    """
-    status = task.status
-    stamp = status.applied_at if status.HasField("applied_at") else status.timestamp
-    return seconds(stamp)
-
-
 def is_down(node: api.Node | None) -> bool:
     """True for a node that cannot report on its tasks: deleted or down."""
     return node is None or node.status.state == api.NodeStatus.State.DOWN

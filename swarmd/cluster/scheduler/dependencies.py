@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from swarmd import api
 from swarmd.base.labels import NAMESPACE_LABEL, Dependency
 from swarmd.cluster.model.extensions import dependencies
+from swarmd.cluster.model.jobs import job_size
 from swarmd.cluster.model.states import is_wanted
 from swarmd.cluster.store import View
 
@@ -56,7 +57,7 @@ def _is_met(view: View, dependency: Dependency, service: api.Service) -> bool:
 def _is_complete(service: api.Service, tasks: Sequence[api.Task]) -> bool:
     complete = [task for task in tasks if task.status.state == _State.COMPLETE]
     if service.spec.HasField("replicated_job"):
-        return len(complete) >= service.spec.replicated_job.total_completions
+        return len(complete) >= job_size(service.spec).total
     done = {task.slot or task.node_id for task in complete}
     due = (task for task in tasks if is_wanted(task) or task.status.state in _FAILED)
     return bool(done) and all((task.slot or task.node_id) in done for task in due)

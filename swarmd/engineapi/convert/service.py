@@ -7,7 +7,9 @@ import struct
 from google.protobuf.message import Message
 
 from swarmd import api
+from swarmd.base.labels import JOB_SIZE_LABEL
 from swarmd.base.timestamps import duration, nanoseconds
+from swarmd.cluster.model.jobs import job_size
 from swarmd.engineapi.convert.common import (
     Json,
     annotations_json,
@@ -95,6 +97,8 @@ def _update_status_json(status: api.UpdateStatus) -> Json:
 def spec_json(spec: api.ServiceSpec) -> Json:
     """Return a service spec as JSON."""
     out = annotations_json(spec.annotations)
+    if spec.HasField("replicated_job"):
+        out["Labels"].pop(JOB_SIZE_LABEL, None)  # it is shown in the mode
     template = api.TaskSpec()
     template.CopyFrom(spec.task)
     if not template.networks:
@@ -120,9 +124,8 @@ def _mode_json(spec: api.ServiceSpec) -> Json:
     if spec.HasField("replicated"):
         return {"Replicated": {"Replicas": spec.replicated.replicas}}
     if spec.HasField("replicated_job"):
-        job = spec.replicated_job
-        counts = {"MaxConcurrent": job.max_concurrent, "TotalCompletions": job.total_completions}
-        return {"ReplicatedJob": counts}
+        size = job_size(spec)
+        return {"ReplicatedJob": {"MaxConcurrent": size.concurrent, "TotalCompletions": size.total}}
     return {name: {} for name, field in _MODES if spec.HasField(field)}
 
 

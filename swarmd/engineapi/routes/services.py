@@ -12,7 +12,7 @@ from swarmd.cluster.access.principal import Role
 from swarmd.cluster.model.tasksocket import apply_socket_label, check_socket_label
 from swarmd.engineapi.call import RestCall, Subject, subject_of
 from swarmd.engineapi.context import Context, why_no_manager
-from swarmd.engineapi.convert.common import Json
+from swarmd.engineapi.convert.common import Json, put
 from swarmd.engineapi.convert.service import (
     mode_word,
     service_json,
@@ -23,7 +23,7 @@ from swarmd.engineapi.convert.task import task_json
 from swarmd.engineapi.errors import HTTPError, plain
 from swarmd.engineapi.filters import SERVICE_KEYS, TASK_KEYS, task_filters
 from swarmd.engineapi.lookups import CALL_SECONDS, NETWORK, NODE, SERVICE, TASK, find
-from swarmd.engineapi.routes import Table
+from swarmd.engineapi.routes import Table, schedules
 from swarmd.engineapi.routes.distribution import AUTH_HEADER, pinned
 from swarmd.rpc.peer import RpcClient
 
@@ -55,22 +55,24 @@ async def list_services(context: Context, call: RestCall) -> web.StreamResponse:
     reply = await context.ask("Control/ListServices", api.ListServicesRequest(filters=asked))
     services = [item for item in reply.services if filters.exact("mode", mode_word(item.spec))]
     statuses = await _statuses(context, call, [service.id for service in services])
+    scheduled = await schedules.schedules_of(context, services)
     out = []
     for service in services:
-        shown = _shown(call, service)
+        shown = _shown(call, service, scheduled)
         if service.id in statuses:
             shown["ServiceStatus"] = statuses[service.id]
         out.append(shown)
     return call.replies.json(out)
 
 
-def _shown(call: RestCall, service: api.Service) -> Json:
+def _shown(call: RestCall, service: api.Service, scheduled: dict[str, Json]) -> Json:
     """Return a service as a client of `call`'s API version expects it.
 
     Old clients expect the networks outside of the task template. They send back what they have
     read, so if no networks were there, their next update would remove the service from all.
     """
     shown = service_json(service)
+    put(shown, "Schedule", scheduled.get(service.id))
     if call.version < _TEMPLATE_NETWORKS_SINCE:
         for spec in filter(None, (shown["Spec"], shown.get("PreviousSpec"))):
             if networks := spec["TaskTemplate"].get("Networks"):
@@ -92,14 +94,14 @@ async def get_service(context: Context, call: RestCall) -> web.StreamResponse:
     control = context.control()
     request = api.GetServiceRequest(service_id=call.ident, insert_defaults=defaults)
     try:
-        reply = await control.unary("Control/GetService", request, timeout=CALL_SECONDS)
+        service = (await context.ask("Control/GetService", request)).service
     except SwarmError:
         service = await find(control, SERVICE, call.ident)
-        if not defaults:
-            return call.replies.json(_shown(call, service))
-        request = api.GetServiceRequest(service_id=service.id, insert_defaults=True)
-        reply = await control.unary("Control/GetService", request, timeout=CALL_SECONDS)
-    return call.replies.json(_shown(call, reply.service))
+        if defaults:
+            request = api.GetServiceRequest(service_id=service.id, insert_defaults=True)
+            service = (await context.ask("Control/GetService", request)).service
+    scheduled = await schedules.schedules_of(context, [service])
+    return call.replies.json(_shown(call, service, scheduled))
 
 
 async def create_service(context: Context, call: RestCall) -> web.StreamResponse:
@@ -115,7 +117,7 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     auth = call.request.headers.get(AUTH_HEADER, "")
     if auth:
         spec.task.container.pull_options.registry_auth = auth
-    warnings = await _pin(context, call, spec)
+    warnings = [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
     request = api.CreateServiceRequest(spec=spec)
     reply = await control.unary("Control/CreateService", request, timeout=CALL_SECONDS)
     call.subject = subject_of(reply.service)
@@ -131,13 +133,13 @@ def _limit_socket(spec: api.ServiceSpec, stored: api.ServiceSpec | None) -> None
     check_socket_label(spec)
 
 
-async def _pin(context: Context, call: RestCall, spec: api.ServiceSpec) -> list[str] | None:
+async def _pin(context: Context, call: RestCall, spec: api.ServiceSpec) -> list[str]:
     """For clients before API 1.30, add the image's digest to the spec; newer ones do it themselves.
 
-    Returns a warning if the digest cannot be found, else None.
+    Returns a warning if the digest cannot be found.
     """
     if call.version >= _CLIENTS_PIN_SINCE or not spec.task.HasField("container"):
-        return None
+        return []
     container = spec.task.container
     try:
         container.image = await pinned(
@@ -145,7 +147,7 @@ async def _pin(context: Context, call: RestCall, spec: api.ServiceSpec) -> list[
         )
     except HTTPError:
         return [_UNPINNED.format(image=container.image)]
-    return None
+    return []
 
 
 async def _resolve_networks(context: Context, control: RpcClient, spec: api.ServiceSpec) -> None:
@@ -196,14 +198,14 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     call.subject = subject_of(service)
     _limit_socket(spec, service.spec)
     _carry_auth(call, spec, service)
-    warnings = await _pin(context, call, spec)
+    warnings = [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
     request = api.UpdateServiceRequest(
         service_id=service.id, spec=spec, rollback=_rollback(call.query.get("rollback", ""))
     )
     request.service_version.index = version
     call.audit.detail = "rollback" if request.rollback else ""
     await control.unary("Control/UpdateService", request, timeout=CALL_SECONDS)
-    return call.replies.json({"Warnings": warnings})
+    return call.replies.json({"Warnings": warnings or None})
 
 
 def _carry_auth(call: RestCall, spec: api.ServiceSpec, service: api.Service) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from google.protobuf.duration_pb2 import Duration
 
 from swarmd import api
+from swarmd.cluster.model.schedules import default_restart_condition
 
 STOP_GRACE_SECONDS = 10
 RESTART_DELAY_SECONDS = 5
@@ -21,7 +22,7 @@ def with_defaults(spec: api.ServiceSpec) -> api.ServiceSpec:
     if not task.HasField("resources"):
         task.resources.SetInParent()
     if not task.HasField("restart"):
-        task.restart.condition = api.RestartPolicy.RestartCondition.ANY
+        task.restart.condition = default_restart_condition(spec.annotations)
     if not task.restart.HasField("delay"):
         task.restart.delay.CopyFrom(Duration(seconds=RESTART_DELAY_SECONDS))
     if not task.HasField("placement"):

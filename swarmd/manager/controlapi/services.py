@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from swarmd import api
 from swarmd.base.errors import AlreadyExists, Conflict, FailedPrecondition
-from swarmd.base.timestamps import timestamp
+from swarmd.base.timestamps import SECONDS_MIN, timestamp
+from swarmd.cluster.model import schedules
 from swarmd.cluster.model.freshness import keep_placement, missing_dependencies
+from swarmd.cluster.model.jobs import store_size
 from swarmd.cluster.model.statuses import live_node_ids, service_status
 from swarmd.cluster.store import Transaction, View, edit
 from swarmd.manager.controlapi import validate_service as validate
@@ -29,9 +31,14 @@ class ServiceCalls(ObjectCalls):
         validate.check_service_spec(spec)
         wanted = api.Service(id=self.new_id(), spec=spec)
         wanted.spec_version.SetInParent()
+        store_size(wanted.spec)
         if validate.is_job(spec):
             wanted.job_status.job_iteration.SetInParent()
             wanted.job_status.last_execution.CopyFrom(timestamp(self.needs.clock.now()))
+        if schedules.is_scheduled(spec):
+            # A stock leader runs a global job only on nodes that are older than this.
+            wanted.job_status.last_execution.CopyFrom(timestamp(SECONDS_MIN))
+            schedules.keep_waiting(wanted, self.needs.clock.now())
 
         def check(tx: Transaction) -> None:
             validate.check_networks(tx, spec)
@@ -103,13 +110,15 @@ class ServiceCalls(ObjectCalls):
             service = edit(stored)
             # The last version that a client can have read: `tx` may have changed the service.
             last = min(stored.meta.version.index, _committed(tx))
-            if service.HasField("job_status"):
-                service.job_status.job_iteration.index += 1
-                service.job_status.last_execution.CopyFrom(timestamp(self.needs.clock.now()))
             if request.rollback == _PREVIOUS:
                 self._roll_back(tx, service, last)
             else:
                 _roll_forward(service, request.spec, last)
+            store_size(service.spec)
+            if schedules.is_scheduled(stored.spec) or schedules.is_scheduled(service.spec):
+                schedules.keep_waiting(service, self.needs.clock.now())
+            elif service.HasField("job_status"):
+                schedules.start_run(service, self.needs.clock.now())
             keep_placement(service.spec, stored.spec)
             validate.check_ingress_present(tx, service.spec)
             validate.check_no_cycle(tx, service.spec)
@@ -183,10 +192,13 @@ def _check_update(view: View, stored: api.Service, spec: api.ServiceSpec) -> Non
 def _roll_forward(service: api.Service, spec: api.ServiceSpec, last: int) -> None:
     """Make `spec` the current one, and the current one the previous one.
 
-    The new spec gets the version `last`, which the service had until now.
+    The new spec gets the version `last`, which the service had until now. The spec of a paused
+    update has failed, so the one before it stays the one to roll back to.
     """
-    service.previous_spec.CopyFrom(service.spec)
-    _copy_version(service, "spec_version", service, "previous_spec_version")
+    paused = service.update_status.state == api.UpdateStatus.UpdateState.PAUSED
+    if not (paused and service.HasField("previous_spec")):
+        service.previous_spec.CopyFrom(service.spec)
+        _copy_version(service, "spec_version", service, "previous_spec_version")
     service.spec.CopyFrom(spec)
     service.spec_version.CopyFrom(api.Version(index=last))
     service.ClearField("update_status")

@@ -12,9 +12,11 @@ from swarmd import api
 from swarmd.base import labels, limits
 from swarmd.base.errors import FailedPrecondition, InvalidArgument, Unimplemented
 from swarmd.cluster.model.extensions import dependencies
+from swarmd.cluster.model.jobs import job_size
 from swarmd.cluster.model.moves import parse_auto_rebalance
 from swarmd.cluster.model.networks import ingress_problem, is_ingress
 from swarmd.cluster.model.ports import port_conflict, port_key
+from swarmd.cluster.model.schedules import check_schedule
 from swarmd.cluster.model.tasksocket import check_socket_label
 from swarmd.cluster.store import View
 from swarmd.gocompat.strconv import quote
@@ -46,6 +48,7 @@ def check_service_spec(spec: api.ServiceSpec) -> None:
         )
     check_task_spec(spec.task)
     _check_mode(spec)
+    check_schedule(spec)
     if spec.HasField("update"):
         if is_job(spec):
             raise InvalidArgument("Jobs may not have an update config")
@@ -90,11 +93,12 @@ def _check_mode(spec: api.ServiceSpec) -> None:
         raise InvalidArgument("Unrecognized service mode")
     if spec.replicated.replicas > _INT64_MAX:
         raise InvalidArgument("Number of replicas must be non-negative")
-    if spec.replicated_job.max_concurrent > _INT64_MAX:
+    size = job_size(spec)
+    if size.concurrent > _INT64_MAX:
         raise InvalidArgument("Maximum concurrent jobs must not be negative")
-    if spec.replicated_job.total_completions > _INT64_MAX:
+    if size.total > _INT64_MAX:
         raise InvalidArgument("Total completed jobs must not be negative")
-    wanted = max(spec.replicated.replicas, spec.replicated_job.total_completions)
+    wanted = max(spec.replicated.replicas, size.total)
     if wanted > limits.TASKS_PER_SERVICE_MAX:
         raise InvalidArgument(
             f"a service may have at most {limits.TASKS_PER_SERVICE_MAX:,} tasks, not {wanted:,}"

@@ -1,0 +1,143 @@
+"""What is stored about scheduled jobs. Pure. See docs/decisions/0090-scheduled-jobs.md.
+
+Each has a `Resource` with its `History` as JSON, which only the `cron` loop writes. A second
+`Resource` asks that loop to start a run now. All times are seconds since the epoch.
+"""
+
+from __future__ import annotations
+
+import msgspec
+from google.protobuf.any_pb2 import Any as Payload
+from msgspec import Struct
+
+from swarmd import api
+from swarmd.base.cron import Cron
+from swarmd.base.errors import InvalidArgument
+from swarmd.base.labels import SCHEDULE_LABEL
+from swarmd.base.schedule import NOT_A_JOB, schedule_of
+from swarmd.base.timestamps import timestamp
+
+EXTENSION = "swarmd.schedule"
+"""The kind of these resources, and a name that the health service of such a leader knows."""
+RUNNING, COMPLETE, FAILED, REPLACED = "running", "complete", "failed", "replaced"
+FORCE_LABEL = "force"  # of a request: it replaces a run in progress
+_COMPLETED = api.UpdateStatus.UpdateState.COMPLETED
+_Condition = api.RestartPolicy.RestartCondition
+
+
+class Run(Struct, frozen=True):
+    """One run of a job. Its tasks have this job iteration."""
+
+    iteration: int
+    trigger: str  # "schedule", "manual", or "update" for one that began as that of an ordinary job
+    started_at: float
+    scheduled_at: float | None = None
+    result: str = RUNNING
+    ended_at: float | None = None
+    error: str = ""
+
+
+class History(Struct, frozen=True):
+    """The last runs of a job, and which times of its schedule are done with."""
+
+    schedule: str = ""  # the expression and zone that `cursor` belongs to
+    cursor: float = 0.0  # times up to here are past; it follows a clock that is set back
+    # Sorted, separate spans (first, last) whose times had their turn, and never get another.
+    # There are gaps where times were missed, so a clock that was far ahead blocks none in between.
+    handled: tuple[tuple[float, float], ...] = ()
+    runs: tuple[Run, ...] = ()  # the newest first
+    skipped_at: float | None = None  # the last time that had no run
+    skip_reason: str = ""
+
+    @property
+    def running(self) -> list[Run]:
+        """The runs in progress."""
+        return [run for run in self.runs if run.result == RUNNING]
+
+    def next_time(self, cron: Cron, after: float) -> float:
+        """Return the first time of `cron` later than `after` that has not had its turn."""
+        time = cron.next_after(after)
+        for first, last in self.handled:
+            if first <= time <= last:
+                time = cron.next_after(last)
+        return time
+
+
+def history_name(service_id: str) -> str:
+    """Return the name of the `Resource` with a job's history."""
+    return f"history-{service_id}"
+
+
+def request_name(service_id: str) -> str:
+    """Return the name of the `Resource` that asks for a run of a job."""
+    return f"run-{service_id}"
+
+
+def service_ids(resource: api.Resource) -> list[str]:
+    """Return the id of the service of a history or request; none for any other resource."""
+    return [resource.annotations.name.partition("-")[2]] if resource.kind == EXTENSION else []
+
+
+def encode(history: History) -> Payload:
+    """Return the payload of a history's `Resource`."""
+    return Payload(type_url="type.swarmd/schedule", value=msgspec.json.encode(history))
+
+
+def decode(resource: api.Resource | None) -> History:
+    """Return the history in a `Resource`; an empty one if it is missing or unreadable."""
+    if resource is None:
+        return History()
+    try:
+        return msgspec.json.decode(resource.payload.value, type=History)
+    except msgspec.DecodeError:
+        return History()
+
+
+def is_scheduled(spec: api.ServiceSpec) -> bool:
+    """True for a job with a schedule, even an invalid one that a stock leader has stored."""
+    return SCHEDULE_LABEL in spec.annotations.labels and _is_job(spec)
+
+
+def is_waiting_job(service: api.Service) -> bool:
+    """True for a job that gets tasks only during the runs in its history.
+
+    It has a schedule, or its last update removed one: that starts no run either.
+    """
+    waits = service.update_status.state == _COMPLETED and _is_job(service.spec)
+    return waits or is_scheduled(service.spec)
+
+
+def _is_job(spec: api.ServiceSpec) -> bool:
+    return spec.WhichOneof("mode") in ("replicated_job", "global_job")
+
+
+def check_schedule(spec: api.ServiceSpec) -> None:
+    """Raise `InvalidArgument` for an invalid schedule, or one of a service that is not a job."""
+    try:
+        schedule = schedule_of(spec.annotations.labels)
+    except ValueError as error:
+        raise InvalidArgument(str(error)) from None
+    if schedule is not None and not _is_job(spec):
+        raise InvalidArgument(NOT_A_JOB)
+
+
+def keep_waiting(service: api.Service, now: float) -> None:
+    """Mark a job's new spec as taken over without a run. Stock clients then wait for no task."""
+    at, message = timestamp(now), "the job waits for its next run"
+    service.update_status.CopyFrom(
+        api.UpdateStatus(state=_COMPLETED, started_at=at, completed_at=at, message=message)
+    )
+
+
+def start_run(service: api.Service, now: float) -> None:
+    """Begin the next iteration of a job."""
+    service.job_status.job_iteration.index += 1
+    service.job_status.last_execution.CopyFrom(timestamp(now))
+
+
+def default_restart_condition(service: api.Annotations) -> api.RestartPolicy.RestartCondition:
+    """Return the condition of a service without a restart policy.
+
+    A scheduled job that fails tries again at its next time: endless restarts would block that.
+    """
+    return _Condition.NONE if SCHEDULE_LABEL in service.labels else _Condition.ANY

@@ -1,0 +1,132 @@
+"""Scheduled jobs, and runs on request, below /swarmd. Stock engines do not have these paths."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+
+from aiohttp import web
+
+from swarmd import api
+from swarmd.base.errors import AlreadyExists, InvalidArgument, NotFound
+from swarmd.cluster.model import schedules
+from swarmd.cluster.model.jobs import store_size
+from swarmd.engineapi.authorization import acting_for, require_deployable
+from swarmd.engineapi.call import RestCall, subject_of
+from swarmd.engineapi.context import Context
+from swarmd.engineapi.convert.common import Json
+from swarmd.engineapi.convert.schedule import schedule_json
+from swarmd.engineapi.errors import HTTPError, bad_request, unavailable
+from swarmd.engineapi.lookups import SERVICE, find
+from swarmd.engineapi.routes import Table
+
+START_SECONDS_MAX = 15.0
+POLL_SECONDS = 0.05
+_STOCK_LEADER = "the leader, node {}, is a stock manager"
+_RESTS = f"{_STOCK_LEADER}: scheduled jobs do not run until a swarmd manager leads"
+
+
+async def schedules_of(context: Context, services: Sequence[api.Service]) -> dict[str, Json]:
+    """Return the schedules of those `services` that have one, by service id."""
+    jobs = [service for service in services if schedules.is_scheduled(service.spec)]
+    if not jobs:
+        return {}
+    stored = await _resources(context, *(schedules.history_name(job.id) for job in jobs))
+    histories = {each.annotations.name: schedules.decode(each) for each in stored}
+    now, empty = context.clock.now(), schedules.History()
+    return {
+        job.id: schedule_json(job, histories.get(schedules.history_name(job.id), empty), now)
+        for job in jobs
+    }
+
+
+async def prepare(context: Context, spec: api.ServiceSpec) -> list[str]:
+    """Check the schedule in a spec, which a stock leader would not, and make it safe for one.
+
+    Returns warnings for the client. Raises `HTTPError`.
+    """
+    try:
+        schedules.check_schedule(spec)
+    except InvalidArgument as error:
+        raise bad_request(error.message) from None
+    store_size(spec)
+    if not schedules.is_scheduled(spec):
+        return []
+    leader = await context.backend.leader_without(schedules.EXTENSION)
+    if leader and spec.HasField("global_job"):
+        raise unavailable(
+            f"{_STOCK_LEADER.format(leader)}, and would run this global job at once, not at its "
+            "time. Try again when a swarmd manager leads"
+        )
+    return [_RESTS.format(leader)] if leader else []
+
+
+async def list_schedules(context: Context, call: RestCall) -> web.StreamResponse:
+    """Return the schedules of all scheduled jobs, sorted by name."""
+    services = (await context.ask("Control/ListServices", api.ListServicesRequest())).services
+    found = sorted((await schedules_of(context, services)).values(), key=lambda each: each["Name"])
+    leader = await context.backend.leader_without(schedules.EXTENSION) if found else ""
+    warnings = [_RESTS.format(leader)] if leader else []
+    return call.replies.json({"Schedules": found, "Warnings": warnings})
+
+
+async def run_service(context: Context, call: RestCall) -> web.StreamResponse:
+    """Start a run of a job, and return its iteration. With `force`, it replaces one in progress."""
+    force = call.checked_flag("force")
+    service = await find(context.control(), SERVICE, call.ident)
+    name, call.subject = service.spec.annotations.name, subject_of(service)
+    await require_deployable(context, service)
+    context = acting_for(context, call, service)
+    if not service.HasField("job_status"):
+        raise bad_request(
+            f"service {name} is not a job: to restart its tasks, use "
+            f"`swarmctl service update --force {name}`"
+        )
+    if leader := await context.backend.leader_without(schedules.EXTENSION):
+        raise unavailable(f"{_STOCK_LEADER.format(leader)}, which starts no run on request")
+    await _request_run(context, service.id, force)
+    reply = await context.ask("Control/GetService", api.GetServiceRequest(service_id=service.id))
+    iteration = reply.service.job_status.job_iteration.index
+    if iteration == service.job_status.job_iteration.index:
+        raise HTTPError(
+            409,
+            f"the last run of {name} is still in progress: wait for it, or replace it with "
+            f"`swarmctl service run --force {name}`",
+        )
+    call.audit.detail = f"run {iteration}{', forced' if force else ''}"
+    return call.replies.json({"Iteration": iteration})
+
+
+async def _request_run(context: Context, service_id: str, force: bool) -> None:
+    """Ask the leader's `cron` loop for a run, and wait until it has decided."""
+    with suppress(AlreadyExists):
+        kind = api.Annotations(name=schedules.EXTENSION)
+        await context.ask("Control/CreateExtension", api.CreateExtensionRequest(annotations=kind))
+    name = schedules.request_name(service_id)
+    request = api.CreateResourceRequest(kind=schedules.EXTENSION)
+    request.annotations.name = name
+    if force:
+        request.annotations.labels[schedules.FORCE_LABEL] = ""
+    with suppress(AlreadyExists):  # another client is asking for the same
+        await context.ask("Control/CreateResource", request)
+    deadline = context.clock.monotonic() + START_SECONDS_MAX
+    while waiting := await _resources(context, name):
+        if context.clock.monotonic() > deadline:
+            with suppress(NotFound):
+                withdrawal = api.RemoveResourceRequest(resource_id=waiting[0].id)
+                await context.ask("Control/RemoveResource", withdrawal)
+                raise unavailable("the leader has not started the run in time: try again")
+        await asyncio.sleep(POLL_SECONDS)
+
+
+async def _resources(context: Context, *names: str) -> Sequence[api.Resource]:
+    request = api.ListResourcesRequest(filters=api.ListResourcesRequest.Filters(names=names))
+    found: Sequence[api.Resource] = (await context.ask("Control/ListResources", request)).resources
+    return found
+
+
+ROUTES: Table = {
+    ("GET", "/swarmd/schedules"): list_schedules,
+    ("POST", "/swarmd/services/*/run"): run_service,
+}
