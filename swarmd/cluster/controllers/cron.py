@@ -65,7 +65,8 @@ class Cron(Planner):
             over = has_ended(obj) or not is_wanted(obj)
             return [obj.service_id] if over and _stored_history(view, obj.service_id) else []
         if isinstance(obj, api.Service):
-            return [obj.id] if obj.HasField("job_status") else []
+            matters = schedules.is_waiting_job(obj) or _stored_history(view, obj.id)
+            return [obj.id] if matters else []
         if isinstance(obj, api.Resource):
             return schedules.service_ids(obj)
         return self.all_keys(view) if isinstance(obj, api.Extension) else []

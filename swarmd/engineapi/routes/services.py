@@ -12,7 +12,7 @@ from swarmd.cluster.access.principal import Role
 from swarmd.cluster.model.tasksocket import apply_socket_label, check_socket_label
 from swarmd.engineapi.call import RestCall, Subject, subject_of
 from swarmd.engineapi.context import Context, why_no_manager
-from swarmd.engineapi.convert.common import Json, put
+from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.convert.service import (
     mode_word,
     service_json,
@@ -72,7 +72,10 @@ def _shown(call: RestCall, service: api.Service, scheduled: dict[str, Json]) -> 
     read, so if no networks were there, their next update would remove the service from all.
     """
     shown = service_json(service)
-    put(shown, "Schedule", scheduled.get(service.id))
+    if service.id in scheduled:
+        shown["Schedule"] = scheduled[service.id]
+        # A stock leader does not store this, and docker would wait for the first run.
+        shown["UpdateStatus"] = shown.get("UpdateStatus", {}) | {"State": "completed"}
     if call.version < _TEMPLATE_NETWORKS_SINCE:
         for spec in filter(None, (shown["Spec"], shown.get("PreviousSpec"))):
             if networks := spec["TaskTemplate"].get("Networks"):
