@@ -134,16 +134,17 @@ class Lab(ExitStack):
         options = ("--engine", f"unix://{self.engines[name].socket}", *args)
         daemon = self.enter_context(Swarmd(name, lan=self.lan, args=options))
         self.callback(self.lan.host(name).kill_all, str(daemon.root))  # its helper processes, too
-        self._enter_swarm(daemon, manager)
+        self.enter_swarm(daemon, manager)
         return daemon
 
     def stock(self, name: str, *, manager: bool = False) -> Engine:
         """Add a stock engine to the swarm."""
         self.start_engines(name)
-        self._enter_swarm(self.engines[name], manager)
+        self.enter_swarm(self.engines[name], manager)
         return self.engines[name]
 
-    def _enter_swarm(self, node: DaemonProcess, manager: bool) -> None:
+    def enter_swarm(self, node: DaemonProcess, manager: bool) -> None:
+        """Let a running daemon join the swarm, or start it."""
         if self.nodes:
             role = "manager" if manager else "worker"
             token = self.manager.docker("swarm", "join-token", "-q", role).stdout.strip()
