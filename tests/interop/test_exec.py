@@ -151,6 +151,15 @@ def test_a_client_that_vanishes_leaves_nothing(
     assert runs(lab, "sleep 9999")
 
 
+def test_input_that_was_cut_off_is_not_taken_for_complete(lab: Lab) -> None:
+    with started(lab, "-i", "web", "sh", "-c", "echo up; cat && : >/tmp/complete") as process:
+        assert process.stdout.readline() == b"up\n"
+        process.kill()
+        process.wait()
+    wait_until("the command is gone", lambda: not runs(lab, "/tmp/complete"))
+    assert lab.inside("w", "web", "ls /tmp/complete").returncode
+
+
 def test_a_terminal_in_tmux(lab: Lab) -> None:
     def tmux(*words: str) -> str:
         command = ["tmux", "-f", "/dev/null", "-S", str(lab.manager.root / "tmux"), *words]

@@ -20,8 +20,8 @@ from tests.interop.test_exec import (  # noqa: F401
     started,
     test_100_mb_go_through_stdin_and_stdout,
     test_a_client_that_vanishes_leaves_nothing,
-    test_a_command_that_leaves_its_input_unread_loses_no_output,
     test_a_terminal_in_tmux,
+    test_input_that_was_cut_off_is_not_taken_for_complete,
     test_signals_pass_input_that_the_command_does_not_read,
     test_stats_show_what_a_task_really_uses,
     test_streams_options_and_exit_code,
@@ -84,7 +84,7 @@ def test_a_reader_that_pauses_gets_the_end_of_the_output(lab: Lab) -> None:
         assert process.stdout is not None
         size = len(process.stdout.read(1))
         while lab.inside("w", "web", "rm /tmp/done").returncode:
-            size += len(process.stdout.read(300_000))
+            size += len(process.stdout.read(500_000))
         time.sleep(6)
         size += len(process.stdout.read())
         assert (size, process.wait(60)) == (30_000_000, 0)

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from swarmd import api
+from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 from swarmd.http.client import HEAD_BYTES_MAX, REPLY_SECONDS, parse_head
@@ -28,10 +29,9 @@ from swarmd.http.jsonclient import JsonClient, segment
 log = logging.getLogger(__name__)
 
 CHUNK_BYTES = 64 << 10
-# From SIGHUP to SIGKILL, for a command whose client has gone; and the limit for all of that.
+# From SIGHUP to SIGKILL, for a command whose client has gone.
 HANGUP_GRACE_SECONDS = 3.0
-HANGUP_TIMEOUT_SECONDS = 15.0
-SIGNAL_TIMEOUT_SECONDS = 5.0
+SIGNAL_TIMEOUT_SECONDS = 10.0
 POLL_FIRST_SECONDS, POLL_MAX_SECONDS = 0.005, 0.25
 # What a terminal would send to all processes of a job. Other signals go to the command alone.
 GROUP_SIGNALS = ("HUP", "INT", "QUIT", "TERM", "KILL")
@@ -79,28 +79,27 @@ class EngineProcess:
         options: dict[str, Any] = {"Tty": self._has_terminal}
         if spec.terminal.rows and spec.terminal.columns:  # ignored before API 1.42
             options["ConsoleSize"] = [spec.terminal.rows, spec.terminal.columns]
+        body = options | {
+            "Cmd": list(spec.command),
+            "Env": [*spec.env, self._mark],
+            "User": spec.user,
+            "WorkingDir": spec.dir,
+            "AttachStdin": spec.stdin,
+            "AttachStdout": True,
+            "AttachStderr": True,
+            "DetachKeys": DETACH_KEYS,
+        }
         with self._translated():
-            path = await self._create(
-                list(spec.command),
-                Env=[*spec.env, self._mark],
-                WorkingDir=spec.dir,
-                AttachStdin=spec.stdin,
-                AttachStdout=True,
-                AttachStderr=True,
-                DetachKeys=DETACH_KEYS,
-                **options,
+            made = await self._calls.post(
+                f"/containers/{segment(self._container['Id'])}/exec", body
             )
+            path = f"/exec/{segment(made['Id'])}"
             try:
                 async with asyncio.timeout(REPLY_SECONDS):
                     await self._attach(path, json.dumps(options).encode())
             except OSError as error:
                 raise self._calls.client.gone(str(error) or "no response in time") from error
         await self.resize(spec.terminal)
-
-    async def _create(self, command: list[str], **fields: Any) -> str:
-        body = {"Cmd": command, "User": self._spec.user, **fields}
-        made = await self._calls.post(f"/containers/{segment(self._container['Id'])}/exec", body)
-        return f"/exec/{segment(made['Id'])}"
 
     async def _attach(self, path: str, body: bytes) -> None:
         loop, client = asyncio.get_running_loop(), self._calls.client
@@ -145,7 +144,7 @@ class EngineProcess:
     async def _receive(self) -> bool:
         try:
             data = await asyncio.get_running_loop().sock_recv(self._socket, CHUNK_BYTES)
-        except ConnectionResetError:  # the command has left input unread
+        except OSError:  # a reset, if the command has left input unread
             return False
         self._received += data
         return bool(data)
@@ -174,7 +173,7 @@ class EngineProcess:
     async def wait(self) -> int:
         """Return the exit code. Call it after the end of the output."""
         with self._translated():
-            code = await self._exit_code(self._path)
+            code = int((await self._poll(_has_ended))["ExitCode"])
         self._path = ""
         return code
 
@@ -223,43 +222,54 @@ class EngineProcess:
         inner = pid if shares_pids else _pid_in_container(pid)
         script = f"p={inner}; " if inner > 1 else _FIND_BY_MARK.format(mark=self._mark)
         script += f"kill -{name} -$p || " * (name in GROUP_SIGNALS) + f"kill -{name} $p"
-        with suppress(SwarmError), self._translated():
-            path = await self._create(["sh", "-c", script])
-            await self._calls.post(f"{path}/start", {"Detach": True})
-            if await self._exit_code(path) == 0:
+        # Attached: Podman tells the exit code of a detached command only minutes later.
+        spec = api.ExecSpec(command=["sh", "-c", script], user=self._spec.user)
+        kill = EngineProcess(self._calls, self._container, spec, self._translated)
+        with suppress(SwarmError), kill._socket:
+            await kill.start()
+            await kill._discard_output()
+            if await kill.wait() == 0:
                 return
         if await self._pid():
             raise FailedPrecondition("the container has no sh, or its kill has failed")
 
     async def close(self) -> None:
-        """Disconnect. A command that still runs gets SIGHUP, and SIGKILL if it stays."""
-        self._socket.close()
-        if not self._path:
-            return
-        try:
-            async with asyncio.timeout(HANGUP_TIMEOUT_SECONDS):
-                await self.signal("HUP")
-                with suppress(TimeoutError), self._translated():
-                    async with asyncio.timeout(HANGUP_GRACE_SECONDS):
-                        await self._exit_code(self._path)
-                        return
-                await self.signal("KILL")
-        except (SwarmError, TimeoutError) as error:
-            reason = str(error) or "the container engine did not respond in time"
-            log.warning("a command in task %s may still run: %s", self._spec.task_id, reason)
+        """Disconnect. A command that still runs first gets SIGHUP, and SIGKILL if it stays.
+
+        In this order a command does not take input that was cut off for complete.
+        """
+        with self._socket:
+            if not self._path:
+                return
+            async with Tasks() as tasks:
+                tasks.spawn(self._discard_output(), "exec-discard")
+                try:
+                    await self._hang_up()
+                except SwarmError as error:
+                    log.warning("a command in task %s may still run: %s", self._spec.task_id, error)
+
+    async def _hang_up(self) -> None:
+        await self.signal("HUP")
+        with suppress(TimeoutError), self._translated():
+            async with asyncio.timeout(HANGUP_GRACE_SECONDS):
+                await self._poll(_has_ended)
+                return
+        await self.signal("KILL")
+
+    async def _discard_output(self) -> None:
+        while await self._receive():
+            self._received.clear()
+            await asyncio.sleep(0)
 
     async def _pid(self) -> int:
         """Wait until the command has started, and return its id on the host; 0 if it has ended."""
-        state = await self._poll(self._path, lambda state: state["Pid"] or _has_ended(state))
+        state = await self._poll(lambda state: state["Pid"] or _has_ended(state))
         return max(0, int(state["Pid"])) if state["Running"] else 0
 
-    async def _exit_code(self, path: str) -> int:
-        return int((await self._poll(path, _has_ended))["ExitCode"])
-
-    async def _poll(self, path: str, is_done: Callable[[dict[str, Any]], Any]) -> dict[str, Any]:
+    async def _poll(self, is_done: Callable[[dict[str, Any]], Any]) -> dict[str, Any]:
         pause = POLL_FIRST_SECONDS
         while True:
-            state: dict[str, Any] = await self._calls.get(f"{path}/json")
+            state: dict[str, Any] = await self._calls.get(f"{self._path}/json")
             if is_done(state):
                 return state
             await asyncio.sleep(pause)
