@@ -44,7 +44,7 @@ STREAMS = ("Dispatcher/Session", "Dispatcher/Assignments", "LogBroker/ListenSubs
 
 
 def handlers() -> dict[str, Any]:
-    """Return handlers without cost: a heartbeat's answer, and streams that send one message."""
+    """Return handlers without cost: a heartbeat's response, and streams that send one message."""
     response = api.HeartbeatResponse()
     response.period.seconds = 5
 
@@ -82,16 +82,16 @@ async def serve() -> None:
 
 
 async def cost_of_calls(
-    pid: int, callers: list[GrpcClient], given: argparse.Namespace, timeout: float | None
+    pid: int, clients: list[GrpcClient], args: argparse.Namespace, timeout: float | None
 ) -> float:
     """Return the server's CPU time per call in microseconds."""
     request = api.HeartbeatRequest(session_id="a-session-id-of-25-letters")
-    before, calls = cpu_seconds(pid), int(given.calls)
+    before, calls = cpu_seconds(pid), int(args.calls)
     for number in range(calls):
-        caller = callers[number % len(callers)]
-        await caller.unary("Dispatcher/Heartbeat", request, timeout=timeout)
-        if given.pause:
-            await asyncio.sleep(given.pause / 1000)
+        client = clients[number % len(clients)]
+        await client.unary("Dispatcher/Heartbeat", request, timeout=timeout)
+        if args.pause:
+            await asyncio.sleep(args.pause / 1000)
     return (cpu_seconds(pid) - before) / calls * 1e6
 
 
@@ -104,19 +104,19 @@ async def cost_of_idling(pid: int, address: str, worker: Credentials, connection
         api.SessionRequest(), api.AssignmentsRequest(), api.ListenSubscriptionsRequest(),
     )  # fmt: skip
     before = rss_bytes(pid)
-    callers, streams = [], []
+    clients, streams = [], []
     for _ in range(connections):
-        caller = await dial(address, worker)
-        callers.append(caller)
+        client = await dial(address, worker)
+        clients.append(client)
         for name, request in zip(STREAMS, requests, strict=True):
-            stream = as_generator(caller.server_stream(name, request))
+            stream = as_generator(client.server_stream(name, request))
             await anext(stream)
             streams.append(stream)
         for _ in range(4):
-            await caller.unary("Dispatcher/Heartbeat", api.HeartbeatRequest(), timeout=5)
+            await client.unary("Dispatcher/Heartbeat", api.HeartbeatRequest(), timeout=5)
     after = rss_bytes(pid)
-    for caller in callers:
-        await caller.close()
+    for client in clients:
+        await client.close()
     for stream in streams:
         with contextlib.suppress(SwarmError):
             await stream.aclose()
@@ -138,7 +138,7 @@ def started() -> subprocess.Popen[bytes]:
     )
 
 
-async def measure(given: argparse.Namespace) -> None:
+async def measure(args: argparse.Namespace) -> None:
     """Run the rounds and print the figures."""
     server = started()
     assert server.stdin is not None and server.stdout is not None
@@ -146,19 +146,19 @@ async def measure(given: argparse.Namespace) -> None:
         port, *parts = json.loads(server.stdout.readline())
         worker = Credentials(*(part.encode() for part in parts))
         address = f"127.0.0.1:{port}"
-        callers = [await dial(address, worker) for _ in range(CONNECTIONS)]
-        await cost_of_calls(server.pid, callers, given, 5.0)
+        clients = [await dial(address, worker) for _ in range(CONNECTIONS)]
+        await cost_of_calls(server.pid, clients, args, 5.0)
         with_limit, without = [], []
-        for _ in range(given.rounds):
-            with_limit.append(await cost_of_calls(server.pid, callers, given, 5.0))
-            without.append(await cost_of_calls(server.pid, callers, given, None))
-        for caller in callers:
-            await caller.close()
+        for _ in range(args.rounds):
+            with_limit.append(await cost_of_calls(server.pid, clients, args, 5.0))
+            without.append(await cost_of_calls(server.pid, clients, args, None))
+        for client in clients:
+            await client.close()
         spread("heartbeat with a deadline", "us CPU", with_limit)
         spread("heartbeat without", "us CPU", without)
-        if given.connections:
-            idle = await cost_of_idling(server.pid, address, worker, given.connections)
-            print(f"idle connection with three streams: {idle:.1f} kB (n={given.connections})")
+        if args.connections:
+            idle = await cost_of_idling(server.pid, address, worker, args.connections)
+            print(f"idle connection with three streams: {idle:.1f} kB (n={args.connections})")
     finally:
         server.stdin.close()
         server.wait(30)
@@ -172,8 +172,8 @@ def main() -> None:
     parser.add_argument("--pause", type=float, default=0.0, help="ms between calls")
     parser.add_argument("--connections", type=int, default=200)
     parser.add_argument("--serve", action="store_true", help=argparse.SUPPRESS)
-    given = parser.parse_args()
-    work = serve() if given.serve else measure(given)
+    args = parser.parse_args()
+    work = serve() if args.serve else measure(args)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         runner.run(work)
 

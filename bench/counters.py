@@ -26,7 +26,7 @@ Outcome = Literal["accepted", "refused", "unknown"]
 REQUEST_SECONDS = 5.0  # time limit; then the result is unknown, and the writer reconnects
 PAUSE_SECONDS = 0.05  # between two writes of a writer: managers share our two cores
 AFTER_ERROR_SECONDS = 0.05
-OUTRUN = "update out of sequence"  # the only refusal that means: not applied (but see `audit`)
+OUTRUN = "update out of sequence"  # the only rejection that means: not applied (but see `audit`)
 REQUEST_ERRORS = (OSError, http.client.HTTPException, ApiError)
 
 

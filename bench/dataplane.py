@@ -273,21 +273,21 @@ def main() -> int:
     parser = program.Options("bench.dataplane", __doc__)
     parser.add_rounds(5)
     parser.add_names("--only", (*compared, "spread", "scale"))
-    given = parser.parse_args()
+    args = parser.parse_args()
     program.require_managers("bench.dataplane")
-    needed = [one for name in given.only for one in PROGRAMS.get(name, ())]
+    needed = [one for name in args.only for one in PROGRAMS.get(name, ())]
     if missing := [one for one in needed if shutil.which(one) is None]:
         print(f"bench.dataplane: install {', '.join(missing)} first", file=sys.stderr)
         return program.CANNOT_MEASURE
-    figures, rounds = Figures(), 1 if given.quick else given.rounds
-    with program.reported(figures, given.json):
-        if set(given.only) & set(compared):
-            with_engines(figures, given.only, rounds, 1 if given.quick else 3)
-        if "spread" in given.only:
+    figures, rounds = Figures(), 1 if args.quick else args.rounds
+    with program.reported(figures, args.json):
+        if set(args.only) & set(compared):
+            with_engines(figures, args.only, rounds, 1 if args.quick else 3)
+        if "spread" in args.only:
             spread(figures, rounds)
-        if "scale" in given.only:
+        if "scale" in args.only:
             scale(figures, rounds, SERVICES)
-    return program.status(figures, given.quick)
+    return program.status(figures, args.quick)
 
 
 if __name__ == "__main__":

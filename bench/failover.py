@@ -289,26 +289,26 @@ def options(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--kills", type=int, default=5, help="of swarmd leaders")
     parser.add_argument("--stock-kills", type=int, help="of stock leaders (as many, if not given)")
     parser.add_argument("--block", type=int, default=1, help="kills of one kind in a row")
-    given = parser.parse_args(arguments)
-    if given.quick:
-        given.kills, given.stock_kills = 2, 1
-    if given.stock_kills is None:
-        given.stock_kills = given.kills
-    if min(given.kills, given.stock_kills) < 0 or given.block < 1:
+    args = parser.parse_args(arguments)
+    if args.quick:
+        args.kills, args.stock_kills = 2, 1
+    if args.stock_kills is None:
+        args.stock_kills = args.kills
+    if min(args.kills, args.stock_kills) < 0 or args.block < 1:
         parser.error("kills are not negative, a block is one kill or more")
-    return given
+    return args
 
 
 def main(arguments: list[str]) -> int:
     """Measure and print. Returns the exit status."""
-    given = options(arguments)
+    args = options(arguments)
     program.require_managers("bench.failover")
     noted = Figures()
-    with program.reported(noted, given.json):
-        kills = {"swarmd": given.kills, "engine": given.stock_kills}
-        faults = measure(kills, given.block, noted)
+    with program.reported(noted, args.json):
+        kills = {"swarmd": args.kills, "engine": args.stock_kills}
+        faults = measure(kills, args.block, noted)
     print("\n".join(f"FAULT {fault}" for fault in faults) or "every write is accounted for")
-    return 1 if faults else program.status(noted, given.quick)
+    return 1 if faults else program.status(noted, args.quick)
 
 
 if __name__ == "__main__":

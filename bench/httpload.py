@@ -1,6 +1,6 @@
 """A load generator for HTTP over a unix socket, fast enough not to be the limit itself.
 
-Each connection sends its next request when the last answer is complete. The requests are prepared
+Each connection sends its next request when the last response is complete. The requests are prepared
 as bytes in one list that all connections share, so every request is sent exactly once.
 """
 
@@ -46,7 +46,7 @@ def request(method: str, path: str, body: object | None = None) -> bytes:
 
 
 class _Connection:
-    """One keep-alive connection and the answer that it is receiving."""
+    """One keep-alive connection and the response that it is receiving."""
 
     def __init__(self, path: Path) -> None:
         self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -59,7 +59,7 @@ class _Connection:
         self.sock.sendall(data)
 
     def receive(self) -> tuple[int, bytes] | None:
-        """Return status and body once the answer is complete, else None."""
+        """Return status and body once the response is complete, else None."""
         data = self.sock.recv(65536)
         if not data:
             raise ConnectionError("the server closed the connection")

@@ -120,22 +120,22 @@ def options(arguments: list[str]) -> argparse.Namespace:
 
 def main(arguments: list[str]) -> int:
     """Measure and print. Returns the exit status."""
-    given = options(arguments)
+    args = options(arguments)
     program.require_managers("bench.large_swarm")
     descriptors.raise_limit()
     most = within_open_files(Limits()).worker.connections_max
-    if most < given.nodes:
+    if most < args.nodes:
         print(
             f"bench.large_swarm: the limit of open files allows only {most} nodes", file=sys.stderr
         )
         return program.CANNOT_MEASURE
     figures = Figures()
-    with program.reported(figures, given.json):
-        if given.quick:
+    with program.reported(figures, args.json):
+        if args.quick:
             measure(20, 100, 0.1, figures)
         else:
-            measure(given.nodes, given.tasks, given.minutes, figures)
-    return program.status(figures, given.quick)
+            measure(args.nodes, args.tasks, args.minutes, figures)
+    return program.status(figures, args.quick)
 
 
 if __name__ == "__main__":

@@ -27,12 +27,12 @@ def options(arguments: list[str]) -> argparse.Namespace:
 
 def main(arguments: list[str]) -> int:
     """Measure and print. Returns the exit status."""
-    given = options(arguments)
+    args = options(arguments)
     program.require_managers("bench.manager")
     noted = Figures()
-    with program.reported(noted, given.json):
-        run(given.only, QUICK if given.quick else Sizes(), noted)
-    return program.status(noted, given.quick)
+    with program.reported(noted, args.json):
+        run(args.only, QUICK if args.quick else Sizes(), noted)
+    return program.status(noted, args.quick)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@
 
 A swarmd manager and a stock engine as manager take turns, each with two stock workers of its own. A
 service with one task is created on the second worker. A container on the first worker asks the name
-`tasks.SERVICE` all the time, and the clock stops with the first answer. The exit status is 1 when
+`tasks.SERVICE` all the time, and the clock stops with the first response. The exit status is 1 when
 swarmd takes longer. Needs root and a stock dockerd.
 """
 
@@ -89,12 +89,12 @@ def main() -> int:
     """Measure and print. Returns the exit status."""
     parser = program.Options("bench.overlay", __doc__)
     parser.add_rounds(10)
-    given = parser.parse_args()
+    args = parser.parse_args()
     program.require_managers("bench.overlay")
     figures = Figures()
-    with program.reported(figures, given.json):
-        measure(figures, 1 if given.quick else given.rounds)
-    return program.status(figures, given.quick)
+    with program.reported(figures, args.json):
+        measure(figures, 1 if args.quick else args.rounds)
+    return program.status(figures, args.quick)
 
 
 if __name__ == "__main__":

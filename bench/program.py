@@ -32,8 +32,8 @@ class Options(argparse.ArgumentParser):
         """Add `--rounds`: how often each kind of manager has its turn."""
         self.add_argument("--rounds", type=_positive, default=rounds, help="turns of each manager")
 
-    def add_names(self, flag: str, known: Collection[str], given: Collection[str] = ()) -> None:
-        """Add a flag for a list such as `a,b`. The default is `given`, or all known names."""
+    def add_names(self, flag: str, known: Collection[str], args: Collection[str] = ()) -> None:
+        """Add a flag for a list such as `a,b`. The default is `args`, or all known names."""
 
         def names(text: str) -> list[str]:
             chosen = [name.strip() for name in text.split(",")]
@@ -45,7 +45,7 @@ class Options(argparse.ArgumentParser):
             return chosen
 
         self.add_argument(
-            flag, type=names, default=list(given or known), help=f"of {','.join(known)}"
+            flag, type=names, default=list(args or known), help=f"of {','.join(known)}"
         )
 
 

@@ -174,13 +174,13 @@ def options(arguments: list[str]) -> argparse.Namespace:
 
 def main(arguments: list[str]) -> int:
     """Measure and print. Returns the exit status."""
-    given = options(arguments)
+    args = options(arguments)
     program.require_managers("bench.quorum")
     noted = Figures()
     quick = Sizes(rounds=1, nodes=40, passes=1, settle_seconds=1)
-    with program.reported(noted, given.json):
-        run(quick if given.quick else Sizes(rounds=given.rounds), given.ways, noted)
-    return program.status(noted, given.quick)
+    with program.reported(noted, args.json):
+        run(quick if args.quick else Sizes(rounds=args.rounds), args.ways, noted)
+    return program.status(noted, args.quick)
 
 
 if __name__ == "__main__":

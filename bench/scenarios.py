@@ -282,7 +282,7 @@ def _note_fleet(figures: Figures, who: str, counts: dict[str, Any]) -> None:
 
 
 def start(lan: Lan, sizes: Sizes, figures: Figures) -> None:
-    """Measure (f): from the start of the process to the first answer; then again as a manager."""
+    """Measure (f): from the start of the process to the first response; then again as a manager."""
     for _ in range(sizes.starts):
         for kind in KINDS:
             with kind(f"f-{kind.label}", lan=lan) as manager:
@@ -297,7 +297,7 @@ def start(lan: Lan, sizes: Sizes, figures: Figures) -> None:
                 wait_until("it leads", lambda m=manager: _leads(m), 30, pause=0.002)
                 again = time.perf_counter() - begun
             rows = [
-                ("f start to first answer", "s", START_SECONDS, first),
+                ("f start to first response", "s", START_SECONDS, first),
                 ("f RSS when ready", "MB", None, rss / 1e6),
                 ("f RSS after init", "MB", None, leading / 1e6),
                 ("f restart of a manager to serving", "s", None, again),

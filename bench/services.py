@@ -276,17 +276,17 @@ def options(arguments: list[str]) -> argparse.Namespace:
 
 def main(arguments: list[str]) -> int:
     """Measure and print. Returns the exit status."""
-    given = options(arguments)
+    args = options(arguments)
     program.require_managers("bench.services")
     noted = Figures()
-    sizes = replace(QUICK if given.quick else Sizes(), single=given.single)
-    with program.reported(noted, given.json):
-        for number in range(1 if given.quick else given.rounds):
-            for name in given.only:
+    sizes = replace(QUICK if args.quick else Sizes(), single=args.single)
+    with program.reported(noted, args.json):
+        for number in range(1 if args.quick else args.rounds):
+            for name in args.only:
                 noted.notes.append(f"round {number + 1}, {name}: load1 {load():.1f}")
                 for kind in KINDS:
                     SCENARIOS[name](kind, sizes, noted)
-    return program.status(noted, given.quick)
+    return program.status(noted, args.quick)
 
 
 if __name__ == "__main__":

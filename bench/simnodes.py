@@ -109,9 +109,9 @@ class Worker:
     """
 
     def __init__(
-        self, number: int, given: argparse.Namespace, leaf: bytes, counts: Counts, tasks: NodeTasks
+        self, number: int, args: argparse.Namespace, leaf: bytes, counts: Counts, tasks: NodeTasks
     ) -> None:
-        self.number, self.addr, self.token, self.counts = number, given.manager, given.token, counts
+        self.number, self.addr, self.token, self.counts = number, args.manager, args.token, counts
         self.leaf = leaf
         self.tasks = tasks
         self.root = b""
@@ -278,23 +278,21 @@ def options() -> argparse.Namespace:
     parser.add_argument("--ramp", type=int, default=16, help="joins under way at once")
     parser.add_argument("--seconds", type=float, default=600)
     parser.add_argument("--single", action="store_true", help="report each task by itself")
-    given = parser.parse_args()
-    given.token = Path(given.token_file).read_text().strip()
-    return given
+    args = parser.parse_args()
+    args.token = Path(args.token_file).read_text().strip()
+    return args
 
 
-async def main(given: argparse.Namespace) -> None:
+async def main(args: argparse.Namespace) -> None:
     """Run the fleet until standard input closes or the time is over."""
     counts, tally = Counts(), Tally()
-    gate = asyncio.Semaphore(given.ramp)
+    gate = asyncio.Semaphore(args.ramp)
     loop = asyncio.get_running_loop()
-    leaf = await leaf_of(given.manager)
-    workers = [
-        Worker(i, given, leaf, counts, NodeTasks(tally, given.single)) for i in range(given.n)
-    ]
+    leaf = await leaf_of(args.manager)
+    workers = [Worker(i, args, leaf, counts, NodeTasks(tally, args.single)) for i in range(args.n)]
     tasks = [loop.create_task(worker.run(gate)) for worker in workers]
     closed = loop.run_in_executor(None, sys.stdin.read)
-    end = time.monotonic() + given.seconds
+    end = time.monotonic() + args.seconds
     while time.monotonic() < end and not closed.done():
         counts.cpu = time.process_time()
         row = {name: getattr(counts, name) for name in Counts.__slots__ if name != "join_seconds"}

@@ -94,9 +94,9 @@ def main(arguments: list[str]) -> int:
     """Measure and print. Returns the exit status."""
     parser = program.Options("bench.stalls", __doc__)
     parser.add_argument("--seconds", type=float, default=3.0, help="of each flood")
-    given, figures = parser.parse_args(arguments), Figures()
+    args, figures = parser.parse_args(arguments), Figures()
     with (
-        program.reported(figures, given.json),
+        program.reported(figures, args.json),
         daemon_place() as place,
         Daemon(place / "manager") as manager,
     ):
@@ -106,7 +106,7 @@ def main(arguments: list[str]) -> int:
             manager.wait_ready(node.name)
             worker = credentials_in(node.swarm_dir / "certificates")
         floods: dict[str, Callable[[], Any]] = {
-            name: partial(flood, name, manager.ip, manager.port, given.seconds) for name in ATTACKS
+            name: partial(flood, name, manager.ip, manager.port, args.seconds) for name in ATTACKS
         }
         requests: dict[str, Callable[[], Any]] = {
             method.short: partial(large_requests, manager.addr, worker, method.short)
@@ -114,10 +114,10 @@ def main(arguments: list[str]) -> int:
             if method.insecure or WORKER_ROLE in method.roles
         }
         for who, attacks in (("no certificate", floods), ("worker", requests)):
-            for name, work in list(attacks.items())[: 1 if given.quick else None]:
+            for name, work in list(attacks.items())[: 1 if args.quick else None]:
                 figure = figures.of(f"{who}: {name}", "ms", TARGET)
                 figure.add("swarmd", slowest_ping(manager, work))
-    return program.status(figures, given.quick)
+    return program.status(figures, args.quick)
 
 
 if __name__ == "__main__":

@@ -57,8 +57,8 @@ new MutationObserver((changes) => {
 PAINTED = "known => window.blocks.size > known && ![...window.blocks.values()].includes(0)"
 
 
-def wait(page: Page, condition: str, given: int = 0) -> None:
-    """Wait until the JavaScript function `condition` returns true for `given`, at most 60 s.
+def wait(page: Page, condition: str, args: int = 0) -> None:
+    """Wait until the JavaScript function `condition` returns true for `args`, at most 60 s.
 
     After that, raise an error with the state of the page. The page's security policy forbids
     Playwright's own way to wait.
@@ -76,7 +76,7 @@ def wait(page: Page, condition: str, given: int = 0) -> None:
             await new Promise((done) => setTimeout(done, 5));
           }}
         }}""",
-        given,
+        args,
     )
 
 
@@ -204,18 +204,18 @@ def main(arguments: list[str]) -> int:
     options = program.Options("bench.ui", __doc__)
     options.add_rounds(5)
     options.add_names("--only", KINDS, ["swarmd"])
-    given = options.parse_args(arguments)
+    args = options.parse_args(arguments)
     program.require_managers("bench.ui")
     if chromium() is None:
         print("bench.ui: cannot measure here: chromium is not installed", file=sys.stderr)
         return program.CANNOT_MEASURE
     noted = Figures()
-    sizes = QUICK if given.quick else Sizes(rounds=given.rounds)
-    with program.reported(noted, given.json):
-        for name in given.only:
+    sizes = QUICK if args.quick else Sizes(rounds=args.rounds)
+    with program.reported(noted, args.json):
+        for name in args.only:
             noted.notes.append(f"{name}: load1 {load():.1f} at the start")
             measure(KINDS[name], sizes, noted)
-    return program.status(noted, given.quick)
+    return program.status(noted, args.quick)
 
 
 if __name__ == "__main__":

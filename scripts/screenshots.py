@@ -1,4 +1,5 @@
-"""Write the pictures of the page for the documentation: `make screenshots`, or FOLDER as argument.
+"""Write the screenshots of the web UI for the documentation: `make screenshots`, or FOLDER as
+argument.
 
 Three real managers, simulated workers and a browser run in network namespaces, so it needs root and
 chromium.

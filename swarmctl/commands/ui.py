@@ -93,7 +93,7 @@ def listen_address(text: str) -> tuple[str, int]:
         raise CliError(f"invalid --listen {text}: want a loopback address and port, as 127.0.0.1:0")
     if not address.is_loopback:
         raise CliError(
-            f"--listen {text} is refused: others on the network could use the page. To open it "
+            f"--listen {text} is refused: others on the network could use the web UI. To open it "
             "from elsewhere, run `swarmctl ui` there with -H ssh://HOST, or start swarmd with "
             "--ui-listen, which asks browsers for a certificate"
         )

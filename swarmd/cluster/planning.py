@@ -87,12 +87,12 @@ class Effect(Struct, frozen=True):
     """
 
 
-def no_chance(size: int) -> bytes:
+def no_random_bytes(size: int) -> bytes:
     """The default for `PlanContext.token`, for planners that get no random bytes.
 
     Raises `InvariantViolation`.
     """
-    raise InvariantViolation(f"this moment offers no chance ({size} bytes were asked for)")
+    raise InvariantViolation(f"this plan context has no random bytes ({size} bytes were asked for)")
 
 
 class PlanContext(Struct, frozen=True):
@@ -107,7 +107,7 @@ class PlanContext(Struct, frozen=True):
     now: float
     new_id: Callable[[], str]
     memo: object | None = None
-    token: Callable[[int], bytes] = no_chance
+    token: Callable[[int], bytes] = no_random_bytes
     uptime: float = 0.0
 
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from swarmd import api
 from swarmd.base.aio import ChannelClosed
 from swarmd.base.errors import InvalidArgument, PermissionDenied, SwarmError, Unavailable
-from swarmd.cluster.allocator.ledger import Ledger
+from swarmd.cluster.allocator.allocations import Allocations
 from swarmd.cluster.audit import StoredLog
 from swarmd.cluster.audit.search import NodeLogs
 from swarmd.cluster.ca.errors import CAError
@@ -264,7 +264,7 @@ class NodeBackend:
 
     def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
         """Count the addresses of a network, in this manager's own copy of the store."""
-        return Ledger.of(self._manager().store.view()).usage(network_id)
+        return Allocations.of(self._manager().store.view()).usage(network_id)
 
     async def gossip_peers(self) -> list[GossipNode]:
         """Return the nodes that exchange the state of overlay networks by gossip."""

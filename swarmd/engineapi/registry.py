@@ -213,7 +213,7 @@ async def _body(response: aiohttp.ClientResponse) -> bytes:
     async for piece in response.content.iter_any():
         data += piece
         if len(data) > RESPONSE_BYTES_MAX:
-            raise ValueError("the answer is too large")
+            raise ValueError("the response is too large")
     return bytes(data)
 
 

@@ -94,7 +94,7 @@ async def _joined(pieces: AsyncIterator[bytes], head: Head, noun: str) -> bytes:
     async for piece in pieces:
         data += piece
         if len(data) > most:
-            raise HTTPError(502, f"{noun}: the answer is too large")
+            raise HTTPError(502, f"{noun}: the response is too large")
     return bytes(data)
 
 
@@ -123,7 +123,7 @@ class Connection:
             try:
                 raw = await self.reader.readuntil(b"\r\n\r\n")
             except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-                text = f"{self.noun} closed the connection without an answer"
+                text = f"{self.noun} closed the connection without a response"
                 raise HTTPError(502, text) from None
             head = parse_head(raw, self.noun)
             if head.status >= 200 or head.status == 101:
@@ -270,7 +270,7 @@ class UnixClient(Dialer):
         except aiohttp.ClientResponseError:
             raise HTTPError(502, f"{self.noun} sent no HTTP response") from None
         except aiohttp.ServerDisconnectedError:
-            raise HTTPError(502, f"{self.noun} closed the connection without an answer") from None
+            raise HTTPError(502, f"{self.noun} closed the connection without a response") from None
         except aiohttp.ClientConnectorError as error:
             raise self.gone(reason(error.os_error)) from error
         except aiohttp.ClientError as error:
@@ -303,7 +303,7 @@ class UnixClient(Dialer):
             ):
                 return await self.read(response)
         except TimeoutError as error:
-            raise self.gone("no answer in time") from error
+            raise self.gone("no response in time") from error
 
     async def get_json(self, target: str) -> Any:
         """Send GET and return the decoded response. Raises `HTTPError` for an error status."""

@@ -389,7 +389,7 @@ class TlsConnection(TransportConnection, abc.ABC):
         self._unread += self._out.pending
         self._flush()
         if self._unread > UNREAD_BYTES_MAX:
-            self.fail(ssl.SSLError(1, f"{self._unread} bytes of answers are left unread"))
+            self.fail(ssl.SSLError(1, f"{self._unread} bytes of responses are left unread"))
 
     def _flush(self) -> None:
         if self._out.pending:

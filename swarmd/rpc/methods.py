@@ -72,11 +72,11 @@ class Method(Struct, frozen=True):
         if raw is None:
             # A stock manager ends PublishLogs like this when it was told to `close`: OK, but no
             # message.
-            raise Internal(f"{self.short}: ended without an answer")
+            raise Internal(f"{self.short}: ended without a response")
         try:
             return parse(self.response, raw)
         except DecodeError as error:
-            raise Internal(f"{self.short}: the answer cannot be read") from error
+            raise Internal(f"{self.short}: the response cannot be read") from error
 
     @property
     def streaming(self) -> bool:

@@ -41,5 +41,5 @@ def test_init_says_that_the_node_has_no_engine(run: Run, daemon: FakeDaemon) -> 
     assert "no usable container engine" in run("init").err
 
 
-def test_a_command_of_docker_is_answered_with_the_way_to_swarmd(run: Run) -> None:
+def test_a_command_of_docker_gets_a_hint_how_to_reach_swarmd(run: Run) -> None:
     assert "docker -H unix:///run/swarmd/swarmd.sock" in run("exec", "c", "sh").err

@@ -157,9 +157,9 @@ def test_other_users_of_the_machine_cannot_fill_the_terminal(tmp_path: Path) -> 
         shown(url, "--no-open", stderr=output) as (host, _),
     ):
         for _ in range(20):
-            with socket.create_connection(host.rsplit(":", 1), timeout=20) as stranger:
-                stranger.sendall(b"GET / HTTP/1.1\r\nHost: \x01\r\n\r\n")
-                while stranger.recv(1 << 16):
+            with socket.create_connection(host.rsplit(":", 1), timeout=20) as outsider:
+                outsider.sendall(b"GET / HTTP/1.1\r\nHost: \x01\r\n\r\n")
+                while outsider.recv(1 << 16):
                     pass
     text = errors.read_text()
     assert 0 < len(text) < 1000 and len(text.splitlines()) == 1

@@ -100,8 +100,8 @@ class Boss:
 
         async def work() -> Any:
             assert self.manager is not None
-            answer = question(self.manager)
-            return await answer if asyncio.iscoroutine(answer) else answer
+            response = question(self.manager)
+            return await response if asyncio.iscoroutine(response) else response
 
         assert self._loop is not None
         return asyncio.run_coroutine_threadsafe(work(), self._loop).result(30)

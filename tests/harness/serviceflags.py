@@ -72,7 +72,7 @@ _UNORDERED = ("Env", "GenericResources", "Ports", "Secrets", "Configs")
 
 
 def script(daemon: FakeDaemon) -> FakeDaemon:
-    """Set the fake daemon's answers to all requests that flags of services can cause."""
+    """Set the fake daemon's responses to all requests that flags of services can cause."""
     daemon.api_version = "1.50"
     daemon.on("POST", "/services/create", {"ID": "newid"})
     daemon.on("POST", "/services/sid/update", {"Warnings": ["careful"]})

@@ -312,11 +312,11 @@ def send(daemon: Daemon, data: bytes) -> None:
     connection.sock.connect(str(daemon.socket))
     target = f"/swarmd/backup/restore?listenAddr={daemon.addr}&advertiseAddr={daemon.addr}"
     connection.request("POST", target, data, {"Content-Type": "application/x-tar"})
-    answer = connection.getresponse()
-    text = answer.read().decode()
+    response = connection.getresponse()
+    text = response.read().decode()
     connection.close()
-    if answer.status >= 400:
-        raise ApiError(answer.status, json.loads(text)["message"])
+    if response.status >= 400:
+        raise ApiError(response.status, json.loads(text)["message"])
 
 
 def test_who_has_no_manager_has_nothing_to_back_up(place: Path) -> None:

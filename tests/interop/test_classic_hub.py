@@ -53,8 +53,8 @@ class Hub:
         connection = http.client.HTTPSConnection(self.ip, self.port, timeout=30, context=context)
         try:
             connection.request(method, path, body)
-            answer = connection.getresponse()
-            return answer.status, answer.read().decode()
+            response = connection.getresponse()
+            return response.status, response.read().decode()
         finally:
             connection.close()
 
@@ -113,7 +113,7 @@ def test_a_cluster_outlives_the_process_and_its_members_do_not_outlive_their_tim
         assert token not in service.daemon.log
 
 
-def test_the_api_answers_last(tmp_path: Path) -> None:
+def test_the_api_responds_last(tmp_path: Path) -> None:
     """When the daemon's socket exists, the discovery service is already listening."""
     ip = own_loopback_ip()
     port = free_port(ip)

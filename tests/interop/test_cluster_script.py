@@ -124,7 +124,7 @@ def test_three_managers_and_two_workers(script: Script) -> None:
 
 
 @contextlib.contextmanager
-def stranger(script: Script, pidfile: Path) -> Iterator[None]:
+def foreign_process(script: Script, pidfile: Path) -> Iterator[None]:
     """Run another process whose id is in the pid file of a killed daemon. It must not be killed."""
     other = subprocess.Popen([*script.user, "sleep", "60"])
     try:
@@ -138,10 +138,10 @@ def stranger(script: Script, pidfile: Path) -> Iterator[None]:
 
 
 def test_a_pid_file_left_behind_ends_nobody_else(script: Script) -> None:
-    with stranger(script, script.place / "run" / "c" / "m2" / "pid"):
+    with foreign_process(script, script.place / "run" / "c" / "m2" / "pid"):
         assert script.down() == "no cluster runs\n"
     run = script.place / "run" / "one"
-    with stranger(script, run / "swarmd.pid"):
+    with foreign_process(script, run / "swarmd.pid"):
         assert script.run("make", "-s", "-f", str(ROOT / "Makefile"), "down", f"RUN={run}") == (
             "swarmd does not run\n"
         )

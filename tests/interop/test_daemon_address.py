@@ -47,7 +47,7 @@ def settings(daemon: Daemon) -> dict[str, Any]:
     return found
 
 
-def refusal(daemon: Daemon, addr: str, **more: Any) -> tuple[int, str]:
+def rejection(daemon: Daemon, addr: str, **more: Any) -> tuple[int, str]:
     """Return status and text of a refused change. The settings must not change."""
     before = settings(daemon)
     with pytest.raises(ApiError) as caught:
@@ -150,7 +150,7 @@ def test_what_is_refused(place: Path) -> None:
         m.init()
         w.join(m.token(), m)
         m.wait_ready("m", "w")
-        assert refusal(w, "127.0.0.1") == (503, texts.WORKER_MANAGER_CALL)
+        assert rejection(w, "127.0.0.1") == (503, texts.WORKER_MANAGER_CALL)
         for text in (
             "0.0.0.0",
             "::",
@@ -160,17 +160,17 @@ def test_what_is_refused(place: Path) -> None:
             "[::1",
             "x:70000",
         ):
-            assert refusal(m, text) == (400, addresses.BAD_ADVERTISE), text
-        assert refusal(m, "")[1] == 'invalid AdvertiseAddr "": invalid empty address'
-        assert refusal(m, m.ip, ListenAddr="nonsense") == (400, addresses.BAD_LISTEN)
-        status, text = refusal(m, "192.0.2.1")  # not an address of this machine
+            assert rejection(m, text) == (400, addresses.BAD_ADVERTISE), text
+        assert rejection(m, "")[1] == 'invalid AdvertiseAddr "": invalid empty address'
+        assert rejection(m, m.ip, ListenAddr="nonsense") == (400, addresses.BAD_LISTEN)
+        status, text = rejection(m, "192.0.2.1")  # not an address of this machine
         assert status == 400
         assert text == (
             f"failed to listen on remote API address: listen tcp 192.0.2.1:{m.port}: "
             "bind: cannot assign requested address"
         )
         nobody = f"{own_loopback_ip()}:{free_port('127.0.0.1')}"
-        status, text = refusal(m, nobody, ListenAddr=m.addr)
+        status, text = rejection(m, nobody, ListenAddr=m.addr)
         assert status == 500
         assert text.startswith(
             "could not connect to prospective new cluster member using its advertised address"
@@ -191,7 +191,7 @@ def test_one_address_then_all_of_the_host_and_back(place: Path) -> None:
         everywhere, second = f"0.0.0.0:{m.port}", elsewhere(m)
 
         with socket.create_server((second.partition(":")[0], m.port)):
-            assert refusal(m, m.addr, ListenAddr=everywhere) == (
+            assert rejection(m, m.addr, ListenAddr=everywhere) == (
                 400,
                 f"failed to listen on remote API address: listen tcp {everywhere}: "
                 "bind: address already in use",
@@ -199,7 +199,7 @@ def test_one_address_then_all_of_the_host_and_back(place: Path) -> None:
             socket.create_connection((m.ip, m.port), timeout=10).close()
 
         # The change is refused after the new port was opened, so the port must be closed again.
-        refused = refusal(m, f"{m.ip}:{free_port(m.ip)}", ListenAddr=everywhere)
+        refused = rejection(m, f"{m.ip}:{free_port(m.ip)}", ListenAddr=everywhere)
         assert refused[0] == 500, refused
         with pytest.raises(ConnectionRefusedError):
             socket.create_connection((second.partition(":")[0], m.port), timeout=10)
@@ -259,13 +259,13 @@ def test_members_move_and_are_refused_what_belongs_to_others(place: Path) -> Non
         c.join(a.token("Manager"), a)
         a.wait_ready("a", "b", "c")
         for one in (a, b):  # the leader and a follower
-            status, text = refusal(one, c.addr, ListenAddr=one.addr)
+            status, text = rejection(one, c.addr, ListenAddr=one.addr)
             assert status == 409
             assert text.startswith(f"raft: address {c.addr} belongs to another manager, node ")
             # A manager answers at this address, but not the one that asks for it.
             other = f"{c.ip}:{free_port(c.ip)}"
             c.post("/swarmd/address", {"AdvertiseAddr": c.addr, "ListenAddr": c.addr})
-            status, text = refusal(one, other, ListenAddr=one.addr)
+            status, text = rejection(one, other, ListenAddr=one.addr)
             assert (status, text.partition(":")[0]) == (
                 500,
                 "could not connect to prospective new cluster member using its advertised address",

@@ -69,7 +69,7 @@ def other_key(key: str) -> str:
     return "SWMKEY-1-" + base64.b64encode(raw[::-1]).decode().rstrip("=")
 
 
-def refusal(daemon: Daemon, method: str, path: str, body: object = None) -> tuple[int, str]:
+def rejection(daemon: Daemon, method: str, path: str, body: object = None) -> tuple[int, str]:
     with pytest.raises(ApiError) as refused:
         daemon.call(method, path, body)
     return refused.value.status, refused.value.message
@@ -82,7 +82,7 @@ def test_a_locked_manager_waits_for_its_key(place: Path) -> None:
         assert is_sealed(daemon)
         key, before = unlock_key(daemon), daemon.shape()
         assert key.startswith("SWMKEY-1-")
-        assert refusal(daemon, "POST", "/swarm/unlock", {"UnlockKey": key}) == (
+        assert rejection(daemon, "POST", "/swarm/unlock", {"UnlockKey": key}) == (
             409,
             "swarm is not locked",
         )
@@ -93,16 +93,16 @@ def test_a_locked_manager_waits_for_its_key(place: Path) -> None:
         assert (info["LocalNodeState"], info["ControlAvailable"]) == ("locked", False)
         assert info["Error"] == LOCKED
         assert info["NodeID"] == ""
-        assert refusal(daemon, "GET", "/nodes") == (503, LOCKED)
-        assert refusal(daemon, "GET", "/swarm") == (503, LOCKED)
-        assert refusal(daemon, "POST", "/swarm/leave") == (503, LOCKED_LEAVE)
+        assert rejection(daemon, "GET", "/nodes") == (503, LOCKED)
+        assert rejection(daemon, "GET", "/swarm") == (503, LOCKED)
+        assert rejection(daemon, "POST", "/swarm/leave") == (503, LOCKED_LEAVE)
         init = {"ListenAddr": daemon.addr, "AdvertiseAddr": daemon.addr}
-        assert "already part of a swarm" in refusal(daemon, "POST", "/swarm/init", init)[1]
-        assert refusal(daemon, "POST", "/swarm/unlock", {"UnlockKey": "hunter2"}) == (
+        assert "already part of a swarm" in rejection(daemon, "POST", "/swarm/init", init)[1]
+        assert rejection(daemon, "POST", "/swarm/unlock", {"UnlockKey": "hunter2"}) == (
             400,
             "invalid key string",
         )
-        assert refusal(daemon, "POST", "/swarm/unlock", {"UnlockKey": other_key(key)}) == (
+        assert rejection(daemon, "POST", "/swarm/unlock", {"UnlockKey": other_key(key)}) == (
             401,
             "swarm could not be unlocked: invalid key provided",
         )
@@ -152,7 +152,7 @@ def test_a_locked_manager_keeps_its_address_until_it_is_unlocked(place: Path) ->
             ran = update_address(daemon, to)
             assert (ran.returncode, ran.stdout) == (1, "")
             assert ran.stderr == f"Error response from daemon: {LOCKED}\n"
-            assert refusal(daemon, "GET", "/swarmd/address") == (503, LOCKED)
+            assert rejection(daemon, "GET", "/swarmd/address") == (503, LOCKED)
             assert daemon.state() == "locked"
         assert settings_file(daemon) == before
         unlock(daemon, key)
@@ -225,7 +225,7 @@ def test_autolock_turned_on_rotated_and_off(place: Path) -> None:
         )
         assert opened(daemon, second).kek.version > version
         daemon.restart()
-        assert refusal(daemon, "POST", "/swarm/unlock", {"UnlockKey": first})[0] == 401
+        assert rejection(daemon, "POST", "/swarm/unlock", {"UnlockKey": first})[0] == 401
         unlock(daemon, second)
         daemon.wait_ready("m")
 

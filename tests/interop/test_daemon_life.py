@@ -194,7 +194,7 @@ class Notifications:
         self._socket.close()
 
 
-def test_systemd_hears_ready_and_stopping(place: Path) -> None:
+def test_systemd_is_notified_of_ready_and_stopping(place: Path) -> None:
     heard = Notifications(place / "notify")
     daemon = Daemon(place / "m", env={"NOTIFY_SOCKET": str(heard.path)})
     try:
@@ -289,7 +289,7 @@ def test_init_on_a_taken_port_leaves_nothing_behind(place: Path) -> None:
 
 
 def first_answer(daemon: Daemon) -> dict[str, str]:
-    """Return the nodes in the first answer after a start."""
+    """Return the nodes in the first response after a start."""
     found: dict[str, str] = {}
 
     def answered() -> bool:

@@ -157,7 +157,7 @@ def test_a_client_follows_the_log_of_tasks_that_come_and_go(boss: Node, engine: 
     reader.kill()
 
 
-def test_a_published_port_answers_and_is_told(boss: Node, engine: Engine) -> None:
+def test_a_published_port_responds_and_is_reported(boss: Node, engine: Engine) -> None:
     serve = "while true; do busybox echo hello | busybox nc -l -p 80; done"
     publish = ("--publish", "mode=host,target=80", "--stop-grace-period", "0s")
     create(boss, "web", "sh", "-c", serve, options=publish)

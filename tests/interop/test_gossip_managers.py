@@ -30,7 +30,7 @@ def lan() -> Iterator[Lan]:
 
 
 def peers(manager: Swarmd) -> dict[str, str]:
-    """Return host names and states in the gossip ring."""
+    """Return host names and states in the gossip cluster."""
     shown = manager.ctl("network", "peers", "--format", "{{.Hostname}}={{.State}}").stdout
     return dict(line.split("=") for line in shown.split())
 
@@ -39,13 +39,13 @@ def warnings(manager: Swarmd) -> str:
     return manager.ctl("info", "--format", "{{json .Warnings}}").stdout
 
 
-def test_managers_find_each_other_and_say_goodbye(lan: Lan) -> None:
+def test_managers_find_each_other_and_announce_their_leave(lan: Lan) -> None:
     with Swarmd("m1", lan=lan) as one, Swarmd("m2", lan=lan) as two:
         one.ctl("init", "--advertise-addr", one.ip)
         two.ctl("join", "--token", one.token("manager"), f"{one.ip}:2377")
         alive = {"m1": "alive", "m2": "alive"}
         for manager in (one, two):
-            wait_until("both are in the ring", lambda at=manager: peers(at) == alive, 30)
+            wait_until("both are in the gossip", lambda at=manager: peers(at) == alive, 30)
         two.stop()
         wait_until("the other one left", lambda: peers(one) == alive | {"m2": "left"}, 5)
         assert "key" not in one.log

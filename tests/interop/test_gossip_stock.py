@@ -117,6 +117,6 @@ def test_restarts_and_new_keys_lose_no_packet(lan: Lan, workers: tuple[Engine, E
         two.docker("run", "-d", "--name", "c3", "--network", "back", "box:latest", *WAIT)
         wait_until("a new container is found", lambda: reaches(one, "c1", "c3"), 10)
         alive = {"e1": "alive", "e2": "alive", "m1": "alive"}
-        wait_until("the manager is back in the ring", lambda: peers(manager) == alive, 10)
+        wait_until("the manager is back in the gossip", lambda: peers(manager) == alive, 10)
         assert manager.log.count("network keys are due") >= 2
         assert "No installed keys" not in one.log + two.log

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.timeout(300)
 
 JOINED = "This node joined a swarm as a {}.\n"
 REFUSED = "Error response from daemon: rpc error: code = InvalidArgument desc = "
-STOCK_REFUSAL = "A valid join token is necessary to join this cluster"
+STOCK_REJECTION = "A valid join token is necessary to join this cluster"
 
 
 def token(at: Swarmd, *limits: str) -> str:
@@ -66,7 +66,7 @@ def test_engines_join_with_tokens_that_expire(lan: Lan) -> None:
         late = token(m1)
         m1.ctl("token", "prune")
         assert states(m1) == ["valid 0/1", "valid 0/1", "valid 0/2"]  # elsewhere, late and kept
-        assert join(e2, kept, m1) == f"{REFUSED}{STOCK_REFUSAL}\n"
+        assert join(e2, kept, m1) == f"{REFUSED}{STOCK_REJECTION}\n"
 
         change(e1, "demote", "e1")
         wait_listed(m1, m1="Ready Leader", e1="Ready")

@@ -148,7 +148,7 @@ def test_stock_takes_over_our_swarm_and_gives_it_back(lan: Lan) -> None:
         assert containers(w2) == before, "a container was touched"
         change(m1, "promote", "e1")
         wait_listed(e1, m1="Ready Leader", e1="Ready Reachable")
-        # Our leader's answer, shown by a stock follower.
+        # Our leader's response, shown by a stock follower.
         assert "web" in e1.docker("service", "ls").stdout
         assert "ours" in e1.docker("secret", "ls").stdout
         wait_until("its task is known", lambda: "Running" in tasks(e1), 20)
@@ -200,7 +200,7 @@ def test_swarmd_takes_over_a_stock_swarm_and_gives_it_back(lan: Lan) -> None:
         e1.start()
         wait_listed(m1, e1="Ready Reachable")
         assert label_of(e1, "w2") == "by-swarmd"
-        # Our leader's answers, shown by a stock follower.
+        # Our leader's responses, shown by a stock follower.
         assert "theirs" in e1.docker("secret", "ls").stdout
         assert "conf" in e1.docker("config", "ls").stdout
         assert "web" in e1.docker("service", "ls").stdout
@@ -244,7 +244,9 @@ def test_roles_change_under_either_leader(lan: Lan, kind: str) -> None:
         for node in (w1, w2):
             change(lead, "demote", node.name)
             wait_listed(lead, **{node.name: "Ready"})
-            wait_until(f"{node.name} knows", lambda n=node: "not a swarm manager" in refusal(n), 40)
+            wait_until(
+                f"{node.name} knows", lambda n=node: "not a swarm manager" in rejection(n), 40
+            )
         wait_until("its log is gone", lambda: not (w1.state_dir / "swarm/raft").exists(), 20)
         # Promoted again immediately: it becomes a new member with a new raft id.
         change(lead, "promote", "w1")
@@ -267,10 +269,10 @@ def test_roles_change_under_either_leader(lan: Lan, kind: str) -> None:
         wait_until("m3 is no manager", lambda: listed(second)["m3"][1] == "", 60)
         m3.start()  # the other members tell it that it was removed
         wait_listed(second, m3="Ready")
-        wait_until("m3 knows", lambda: "not a swarm manager" in refusal(m3), 60)
+        wait_until("m3 knows", lambda: "not a swarm manager" in rejection(m3), 60)
 
 
-def refusal(node: Node) -> str:
+def rejection(node: Node) -> str:
     return str(node.docker("node", "ls", check=False).stderr)
 
 
@@ -359,7 +361,7 @@ def test_a_member_cut_off_does_not_unseat_a_stock_leader(lan: Lan) -> None:
         label(e1, "e2", "meanwhile")
         wait_until(
             "it misses its leader",
-            lambda: "does not have a leader" in refusal(m1),
+            lambda: "does not have a leader" in rejection(m1),
             60,
             pause=0.5,
         )

@@ -33,7 +33,7 @@ def managers(daemon: Daemon) -> dict[str, str]:
     }
 
 
-def test_a_join_without_room_for_the_log_changes_nothing(place: Path) -> None:
+def test_a_join_without_disk_space_for_the_log_changes_nothing(place: Path) -> None:
     small = ["prlimit", "--fsize=10000000"]
     with Daemon(place / "m1") as m1, Daemon(place / "m2", user=small) as m2:
         m1.init()
@@ -57,7 +57,7 @@ def test_the_managers_that_a_quorum_lacks_come_back(
         m1.wait_ready(*names)
         for daemon in away:
             daemon.kill()
-        if died_joining:  # it was added as a member, but never got the answer
+        if died_joining:  # it was added as a member, but never got the response
             shutil.rmtree(m2.swarm_dir / "raft")
             (m2.swarm_dir / "raft-member").write_text(f"{0:016x}\n")
         wait_until("m1 has no leader", lambda: not managers(m1), LEADER_SECONDS)

@@ -81,8 +81,8 @@ def test_a_stack_with_all_it_needs(swarm: tuple[Swarmd, Engine, Engine], tmp_pat
         return sorted(lines) == sorted(["hello", "hush", "open"] * 2)
 
     wait_until("both tasks print what they were given", logged, 20)
-    answer = one.host.run([SHELL, "wget", "-O", "-", f"http://{two.ip}:8088/"], check=False)
-    assert "404 Not Found" in answer.stderr, "the server answers on the host's port"
+    response = one.host.run([SHELL, "wget", "-O", "-", f"http://{two.ip}:8088/"], check=False)
+    assert "404 Not Found" in response.stderr, "the server answers on the host's port"
     inside = one.docker("run", "--rm", "--network", "s_back", "box:latest", SHELL, "ip", "addr")
     assert "inet 10.0." in inside.stdout, "containers outside of services join, too"
     manager.docker("stack", "rm", "s")

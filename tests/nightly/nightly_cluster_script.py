@@ -25,7 +25,7 @@ def programs(place: Path) -> None:
         (place / name).chmod(0o755)
 
 
-def test_the_example_and_the_web_ui_answer(place: Path) -> None:
+def test_the_example_and_the_web_ui_respond(place: Path) -> None:
     with Host("laptop") as host:
 
         def script(action: str, clean: str = "") -> str:

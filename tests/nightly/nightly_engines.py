@@ -36,7 +36,7 @@ def test_a_worker_that_was_cut_off_in_a_mixed_swarm(
     with stock, Swarmd("m1", lan=lan) as manager:
         stock.docker("swarm", "init", "--advertise-addr", stock.ip)
         join(manager, stock, "manager")
-        join(one, manager, "worker")  # each one enters the ring through another manager
+        join(one, manager, "worker")  # each one enters the gossip through another manager
         join(two, stock, "worker")
         manager.ctl("network", "create", "-d", "overlay", "--attachable", "back")
         for engine, name in ((one, "c1"), (two, "c2")):

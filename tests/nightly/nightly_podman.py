@@ -14,7 +14,7 @@ from tests.interop.test_executor import (  # noqa: F401
     create,
     runs,
     test_a_client_follows_the_log_of_tasks_that_come_and_go,
-    test_a_published_port_answers_and_is_told,
+    test_a_published_port_responds_and_is_reported,
     test_a_task_runs_and_ends_with_its_service,
     test_containers_outlive_a_restart_and_leave_a_drained_node,
     within,

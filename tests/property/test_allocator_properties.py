@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from swarmd import api
 from swarmd.cluster.allocator import Allocator
+from swarmd.cluster.allocator.allocations import VXLAN_OPTION, Allocations, is_allocated
 from swarmd.cluster.allocator.ipam import Span, next_number, next_subnet, usable
-from swarmd.cluster.allocator.ledger import VXLAN_OPTION, Ledger, is_allocated
 from swarmd.cluster.allocator.planner import KEY
 from swarmd.cluster.allocator.subnets import Block, Subnets
 from swarmd.cluster.planning import make
@@ -23,7 +23,7 @@ POOL = IPv4Network("10.0.0.0/26")
 
 
 def in_the_way(held: list[IPv4Network]) -> Callable[[IPv4Network], list[IPv4Network]]:
-    """Return a function that finds the subnets of a ledger that overlap a block.
+    """Return a function that finds the allocated subnets that overlap a block.
 
     It is compared with a check of all subnets.
     """
@@ -137,7 +137,7 @@ class World:
         self.allocator = Allocator()
         self.memo: object = None
         self.version = 10
-        self.store.subscribe(self.hear)
+        self.store.subscribe(self.on_batch)
         cluster = api.Cluster(id="c", subnetSize=29, defaultAddressPool=["10.0.0.0/26"])
         cluster.spec.annotations.name = "default"
         ingress = api.Network(id="ingress")
@@ -145,7 +145,7 @@ class World:
         ingress.spec.ingress = True
         self.change(lambda tx: (tx.create(cluster), tx.create(ingress)))
 
-    def hear(self, batch: Batch) -> None:
+    def on_batch(self, batch: Batch) -> None:
         for event in batch.events:
             list(self.allocator.keys_for(event, self.store.view()))
 
@@ -157,10 +157,10 @@ class World:
 
     def plan(self) -> bool:
         """Plan and commit once. A new planner that only knows the state must make the same plan."""
-        moment = a_context(memo=self.memo)
-        plan = self.allocator.plan(self.store.view(), KEY, moment)
-        assert plan == self.allocator.plan(self.store.view(), KEY, moment)
-        assert plan == Allocator().plan(self.store.view(), KEY, moment)
+        context = a_context(memo=self.memo)
+        plan = self.allocator.plan(self.store.view(), KEY, context)
+        assert plan == self.allocator.plan(self.store.view(), KEY, context)
+        assert plan == Allocator().plan(self.store.view(), KEY, context)
         self.memo = plan.memo
         self.change(lambda tx: make(plan.changes, tx))
         return bool(plan.changes)
@@ -287,14 +287,14 @@ def test_no_address_is_held_twice_whatever_happens(steps: list[Step]) -> None:
 
 @settings(max_examples=60)
 @given(STEPS)
-def test_the_ledger_kept_up_equals_one_made_anew(steps: list[Step]) -> None:
+def test_allocations_kept_up_equal_those_computed_anew(steps: list[Step]) -> None:
     world = World()
     world.plan()
     for step in steps:
         world.step(step)
         if world.allocator._stamp is not None:
-            made = Ledger.of(world.store.view())
-            assert world.allocator._ledger.contents() == made.contents()
+            made = Allocations.of(world.store.view())
+            assert world.allocator._allocations.contents() == made.contents()
 
 
 @settings(max_examples=30)

@@ -93,7 +93,7 @@ BAD = {
         ok(Read("b", 2), 1, 2),
         ok(Read("a", 1), 3, 4),
     ],
-    "stale refusal": [
+    "stale rejection": [
         ok(Swap(1, "b"), 0, 1),
         ok(Read("b", 2), 2, 3),
         ok(Swap(2, "c", refused=True), 4, 5),
@@ -196,7 +196,7 @@ def test_a_search_without_end_is_given_up(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def by_hand(history: list[Op[Action]]) -> bool:
-    """Try every subset of the operations without an answer, in every order."""
+    """Try every subset of the operations without a response, in every order."""
     versions = {START.value: START.version}
     for op in history:
         if (
@@ -270,7 +270,7 @@ def test_small_histories_are_judged_as_by_brute_force(history: list[Op[Action]])
 
 @st.composite
 def executions(draw: st.DrawFn) -> list[Op[Action]]:
-    """Return what clients of a real register see. Some get no answer."""
+    """Return what clients of a real register see. Some get no response."""
     history: list[Op[Action]] = []
     value, version = START.value, START.version
     known = dict.fromkeys(("c1", "c2", "c3", "c4"), START.version)
@@ -291,7 +291,7 @@ def executions(draw: st.DrawFn) -> list[Op[Action]]:
             right = known[client] == version
             dropped = draw(st.integers(0, 9))
             action = Swap(known[client], f"v{number}", refused=not right)
-            if dropped < 2:  # 0: the request was lost, 1: its answer was lost
+            if dropped < 2:  # 0: the request was lost, 1: its response was lost
                 ended, action = inf, replace(action, refused=False)
             if right and dropped != 0:
                 value, version = f"v{number}", version + draw(st.integers(1, 3))

@@ -1,4 +1,4 @@
-"""The gossip ring with lost messages, partitions and restarts.
+"""The gossip cluster with lost messages, partitions and restarts.
 
 Afterwards all nodes soon agree again.
 """

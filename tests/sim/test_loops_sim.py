@@ -1,4 +1,4 @@
-"""S3: random control loops on the real `Reconciler`, with objects whose trouble never ends."""
+"""S3: random control loops on the real `Reconciler`, with objects whose fault never ends."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ class Call(Effect, frozen=True):
 async def call(effect: Call) -> None:
     if effect.hangs:
         await asyncio.Event().wait()
-    raise Unavailable("no answer")
+    raise Unavailable("no response")
 
 
 class Echo(Planner):
-    """Copies the message of each of its nodes to the address. Ids are "loop/key/number/trouble"."""
+    """Copies the message of each of its nodes to the address. Ids are "loop/key/number/fault"."""
 
     owns = {"Node.status"}
     burst_seconds = BURST_SECONDS
@@ -60,13 +60,13 @@ class Echo(Planner):
         name, key, *_ = event.object.id.split("/")
         return [key] if name == self.name else []
 
-    def plan(self, view: View, key: Key, moment: PlanContext) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         first = self.ids[key][0]
         match error := first.rpartition("/")[2]:
             case "raises":
                 raise ValueError(first)
             case "sleeps":
-                return Plan(wake_at=moment.now + 3600)
+                return Plan(wake_at=context.now + 3600)
             case "hangs" | "fails":
                 return Plan(effects=(Call(error == "hangs"),))
             case "conflicts":
@@ -95,7 +95,7 @@ def touch(committer: StoreCommitter, id: str) -> None:
 
 
 async def scenario(seed: int) -> list[str]:
-    """Keep changing nodes. Return the first ones without trouble that were not done in time."""
+    """Keep changing nodes. Return the first ones without a fault that were not done in time."""
     rng, store = random.Random(seed), Store()
     committer = StoreCommitter(store, COMMIT_SECONDS)
     loops = [Echo(name, rng, committer) for name in "abcd"]

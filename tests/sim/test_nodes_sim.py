@@ -165,7 +165,7 @@ def test_a_node_that_missed_the_end_of_a_rotation_returns(monkeypatch, meanwhile
     assert run_seed(0, steps.split(), managers=3).tally["R4"]
 
 
-def test_a_manager_without_a_link_to_the_leader_follows_rotations(monkeypatch):
+def test_a_manager_cut_off_from_the_leader_follows_rotations(monkeypatch):
     def cut(scenario):
         a, _, c, *_ = scenario._world.hosts
         scenario._network.cut |= {(a, c), (c, a)}
@@ -180,7 +180,7 @@ def test_a_manager_without_a_link_to_the_leader_follows_rotations(monkeypatch):
     ("link", "timing", "heartbeat_seconds"),
     [("cut", "fast", 2), ("barred", "fast", 2), ("cut", "stock", 3)],
 )
-def test_no_node_is_down_when_its_manager_loses_the_link_to_the_leader(
+def test_no_node_is_down_when_its_manager_is_cut_off_from_the_leader(
     monkeypatch, link, timing, heartbeat_seconds
 ):
     """Worker d has its session through manager c. Leader a must miss neither c nor d."""

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from swarmd import api
-from swarmd.cluster.allocator import ledger, reservations
+from swarmd.cluster.allocator import allocations, reservations
 from swarmd.cluster.orchestrator import (
     attempts,
     changes,
@@ -63,7 +63,7 @@ PLANTED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
         lambda task, view: False,
     ),
     "a free slot is filled before it is empty": (restart, "uses_node", lambda task: False),
-    "an address is given twice": (ledger.Ledger, "holders", lambda self, network_id: {}),
+    "an address is given twice": (allocations.Allocations, "holders", lambda self, network_id: {}),
     "a port is given twice": (
         reservations.Reservations,
         "_is_port_taken",

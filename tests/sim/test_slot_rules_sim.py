@@ -195,7 +195,7 @@ def test_a_global_job_reaches_a_node_that_was_away(absence: Callable[[api.Node],
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("need", ["label", "gpu"])
-def test_an_engine_that_does_not_answer_for_a_moment_costs_no_task(mode: str, need: str) -> None:
+def test_an_engine_that_does_not_respond_for_a_moment_costs_no_task(mode: str, need: str) -> None:
     spec = web(mode)
     if need == "label":
         spec.task.placement.constraints.append("engine.labels.disk==ssd")

@@ -57,7 +57,7 @@ MOMENTS = [0.0, 0.3, 0.9, 1.6, 2.5, 3.4, 4.3, 6.8, 12.0, 14.1, 15.5]
 
 
 @pytest.mark.parametrize("after", MOMENTS)
-def test_a_rolling_update_keeps_its_pace(after: float) -> None:
+def test_a_rolling_update_keeps_its_timing(after: float) -> None:
     watched = updated(web(), after, NEW)
     assert watched.states[-2:] == ["UPDATING", "COMPLETED"]
     assert watched.fewest == 4, "one at a time"

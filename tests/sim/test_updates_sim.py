@@ -327,8 +327,8 @@ def test_a_slot_whose_replacement_was_refused_is_updated_later() -> None:
     store = store_of(new, api.Node(id="n"), *tasks)
     memo, updated = None, []
     for number in range(4):
-        moment = a_context(NOW + 10 * number, seed=number, memo=memo)
-        plan = Orchestrator().plan(store.view(), "web", moment)
+        context = a_context(NOW + 10 * number, seed=number, memo=memo)
+        plan = Orchestrator().plan(store.view(), "web", context)
         memo = plan.memo
         tx = store.begin(20 + 2 * number, NOW)
         if number == 1:  # the first plan only writes the status of the update

@@ -64,7 +64,7 @@ def test_generated_messages_are_fresh(tmp_path: Path) -> None:
     assert not stale, f"run `make proto`: {stale}"
 
 
-def test_the_built_page_is_fresh() -> None:
+def test_the_built_web_ui_is_fresh() -> None:
     page = ROOT / "swarmd/ui"
     files = [p for g in ("src/*.ts", "src/*.css", "static/page.*") for p in sorted(page.glob(g))]
     found = [f"{sha256(p.read_bytes()).hexdigest()}  {p.relative_to(page)}" for p in files]

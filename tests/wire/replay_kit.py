@@ -69,7 +69,7 @@ def state_of(swarm: Any) -> LocalState:
 
 
 class RecordedLogs:
-    """Sends the log lines of a recorded answer."""
+    """Sends the log lines of a recorded response."""
 
     SERVICE = "docker.swarmkit.v1.Logs"
 
@@ -88,7 +88,7 @@ class RecordedLogs:
 
 
 class Replay:
-    """One command, on a cluster with the objects that the recorded answers show."""
+    """One command, on a cluster with the objects that the recorded responses show."""
 
     def __init__(self, exchanges: list[Any]) -> None:
         self.harness = ControlHarness()
@@ -180,7 +180,7 @@ class Replay:
         return obj
 
     def _add_what_is_used(self) -> None:
-        """Create networks, secrets and configs that services name but no answer shows."""
+        """Create networks, secrets and configs that services name but no response shows."""
         text = json.dumps([exchange["request"].get("body") for exchange in self.exchanges])
         for kind, name in ((api.Secret, "Secret"), (api.Config, "Config")):
             for id, label in re.findall(rf'"{name}ID": "(\w+)", "{name}Name": "(\w+)"', text):

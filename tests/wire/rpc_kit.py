@@ -214,8 +214,8 @@ def _handler(method: methods.Method, seen: list[Seen]) -> Callable[..., Any]:
     return stream if method.server_streaming else unary
 
 
-async def call(caller: RpcClient, short: str, request: Any = None, **options: Any) -> Any:
-    """Call a method with `request` or an empty one. Returns the first answer of a stream."""
+async def call(client: RpcClient, short: str, request: Any = None, **options: Any) -> Any:
+    """Call a method with `request` or an empty one. Returns the first response of a stream."""
     method = methods.find(short)
     request = method.request() if request is None else request
     if method.client_streaming:
@@ -223,10 +223,10 @@ async def call(caller: RpcClient, short: str, request: Any = None, **options: An
         async def one() -> AsyncIterator[Any]:
             yield request
 
-        return await caller.client_stream(short, one(), **options)
+        return await client.client_stream(short, one(), **options)
     if not method.server_streaming:
-        return await caller.unary(short, request, **options)
-    async with aclosing(as_generator(caller.server_stream(short, request, **options))) as responses:
+        return await client.unary(short, request, **options)
+    async with aclosing(as_generator(client.server_stream(short, request, **options))) as responses:
         return await anext(responses)
 
 
@@ -260,11 +260,11 @@ async def serving(
 @contextlib.asynccontextmanager
 async def dialled(server: Server, credentials: Credentials, **how: Any) -> AsyncIterator[Any]:
     """Yield a caller that is connected to `server` while the block runs."""
-    caller = await dial(f"127.0.0.1:{server.port}", credentials, **how)
+    client = await dial(f"127.0.0.1:{server.port}", credentials, **how)
     try:
-        yield caller
+        yield client
     finally:
-        await caller.close()
+        await client.close()
 
 
 async def raw_connection(
@@ -282,9 +282,9 @@ def calls_in_progress(server: Server) -> int:
     return sum(client.calls for client in server.clients)
 
 
-def connection_of(caller: Any) -> Any:
+def connection_of(client: Any) -> Any:
     """Return the TLS connection of a caller."""
-    return caller._connection.tunnel.connection
+    return client._connection.tunnel.connection
 
 
 HEARTBEAT = api.HeartbeatRequest(session_id="s")

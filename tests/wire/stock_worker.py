@@ -30,24 +30,24 @@ class Worker:
 
     async def root(self) -> str:
         async with contextlib.AsyncExitStack() as stack:
-            caller = await dial(self.addr, Credentials(None))
-            stack.push_async_callback(caller.close)
-            answer = await caller.unary(
+            client = await dial(self.addr, Credentials(None))
+            stack.push_async_callback(client.close)
+            response = await client.unary(
                 "CA/GetRootCACertificate", api.GetRootCACertificateRequest(), timeout=5
             )
-        self.credentials = Credentials(answer.certificate)
-        return hashlib.sha256(answer.certificate).hexdigest()
+        self.credentials = Credentials(response.certificate)
+        return hashlib.sha256(response.certificate).hexdigest()
 
     async def join(self) -> str:
         key = ec.generate_private_key(ec.SECP256R1())
         request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([]))
         csr = request.sign(key, hashes.SHA256()).public_bytes(PEM)
-        caller = await dial(self.addr, self.credentials, server_name="swarm-ca")
+        client = await dial(self.addr, self.credentials, server_name="swarm-ca")
         issue = api.IssueNodeCertificateRequest(csr=csr, token=self.token)
-        issued = await caller.unary("NodeCA/IssueNodeCertificate", issue, timeout=5)
+        issued = await client.unary("NodeCA/IssueNodeCertificate", issue, timeout=5)
         poll = api.NodeCertificateStatusRequest(node_id=issued.node_id)
-        status = await caller.unary("NodeCA/NodeCertificateStatus", poll, timeout=10)
-        await caller.close()
+        status = await client.unary("NodeCA/NodeCertificateStatus", poll, timeout=10)
+        await client.close()
         assert status.certificate.csr == csr
         self.credentials = Credentials(
             self.credentials.roots_pem,
@@ -57,29 +57,29 @@ class Worker:
         return str(issued.node_id)
 
     async def session(self) -> str:
-        caller = await dial(self.addr, self.credentials)
+        client = await dial(self.addr, self.credentials)
         description = api.NodeDescription(hostname="ours")
         request = api.SessionRequest(description=description)
-        stream = caller.server_stream("Dispatcher/Session", request)
+        stream = client.server_stream("Dispatcher/Session", request)
         first = await anext(stream)
         beat = api.HeartbeatRequest(session_id=first.session_id)
-        answer = await caller.unary("Dispatcher/Heartbeat", beat, timeout=5)
-        assert answer.period.ToMilliseconds() > 0
+        response = await client.unary("Dispatcher/Heartbeat", beat, timeout=5)
+        assert response.period.ToMilliseconds() > 0
         return str(first.node.id)
 
     async def look(self) -> str:
         host, _, port = self.addr.rpartition(":")
-        link = await _handshake(host, int(port), probing_context(), "swarm-manager")
-        seen = f"{link.tls.selected_alpn_protocol()} {len(peer_chain(link.tls))}"
-        link.abort()
+        connection = await _handshake(host, int(port), probing_context(), "swarm-manager")
+        seen = f"{connection.tls.selected_alpn_protocol()} {len(peer_chain(connection.tls))}"
+        connection.abort()
         return seen
 
     async def refused(self) -> str:
-        caller = await dial(self.addr, self.credentials)
+        client = await dial(self.addr, self.credentials)
         with contextlib.suppress(PermissionDenied):
-            await caller.unary("Control/ListNodes", api.ListNodesRequest(), timeout=5)
+            await client.unary("Control/ListNodes", api.ListNodesRequest(), timeout=5)
             return "allowed"
-        await caller.close()
+        await client.close()
         return ""
 
 

@@ -324,13 +324,13 @@ async def test_every_method_decides_as_the_tables_say(kind: Kind) -> None:
             root.issue("m0", "swarm-manager"),
             cluster=Cluster({"gone"}, {"demoted": "swarm-worker", "forgotten": ""}),
         ) as server,
-        dialled(server, kind.credentials(root)) as caller,
+        dialled(server, kind.credentials(root)) as client,
     ):
         for rule in rules():
             seen.clear()
             got: Expected
             try:
-                await call(caller, rule.short, timeout=10, metadata=kind.metadata)
+                await call(client, rule.short, timeout=10, metadata=kind.metadata)
                 (reached,) = seen
                 assert reached.method == rule.short
                 got = reached.peer
@@ -351,13 +351,13 @@ async def test_every_method_decides_as_the_tables_say(kind: Kind) -> None:
 async def test_foreign_certificate_reaches_no_method() -> None:
     root, foreign = Root(), Root()
     seen: list[Seen] = []
-    stranger = foreign.issue("m1", "swarm-manager", roots=root.pem)
+    outsider = foreign.issue("m1", "swarm-manager", roots=root.pem)
     async with (
         serving(dummy_services(seen), root.issue("m0", "swarm-manager")) as server,
-        dialled(server, stranger) as caller,
+        dialled(server, outsider) as client,
     ):
         for rule in rules():
             with pytest.raises(SwarmError) as refused:
-                await call(caller, rule.short, timeout=10)
+                await call(client, rule.short, timeout=10)
             assert refused.value.code == Code.UNAVAILABLE, rule.short
     assert not seen

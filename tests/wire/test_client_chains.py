@@ -33,7 +33,7 @@ WAYS = pytest.mark.parametrize(
 )
 
 
-class Door(TlsConnection):
+class ServerConnection(TlsConnection):
     """A server that reports how its handshake ends: "open", or the error."""
 
     def __init__(self, context: ssl.SSLContext, outcomes: asyncio.Queue[str]) -> None:
@@ -59,10 +59,12 @@ def asking_context(root: Root) -> ssl.SSLContext:
 
 
 @asynccontextmanager
-async def door(root: Root) -> AsyncIterator[tuple[int, asyncio.Queue[str]]]:
+async def listener(root: Root) -> AsyncIterator[tuple[int, asyncio.Queue[str]]]:
     context, outcomes = asking_context(root), asyncio.Queue[str]()
     loop = asyncio.get_running_loop()
-    async with await loop.create_server(lambda: Door(context, outcomes), "127.0.0.1", 0) as server:
+    async with await loop.create_server(
+        lambda: ServerConnection(context, outcomes), "127.0.0.1", 0
+    ) as server:
         yield server.sockets[0].getsockname()[1], outcomes
 
 
@@ -71,7 +73,7 @@ async def knock(place: Path, root: Root, way: str, *chains: bytes) -> list[str]:
     own = root.issue("w1")
     (place / "own").write_bytes(own.key_pem + own.cert_pem)
     found = []
-    async with door(root) as (port, outcomes):
+    async with listener(root) as (port, outcomes):
         for chain in chains:
             (place / "chain").write_bytes(chain)
             line = f"s_client -connect 127.0.0.1:{port} -cert own -cert_chain chain -ign_eof"
@@ -112,7 +114,7 @@ async def test_a_client_with_a_large_certificate_can_come_again(
     root = Root()
     own = root.issue("w1", names=tuple(f"n{n}.{'x' * 50}" for n in range(130)))
     (tmp_path / "own").write_bytes(own.key_pem + own.cert_pem)
-    async with door(root) as (port, outcomes):
+    async with listener(root) as (port, outcomes):
         line = f"s_client -connect 127.0.0.1:{port} -cert own -ign_eof {version}"
         for _ in range(2):
             way = "in" if (tmp_path / "session").exists() else "out"
@@ -128,11 +130,11 @@ async def test_handshakes_take_turns_with_other_work(
     loop, root, in_a_row = asyncio.get_running_loop(), Root(), [0]
     step = TlsConnection._step
 
-    def counted(link: TlsConnection, received: bytes) -> None:
+    def counted(connection: TlsConnection, received: bytes) -> None:
         if not in_a_row[-1]:
             loop.call_soon(in_a_row.append, 0)
         in_a_row[-1] += 1
-        step(link, received)
+        step(connection, received)
 
     monkeypatch.setattr(TlsConnection, "_step", counted)
     monkeypatch.setattr(throttle, "BURST_MILLISECONDS", 1)
@@ -161,13 +163,13 @@ async def test_data_may_follow_a_handshake_without_certificates_in_the_same_piec
     server.verify_mode, context.maximum_version = ssl.CERT_OPTIONAL, version
     client = context.wrap_bio(incoming, outgoing, server_hostname="m1")
     outcomes = asyncio.Queue[str]()
-    link = Door(server, outcomes)
-    link._write = incoming.write
+    connection = ServerConnection(server, outcomes)
+    connection._write = incoming.write
     for _ in range(3):
         with suppress(ssl.SSLWantReadError):
             client.write(bytes(500))
-        if not link.handshake_done:
-            link.data_received(outgoing.read())
+        if not connection.handshake_done:
+            connection.data_received(outgoing.read())
     assert outcomes.get_nowait() == "open"
 
 
@@ -211,7 +213,7 @@ async def test_no_secret_stays_in_the_key_log() -> None:
     load_pair(client, own.cert_pem, own.key_pem)
     gc.collect()
     before = key_logs()
-    async with door(root) as (port, outcomes):
+    async with listener(root) as (port, outcomes):
         _, writer = await asyncio.open_connection(
             "127.0.0.1", port, ssl=client, server_hostname="m1"
         )

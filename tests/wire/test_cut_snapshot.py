@@ -70,11 +70,11 @@ async def test_a_sender_that_ends_its_stream_too_early_is_refused() -> None:
     root, reservations = Root(), Reservations()
     async with (
         serving([reservations.service], root.issue("node1", "swarm-manager")) as server,
-        dialled(server, root.issue("node2", "swarm-manager")) as caller,
+        dialled(server, root.issue("node2", "swarm-manager")) as client,
     ):
         for cut in range(1, len(STATE), 7):
             with pytest.raises(InvalidArgument, match="incomplete"):
-                await caller.client_stream(METHOD, pieces(STATE[:cut]), timeout=10)
+                await client.client_stream(METHOD, pieces(STATE[:cut]), timeout=10)
         assert not reservations.node.stepped
-        await caller.client_stream(METHOD, pieces(STATE[:50], STATE[50:]), timeout=10)
+        await client.client_stream(METHOD, pieces(STATE[:50], STATE[50:]), timeout=10)
     assert [one.snapshot.data for one in reservations.node.stepped] == [STATE]

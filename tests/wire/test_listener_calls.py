@@ -17,9 +17,9 @@ async def test_root_download_without_verification_or_certificate() -> None:
     seen: list[Seen] = []
     async with (
         serving(dummy_services(seen), root.issue(role="swarm-manager")) as server,
-        dialled(server, Credentials(roots_pem=None)) as caller,
+        dialled(server, Credentials(roots_pem=None)) as client,
     ):
-        await call(caller, "CA/GetRootCACertificate", timeout=5)
+        await call(client, "CA/GetRootCACertificate", timeout=5)
     assert seen[0].peer.node_id == "" and seen[0].peer.roles == ()
     assert seen[0].peer.remote_addr.startswith("127.0.0.1:")
 
@@ -31,12 +31,12 @@ async def test_an_unverified_manager_cannot_fill_our_memory() -> None:
     root = Root()
     services = dummy_services([], {"CA/GetRootCACertificate": huge})
     async with serving(services, root.issue(role="swarm-manager")) as server:
-        async with dialled(server, Credentials(roots_pem=None)) as caller:
+        async with dialled(server, Credentials(roots_pem=None)) as client:
             with pytest.raises(ResourceExhausted):
-                await call(caller, "CA/GetRootCACertificate", timeout=5)
-        async with dialled(server, Credentials(root.pem)) as caller:
-            answer = await call(caller, "CA/GetRootCACertificate", timeout=5)
-            assert len(answer.certificate) == 2 << 20
+                await call(client, "CA/GetRootCACertificate", timeout=5)
+        async with dialled(server, Credentials(root.pem)) as client:
+            response = await call(client, "CA/GetRootCACertificate", timeout=5)
+            assert len(response.certificate) == 2 << 20
 
 
 def calls_ended(short: str) -> dict[str, float]:
@@ -57,9 +57,9 @@ async def test_manager_reaches_each_shape_of_call(short: str) -> None:
     before = calls_ended(short)
     async with (
         serving(dummy_services(seen), manager) as server,
-        dialled(server, manager) as caller,
+        dialled(server, manager) as client,
     ):
-        answer = await call(caller, short, timeout=5)
-    assert isinstance(answer, methods.find(short).response)
+        response = await call(client, short, timeout=5)
+    assert isinstance(response, methods.find(short).response)
     assert calls_ended(short) == {"OK": before["OK"] + 1, "CANCELLED": before["CANCELLED"]}
     assert seen[0].peer.node_id == "m1" and seen[0].peer.roles == ("swarm-manager",)

@@ -56,27 +56,27 @@ class Backend:
         return grpc.unary_unary_rpc_method_handler(beat)
 
 
-async def test_new_calls_leave_a_manager_that_said_goodbye_and_old_streams_finish() -> None:
+async def test_new_calls_leave_a_manager_that_sent_goaway_and_old_streams_finish() -> None:
     root = Root()
     first, second = Backend(), Backend()
     await first.server.start()
     await second.server.start()
     inner = [first.port]
     async with tls_proxy(root.issue("m1", "swarm-manager"), inner, alpn=True) as port:
-        caller = await dial(f"127.0.0.1:{port}", root.issue("w1"))
-        stream = as_generator(caller.server_stream("Dispatcher/Session", SESSION))
+        client = await dial(f"127.0.0.1:{port}", root.issue("w1"))
+        stream = as_generator(client.server_stream("Dispatcher/Session", SESSION))
         assert (await anext(stream)).session_id == "1"
-        await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+        await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         stopping = asyncio.create_task(first.server.stop(20))
         inner[0] = second.port
-        await eventually(lambda: not caller.connected)
+        await eventually(lambda: not client.connected)
         for _ in range(3):
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         assert (first.beats, second.beats) == (1, 3)
         first.finish.set()
         assert [message.session_id async for message in stream] == ["2"]
         await stopping
-        await caller.close()
+        await client.close()
         await second.server.stop(0)
 
 
@@ -87,19 +87,19 @@ async def test_connections_leave_nothing_behind() -> None:
     services = dummy_services([], {"Dispatcher/Session": served.session})
 
     async def one(number: int) -> None:
-        async with dialled(server, root.issue(f"w{number}")) as caller:
-            stream = caller.server_stream("Dispatcher/Session", SESSION)
+        async with dialled(server, root.issue(f"w{number}")) as client:
+            stream = client.server_stream("Dispatcher/Session", SESSION)
             await anext(stream)
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
             if number % 2:
-                connection_of(caller).abort()
+                connection_of(client).abort()
         _, writer = await asyncio.open_connection("127.0.0.1", server.port)
         writer.write(b"GET / HTTP/1.1\r\n\r\n")
         writer.close()
         with contextlib.suppress(Unavailable):
-            stranger = foreign.issue("w1", roots=root.pem)
-            async with dialled(server, stranger) as caller:
-                await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+            outsider = foreign.issue("w1", roots=root.pem)
+            async with dialled(server, outsider) as client:
+                await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
 
     async with serving(services, root.issue("m1", "swarm-manager")) as server:
         counts = []

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from swarmd.base.clock import SystemClock
-from swarmd.net import tlsconnection as link
+from swarmd.net import tlsconnection as tlsconnection
 from swarmd.rpc.tunnel import open_tls_connection
 from tests.harness.fakes.h2peer import HELLO
 from tests.harness.fakes.keyupdates import KeyUpdater, needs_library
@@ -20,21 +20,23 @@ from tests.wire.rpc_kit import Root, dummy_services, serving
 
 
 @needs_library
-async def test_answers_nobody_reads_are_not_kept_without_end(
+async def test_unread_responses_are_not_kept_without_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """A manager requests new keys and never reads an answer."""
+    """A manager requests new keys and never reads a response."""
     caplog.set_level(logging.INFO)
-    monkeypatch.setattr(link, "UNREAD_BYTES_MAX", 20_000)
-    monkeypatch.setattr(link, "LINGER_SECONDS", 0.1)
-    made = link.TlsConnection.connection_made
+    monkeypatch.setattr(tlsconnection, "UNREAD_BYTES_MAX", 20_000)
+    monkeypatch.setattr(tlsconnection, "LINGER_SECONDS", 0.1)
+    made = tlsconnection.TlsConnection.connection_made
 
-    def with_a_small_buffer(self: link.TlsConnection, transport: asyncio.BaseTransport) -> None:
+    def with_a_small_buffer(
+        self: tlsconnection.TlsConnection, transport: asyncio.BaseTransport
+    ) -> None:
         sock = transport.get_extra_info("socket")
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
         made(self, transport)
 
-    monkeypatch.setattr(link.TlsConnection, "connection_made", with_a_small_buffer)
+    monkeypatch.setattr(tlsconnection.TlsConnection, "connection_made", with_a_small_buffer)
     stop = threading.Event()
     root = Root()
     other = root.issue("m2", role="swarm-manager")
@@ -43,7 +45,7 @@ async def test_answers_nobody_reads_are_not_kept_without_end(
         client = await asyncio.to_thread(KeyUpdater, server.port, HELLO, tmp_path / "m2.pem")
         asking = asyncio.ensure_future(asyncio.to_thread(client.ask, stop))
         try:
-            await eventually(lambda: "bytes of answers are left unread" in caplog.text)
+            await eventually(lambda: "bytes of responses are left unread" in caplog.text)
             assert not len(server.clients)
         finally:
             stop.set()

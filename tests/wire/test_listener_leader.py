@@ -44,10 +44,10 @@ from tests.wire.test_listener_streams import SESSION, Endless
 
 
 class Follower:
-    """The leadership of a manager that follows the one `caller` is connected to."""
+    """The leadership of a manager that follows the one `client` is connected to."""
 
-    def __init__(self, caller: RpcClient | None = None) -> None:
-        self.caller = caller
+    def __init__(self, client: RpcClient | None = None) -> None:
+        self.client = client
         self.through: RpcClient | None = None
         self.leads = False
         self.asked = 0
@@ -81,9 +81,9 @@ class Follower:
         self.asked += 1
         if self.error:
             raise self.error.pop(0)
-        if self.caller is None:
+        if self.client is None:
             raise SwarmError(NO_LEADER)
-        return self.caller
+        return self.client
 
 
 class Pair:
@@ -116,7 +116,7 @@ async def cluster(overrides: dict[str, Any] | None = None) -> AsyncIterator[Pair
         ) as pair.follower,
         dialled(pair.leader, two) as pair.to_leader,
     ):
-        pair.leadership.caller = pair.to_leader
+        pair.leadership.client = pair.to_leader
         yield pair
 
 
@@ -124,13 +124,13 @@ PROXIED = [m for m in methods.table().values() if m.proxied or m.proxied_in_proc
 LOCAL = [m for m in methods.table().values() if m not in PROXIED]
 
 
-async def test_each_service_is_answered_where_the_tables_say() -> None:
+async def test_each_service_is_handled_where_the_tables_say() -> None:
     async with (
         cluster() as at,
-        dialled(at.follower, at.root.issue("m3", "swarm-manager")) as caller,
+        dialled(at.follower, at.root.issue("m3", "swarm-manager")) as client,
     ):
         for method in methods.table().values():
-            await call(caller, method.short, timeout=5)
+            await call(client, method.short, timeout=5)
         assert [seen.method for seen in at.at_leader] == [m.short for m in PROXIED]
         assert [seen.method for seen in at.at_follower] == [m.short for m in LOCAL]
         for seen in at.at_leader:
@@ -141,9 +141,9 @@ async def test_each_service_is_answered_where_the_tables_say() -> None:
         assert {seen.peer.forwarded_by for seen in at.at_follower} == {""}
 
 
-async def test_callers_address_is_the_callers_not_the_followers() -> None:
-    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as caller:
-        await call(caller, "Dispatcher/Heartbeat", timeout=5)
+async def test_the_remote_address_is_the_clients_not_the_followers() -> None:
+    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as client:
+        await call(client, "Dispatcher/Heartbeat", timeout=5)
         assert [one.remote_addr for one in at.follower.clients] == [
             at.at_leader[0].peer.remote_addr
         ]
@@ -160,16 +160,16 @@ async def test_metadata_of_a_forwarded_call() -> None:
             return methods.find(method).response()
 
     async with cluster() as at:
-        at.leadership.caller = Spy()
-        async with dialled(at.follower, at.root.issue("w1")) as caller:
+        at.leadership.client = Spy()
+        async with dialled(at.follower, at.root.issue("w1")) as client:
             await call(
-                caller,
+                client,
                 "Dispatcher/Heartbeat",
                 timeout=5,
                 metadata=(("x-note", "kept"), ("remote_addr", "forged")),
             )
-        async with dialled(at.follower, Credentials(at.root.pem)) as caller:
-            await call(caller, "CA/GetRootCACertificate", timeout=5)
+        async with dialled(at.follower, Credentials(at.root.pem)) as client:
+            await call(client, "CA/GetRootCACertificate", timeout=5)
     (worker, nobody) = got
     address = dict(worker)["redirect"]
     assert sorted(worker) == sorted(
@@ -189,8 +189,8 @@ async def test_metadata_of_a_forwarded_call() -> None:
 
 
 async def test_no_certificate_stays_no_certificate_through_a_follower() -> None:
-    async with cluster() as at, dialled(at.follower, Credentials(at.root.pem)) as caller:
-        await call(caller, "NodeCA/IssueNodeCertificate", timeout=5)
+    async with cluster() as at, dialled(at.follower, Credentials(at.root.pem)) as client:
+        await call(client, "NodeCA/IssueNodeCertificate", timeout=5)
         (seen,) = at.at_leader
         assert seen.peer.node_id == "" and seen.peer.roles == ()
         assert seen.peer.forwarded_by == "m2"
@@ -198,17 +198,17 @@ async def test_no_certificate_stays_no_certificate_through_a_follower() -> None:
 
 
 async def test_removed_node_is_stopped_at_the_follower() -> None:
-    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as caller:
+    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as client:
         at.cluster.removed.add("w1")
         with pytest.raises(PermissionDenied, match="node w1 was removed from swarm"):
-            await call(caller, "Dispatcher/Heartbeat", timeout=5)
+            await call(client, "Dispatcher/Heartbeat", timeout=5)
         assert not at.at_leader
 
 
 async def test_second_hop_is_refused() -> None:
     async with (
         cluster() as at,
-        dialled(at.follower, at.root.issue("m3", "swarm-manager")) as caller,
+        dialled(at.follower, at.root.issue("m3", "swarm-manager")) as client,
     ):
         metadata = (
             ("redirect", "10.0.0.9:4711"),
@@ -222,7 +222,7 @@ async def test_second_hop_is_refused() -> None:
                 ResourceExhausted,
                 match=r"^more than one redirect to leader from: \[10\.0\.0\.9:4711\]$",
             ):
-                await call(caller, short, timeout=5, metadata=metadata)
+                await call(client, short, timeout=5, metadata=metadata)
         assert not at.at_leader
 
 
@@ -231,9 +231,9 @@ async def test_errors_of_the_leader_arrive_unchanged() -> None:
         raise NotFound("node w1 not found")
 
     async with cluster({"Dispatcher/Heartbeat": gone}) as at:
-        async with dialled(at.follower, at.root.issue("w1")) as caller:
+        async with dialled(at.follower, at.root.issue("w1")) as client:
             with pytest.raises(NotFound, match=r"^node w1 not found$"):
-                await call(caller, "Dispatcher/Heartbeat", timeout=5)
+                await call(client, "Dispatcher/Heartbeat", timeout=5)
         assert at.leadership.asked == 1, "not retried"
 
 
@@ -241,9 +241,9 @@ async def test_closing_a_forwarded_stream_ends_it_at_the_leader() -> None:
     served = Endless()
     async with (
         cluster({"Dispatcher/Session": served.session}) as at,
-        dialled(at.follower, at.root.issue("w1")) as caller,
+        dialled(at.follower, at.root.issue("w1")) as client,
     ):
-        async with aclosing(caller.server_stream("Dispatcher/Session", SESSION)) as stream:
+        async with aclosing(client.server_stream("Dispatcher/Session", SESSION)) as stream:
             assert (await anext(stream)).session_id == "w1"
         await eventually(lambda: served.open == 0)
 
@@ -252,9 +252,9 @@ async def test_forwarded_stream_ends_when_the_leader_goes() -> None:
     served = Endless()
     async with (
         cluster({"Dispatcher/Session": served.session}) as at,
-        dialled(at.follower, at.root.issue("w1")) as caller,
+        dialled(at.follower, at.root.issue("w1")) as client,
     ):
-        stream = caller.server_stream("Dispatcher/Session", SESSION)
+        stream = client.server_stream("Dispatcher/Session", SESSION)
         await anext(stream)
         at.leader.end_streams(lambda method, peer: True)
         with pytest.raises(Unavailable):
@@ -262,60 +262,60 @@ async def test_forwarded_stream_ends_when_the_leader_goes() -> None:
 
 
 async def test_no_leader_is_said_at_once() -> None:
-    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as caller:
-        at.leadership.caller = None
+    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as client:
+        at.leadership.client = None
         for short in ("Dispatcher/Heartbeat", "Dispatcher/Session", "LogBroker/PublishLogs"):
             with pytest.raises(SwarmError) as refused:
-                await call(caller, short, timeout=5)
+                await call(client, short, timeout=5)
             assert refused.value.message == NO_LEADER
             assert refused.value.code == 2
 
 
-async def test_without_a_leader_a_member_that_joins_again_is_answered_here() -> None:
+async def test_without_a_leader_the_second_join_of_a_member_is_handled_here() -> None:
     """There may be no leader because that member's vote is missing."""
     async with (
         cluster() as at,
-        dialled(at.follower, at.root.issue("m3", "swarm-manager")) as caller,
+        dialled(at.follower, at.root.issue("m3", "swarm-manager")) as client,
     ):
-        at.leadership.caller = None
-        await call(caller, "RaftMembership/Join", timeout=5)
+        at.leadership.client = None
+        await call(client, "RaftMembership/Join", timeout=5)
         assert [seen.method for seen in at.at_follower] == ["RaftMembership/Join"]
         with pytest.raises(SwarmError, match="does not have a leader"):
-            await call(caller, "RaftMembership/Leave", timeout=5)
+            await call(client, "RaftMembership/Leave", timeout=5)
 
 
 async def test_the_managers_that_a_joining_node_knows_reach_the_leader() -> None:
     async with (
         cluster() as at,
-        dialled(at.follower, at.root.issue("m3", "swarm-manager")) as caller,
+        dialled(at.follower, at.root.issue("m3", "swarm-manager")) as client,
     ):
         for said in ([], [("swarmd-known-managers", "m1,m2")]):
-            await call(caller, "RaftMembership/Join", timeout=5, metadata=said)
+            await call(client, "RaftMembership/Join", timeout=5, metadata=said)
         assert [seen.peer.known_managers for seen in at.at_leader] == [None, {"m1", "m2"}]
 
 
-async def test_a_follower_that_became_leader_answers_itself() -> None:
-    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as caller:
+async def test_a_follower_that_became_leader_handles_the_call_itself() -> None:
+    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as client:
         at.leadership.leads = True
         for short in ("Dispatcher/Heartbeat", "Dispatcher/Session", "LogBroker/PublishLogs"):
-            await call(caller, short, timeout=5)
+            await call(client, short, timeout=5)
         assert not at.at_leader
         assert [seen.peer.forwarded_by for seen in at.at_follower] == ["", "", ""]
 
 
 async def test_connection_coming_up_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leaderproxy, "CONNECTION_POLL_SECONDS", 0.01)
-    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as caller:
+    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as client:
         at.leadership.error = [Unavailable("inactive"), Unavailable("inactive")]
-        await call(caller, "Dispatcher/Heartbeat", timeout=5)
+        await call(client, "Dispatcher/Heartbeat", timeout=5)
         assert at.leadership.asked == 3 and len(at.at_leader) == 1
 
 
-async def test_waiting_for_a_connection_ends_with_the_callers_deadline() -> None:
-    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as caller:
+async def test_waiting_for_a_connection_ends_with_the_calls_deadline() -> None:
+    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as client:
         at.leadership.error = [Unavailable("inactive")] * 9
         with pytest.raises(DeadlineExceeded):
-            await call(caller, "Dispatcher/Heartbeat", timeout=0.2)
+            await call(client, "Dispatcher/Heartbeat", timeout=0.2)
 
 
 @pytest.mark.parametrize("lost", [Disconnected, ClosedLocally])
@@ -342,31 +342,31 @@ async def test_unary_calls_are_repeated_once_on_the_next_leader(
             assert self.health == 3
             return await self.real.unary(method, request, **options)
 
-    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as caller:
+    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as client:
         electing = Electing(at.to_leader)
-        callers: list[Any] = [Dead(), electing]
+        clients: list[Any] = [Dead(), electing]
 
-        async def next_caller() -> Any:
-            return callers.pop(0) if len(callers) > 1 else callers[0]
+        async def next_client() -> Any:
+            return clients.pop(0) if len(clients) > 1 else clients[0]
 
-        monkeypatch.setattr(at.leadership, "leader_client", next_caller)
-        await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+        monkeypatch.setattr(at.leadership, "leader_client", next_client)
+        await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         assert [seen.peer.node_id for seen in at.at_leader] == ["w1"]
         assert at.leadership.waited == [0.05, 0.1, 0.2], "less and less often"
-        callers[:] = [Dead(), Dead()]
+        clients[:] = [Dead(), Dead()]
         with pytest.raises(DeadlineExceeded):
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=0.3)
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=0.3)
 
 
 async def test_real_lost_connection_counts_as_disconnected() -> None:
     root = Root()
     manager = root.issue("m1", "swarm-manager")
     async with serving(dummy_services([]), manager) as server:
-        caller = await dial(f"127.0.0.1:{server.port}", manager)
-        await call(caller, "Health/Check", timeout=5)
+        client = await dial(f"127.0.0.1:{server.port}", manager)
+        await call(client, "Health/Check", timeout=5)
     with pytest.raises(Disconnected):
-        await call(caller, "Health/Check", timeout=5)
-    await caller.close()
+        await call(client, "Health/Check", timeout=5)
+    await client.close()
     with pytest.raises(Disconnected):
         await dial(f"127.0.0.1:{server.port}", manager)
 
@@ -434,18 +434,18 @@ async def test_calls_of_other_nodes_never_go_to_a_relay() -> None:
 
 async def test_many_calls_at_once_through_a_follower() -> None:
     async with cluster() as at:
-        callers = [
+        clients = [
             await dial(f"127.0.0.1:{at.follower.port}", at.root.issue(f"w{n}")) for n in range(10)
         ]
         await asyncio.gather(
             *(
-                caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
-                for caller in callers
+                client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
+                for client in clients
                 for _ in range(20)
             )
         )
-        for caller in callers:
-            await caller.close()
+        for client in clients:
+            await client.close()
         names = sorted(seen.peer.node_id for seen in at.at_leader)
         assert names == sorted(f"w{n}" for n in range(10) for _ in range(20))
 
@@ -475,10 +475,10 @@ async def test_no_quorum_means_no_response() -> None:
     async with cluster() as at, dialled(at.follower, at.root.issue("m3", "swarm-manager")) as one:
         own = InProcess(dummy_services(at.at_follower), Peer("m2", local=True), at.leadership)
         at.leadership.leads = True
-        for caller in (own, one):
+        for client in (own, one):
             at.leadership.doubts = [NotLeader(NO_LEADER)]
             with pytest.raises(SwarmError, match="does not have a leader"):
-                await caller.unary(*NODES, timeout=5)
+                await client.unary(*NODES, timeout=5)
         assert not at.at_follower and not at.at_leader
 
 
@@ -511,12 +511,12 @@ async def test_a_follower_that_asked_a_deposed_leader_asks_the_next_one(
             ) as third,
             dialled(third, at.root.issue("m2", "swarm-manager")) as to_third,
         ):
-            callers = [to_third]
+            clients = [to_third]
 
-            async def next_caller() -> Any:
-                return callers.pop(0) if callers else at.to_leader
+            async def next_client() -> Any:
+                return clients.pop(0) if clients else at.to_leader
 
-            monkeypatch.setattr(at.leadership, "leader_client", next_caller)
+            monkeypatch.setattr(at.leadership, "leader_client", next_client)
             own = InProcess(dummy_services(at.at_follower), Peer("m2", local=True), at.leadership)
             await own.unary(*NODES, timeout=5)
             assert [seen.method for seen in at.at_leader] == ["Control/ListNodes"]
@@ -538,7 +538,7 @@ async def healthy(request: Any, peer: Peer) -> Any:
 async def test_a_repeated_change_that_is_refused_may_have_been_made(
     monkeypatch: pytest.MonkeyPatch, second: SwarmError, told: type[SwarmError]
 ) -> None:
-    """The connection broke after the change was made, so the second refusal proves nothing."""
+    """The connection broke after the change was made, so the second rejection proves nothing."""
 
     class Once(RpcClient):
         def __init__(self) -> None:

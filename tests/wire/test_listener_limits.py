@@ -179,16 +179,16 @@ async def garbage_outside(served: Served) -> None:
 
 
 async def oversized(served: Served) -> None:
-    async with dialled(served.server, served.root.issue("w2")) as caller:
+    async with dialled(served.server, served.root.issue("w2")) as client:
         update = api.UpdateTaskStatusRequest(session_id="x" * (9 << 20))
         with pytest.raises(ResourceExhausted):
-            await caller.unary("Dispatcher/UpdateTaskStatus", update, timeout=10)
-        await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+            await client.unary("Dispatcher/UpdateTaskStatus", update, timeout=10)
+        await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
 
 
 async def foreign(served: Served) -> None:
-    stranger = Root().issue("m1", "swarm-manager", roots=served.root.pem)
-    await refused(served, stranger)
+    outsider = Root().issue("m1", "swarm-manager", roots=served.root.pem)
+    await refused(served, outsider)
 
 
 async def expired(served: Served) -> None:
@@ -199,8 +199,8 @@ async def expired(served: Served) -> None:
 async def refused(served: Served, credentials: Credentials) -> None:
     # With TLS 1.3 the client finishes before its certificate is checked, so dial may succeed.
     with pytest.raises(Unavailable):
-        async with dialled(served.server, credentials) as caller:
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+        async with dialled(served.server, credentials) as client:
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
 
 
 BAD = [
@@ -264,23 +264,23 @@ async def test_a_client_without_alpn_is_served() -> None:
 
 async def test_many_silent_clients_do_not_delay_others() -> None:
     async with served(Limits(handshake_seconds=30)) as at:
-        crowd = [await at.raw() for _ in range(100)]
-        async with asyncio.timeout(5), dialled(at.server, at.root.issue("w1")) as caller:
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-        for _, writer in crowd:
+        connections = [await at.raw() for _ in range(100)]
+        async with asyncio.timeout(5), dialled(at.server, at.root.issue("w1")) as client:
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+        for _, writer in connections:
             writer.close()
 
 
 async def test_silent_connections_do_not_keep_a_node_out() -> None:
     async with served(Limits(handshake_seconds=30, handshakes_max=3)) as at:
-        crowd = [await at.raw() for _ in range(3)]
+        connections = [await at.raw() for _ in range(3)]
         await eventually(lambda: len(at.server._listener._connections) == 3)
-        async with dialled(at.server, at.root.issue("w1")) as caller:
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-            (oldest, _), *others = crowd
+        async with dialled(at.server, at.root.issue("w1")) as client:
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+            (oldest, _), *others = connections
             await ended(oldest)
             assert not any(reader.at_eof() for reader, _ in others)
-        for _, writer in crowd:
+        for _, writer in connections:
             writer.close()
         await eventually(lambda: not at.server._listener._connections)
 
@@ -297,25 +297,25 @@ async def test_silent_connections_do_not_interrupt_a_handshake() -> None:
             client.do_handshake()
         writer.write(outgoing.read())
         incoming.write(await reader.read(65536))
-        crowd = [await at.raw() for _ in range(10)]
-        await ended(crowd[0][0])
+        connections = [await at.raw() for _ in range(10)]
+        await ended(connections[0][0])
         client.do_handshake()
         writer.write(outgoing.read())
         await eventually(lambda: len(at.server.clients) == 1)
-        for _, one in [(reader, writer), *crowd]:
+        for _, one in [(reader, writer), *connections]:
             one.close()
 
 
 async def test_idle_anonymous_connections_do_not_keep_others_out() -> None:
     async with served(TWO_ANONYMOUS) as at, dialled(at.server, at.root.issue("w1")) as known:
         await known.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-        crowd = [await at.raw(at.context("h2")) for _ in range(2)]
+        connections = [await at.raw(at.context("h2")) for _ in range(2)]
         async with dialled(at.server, Credentials(at.root.pem)) as joiner:
             await call(joiner, "CA/GetRootCACertificate", timeout=5)
-            await ended(crowd[0][0])
-            assert not crowd[1][0].at_eof()
+            await ended(connections[0][0])
+            assert not connections[1][0].at_eof()
         await known.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-        for _, writer in crowd:
+        for _, writer in connections:
             writer.close()
 
 
@@ -388,8 +388,8 @@ async def test_a_connection_that_ended_leaves_no_garbage() -> None:
         gc.collect()  # what other tests have left
         gc.disable()
         try:
-            async with dialled(at.server, at.root.issue("w1")) as caller:
-                await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+            async with dialled(at.server, at.root.issue("w1")) as client:
+                await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
                 await eventually(lambda: len(at.server.clients) == 1)
             await eventually(lambda: not at.server._listener._connections)
             await eventually(lambda: not _connections_in_memory())
@@ -404,11 +404,11 @@ async def test_a_client_with_hundreds_of_certificates_is_hung_up_on(
     caplog.set_level(logging.INFO)
     async with served() as at:
         chain = b"".join(at.root.issue(f"n{n}").cert_pem for n in range(3))
-        async with dialled(at.server, at.root.issue("w1", chain=chain)) as caller:
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-        async with dialled(at.server, at.root.issue("w1", chain=40 * chain)) as caller:
+        async with dialled(at.server, at.root.issue("w1", chain=chain)) as client:
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+        async with dialled(at.server, at.root.issue("w1", chain=40 * chain)) as client:
             with pytest.raises(Unavailable):
-                await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+                await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         await eventually(lambda: "tls (a handshake of more than" in caplog.text)
         assert not [record for record in caplog.records if record.levelno > logging.INFO]
 
@@ -417,11 +417,11 @@ async def test_a_client_with_hundreds_of_certificates_is_hung_up_on(
 async def test_the_largest_message_depends_on_the_role(role: str, largest: int) -> None:
     async with served() as at:
         who = at.root.issue("w1") if role else Credentials(at.root.pem)
-        async with dialled(at.server, who) as caller:
+        async with dialled(at.server, who) as client:
             for size, refused in ((largest - 10, False), (largest + 1, True)):
                 request = api.IssueNodeCertificateRequest(token="x" * size)
                 with pytest.raises(ResourceExhausted) if refused else contextlib.nullcontext():
-                    await call(caller, "NodeCA/IssueNodeCertificate", request, timeout=10)
+                    await call(client, "NodeCA/IssueNodeCertificate", request, timeout=10)
 
 
 def test_limits_follow_the_open_files_granted() -> None:
@@ -456,11 +456,11 @@ async def test_unknown_methods_get_the_stock_response() -> None:
     services = [item for item in dummy_services([]) if type(item).__name__ != "NodeCA"]
     async with (
         serving(services, root.issue("m1", "swarm-manager")) as server,
-        dialled(server, root.issue("w1")) as caller,
+        dialled(server, root.issue("w1")) as client,
     ):
         with pytest.raises(Unimplemented, match=r"^unknown service docker\.swarmkit\.v1\.NodeCA$"):
-            await call(caller, "NodeCA/IssueNodeCertificate", timeout=5)
-        line = await caller._get_connection()
+            await call(client, "NodeCA/IssueNodeCertificate", timeout=5)
+        line = await client._get_connection()
         with pytest.raises(grpc.aio.AioRpcError) as error:
             await line._channel.unary_unary("/docker.swarmkit.v1.CA/Nonsense")(b"", timeout=5)
         assert error.value.details() == (
@@ -468,18 +468,18 @@ async def test_unknown_methods_get_the_stock_response() -> None:
         )
 
 
-async def test_unreadable_request_is_the_callers_fault_only() -> None:
+async def test_unreadable_request_is_the_clients_fault_only() -> None:
     import grpc
 
-    async with served() as at, dialled(at.server, at.root.issue("w1")) as caller:
-        line = await caller._get_connection()
+    async with served() as at, dialled(at.server, at.root.issue("w1")) as client:
+        line = await client._get_connection()
         with pytest.raises(grpc.aio.AioRpcError) as error:
             await line._channel.unary_unary("/docker.swarmkit.v1.Dispatcher/Heartbeat")(
                 b"\xff\xff\xff", timeout=5
             )
         assert error.value.code() is grpc.StatusCode.INTERNAL
         assert not at.seen
-        await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+        await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
 
 
 async def test_unusable_credentials_fail_at_start() -> None:
@@ -499,9 +499,9 @@ async def test_port_taken_fails_at_start() -> None:
             ):
                 pass
         assert refused.value.errno == errno.EADDRINUSE
-        async with dialled(at.server, at.root.issue("w1")) as caller:
+        async with dialled(at.server, at.root.issue("w1")) as client:
             with contextlib.suppress(SwarmError):
-                await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+                await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         assert at.seen
 
 
@@ -513,21 +513,21 @@ async def test_ports_come_and_go_while_it_serves() -> None:
         second = f"127.0.0.2:{at.server.port}"
         assert await server.listen_also(second)
         assert server.addresses == [first, second]
-        caller = await dial(second, for_worker)
+        client = await dial(second, for_worker)
         try:
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
             with pytest.raises(OSError, match="Cannot assign requested address"):
                 await server.listen_also(f"192.0.2.1:{at.server.port}")
             await server.stop_listening(second)
             assert server.addresses == [first]
             with pytest.raises(Unavailable):
                 await dial(second, for_worker)
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         finally:
-            await caller.close()
+            await client.close()
         await server.stop_listening(second)  # is closed already
-        async with dialled(server, for_worker) as caller:
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+        async with dialled(server, for_worker) as client:
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
     with pytest.raises(Unavailable):
         await server.listen_also(second)
 
@@ -541,8 +541,8 @@ async def test_a_wildcard_covers_every_address_of_both_families() -> None:
 
 
 async def test_a_manager_that_acknowledges_nothing_is_given_up() -> None:
-    async with served() as at, dialled(at.server, at.root.issue("w1")) as caller:
-        sock = connection_of(caller)._transport.get_extra_info("socket")
+    async with served() as at, dialled(at.server, at.root.issue("w1")) as client:
+        sock = connection_of(client)._transport.get_extra_info("socket")
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 20_000
 
 
@@ -556,11 +556,11 @@ async def test_invalid_text_is_mended_only_for_nodes_of_the_swarm(
     own, node = root.issue("m1", "swarm-manager"), root.issue(node_id) if node_id else None
     async with (
         serving(dummy_services(seen), own, cluster=Cluster({"removed"})) as server,
-        dialled(server, node or Credentials(root.pem)) as caller,
+        dialled(server, node or Credentials(root.pem)) as client,
     ):
         request = api.GetRootCACertificateResponse(certificate=b"s\xfc")  # the same field number
         with contextlib.nullcontext() if wanted else pytest.raises(SwarmError, match="unmarshal"):
-            await caller.unary("NodeCA/NodeCertificateStatus", request, timeout=5)
+            await client.unary("NodeCA/NodeCertificateStatus", request, timeout=5)
     assert [one.request.node_id for one in seen] == wanted
 
 
@@ -597,7 +597,7 @@ async def test_a_message_that_is_too_large_is_refused_by_its_length(role: str) -
         writer.close()
 
 
-async def test_no_header_changes_the_identity_of_a_caller() -> None:
+async def test_no_header_changes_the_identity_of_a_client() -> None:
     """The names by which gRPC knows its peers are no secret to users of the host."""
     async with served() as at, dialled(at.server, at.root.issue("m2", "swarm-manager")) as manager:
         await call(manager, "Health/Check", timeout=5)

@@ -32,7 +32,7 @@ def few_files() -> Limits:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-async def all_at_once(root: Root, crowd: list[Credentials], method: str, request: Any) -> int:
+async def all_at_once(root: Root, nodes: list[Credentials], method: str, request: Any) -> int:
     """Connect all, make a call on each connection, and keep it.
 
     Returns how many remain connected.
@@ -44,12 +44,12 @@ async def all_at_once(root: Root, crowd: list[Credentials], method: str, request
     ):
 
         async def come(credentials: Credentials) -> None:
-            caller = await dial(f"127.0.0.1:{server.port}", credentials, timeout=60)
-            stack.push_async_callback(caller.close)
-            await caller.unary(method, request, timeout=60)
+            client = await dial(f"127.0.0.1:{server.port}", credentials, timeout=60)
+            stack.push_async_callback(client.close)
+            await client.unary(method, request, timeout=60)
 
         async with asyncio.TaskGroup() as group:
-            for credentials in crowd:
+            for credentials in nodes:
                 group.create_task(come(credentials))
         return len(server.clients)
 
@@ -67,12 +67,12 @@ def on_uvloop(work: Coroutine[Any, Any, int]) -> int:
 def test_a_thousand_nodes_of_one_address_come_back_at_once() -> None:
     """This happens after a restart of their manager, or of the NAT in front of them."""
     root = Root()
-    crowd = [root.issue(f"w{number}") for number in range(NODES)]
-    assert on_uvloop(all_at_once(root, crowd, "Dispatcher/Heartbeat", HEARTBEAT)) == NODES
+    nodes = [root.issue(f"w{number}") for number in range(NODES)]
+    assert on_uvloop(all_at_once(root, nodes, "Dispatcher/Heartbeat", HEARTBEAT)) == NODES
 
 
 def test_a_hundred_nodes_of_one_address_join_at_once() -> None:
     root = Root()
-    crowd = [Credentials(root.pem)] * 100
+    nodes = [Credentials(root.pem)] * 100
     request = api.GetRootCACertificateRequest()
-    assert on_uvloop(all_at_once(root, crowd, "CA/GetRootCACertificate", request)) == len(crowd)
+    assert on_uvloop(all_at_once(root, nodes, "CA/GetRootCACertificate", request)) == len(nodes)

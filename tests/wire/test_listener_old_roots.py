@@ -54,16 +54,16 @@ async def test_a_replaced_rotation_keeps_connections_until_the_first_root_is_dro
     shown = trusting(second.issue("m2", MANAGER_ROLE, chain=first.cross(second)), third)
     async with (
         serving(dummy_services([]), lambda: current[0]) as server,
-        dialled(server, shown) as caller,
+        dialled(server, shown) as client,
     ):
-        await call(caller, "Health/Check", timeout=5)
+        await call(client, "Health/Check", timeout=5)
         current[0] = trusting(own, first, third)
         server.check_roots()
-        await call(caller, "Health/Check", timeout=5)
+        await call(client, "Health/Check", timeout=5)
         current[0] = own
         server.check_roots()
         with pytest.raises(Unavailable):
-            await call(caller, "Health/Check", timeout=5)
+            await call(client, "Health/Check", timeout=5)
 
 
 async def test_a_handshake_that_began_before_the_root_was_dropped(
@@ -74,7 +74,7 @@ async def test_a_handshake_that_began_before_the_root_was_dropped(
     current = [trusting(own, old, new)]
     async with serving(dummy_services([]), lambda: current[0]) as server:
 
-        def drop_the_root(link: object) -> None:
+        def drop_the_root(connection: object) -> None:
             current[0] = own
             server.check_roots()
 

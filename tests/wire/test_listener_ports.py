@@ -47,16 +47,16 @@ async def manager(host: str) -> AsyncIterator[tuple[Server, Credentials]]:
         yield server, root.issue("w1")
 
 
-async def responds(caller: RpcClient) -> None:
-    await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+async def responds(client: RpcClient) -> None:
+    await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
 
 
-async def answers_at(addr: str, worker: Credentials) -> None:
-    caller = await dial(addr, worker)
+async def responds_at(addr: str, worker: Credentials) -> None:
+    client = await dial(addr, worker)
     try:
-        await responds(caller)
+        await responds(client)
     finally:
-        await caller.close()
+        await client.close()
 
 
 async def demand_silent(addr: str, worker: Credentials) -> None:
@@ -89,7 +89,7 @@ def test_one_address_then_all_and_back(run: Run) -> None:
                     assert not await server.listen_also(everywhere), "open already"
                     assert not await server.listen_also(first), "by the wildcard"
                     assert server.addresses == [everywhere]
-                    await answers_at(first, worker)
+                    await responds_at(first, worker)
                     by_wildcard = await dial(other, worker)
                     await responds(by_wildcard)
                     demand_closed_to_others(everywhere)
@@ -99,7 +99,7 @@ def test_one_address_then_all_and_back(run: Run) -> None:
                     await demand_silent(other, worker)
                     await responds(by_wildcard)
                     await by_wildcard.close()
-                    await answers_at(first, worker)
+                    await responds_at(first, worker)
                 await responds(before)
 
     run(work())
@@ -110,7 +110,7 @@ def test_all_addresses_then_one(run: Run) -> None:
         async with manager("0.0.0.0") as (server, worker):
             one = f"127.0.0.1:{server.port}"
             assert not await server.listen_also(one), "it is one of all"
-            await answers_at(one, worker)
+            await responds_at(one, worker)
             assert server.addresses == [f"0.0.0.0:{server.port}"]
 
     run(work())
@@ -127,11 +127,11 @@ def test_a_wildcard_serves_ipv4_and_ipv6(run: Run, wildcard: str) -> None:
             for other in ("127.0.0.1", "0.0.0.0", "[::]"):
                 assert not await server.listen_also(f"{other}:{server.port}"), "by the wildcard"
             for addr in (first, f"127.0.0.1:{server.port}", f"127.0.0.5:{server.port}"):
-                await answers_at(addr, worker)
+                await responds_at(addr, worker)
             await server.stop_listening(everywhere)
             assert server.addresses == [first, f"127.0.0.1:{server.port}"]
             for addr in server.addresses:
-                await answers_at(addr, worker)
+                await responds_at(addr, worker)
 
     run(work())
 
@@ -140,19 +140,19 @@ def test_another_process_on_the_port_is_not_shared_with(run: Run) -> None:
     async def work() -> None:
         async with manager("127.0.0.1") as (server, worker):
             first = f"127.0.0.1:{server.port}"
-            with socket.create_server(("127.0.0.9", server.port)) as stranger:
+            with socket.create_server(("127.0.0.9", server.port)) as outsider:
                 async with dialled(server, worker) as before:
                     with pytest.raises(OSError, match="in use") as refused:
                         await server.listen_also(f"0.0.0.0:{server.port}")
                     assert refused.value.errno == errno.EADDRINUSE
                     await responds(before)
                 assert server.addresses == [first]
-                await answers_at(first, worker)
+                await responds_at(first, worker)
                 demand_closed_to_others(first)
                 await demand_silent(f"127.0.0.5:{server.port}", worker)
-                assert stranger.fileno() >= 0
-            assert await server.listen_also(f"0.0.0.0:{server.port}"), "the stranger has gone"
-            await answers_at(f"127.0.0.9:{server.port}", worker)
+                assert outsider.fileno() >= 0
+            assert await server.listen_also(f"0.0.0.0:{server.port}"), "the other listener has gone"
+            await responds_at(f"127.0.0.9:{server.port}", worker)
 
     run(work())
 
@@ -170,7 +170,7 @@ def test_a_wildcard_stays_if_what_it_replaced_cannot_be_had(
             monkeypatch.setattr(sockets, "_listening", gone)
             await server.stop_listening(everywhere)
             assert server.addresses == [everywhere]
-            await answers_at(f"127.0.0.1:{server.port}", worker)
-            await answers_at(f"127.0.0.5:{server.port}", worker)
+            await responds_at(f"127.0.0.1:{server.port}", worker)
+            await responds_at(f"127.0.0.5:{server.port}", worker)
 
     run(work())

@@ -76,8 +76,8 @@ async def watch(request: Any, peer: Any) -> AsyncIterator[api.WatchMessage]:
     await asyncio.Event().wait()
 
 
-async def begun(caller: RpcClient) -> AsyncIterator[Any]:
-    stream = caller.server_stream("Watch/Watch", api.WatchRequest())
+async def begun(client: RpcClient) -> AsyncIterator[Any]:
+    stream = client.server_stream("Watch/Watch", api.WatchRequest())
     await asyncio.wait_for(anext(stream), 5)
     return stream
 
@@ -185,14 +185,14 @@ async def as_m2(directory: Path) -> AsyncIterator[tuple[Manager, RpcClient]]:
         node = api.Node(id="m2", role=ROLE, spec=api.NodeSpec(desired_role=ROLE))
         await manager.committer.update(lambda tx: tx.create(node))
         shown = Credentials(start.ca_cert, chain, key)
-        caller = await dial(f"127.0.0.1:{manager.port}", shown)
-        yield manager, caller
-        await caller.close()
+        client = await dial(f"127.0.0.1:{manager.port}", shown)
+        yield manager, client
+        await client.close()
 
 
 async def test_a_manager_that_runs_does_so(tmp_path: Path) -> None:
-    async with as_m2(tmp_path) as (manager, caller):
-        stream = await begun(caller)
+    async with as_m2(tmp_path) as (manager, client):
+        stream = await begun(client)
         request = api.RemoveNodeRequest(node_id="m2", force=True)
         await manager.client.unary("Control/RemoveNode", request, timeout=10)
         with pytest.raises(PermissionDenied, match="node m2 was removed from swarm"):
@@ -202,8 +202,8 @@ async def test_a_manager_that_runs_does_so(tmp_path: Path) -> None:
 
 async def test_a_former_managers_certificate_gives_a_workers_rights(tmp_path: Path) -> None:
     unlock_key = api.GetUnlockKeyRequest()
-    async with as_m2(tmp_path) as (manager, caller):
-        await caller.unary("CA/GetUnlockKey", unlock_key, timeout=10)
+    async with as_m2(tmp_path) as (manager, client):
+        await client.unary("CA/GetUnlockKey", unlock_key, timeout=10)
 
         def demote(tx: Transaction) -> None:
             node = edit(tx.get(api.Node, "m2") or api.Node())
@@ -212,17 +212,17 @@ async def test_a_former_managers_certificate_gives_a_workers_rights(tmp_path: Pa
 
         await manager.committer.update(demote)
         with pytest.raises(PermissionDenied, match="node m2 is not a manager any more"):
-            await caller.unary("CA/GetUnlockKey", unlock_key, timeout=10)
+            await client.unary("CA/GetUnlockKey", unlock_key, timeout=10)
         with pytest.raises(PermissionDenied, match="node m2 is not a manager any more"):
-            await caller.unary("Control/ListSecrets", api.ListSecretsRequest(), timeout=10)
+            await client.unary("Control/ListSecrets", api.ListSecretsRequest(), timeout=10)
         _, csr = new_key_and_csr()  # it can still get the worker certificate that it needs
         request = api.IssueNodeCertificateRequest(csr=csr)
-        answer = await caller.unary("NodeCA/IssueNodeCertificate", request, timeout=10)
-        assert answer.node_id == "m2"
+        response = await client.unary("NodeCA/IssueNodeCertificate", request, timeout=10)
+        assert response.node_id == "m2"
 
 
 async def test_a_removed_node_is_refused_without_an_entry_in_the_blacklist(tmp_path: Path) -> None:
-    async with as_m2(tmp_path) as (manager, caller):
+    async with as_m2(tmp_path) as (manager, client):
         await manager.committer.update(lambda tx: tx.delete(api.Node, "m2"))
         with pytest.raises(PermissionDenied, match="node m2 was removed from swarm"):
-            await caller.unary("Control/ListSecrets", api.ListSecretsRequest(), timeout=10)
+            await client.unary("Control/ListSecrets", api.ListSecretsRequest(), timeout=10)

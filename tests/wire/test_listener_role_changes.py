@@ -23,10 +23,10 @@ def no_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener, "REGROUP_SECONDS", 0.0)
 
 
-async def send(caller: RpcClient, size: int) -> None:
+async def send(client: RpcClient, size: int) -> None:
     """Make a call that is open to everybody, with a request of more than `size` bytes."""
     request = api.HealthCheckRequest(service="x" * size)  # an unknown field for the method
-    await caller.unary("CA/GetRootCACertificate", request, timeout=10)
+    await client.unary("CA/GetRootCACertificate", request, timeout=10)
 
 
 async def set_role(manager: Manager, role: api.NodeRole) -> None:
@@ -38,54 +38,54 @@ async def set_role(manager: Manager, role: api.NodeRole) -> None:
     await manager.committer.update(change)
 
 
-async def replaced(caller: Any) -> None:
+async def replaced(client: Any) -> None:
     """Wait until the server accepts no new calls on the caller's connection."""
-    await eventually(lambda: not caller.connected)
+    await eventually(lambda: not client.connected)
 
 
 async def test_a_removed_manager_has_the_limits_of_an_anonymous_client(tmp_path: Path) -> None:
     size = Limits().anonymous.message_bytes_max
-    async with as_m2(tmp_path) as (manager, caller):
-        await send(caller, size)
+    async with as_m2(tmp_path) as (manager, client):
+        await send(client, size)
         request = api.RemoveNodeRequest(node_id="m2", force=True)
         await manager.client.unary("Control/RemoveNode", request, timeout=10)
-        await replaced(caller)
-        await send(caller, 1)
+        await replaced(client)
+        await send(client, 1)
         with pytest.raises(ResourceExhausted):
-            await send(caller, size)
+            await send(client, size)
 
 
 async def test_a_demoted_manager_has_the_limits_of_a_worker_until_it_is_promoted(
     tmp_path: Path,
 ) -> None:
     size = Limits().worker.message_bytes_max
-    async with as_m2(tmp_path) as (manager, caller):
-        await send(caller, size)
+    async with as_m2(tmp_path) as (manager, client):
+        await send(client, size)
         await set_role(manager, api.NodeRole.WORKER)
-        await replaced(caller)
-        await send(caller, size // 2)
+        await replaced(client)
+        await send(client, size // 2)
         with pytest.raises(ResourceExhausted):
-            await send(caller, size)
+            await send(client, size)
         await set_role(manager, api.NodeRole.MANAGER)
-        await replaced(caller)
-        await send(caller, size)
+        await replaced(client)
+        await send(client, size)
 
 
 async def test_without_a_leader_a_stored_worker_may_send_as_much_as_a_leader_does(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     size = Limits().worker.message_bytes_max
-    async with as_m2(tmp_path) as (manager, caller):
-        await send(caller, 1)
+    async with as_m2(tmp_path) as (manager, client):
+        await send(client, 1)
         await set_role(manager, api.NodeRole.WORKER)
-        await replaced(caller)
-        await send(caller, 1)
+        await replaced(client)
+        await send(client, 1)
         with monkeypatch.context() as patch:
             patch.setattr(manager.raft, "leader", lambda: None)
             manager.raft._listeners.call()
-            await replaced(caller)
-            await send(caller, size)
+            await replaced(client)
+            await send(client, size)
         manager.raft._listeners.call()
-        await replaced(caller)
+        await replaced(client)
         with pytest.raises(ResourceExhausted):
-            await send(caller, size)
+            await send(client, size)

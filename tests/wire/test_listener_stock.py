@@ -20,9 +20,9 @@ def tell(worker: subprocess.Popen[Any], line: str) -> list[str]:
     assert worker.stdin is not None and worker.stdout is not None
     worker.stdin.write(line + "\n")
     worker.stdin.flush()
-    answer = worker.stdout.readline().split()
-    assert answer[:1] == ["ok"], answer
-    return answer[1:]
+    response = worker.stdout.readline().split()
+    assert response[:1] == ["ok"], response
+    return response[1:]
 
 
 def test_a_worker_by_our_client_on_a_stock_manager_through_a_root_rotation() -> None:

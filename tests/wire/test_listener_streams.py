@@ -76,9 +76,9 @@ async def pair(overrides: dict[str, Callable[..., Any]]) -> AsyncIterator[tuple[
     manager = root.issue("m1", "swarm-manager")
     async with (
         serving(dummy_services([], overrides), manager) as server,
-        dialled(server, manager) as caller,
+        dialled(server, manager) as client,
     ):
-        yield server, caller
+        yield server, client
 
 
 @pytest.mark.parametrize("megabytes", [1, 16])
@@ -88,9 +88,9 @@ async def test_large_responses(megabytes: int) -> None:
     async def certificate(request: Any, peer: Peer) -> Any:
         return api.GetRootCACertificateResponse(certificate=data)
 
-    async with pair({"CA/GetRootCACertificate": certificate}) as (_, caller):
-        answer = await call(caller, "CA/GetRootCACertificate", timeout=20)
-    assert answer.certificate == data
+    async with pair({"CA/GetRootCACertificate": certificate}) as (_, client):
+        response = await call(client, "CA/GetRootCACertificate", timeout=20)
+    assert response.certificate == data
 
 
 async def test_large_requests_up_to_the_limit() -> None:
@@ -100,9 +100,9 @@ async def test_large_requests_up_to_the_limit() -> None:
         got.append(len(request.token))
         return api.IssueNodeCertificateResponse()
 
-    async with pair({"NodeCA/IssueNodeCertificate": token}) as (_, caller):
+    async with pair({"NodeCA/IssueNodeCertificate": token}) as (_, client):
         request = api.IssueNodeCertificateRequest(token="x" * (8 * MIB - 100))
-        await caller.unary("NodeCA/IssueNodeCertificate", request, timeout=20)
+        await client.unary("NodeCA/IssueNodeCertificate", request, timeout=20)
     assert got == [8 * MIB - 100]
 
 
@@ -111,8 +111,8 @@ async def test_long_server_stream_arrives_in_order() -> None:
         for number in range(500):
             yield api.SessionMessage(session_id=f"{number}-" + "x" * 40_000)
 
-    async with pair({"Dispatcher/Session": tasks}) as (_, caller):
-        got = [m async for m in caller.server_stream("Dispatcher/Session", SESSION, timeout=30)]
+    async with pair({"Dispatcher/Session": tasks}) as (_, client):
+        got = [m async for m in client.server_stream("Dispatcher/Session", SESSION, timeout=30)]
     assert [message.session_id.partition("-")[0] for message in got] == [
         str(number) for number in range(500)
     ]
@@ -130,12 +130,12 @@ async def test_long_client_stream_arrives_in_order() -> None:
         for number in range(1000):
             yield api.PublishLogsMessage(subscription_id=str(number))
 
-    async with pair({"LogBroker/PublishLogs": publish}) as (_, caller):
-        await caller.client_stream("LogBroker/PublishLogs", numbers(), timeout=30)
+    async with pair({"LogBroker/PublishLogs": publish}) as (_, client):
+        await client.client_stream("LogBroker/PublishLogs", numbers(), timeout=30)
     assert got == list(range(1000))
 
 
-async def test_server_may_answer_a_client_stream_early() -> None:
+async def test_server_may_respond_to_a_client_stream_early() -> None:
     async def publish(requests: AsyncIterator[Any], peer: Peer) -> Any:
         await anext(requests)
         return api.PublishLogsResponse()
@@ -145,10 +145,10 @@ async def test_server_may_answer_a_client_stream_early() -> None:
             yield api.PublishLogsMessage(subscription_id="x")
             await asyncio.sleep(0.01)
 
-    async with pair({"LogBroker/PublishLogs": publish}) as (_, caller):
+    async with pair({"LogBroker/PublishLogs": publish}) as (_, client):
         async with asyncio.timeout(5):
-            answer = await caller.client_stream("LogBroker/PublishLogs", endless())
-    assert answer == api.PublishLogsResponse()
+            response = await client.client_stream("LogBroker/PublishLogs", endless())
+    assert response == api.PublishLogsResponse()
 
 
 async def test_server_may_refuse_a_client_stream_early() -> None:
@@ -160,34 +160,34 @@ async def test_server_may_refuse_a_client_stream_early() -> None:
             yield api.PublishLogsMessage(subscription_id="x")
             await asyncio.sleep(0.01)
 
-    async with pair({"LogBroker/PublishLogs": publish}) as (_, caller):
+    async with pair({"LogBroker/PublishLogs": publish}) as (_, client):
         async with asyncio.timeout(5):
             with pytest.raises(NotFound, match=r"^unknown subscription ID$"):
-                await caller.client_stream("LogBroker/PublishLogs", endless())
+                await client.client_stream("LogBroker/PublishLogs", endless())
 
 
 async def test_closing_a_stream_ends_its_handler() -> None:
     served = Endless()
-    async with pair({"Dispatcher/Session": served.session}) as (_, caller):
-        async with aclosing(caller.server_stream("Dispatcher/Session", SESSION)) as stream:
+    async with pair({"Dispatcher/Session": served.session}) as (_, client):
+        async with aclosing(client.server_stream("Dispatcher/Session", SESSION)) as stream:
             assert (await anext(stream)).session_id == "m1"
             assert served.open == 1
         await eventually(lambda: served.open == 0)
-        await call(caller, "Health/Check", timeout=5)
+        await call(client, "Health/Check", timeout=5)
 
 
 async def test_hanging_up_ends_all_handlers() -> None:
     served = Endless()
-    async with pair({"Dispatcher/Session": served.session}) as (server, caller):
-        streams = [caller.server_stream("Dispatcher/Session", SESSION) for _ in range(3)]
+    async with pair({"Dispatcher/Session": served.session}) as (server, client):
+        streams = [client.server_stream("Dispatcher/Session", SESSION) for _ in range(3)]
         for stream in streams:
             await anext(stream)
-        await caller.close()
+        await client.close()
         await eventually(lambda: served.open == 0)
         with pytest.raises(SwarmError):
             await anext(streams[0])
         with pytest.raises(Unavailable):
-            await call(caller, "Health/Check")
+            await call(client, "Health/Check")
         assert len(server.calls) == 0
 
 
@@ -201,8 +201,8 @@ async def test_cancelling_a_call_cancels_its_handler() -> None:
         finally:
             left.set()
 
-    async with pair({"Health/Check": slow}) as (_, caller):
-        task = asyncio.create_task(call(caller, "Health/Check"))
+    async with pair({"Health/Check": slow}) as (_, client):
+        task = asyncio.create_task(call(client, "Health/Check"))
         await asyncio.wait_for(entered.wait(), 5)
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -210,7 +210,7 @@ async def test_cancelling_a_call_cancels_its_handler() -> None:
         await asyncio.wait_for(left.wait(), 5)
 
 
-async def test_deadline_reaches_the_caller_and_the_handler() -> None:
+async def test_deadline_reaches_the_client_and_the_handler() -> None:
     entered, left = asyncio.Event(), asyncio.Event()
 
     async def slow(request: Any, peer: Peer) -> Any:
@@ -220,11 +220,11 @@ async def test_deadline_reaches_the_caller_and_the_handler() -> None:
         finally:
             left.set()
 
-    async with pair({"Health/Check": slow}) as (_, caller):
+    async with pair({"Health/Check": slow}) as (_, client):
         # Connected already, so that the deadline only covers the start of the handler.
-        await call(caller, "Dispatcher/Heartbeat", timeout=20)
+        await call(client, "Dispatcher/Heartbeat", timeout=20)
         with pytest.raises(DeadlineExceeded):
-            await call(caller, "Health/Check", timeout=1.0)
+            await call(client, "Health/Check", timeout=1.0)
         assert entered.is_set(), "the deadline passed before it got there"
         await asyncio.wait_for(left.wait(), 20)
 
@@ -255,14 +255,14 @@ async def test_broken_request_stream_never_looks_whole(how: str) -> None:
             yield api.StreamRaftMessageRequest(message=message)
         await asyncio.Event().wait()
 
-    async with pair({"Raft/StreamRaftMessage": receive}) as (_, caller):
-        task = asyncio.create_task(caller.client_stream("Raft/StreamRaftMessage", parts()))
+    async with pair({"Raft/StreamRaftMessage": receive}) as (_, client):
+        task = asyncio.create_task(client.client_stream("Raft/StreamRaftMessage", parts()))
         await asyncio.wait_for(begun.wait(), 5)
         if how == "cancelled":
             task.cancel()
         elif how == "hung up":
-            assert caller._connection is not None
-            caller._connection.tunnel.connection.abort()
+            assert client._connection is not None
+            client._connection.tunnel.connection.abort()
         await asyncio.wait_for(over.wait(), 5)
         task.cancel()
         await asyncio.wait({task})
@@ -272,8 +272,8 @@ async def test_broken_request_stream_never_looks_whole(how: str) -> None:
 async def test_slow_reader_stops_the_sender() -> None:
     """Flow control works end to end: a caller that does not read costs one message, not all."""
     served = Endless()
-    async with pair({"Dispatcher/Session": served.flood}) as (_, caller):
-        async with aclosing(caller.server_stream("Dispatcher/Session", SESSION)) as stream:
+    async with pair({"Dispatcher/Session": served.flood}) as (_, client):
+        async with aclosing(client.server_stream("Dispatcher/Session", SESSION)) as stream:
             await anext(stream)
             before = -1
             async with asyncio.timeout(20):
@@ -285,27 +285,27 @@ async def test_slow_reader_stops_the_sender() -> None:
             for _ in range(40):
                 await anext(stream)
             assert served.sent > stopped
-            await call(caller, "Health/Check", timeout=5)
+            await call(client, "Health/Check", timeout=5)
         await eventually(lambda: served.open == 0)
 
 
 async def test_client_that_reads_no_bytes_at_all_stops_the_sender() -> None:
     served = Endless()
-    async with pair({"Dispatcher/Session": served.flood}) as (server, caller):
-        stream = caller.server_stream("Dispatcher/Session", SESSION)
+    async with pair({"Dispatcher/Session": served.flood}) as (server, client):
+        stream = client.server_stream("Dispatcher/Session", SESSION)
         await anext(stream)
-        assert caller._connection is not None
-        link = caller._connection.tunnel.connection
-        link.hold()
+        assert client._connection is not None
+        connection = client._connection.tunnel.connection
+        connection.hold()
         before = -1
         async with asyncio.timeout(20):
             while served.sent != before:
                 before = served.sent
                 await asyncio.sleep(0.3)
         assert served.sent < 40
-        async with dialled(server, caller.credentials) as other:
+        async with dialled(server, client.credentials) as other:
             await call(other, "Health/Check", timeout=5)
-        link.abort()
+        connection.abort()
         await eventually(lambda: served.open == 0)
         await as_generator(stream).aclose()
 
@@ -316,9 +316,9 @@ async def test_error_ends_a_stream_after_its_messages() -> None:
         raise Aborted("dispatcher is stopped")
 
     got: list[str] = []
-    async with pair({"Dispatcher/Session": session}) as (_, caller):
+    async with pair({"Dispatcher/Session": session}) as (_, client):
         with pytest.raises(Aborted, match=r"^dispatcher is stopped$"):
-            async for message in caller.server_stream("Dispatcher/Session", SESSION, timeout=5):
+            async for message in client.server_stream("Dispatcher/Session", SESSION, timeout=5):
                 got.append(message.session_id)
     assert got == ["1"]
 
@@ -330,9 +330,9 @@ async def test_every_error_code_crosses_the_wire(code: Code) -> None:
         error.code = code
         raise error
 
-    async with pair({"Health/Check": fail}) as (_, caller):
+    async with pair({"Health/Check": fail}) as (_, client):
         with pytest.raises(SwarmError) as got:
-            await call(caller, "Health/Check", timeout=5)
+            await call(client, "Health/Check", timeout=5)
     assert got.value.code == code
     assert got.value.message == "größer\nthan 'life' 100%"
 
@@ -343,22 +343,22 @@ async def test_unexpected_errors_are_logged_once_and_not_told(
     async def fail(request: Any, peer: Peer) -> Any:
         raise KeyError("inner detail")
 
-    async with pair({"Health/Check": fail}) as (_, caller):
+    async with pair({"Health/Check": fail}) as (_, client):
         with pytest.raises(Internal, match=r"^internal error in Health/Check$"):
-            await call(caller, "Health/Check", timeout=5)
+            await call(client, "Health/Check", timeout=5)
     (record,) = [item for item in caplog.records if item.levelname == "ERROR"]
     assert record.exc_info is not None and "inner detail" in str(record.exc_info[1])
 
 
-async def test_something_cancelled_inside_a_handler_is_answered() -> None:
+async def test_something_cancelled_inside_a_handler_gives_a_response() -> None:
     async def waits(request: Any, peer: Peer) -> Any:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         future.cancel()
         await future
 
-    async with pair({"Health/Check": waits}) as (_, caller):
+    async with pair({"Health/Check": waits}) as (_, client):
         with pytest.raises(SwarmError) as error:
-            await asyncio.wait_for(call(caller, "Health/Check"), 5)
+            await asyncio.wait_for(call(client, "Health/Check"), 5)
     assert error.value.code == Code.CANCELLED
 
 
@@ -366,9 +366,9 @@ async def test_very_long_error_text_still_arrives() -> None:
     async def fail(request: Any, peer: Peer) -> Any:
         raise NotFound("x" * 100_000)
 
-    async with pair({"Health/Check": fail}) as (_, caller):
+    async with pair({"Health/Check": fail}) as (_, client):
         with pytest.raises(NotFound) as got:
-            await call(caller, "Health/Check", timeout=5)
+            await call(client, "Health/Check", timeout=5)
     assert len(got.value.message) == 4096
 
 
@@ -382,9 +382,9 @@ async def test_broken_invariant_ends_the_server() -> None:
     ready = asyncio.Event()
     task = asyncio.create_task(server.run(ready, ["127.0.0.1:0"]))
     await ready.wait()
-    async with dialled(server, manager) as caller:
+    async with dialled(server, manager) as client:
         with pytest.raises(SwarmError):
-            await call(caller, "Health/Check", timeout=5)
+            await call(client, "Health/Check", timeout=5)
         await asyncio.wait({task}, timeout=5)
     assert task.done()
     error = task.exception()
@@ -401,10 +401,10 @@ async def test_shutdown_ends_endless_streams_at_once() -> None:
     async with Tasks() as tasks:
         running = tasks.spawn(server.run(ready, ["127.0.0.1:0"], grace=60.0), "server")
         await ready.wait()
-        callers = [await dial(f"127.0.0.1:{server.port}", manager) for _ in range(4)]
+        clients = [await dial(f"127.0.0.1:{server.port}", manager) for _ in range(4)]
         streams = [
-            caller.server_stream("Dispatcher/Session", SESSION)
-            for caller in callers
+            client.server_stream("Dispatcher/Session", SESSION)
+            for client in clients
             for _ in range(25)
         ]
         for stream in streams:
@@ -418,9 +418,9 @@ async def test_shutdown_ends_endless_streams_at_once() -> None:
             with pytest.raises(Unavailable):
                 await anext(stream)
         with pytest.raises(Unavailable):
-            await call(callers[0], "Health/Check", timeout=5)
-        for caller in callers:
-            await caller.close()
+            await call(clients[0], "Health/Check", timeout=5)
+        for client in clients:
+            await client.close()
 
 
 async def test_shutdown_lets_short_calls_finish() -> None:
@@ -438,13 +438,13 @@ async def test_shutdown_lets_short_calls_finish() -> None:
     async with Tasks() as tasks:
         running = tasks.spawn(server.run(ready, ["127.0.0.1:0"], grace=5.0), "server")
         await ready.wait()
-        async with dialled(server, manager) as caller:
-            answer = asyncio.create_task(call(caller, "Health/Check", timeout=5))
+        async with dialled(server, manager) as client:
+            response = asyncio.create_task(call(client, "Health/Check", timeout=5))
             await entered.wait()
             running.cancel()
             await asyncio.sleep(0.1)
             go.set()
-            assert await answer == api.HealthCheckResponse()
+            assert await response == api.HealthCheckResponse()
             await asyncio.wait({running}, timeout=3)
             assert running.done()
 
@@ -473,26 +473,26 @@ async def test_streams_are_ended_by_choice() -> None:
         await second.aclose()
 
 
-async def test_a_caller_connects_again_after_its_manager_came_back() -> None:
+async def test_a_client_connects_again_after_its_manager_came_back() -> None:
     root = Root()
     manager = root.issue("m1", "swarm-manager")
     seen: list[Seen] = []
     async with serving(dummy_services(seen), manager) as server:
         port = server.port
-        caller = await dial(f"127.0.0.1:{port}", root.issue("w1"))
-        await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-        assert caller.connected
+        client = await dial(f"127.0.0.1:{port}", root.issue("w1"))
+        await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+        assert client.connected
     with pytest.raises(Unavailable, match="connection error"):
-        await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-    assert not caller.connected
+        await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+    assert not client.connected
     async with serving(dummy_services(seen), manager, listen=f"127.0.0.1:{port}"):
-        await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-        assert caller.connected
+        await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+        assert client.connected
         await asyncio.gather(
-            *(caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5) for _ in range(50))
+            *(client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5) for _ in range(50))
         )
-        await caller.close()
-        await caller.close()
+        await client.close()
+        await client.close()
     assert len(seen) == 52
 
 
@@ -512,44 +512,44 @@ class Gate:
 async def test_a_retired_connection_ends_with_its_last_call() -> None:
     gate, served = Gate(), Endless()
     handlers = {"Dispatcher/Heartbeat": gate.heartbeat, "Dispatcher/Session": served.session}
-    async with pair(handlers) as (_, caller), asyncio.timeout(20):
-        stream = caller.server_stream("Dispatcher/Session", SESSION)
+    async with pair(handlers) as (_, client), asyncio.timeout(20):
+        stream = client.server_stream("Dispatcher/Session", SESSION)
         await anext(stream)
         async with Tasks() as tasks:
-            answer = tasks.spawn(caller.unary("Dispatcher/Heartbeat", HEARTBEAT), "beat")
+            response = tasks.spawn(client.unary("Dispatcher/Heartbeat", HEARTBEAT), "beat")
             await gate.asked.wait()
-            await caller.retire()
+            await client.retire()
             gate.open.set()
-            assert await answer == api.HeartbeatResponse()
-        assert caller.connected and served.open == 1, "the stream goes on"
+            assert await response == api.HeartbeatResponse()
+        assert client.connected and served.open == 1, "the stream goes on"
         await as_generator(stream).aclose()
-        assert not caller.connected
+        assert not client.connected
         with pytest.raises(Disconnected):
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT)
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT)
 
 
 async def test_retiring_an_idle_connection_closes_it() -> None:
-    async with pair({}) as (_, caller):
-        await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-        await caller.retire()
-        assert not caller.connected
+    async with pair({}) as (_, client):
+        await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+        await client.retire()
+        assert not client.connected
 
 
 async def test_a_call_closed_under_says_so() -> None:
     gate = Gate()
     async with (
-        pair({"Dispatcher/Heartbeat": gate.heartbeat}) as (_, caller),
+        pair({"Dispatcher/Heartbeat": gate.heartbeat}) as (_, client),
         asyncio.timeout(20),
     ):
 
         async def refused() -> SwarmError:
             with pytest.raises(ClosedLocally) as caught:
-                await caller.unary("Dispatcher/Heartbeat", HEARTBEAT)
+                await client.unary("Dispatcher/Heartbeat", HEARTBEAT)
             return caught.value
 
         async with Tasks() as tasks:
             ended = tasks.spawn(refused(), "beat")
             await gate.asked.wait()
-            await caller.close()
+            await client.close()
             error = await ended
     assert (error.code, error.message) == (1, "grpc: the client connection is closing")

@@ -35,8 +35,8 @@ from tests.wire.rpc_kit import (
 from tests.wire.test_listener_goaway import Backend
 
 
-async def beat(caller: Any) -> None:
-    await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+async def beat(client: Any) -> None:
+    await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
 
 
 def trusting(credentials: Credentials, *roots: Root) -> Credentials:
@@ -98,13 +98,13 @@ async def test_unusable_new_credentials_keep_the_old(caplog: pytest.LogCaptureFi
         current[0] = Credentials(root.pem, good.cert_pem, other.key_pem)
         caplog.set_level(logging.ERROR)
         for _ in range(3):
-            async with dialled(server, root.issue("w1")) as caller:
-                await beat(caller)
+            async with dialled(server, root.issue("w1")) as client:
+                await beat(client)
     assert len([line for line in caplog.records if "cannot be used" in line.message]) == 1
     assert "PRIVATE" not in caplog.text
 
 
-async def test_client_follows_a_rotation_it_has_not_heard_of() -> None:
+async def test_client_follows_a_rotation_it_does_not_know_of() -> None:
     """The manager shows [leaf by the new root, new root signed by the old].
 
     The client trusts the old.
@@ -114,9 +114,9 @@ async def test_client_follows_a_rotation_it_has_not_heard_of() -> None:
     seen: list[Seen] = []
     async with (
         serving(dummy_services(seen), manager) as server,
-        dialled(server, old.issue("w1")) as caller,
+        dialled(server, old.issue("w1")) as client,
     ):
-        await beat(caller)
+        await beat(client)
     assert seen[0].peer.node_id == "w1"
 
 
@@ -142,10 +142,10 @@ async def test_server_accepts_renewed_clients_during_a_rotation() -> None:
     renewed = new.issue("m2", "swarm-manager", chain=cross, roots=old.pem)
     seen: list[Seen] = []
     async with serving(dummy_services(seen), manager) as server:
-        async with dialled(server, renewed) as caller:
-            await call(caller, "Health/Check", timeout=5)
-        async with dialled(server, old.issue("w1")) as caller:
-            await beat(caller)
+        async with dialled(server, renewed) as client:
+            await call(client, "Health/Check", timeout=5)
+        async with dialled(server, old.issue("w1")) as client:
+            await beat(client)
     assert [item.peer.node_id for item in seen] == ["m2", "w1"]
 
 
@@ -157,8 +157,8 @@ async def test_client_that_missed_the_end_of_a_rotation_connects(rotates_again: 
         roots = new.pem + third.pem
         manager = third.issue("m1", "swarm-manager", chain=new.cross(third), roots=roots)
     worker = new.issue("w1", chain=old.cross(new), roots=old.pem)
-    async with serving(dummy_services([]), manager) as server, dialled(server, worker) as caller:
-        await beat(caller)
+    async with serving(dummy_services([]), manager) as server, dialled(server, worker) as client:
+        await beat(client)
 
 
 async def test_own_intermediate_counts_only_if_a_trusted_root_signed_it() -> None:
@@ -190,7 +190,7 @@ def _expired(old: Root, new: Root) -> bytes:
     return old.cross(new, days=-1)
 
 
-def _by_a_stranger(old: Root, new: Root) -> bytes:
+def _by_another_root(old: Root, new: Root) -> bytes:
     return Root().cross(new)
 
 
@@ -216,7 +216,7 @@ def _signed_in_an_unknown_way(old: Root, new: Root) -> bytes:
         _not_a_ca,
         _without_key_usage,
         _expired,
-        _by_a_stranger,
+        _by_another_root,
         _self_signed,
         _limited,
     ],
@@ -231,8 +231,8 @@ async def test_intermediates_no_root_vouches_for_are_refused_before_a_byte_is_sa
     refused = r"(?i)authentication handshake failed: .*certificate[ _]verify"
     async with serving(dummy_services(seen), manager) as server:
         with pytest.raises(Unavailable, match=refused):
-            async with dialled(server, old.issue("w1")) as caller:
-                await beat(caller)
+            async with dialled(server, old.issue("w1")) as client:
+                await beat(client)
         await eventually(lambda: not len(server.clients))
     assert not seen
 
@@ -258,8 +258,8 @@ async def test_an_anonymous_client_with_certificates_nobody_can_read_is_refused_
 
 
 async def test_a_good_intermediate_does_not_help_a_bad_leaf() -> None:
-    old, new, stranger = Root(), Root(), Root()
-    manager = stranger.issue("m1", "swarm-manager", chain=old.cross(new), roots=old.pem)
+    old, new, other_root = Root(), Root(), Root()
+    manager = other_root.issue("m1", "swarm-manager", chain=old.cross(new), roots=old.pem)
     async with serving(dummy_services([]), manager) as server:
         with pytest.raises(Unavailable):
             await dial(f"127.0.0.1:{server.port}", old.issue("w1"))
@@ -301,8 +301,8 @@ async def test_server_name_is_checked(role: str, name: str, fine: bool) -> None:
     root = Root()
     async with serving(dummy_services([]), root.issue("m1", role)) as server:
         if fine:
-            async with dialled(server, root.issue("w1"), server_name=name) as caller:
-                await beat(caller)
+            async with dialled(server, root.issue("w1"), server_name=name) as client:
+                await beat(client)
         else:
             with pytest.raises(Unavailable, match=r"(?i)hostname mismatch"):
                 await dial(f"127.0.0.1:{server.port}", root.issue("w1"), server_name=name)
@@ -331,12 +331,12 @@ async def test_certificate_that_expires_on_an_open_connection_is_worth_nothing()
     seen: list[Seen] = []
     credentials = root.issue("m1", "swarm-manager")
     server = Server(dummy_services(seen), lambda: credentials, Cluster(), None, clock=clock)
-    async with running(server), dialled(server, root.issue("w1")) as caller:
-        await beat(caller)
+    async with running(server), dialled(server, root.issue("w1")) as client:
+        await beat(client)
         clock.advance(100 * 86400)
         with pytest.raises(PermissionDenied, match="no verified chains for remote certificate"):
-            await beat(caller)
-        await call(caller, "NodeCA/IssueNodeCertificate", timeout=5)
+            await beat(client)
+        await call(client, "NodeCA/IssueNodeCertificate", timeout=5)
     assert [item.peer.node_id for item in seen] == ["w1", ""]
 
 
@@ -360,9 +360,9 @@ async def test_client_copes_with_managers_that_select_no_alpn() -> None:
     manager = root.issue("m1", "swarm-manager")
     async with tls_proxy(manager, [backend.port], alpn=False) as port:
         for credentials in (root.issue("w1"), Credentials(root.pem), Credentials(None)):
-            caller = await dial(f"127.0.0.1:{port}", credentials)
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-            await caller.close()
+            client = await dial(f"127.0.0.1:{port}", credentials)
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+            await client.close()
     await backend.server.stop(0)
     assert backend.beats == 3
 
@@ -382,5 +382,5 @@ async def test_a_manager_whose_certificate_expired_is_refused_with_the_times() -
     )
     async with serving(dummy_services([]), old) as server:
         with pytest.raises(Unavailable, match=words):
-            async with dialled(server, root.issue()) as caller:
-                await beat(caller)
+            async with dialled(server, root.issue()) as client:
+                await beat(client)

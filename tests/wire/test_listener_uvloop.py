@@ -44,26 +44,26 @@ async def everything() -> None:
                 await call(nobody, "CA/GetRootCACertificate")
         async with dialled(server, Credentials(root.pem)) as nobody:
             assert (await call(nobody, "CA/GetRootCACertificate")).certificate == data
-        async with dialled(server, root.issue("w1")) as caller:
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
-            async with aclosing(caller.server_stream("Dispatcher/Session", SESSION)) as stream:
+        async with dialled(server, root.issue("w1")) as client:
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+            async with aclosing(client.server_stream("Dispatcher/Session", SESSION)) as stream:
                 await anext(stream)
             await eventually(lambda: served.open == 0)
-            await call(caller, "LogBroker/PublishLogs", timeout=5)
+            await call(client, "LogBroker/PublishLogs", timeout=5)
             big = api.UpdateTaskStatusRequest(session_id="x" * (9 << 20))
             with pytest.raises(ResourceExhausted):
-                await caller.unary("Dispatcher/UpdateTaskStatus", big, timeout=5)
-            await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+                await client.unary("Dispatcher/UpdateTaskStatus", big, timeout=5)
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         with pytest.raises(Unavailable):
-            async with dialled(server, foreign.issue(roots=root.pem)) as stranger:
-                await stranger.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
+            async with dialled(server, foreign.issue(roots=root.pem)) as outsider:
+                await outsider.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
         reader, writer = await asyncio.open_connection("127.0.0.1", server.port)
         assert await asyncio.wait_for(reader.read(), 5) == b"", "silent clients are cut off"
         writer.close()
         renewed = new.issue("m1", "swarm-manager", chain=root.cross(new), roots=root.pem)
         current[0] = renewed
-        async with dialled(server, root.issue("w2")) as caller:
-            stream = caller.server_stream("Dispatcher/Session", SESSION)
+        async with dialled(server, root.issue("w2")) as client:
+            stream = client.server_stream("Dispatcher/Session", SESSION)
             await anext(stream)
     assert served.open == 0
     assert {item.peer.node_id for item in seen} == {"w1"}
@@ -80,18 +80,18 @@ def test_slow_reader_stops_the_sender_on_uvloop() -> None:
         services = dummy_services([], {"Dispatcher/Session": served.flood})
         async with (
             serving(services, root.issue("m1", "swarm-manager")) as server,
-            dialled(server, root.issue("w1")) as caller,
+            dialled(server, root.issue("w1")) as client,
         ):
-            async with aclosing(caller.server_stream("Dispatcher/Session", SESSION)) as stream:
+            async with aclosing(client.server_stream("Dispatcher/Session", SESSION)) as stream:
                 await anext(stream)
-                caller._connection.tunnel.connection.hold()
+                client._connection.tunnel.connection.hold()
                 before = -1
                 async with asyncio.timeout(20):
                     while served.sent != before:
                         before = served.sent
                         await asyncio.sleep(0.3)
                 assert served.sent < 40, "the server collects what nobody reads"
-                caller._connection.tunnel.connection.release()
+                client._connection.tunnel.connection.release()
                 for _ in range(60):
                     await anext(stream)
             await eventually(lambda: served.open == 0)

@@ -86,12 +86,12 @@ async def with_line(receiver: Receiver, work: Any, **overrides: Any) -> Ends:
     manager = root.issue("m1", "swarm-manager")
     async with serving(services(receiver, **overrides), manager) as server:
         addr = f"127.0.0.1:{server.port}"
-        link = PeerConnection(
+        connection = PeerConnection(
             2, addr, lambda to: dial(to, manager), ends.reports(), SeededEntropy(1)
         )
         async with asyncio.TaskGroup() as group, asyncio.timeout(30):
-            running = group.create_task(link.run())
-            await work(link, ends)
+            running = group.create_task(connection.run())
+            await work(connection, ends)
             running.cancel()
     return ends
 
@@ -100,10 +100,10 @@ async def test_a_snapshot_of_many_megabytes_arrives_whole() -> None:
     receiver = Receiver()
     sent = message(raftpb.MsgSnap, state(11 << 20))
 
-    async def work(link: PeerConnection, ends: Ends) -> None:
-        link.put(message(raftpb.MsgHeartbeat))
-        link.put(sent)
-        link.put(message(raftpb.MsgHeartbeat))
+    async def work(connection: PeerConnection, ends: Ends) -> None:
+        connection.put(message(raftpb.MsgHeartbeat))
+        connection.put(sent)
+        connection.put(message(raftpb.MsgHeartbeat))
         assert await ends.snapshots.get() is True
         kinds = [await receiver.got.get() for _ in range(3)]
         assert sorted(got.type for got in kinds) == [raftpb.MsgSnap, *[raftpb.MsgHeartbeat] * 2]
@@ -118,9 +118,9 @@ async def test_a_manager_without_streams_gets_single_calls() -> None:
     async def unknown(requests: Any, peer: Any) -> None:
         raise Unimplemented("unknown method StreamRaftMessage")
 
-    async def work(link: PeerConnection, ends: Ends) -> None:
+    async def work(connection: PeerConnection, ends: Ends) -> None:
         for _ in range(3):
-            link.put(message(raftpb.MsgSnap, state(5)))
+            connection.put(message(raftpb.MsgSnap, state(5)))
         for _ in range(3):
             await receiver.got.get()
             assert await ends.snapshots.get() is True
@@ -129,12 +129,12 @@ async def test_a_manager_without_streams_gets_single_calls() -> None:
     assert ends.lost == []
 
 
-async def test_a_removed_sender_hears_of_it_over_the_wire() -> None:
+async def test_a_removed_sender_learns_of_it_over_the_wire() -> None:
     receiver = Receiver()
     receiver.membership.remove(1)
 
-    async def work(link: PeerConnection, ends: Ends) -> None:
-        link.put(message(raftpb.MsgHeartbeat))
+    async def work(connection: PeerConnection, ends: Ends) -> None:
+        connection.put(message(raftpb.MsgHeartbeat))
         await ends.removed.wait()
 
     assert (await with_line(receiver, work)).lost == [2]

@@ -1,4 +1,4 @@
-"""The endpoint for a manager's address: its checks, the call to the node, and the answer."""
+"""The endpoint for a manager's address: its checks, the call to the node, and the response."""
 
 from __future__ import annotations
 

@@ -110,7 +110,7 @@ async def gone(tmp_path: Path, image: str) -> int:
         return (await ask(rest, image, {}))[0]
 
 
-async def test_a_registry_cannot_answer_with_another_manifest(tmp_path: Path) -> None:
+async def test_a_registry_cannot_return_another_manifest(tmp_path: Path) -> None:
     async with serving_registry() as registry, serving(tmp_path) as rest:
         digest = registry.add("box", "1", {"config": 5})
         registry.content[f"box/manifests/{digest}"] = (MANIFEST, b"{}")

@@ -196,7 +196,7 @@ async def test_large_uploads_are_streamed(tmp_path: Path, chunked: bool) -> None
     assert digests == [hashlib.sha256(data).hexdigest()]
 
 
-async def test_the_engine_may_answer_before_the_upload_is_over(tmp_path: Path) -> None:
+async def test_the_engine_may_respond_before_the_upload_is_over(tmp_path: Path) -> None:
     async def play(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await read_head(reader)
         writer.write(OK + b"Transfer-Encoding: chunked\r\n\r\n4\r\nstep\r\n")
@@ -246,7 +246,7 @@ async def test_a_reply_cut_short_ends_the_clients_connection(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("reply", [b"", b"SSH-2.0-x\r\n\r\n", b"HTTP/1.1 200"])
-async def test_an_engine_that_does_not_answer_is_a_bad_gateway(
+async def test_an_engine_that_does_not_respond_is_a_bad_gateway(
     tmp_path: Path, reply: bytes
 ) -> None:
     async def play(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -254,8 +254,8 @@ async def test_an_engine_that_does_not_answer_is_a_bad_gateway(
         writer.write(reply)
 
     async with beside(tmp_path, play) as rest:
-        answer = await rest.call("GET", "/containers/json")
-        assert answer.status == 502 and answer.message.startswith("the container engine")
+        response = await rest.call("GET", "/containers/json")
+        assert response.status == 502 and response.message.startswith("the container engine")
 
 
 UPGRADE = b"Connection: Upgrade\r\nUpgrade: tcp\r\n"
@@ -464,7 +464,7 @@ async def test_a_client_that_keeps_sending_after_the_end_is_cut(
             await cut.wait()
 
 
-def answer_as_go(listener: socket.socket) -> None:
+def respond_as_go(listener: socket.socket) -> None:
     """Run an engine that does not read the request's body, as Go's server behaves.
 
     If the connection is to be closed, it closes it with the body unread, which resets it. Otherwise
@@ -489,7 +489,7 @@ async def test_a_body_the_engine_does_not_read_does_not_lose_its_response(tmp_pa
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(path)
         listener.listen()
-        engine = asyncio.ensure_future(asyncio.to_thread(answer_as_go, listener))
+        engine = asyncio.ensure_future(asyncio.to_thread(respond_as_go, listener))
         async with serving(tmp_path, FakeBackend(), engine=path) as rest:
             statuses = [
                 (await rest.call("POST", "/v1.41/containers/x/kill?signal=WINCH", {})).status

@@ -1,6 +1,6 @@
 """The recorded requests of every docker command for swarms.
 
-Each command runs on a cluster with the objects that it was shown, and must get the answers of the
+Each command runs on a cluster with the objects that it was shown, and must get the responses of the
 stock engine.
 """
 
@@ -56,7 +56,7 @@ NEWER = ("NoNewPrivileges",)
 
 
 def still(body: Any, *moving: str) -> Any:
-    """Return an answer without the members that differ between runs."""
+    """Return a response without the members that differ between runs."""
     if isinstance(body, list):
         return [still(item, *moving) for item in body]
     if isinstance(body, dict):

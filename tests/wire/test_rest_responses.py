@@ -33,7 +33,7 @@ def get(path: str, *headers: str, version: str = "1.1", method: str = "GET") -> 
     return "\r\n".join(lines).encode()
 
 
-async def test_requests_in_one_packet_are_answered_in_order(tmp_path: Path) -> None:
+async def test_requests_in_one_packet_are_handled_in_order(tmp_path: Path) -> None:
     async with serving(tmp_path) as rest:
         closing = get("/v1.41/unknown", "Connection: close")
         whole = await said(rest, get("/nodes/a/b/c/d") + get("/v9.9/nodes") + closing)
@@ -57,7 +57,7 @@ async def test_a_head_request_gets_no_body(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("headers", [(), ("Connection: keep-alive",)])
-async def test_an_old_client_is_answered_in_its_version(
+async def test_an_old_client_gets_responses_of_its_version(
     tmp_path: Path, headers: tuple[str, ...]
 ) -> None:
     async with serving(tmp_path) as rest:
@@ -84,13 +84,13 @@ async def test_a_client_that_reads_nothing_is_disconnected(
     piece, path = b"x" * 100_000, str(tmp_path / "s")
     disconnected = asyncio.Event()
 
-    async def answer(request: web.BaseRequest) -> web.StreamResponse:
+    async def respond(request: web.BaseRequest) -> web.StreamResponse:
         if request.path == "/silent":
             assert isinstance(request.protocol, Handler)
             request.protocol.lost_callbacks.append(disconnected.set)
         return web.Response(body=piece * 50)
 
-    server = RawServer(answer)
+    server = RawServer(respond)
     listener = await asyncio.get_running_loop().create_unix_server(server, path)
     try:
         reader, writer = await asyncio.open_unix_connection(path)

@@ -416,10 +416,13 @@ async def test_a_service_on_a_network_that_is_missing_responses_500(tmp_path: Pa
     control.responses["Control/ListNetworks"] = api.ListNetworksResponse()
     none = "could not find the corresponding predefined swarm network: network none not found"
     async with serving(tmp_path, FakeBackend(client=control)) as rest:
-        for name, answer in (("nosuch", (500, "network nosuch not found")), ("none", (404, none))):
+        for name, response in (
+            ("nosuch", (500, "network nosuch not found")),
+            ("none", (404, none)),
+        ):
             task = {"ContainerSpec": {"Image": IMAGE}, "Networks": [{"Target": name}]}
             reply = await rest.call("POST", "/services/create", {"Name": "a", "TaskTemplate": task})
-            assert (reply.status, reply.message) == answer
+            assert (reply.status, reply.message) == response
 
 
 @pytest.mark.parametrize("query", ["stdout=1", "stdout=1&tail=x", "stdout=1&since=x"])
@@ -506,7 +509,7 @@ async def test_pieces_of_a_long_line_are_joined(tmp_path: Path, follow: int) -> 
 
 
 @pytest.mark.parametrize(("tail", "asked"), [(0, -1), (1, -66), (2**63 - 1, -(2**63))])
-async def test_the_tail_has_room_for_the_pieces_of_a_long_line(
+async def test_the_tail_holds_all_pieces_of_a_long_line(
     tmp_path: Path, tail: int, asked: int
 ) -> None:
     control = FakeControl()

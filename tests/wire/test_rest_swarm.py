@@ -391,10 +391,10 @@ async def test_managers_leave_only_by_force(
     tmp_path: Path, nodes: list[api.Node] | None, ending: str
 ) -> None:
     backend = FakeBackend()
-    answer: Any = NotLeader(NO_LEADER)
+    response: Any = NotLeader(NO_LEADER)
     if nodes is not None:
-        answer = api.ListNodesResponse(nodes=nodes)
-    backend.client.responses["Control/ListNodes"] = answer
+        response = api.ListNodesResponse(nodes=nodes)
+    backend.client.responses["Control/ListNodes"] = response
     async with serving(tmp_path, backend) as rest:
         reply = await rest.call("POST", "/swarm/leave")
         assert (reply.status, reply.message) == (503, texts.LEAVE_MANAGER + ending)
@@ -403,7 +403,7 @@ async def test_managers_leave_only_by_force(
         assert backend.asked == [("leave", True)]
 
 
-async def test_workers_leave_freely_and_managers_in_trouble_are_warned(tmp_path: Path) -> None:
+async def test_workers_leave_freely_and_inactive_managers_are_warned(tmp_path: Path) -> None:
     backend = FakeBackend(WORKER)
     async with serving(tmp_path, backend) as rest:
         assert (await rest.call("POST", "/swarm/leave")).status == 200

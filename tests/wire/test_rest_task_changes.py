@@ -92,7 +92,7 @@ async def test_a_reader_that_is_too_slow_is_cut_off(
         await connection.close()
 
 
-async def test_a_worker_cannot_answer(tmp_path: Path) -> None:
+async def test_a_worker_refuses(tmp_path: Path) -> None:
     async with serving(tmp_path, FakeBackend(state=WORKER)) as rest:
         reply = await rest.call("GET", PATH)
         assert reply.status == 503

@@ -109,7 +109,7 @@ async def test_what_no_token_can_be_is_refused(
         assert harness.store.view().count(api.Resource) == 0
 
 
-async def test_answers_say_that_a_stock_manager_leads(tmp_path: Path) -> None:
+async def test_responses_say_that_a_stock_manager_leads(tmp_path: Path) -> None:
     async with a_manager(tmp_path, stock_leader="m2") as (_, rest):
         warnings = [texts.STOCK_LEADER.format("m2")]
         assert (await made(rest))["Warnings"] == warnings

@@ -43,8 +43,8 @@ async def test_a_local_user_cannot_make_connections_to_managers_fail() -> None:
         attacker.start()
         try:
             for _ in range(50):
-                async with dialled(server, root.issue("w1")) as caller:
-                    await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
+                async with dialled(server, root.issue("w1")) as client:
+                    await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
         finally:
             stop.set()
             attacker.join()
@@ -60,9 +60,9 @@ async def test_private_sockets_work_in_a_directory_with_a_long_path(
     root = Root()
     async with (
         serving(dummy_services([]), root.issue("m1", "swarm-manager")) as server,
-        dialled(server, root.issue("w1")) as caller,
+        dialled(server, root.issue("w1")) as client,
     ):
-        await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
+        await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
         assert not list(directory.iterdir())
 
 
@@ -73,11 +73,11 @@ def test_calls_go_on_while_the_process_starts_children() -> None:
         root = Root()
         async with (
             serving(dummy_services([]), root.issue("m1", "swarm-manager")) as server,
-            dialled(server, root.issue("w1")) as caller,
+            dialled(server, root.issue("w1")) as client,
         ):
             for _ in range(20):
                 beat = asyncio.create_task(
-                    caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
+                    client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
                 )
                 command = ("ls", "-l", "/proc/self/fd/")
                 child = await asyncio.create_subprocess_exec(*command, stdout=subprocess.PIPE)
@@ -93,8 +93,8 @@ async def test_a_tunnel_has_no_name_on_the_host() -> None:
     root = Root()
     async with (
         serving(dummy_services([]), root.issue("m1", "swarm-manager")) as server,
-        dialled(server, root.issue("w1")) as caller,
+        dialled(server, root.issue("w1")) as client,
     ):
-        line = await caller._get_connection()
+        line = await client._get_connection()
         assert where(line.tunnel.target).endswith(" (deleted)")
-        await caller.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
+        await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)

@@ -161,7 +161,7 @@ def test_a_key_is_of_no_use_later() -> None:
         sessions.use(key, KEY_SECONDS + 1)
 
 
-def test_the_oldest_session_makes_room() -> None:
+def test_the_oldest_session_is_evicted() -> None:
     sessions = Sessions(SeededEntropy(1))
     first, second = sessions.open(), sessions.open()
     for _ in range(SESSIONS_MAX - 1):

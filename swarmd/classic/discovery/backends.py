@@ -237,7 +237,7 @@ async def watch(
             async with asyncio.timeout(max(heartbeat_seconds, FETCH_TIMEOUT_SECONDS)):
                 found = await backend.fetch()
         except (TimeoutError, SwarmError) as caught:
-            error = caught if isinstance(caught, SwarmError) else Aborted("discovery: no answer")
+            error = caught if isinstance(caught, SwarmError) else Aborted("discovery: no response")
             if error.message != reported:
                 on_error(error)
             reported = error.message

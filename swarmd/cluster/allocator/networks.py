@@ -9,13 +9,13 @@ from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network, ip_interface
 
 from swarmd import api
+from swarmd.cluster.allocator.allocations import OVERLAY, VXLAN_OPTION, is_allocated, vxlan_ids
 from swarmd.cluster.allocator.ipam import (
     CannotAllocate,
     parse_address,
     parse_pools,
     parse_subnet,
 )
-from swarmd.cluster.allocator.ledger import OVERLAY, VXLAN_OPTION, is_allocated, vxlan_ids
 from swarmd.cluster.allocator.reservations import Reservations
 from swarmd.cluster.allocator.subnets import Block
 from swarmd.cluster.model.defaults import DEFAULT_POOL, SUBNET_BITS

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 
 from swarmd import api
+from swarmd.cluster.allocator.allocations import is_allocated, is_overlay
 from swarmd.cluster.allocator.ipam import CannotAllocate
-from swarmd.cluster.allocator.ledger import is_allocated, is_overlay
 from swarmd.cluster.allocator.reservations import Reservations
 from swarmd.cluster.allocator.tasks import refuse
 from swarmd.cluster.store import View, edit

@@ -12,8 +12,8 @@ from itertools import islice
 
 from swarmd import api
 from swarmd.base.limits import ENTRY_BYTES_MAX
+from swarmd.cluster.allocator.allocations import Allocations, Cursors, is_allocated
 from swarmd.cluster.allocator.ipam import CannotAllocate
-from swarmd.cluster.allocator.ledger import Cursors, Ledger, is_allocated
 from swarmd.cluster.allocator.networks import allocate, allocation_order, first_ingress, pools_of
 from swarmd.cluster.allocator.nodes import (
     attach,
@@ -50,8 +50,8 @@ OBJECT_BYTES_MAX = ENTRY_BYTES_MAX - 512
 class Allocator(Planner):
     """Gives addresses to networks, services, tasks and nodes, and then moves new tasks to PENDING.
 
-    Between plans it keeps data derived from the stored objects: the ledger, the networks that have
-    no addresses yet, and the nodes and services that may need something (`_suspects` and
+    Between plans it keeps data derived from the stored objects: the allocations, the networks that
+    have no addresses yet, and the nodes and services that may need something (`_suspects` and
     `_services`, which may contain too many, never too few). Nodes that found a network full wait in
     `_starved` until an address is freed: the usual ingress network has room for only 253. Events
     keep this data up to date; it is built again when the store has changed without them. Its
@@ -72,7 +72,7 @@ class Allocator(Planner):
 
     def __init__(self) -> None:
         self._stamp: object = None
-        self._ledger = Ledger()
+        self._allocations = Allocations()
         self._suspects: dict[str, None] = {}
         self._starved: dict[str, str] = {}  # node id -> the reason
         self._services: dict[str, None] = {}
@@ -102,9 +102,9 @@ class Allocator(Planner):
             self._suspects[obj.node_id] = None
             return [KEY]
         if event.action is Action.DELETE:
-            freed = self._ledger.strike(obj)
+            freed = self._allocations.strike(obj)
         else:
-            freed = self._ledger.enter(obj)
+            freed = self._allocations.enter(obj)
         if not (freed or self._waiting) and _keeps_attachments(event):
             return []  # as when a node registers; its own address only matters to new networks
         if freed or isinstance(obj, api.Network):
@@ -126,7 +126,7 @@ class Allocator(Planner):
         cursors = context.memo
         if not isinstance(cursors, Cursors):
             cursors = Cursors(addresses=after_newest_tasks(view))
-        reservations = Reservations(self._ledger, cursors)
+        reservations = Reservations(self._allocations, cursors)
         failures: dict[str, str] = {}
         changes: list[Change] = self._networks(view, reservations, failures)
         for step in (self._endpoints, self._nodes, partial(self._tasks, now=context.now)):
@@ -213,7 +213,7 @@ class Allocator(Planner):
             if node is None:
                 del self._suspects[id]
                 continue
-            used = self._ledger.networks_used_on(id)
+            used = self._allocations.networks_used_on(id)
             draft, errors = attach(node, wanted_networks(view, used, ingress), reservations)
             if errors:
                 self._starved[id] = "; ".join(errors.values())
@@ -270,7 +270,7 @@ class Allocator(Planner):
         self._suspects.update((id, None) for id in ids if id)
 
     def _rebuild(self, view: View) -> None:
-        self._ledger = Ledger.of(view)
+        self._allocations = Allocations.of(view)
         self._suspects = {node.id: None for node in view.all(api.Node)}
         self._starved = {}
         self._services = {service.id: None for service in view.all(api.Service)}

@@ -7,6 +7,7 @@ from functools import partial
 from ipaddress import IPv4Network
 
 from swarmd import api
+from swarmd.cluster.allocator.allocations import VXLAN_IDS, Allocations, Cursors
 from swarmd.cluster.allocator.ipam import (
     Address,
     CannotAllocate,
@@ -15,7 +16,6 @@ from swarmd.cluster.allocator.ipam import (
     next_number,
     next_subnet,
 )
-from swarmd.cluster.allocator.ledger import VXLAN_IDS, Cursors, Ledger
 from swarmd.cluster.allocator.subnets import Block, Subnets
 from swarmd.cluster.model.resources import Port
 from swarmd.cluster.model.states import NO_ADDRESS
@@ -32,11 +32,11 @@ RECENT_MAX = 256
 class Reservations:
     """What is in use while the allocator makes a plan, so that nothing is given twice.
 
-    This is what stored objects use (the `Ledger`) and what the plan has taken so far.
+    This is what stored objects use (the `Allocations`) and what the plan has taken so far.
     """
 
-    def __init__(self, ledger: Ledger, cursors: Cursors) -> None:
-        self._ledger = ledger
+    def __init__(self, allocations: Allocations, cursors: Cursors) -> None:
+        self._allocations = allocations
         self._subnet = cursors.subnet
         self._vxlan = cursors.vxlan
         self._positions = cursors.addresses
@@ -61,7 +61,7 @@ class Reservations:
             positions = {
                 key: number
                 for key, number in {**positions, **recent}.items()
-                if key[0] in self._networks or self._ledger.blocks(key[0])
+                if key[0] in self._networks or self._allocations.blocks(key[0])
             }
             recent = {}
         return Cursors(self._subnet, self._vxlan, self._port, positions, recent, dict(failures))
@@ -72,7 +72,7 @@ class Reservations:
         Subnets that contain a node's own address are left out: containers could not reach the node.
         Raises `CannotAllocate` if no subnet is free.
         """
-        hosts = self._ledger.hosts
+        hosts = self._allocations.hosts
         subnet = next_subnet(
             pools,
             bits,
@@ -114,7 +114,7 @@ class Reservations:
 
         Returns the address. Raises CannotAllocate if `wanted`, or every address, is in use.
         """
-        held, assigned = self._ledger.holders(network_id), self._addresses.get(network_id, ())
+        held, assigned = self._allocations.holders(network_id), self._addresses.get(network_id, ())
 
         def is_taken(number: int) -> bool:
             return number in held or number in assigned
@@ -182,7 +182,7 @@ class Reservations:
 
     def block_of(self, network_id: str, address: Address) -> Block | None:
         """Return the subnet of a network that contains `address`, or None."""
-        blocks = self._ledger.blocks(network_id)
+        blocks = self._allocations.blocks(network_id)
         return next((block for block in blocks if address in block.subnet), None)
 
     def any_address(self, network: api.Network) -> str:
@@ -190,7 +190,7 @@ class Reservations:
 
         Raises CannotAllocate when the network has no free address.
         """
-        blocks = self._ledger.blocks(network.id)
+        blocks = self._allocations.blocks(network.id)
         for block in sorted(blocks, key=lambda block: block.subnet.version):
             try:
                 address = self.take_address(network.id, block)
@@ -213,7 +213,7 @@ class Reservations:
         return self._recent.get(key, self._positions.get(key, 0))
 
     def _overlapping(self, subnet: Subnet) -> Iterator[Block]:
-        yield from self._ledger.subnets.overlapping(subnet)
+        yield from self._allocations.subnets.overlapping(subnet)
         yield from self._subnets.overlapping(subnet)
 
     def _give(self, network_id: str, number: int) -> None:
@@ -222,7 +222,7 @@ class Reservations:
         self._undo.append(partial(assigned.discard, number))
 
     def _is_vxlan_taken(self, number: int) -> bool:
-        return number in self._vxlans or self._ledger.holds_vxlan(number)
+        return number in self._vxlans or self._allocations.holds_vxlan(number)
 
     def _is_port_taken(self, protocol: int, number: int) -> bool:
-        return (protocol, number) in self._ports or self._ledger.holds_port((protocol, number))
+        return (protocol, number) in self._ports or self._allocations.holds_port((protocol, number))

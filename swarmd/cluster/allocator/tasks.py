@@ -7,8 +7,8 @@ from ipaddress import ip_network
 
 from swarmd import api
 from swarmd.base.timestamps import seconds, timestamp
+from swarmd.cluster.allocator.allocations import NextAddresses, is_allocated, is_overlay
 from swarmd.cluster.allocator.ipam import CannotAllocate, parse_address
-from swarmd.cluster.allocator.ledger import NextAddresses, is_allocated, is_overlay
 from swarmd.cluster.allocator.reservations import Reservations
 from swarmd.cluster.allocator.services import needs_endpoint, uses_ingress
 from swarmd.cluster.allocator.subnets import Block

@@ -107,9 +107,9 @@ def check_external(effect: SignExternally, chain_pem: bytes) -> bytes:
         issued = chains.parse(chain_pem)
         wanted = certificates.csr_public_key(effect.csr)
     except CAError as error:
-        raise ExternalCAError(f"the external CA's answer cannot be used: {error}") from error
+        raise ExternalCAError(f"the external CA's response cannot be used: {error}") from error
     if not issued:
-        raise ExternalCAError("the external CA's answer holds no certificate")
+        raise ExternalCAError("the external CA's response holds no certificate")
     subject = chains.subject_of(issued[0])
     granted = tuple(role for role in subject.roles if role in (MANAGER_ROLE, WORKER_ROLE))
     fits = (
@@ -119,7 +119,7 @@ def check_external(effect: SignExternally, chain_pem: bytes) -> bytes:
         and chains.spki(issued[0]) == keys.spki(wanted)
     )
     if not fits:
-        raise ExternalCAError("the external CA's answer is a certificate for something else")
+        raise ExternalCAError("the external CA's response is a certificate for something else")
     return pem.normalize(chain_pem) + effect.intermediates
 
 

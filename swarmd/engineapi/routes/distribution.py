@@ -75,7 +75,7 @@ async def pinned(context: Context, image: str, auth: str) -> str:
     try:
         return str(reference._replace(digest=str(found["Descriptor"]["digest"])))
     except (TypeError, KeyError):
-        raise unavailable("the answer contains no digest") from None
+        raise unavailable("the response contains no digest") from None
 
 
 # The name of an image may contain slashes.

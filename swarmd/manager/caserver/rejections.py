@@ -66,7 +66,7 @@ class RejectedJoins:
     def _write_down(self, reason: str, detail: str, address: str, node_id: str = "") -> None:
         _joins.labels("refused", reason).inc()
         # Unauthenticated clients cannot use up the budget of nodes that had a valid token.
-        kind, now = "node" if node_id else "stranger", asyncio.get_running_loop().time()
+        kind, now = "node" if node_id else "unauthenticated", asyncio.get_running_loop().time()
         taken = self._entries.take(kind, detail, now, address)
         if taken is not None:
             self._audit.note("node-join", taken, node=node_id, address=address, result=REFUSED)

@@ -533,4 +533,4 @@ def translated(prefix: str = "", *, gone_is_fine: bool = False) -> Iterator[None
     except ValueError as error:
         raise TaskFailed(str(error)) from error
     except (LookupError, TypeError, AttributeError) as error:  # unexpected fields
-        raise TaskFailed(f"{NOUN} sent an unusable answer: {error!r:.200}") from error
+        raise TaskFailed(f"{NOUN} sent an unusable response: {error!r:.200}") from error

@@ -40,7 +40,7 @@ class PeerRecord(Struct, frozen=True):
     """The address `ip` is at `mac` (lower case), behind the VXLAN endpoint `host`.
 
     `owner` is the gossip name of the node that wrote the record, and `key` is the same as that of
-    the container's `EndpointRecord`. A node's balancer address has no such partner.
+    the container's `EndpointRecord`. A node's balancer address has no such counterpart.
     """
 
     ip: IPv4Address

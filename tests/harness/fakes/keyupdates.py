@@ -1,4 +1,4 @@
-"""A hostile TLS client: it requests new session keys again and again, and never reads an answer."""
+"""A hostile TLS client: it requests new session keys without end, and never reads a response."""
 
 from __future__ import annotations
 

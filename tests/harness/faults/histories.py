@@ -133,7 +133,7 @@ class Client:
                 await self.swap(key)
 
     async def read(self, key: str) -> bool:
-        """Read the config `key` and record the answer. Returns False if it could not be read."""
+        """Read the config `key` and record the response. Returns False if it could not be read."""
         begun = asyncio.get_running_loop().time()
         try:
             async with self._http.get(f"http://x/configs/{key}") as response:
@@ -229,7 +229,7 @@ async def record(
                 end = loop.time() + HEAL_SECONDS
                 while not await client.read(key):
                     if loop.time() > end:
-                        raise TimeoutError(f"no answer {HEAL_SECONDS} s after all was healed")
+                        raise TimeoutError(f"no response {HEAL_SECONDS} s after all was healed")
                     await asyncio.sleep(0.1)
     finally:
         for client in clients:
@@ -238,7 +238,7 @@ async def record(
 
 
 def run_seed(nodes: Sequence[Node], seed: int, seconds: float) -> Outcome:
-    """Let clients and faults work on running managers, as `seed` decides, and check the answers."""
+    """Let clients and faults work on running managers, as `seed` decides, and check the history."""
     before = elections(nodes)
     recorder, failure = asyncio.run(record(nodes, seed, seconds, make_keys(nodes[0], seed)))
     led = elections(nodes)

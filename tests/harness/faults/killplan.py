@@ -75,7 +75,7 @@ class Roles:
         after = self.after(plan.change)
         gone = set(dead)
         if plan.change.subject in self.stock and plan.change.subject not in self.managers:
-            # A stock node may forget that it became a member if it did not get the answer.
+            # A stock node may forget that it became a member if it did not get the response.
             gone.add(plan.change.subject)
         return _is_quorum(self.managers - dead, self.managers) and _is_quorum(after - gone, after)
 

@@ -52,7 +52,7 @@ HOSTS = 5
 FOUNDERS = 3  # managers at the start; of the other hosts one is a worker and one is outside
 KILLS_PER_SWARM = 10
 # Latest moment of a kill, in seconds after the request. If a change ends earlier, the kill follows
-# immediately. Changes of roles are different, because they take effect after the answer.
+# immediately. Changes of roles are different, because they take effect after the response.
 MOMENT_SECONDS_MAX = {"join": 2.0, "promote": 4.0, "demote": 3.0, "move": 1.0}
 # Time limits from a kill to the next accepted write. The first is for groups that elect a leader
 # after 1.1 to 1.4 s. The second allows two failed elections with stock timing (10 to 19 s).

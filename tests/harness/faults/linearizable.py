@@ -1,7 +1,7 @@
 """Check whether a history of concurrent operations is linearizable.
 
 Uses the search of Wing and Gong with Lowe's improvement. An operation takes effect at one moment
-between its call and its answer. The checker looks for an order of these moments in which a
+between its call and its response. The checker looks for an order of these moments in which a
 sequential model gives every observed answer. An operation with unknown result may take effect at
 any time after its call, or never.
 
@@ -38,12 +38,12 @@ class Op(Generic[A]):
 
     @property
     def known(self) -> bool:
-        """Whether there was an answer that tells the result."""
+        """Whether there was a response that tells the result."""
         return self.ended < inf
 
 
 class NotLinearizable(AssertionError):
-    """No order of the operations explains their answers.
+    """No order of the operations explains their responses.
 
     The text shows where the longest attempt failed.
     """
@@ -53,7 +53,7 @@ class TooHard(RuntimeError):
     """The search was stopped at its limit, without a result."""
 
 
-# The model: returns the state after an action, or None if the action's answer is impossible.
+# The model: returns the state after an action, or None if the action's response is impossible.
 Step: TypeAlias = Callable[[S, A], S | None]
 
 
@@ -188,7 +188,7 @@ class Read:
 class Swap:
     """Write `value` if the version is still `expected`. Each value is written only once.
 
-    `refused`: the answer was that the version has changed.
+    `refused`: the response was that the version has changed.
     """
 
     expected: int
@@ -214,7 +214,7 @@ def check_register(
 
     No value is written twice on purpose, so each value has one version, which reads show. A write
     that took effect twice appears as one value with two versions. With `stale_answers`, reads and
-    refusals may show an old state, and only accepted writes are checked. Raises like `check`.
+    rejections may show an old state, and only accepted writes are checked. Raises like `check`.
     """
     versions = {initial.value: initial.version}
     for op in history:

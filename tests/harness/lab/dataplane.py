@@ -1,7 +1,7 @@
 """Network services on the hosts of a `Lan`, without swarmd and without an engine.
 
 The test plays swarmd through the real client, and a namespace with macvlan interfaces stands in for
-a container. Each answers on `PORT`, over TCP and UDP, with its name and the address that it saw.
+a container. Each responds on `PORT`, over TCP and UDP, with its name and the address that it saw.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ class DaemonProcess(abc.ABC):
         self._socket: Path | None = None
         self._stack = contextlib.ExitStack()
         self.start_seconds = 0.0
-        """Seconds of the last start, from forking to the first answer."""
+        """Seconds of the last start, from forking to the first response."""
         self._cli = cli
         self._process: subprocess.Popen[Any] | None = None
 

@@ -45,7 +45,7 @@ class Rest:
         self._connection.close()
 
     def open(self, method: str, path: str, body: Any = None) -> http.client.HTTPResponse:
-        """Make a request. Returns the answer before its body is read."""
+        """Make a request. Returns the response before its body is read."""
         headers = {"Content-Type": "application/json"} if body is not None else {}
         text = json.dumps(body) if body is not None else None
         self._connection.request(method, path, text, headers)
@@ -60,7 +60,7 @@ class Rest:
         return _decoded(response, response.read())
 
     def timed(self, method: str, path: str, body: Any = None) -> tuple[float, Any]:
-        """Make a request. Returns its seconds, without those for connecting, and the answer."""
+        """Make a request. Returns its seconds, without those for connecting, and the response."""
         self.call("HEAD", "/_ping")  # to open the connection before the measurement
         begun = time.perf_counter()
         response = self.open(method, path, body)

@@ -1,4 +1,4 @@
-"""Functions that create and update services through the Control service, or expect a refusal."""
+"""Functions that create and update services through the Control service, or expect a rejection."""
 
 from __future__ import annotations
 

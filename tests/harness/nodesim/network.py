@@ -54,7 +54,7 @@ class Network:
         return next((host for host in self.hosts if addr in host.addrs), None)
 
     def connects(self, client: Host, server: Host) -> bool:
-        """Whether `client` gets an answer when it connects to `server`."""
+        """Whether `client` gets a response when it connects to `server`."""
         cut = (client, server) in self.cut or (server, client) in self.cut
         return client.powered and server.powered and not cut and (client, server) not in self.barred
 

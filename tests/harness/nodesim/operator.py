@@ -1,4 +1,4 @@
-"""What operators and clients ask of the swarm, and the checks of the answers."""
+"""What operators and clients ask of the swarm, and the checks of the responses."""
 
 from __future__ import annotations
 

@@ -221,7 +221,7 @@ class Scenario:
         return host, kind, via
 
     def join_all(self) -> None:
-        """All strangers join at once, with a token that admits fewer."""
+        """All hosts outside the swarm join at once, with a token that admits fewer."""
         for host in filter(_is_outside_swarm, self._world.hosts):
             host.process.spawn(self._operator.join(host, self._manager(), "limited"))
 

@@ -464,7 +464,7 @@ class Failovers:
         self._change(raftpb.ConfChangeRemoveNode, member.id)
         self._linger(0.5, 1.0)
         if member.node is not None:
-            # It may not know that it was removed. In a real group a peer's answer would tell it.
+            # It may not know that it was removed. In a real group a peer's response would tell it.
             self.world.stop(member)
 
     def _change(self, kind: raftpb.ConfChangeType, id: int) -> None:

@@ -192,7 +192,7 @@ class Group:
 def incoming(kind: raftpb.MessageType, origin: int, to: int, **fields: int) -> raftpb.Message:
     """Return a message as another member would send it.
 
-    `fields`: term, log_term, index, commit; for a refusal also reject and hint.
+    `fields`: term, log_term, index, commit; for a rejection also reject and hint.
     """
     reject, hint = fields.pop("reject", 0), fields.pop("hint", 0)
     message = new_message(

@@ -296,7 +296,7 @@ class Live:
             self.world.note("hand over to", heir)
             self.world.touched(leaders[-1])
 
-    # -- troubles ----------------------------------------------------------------------------
+    # -- faults ------------------------------------------------------------------------------
 
     def _up(self) -> Member | None:
         """Return a random running member, often the newest leader, or None if none is running."""

@@ -141,7 +141,7 @@ class Group:
     ) -> One:
         """Create a member without starting it.
 
-        `joined` is the answer to its Join call; None is for the first member of a group.
+        `joined` is the response to its Join call; None is for the first member of a group.
         """
         self._seed += 1
         clock, entropy = SystemClock(), SeededEntropy(self._seed)

@@ -68,14 +68,14 @@ def store_of(*objects: Object) -> Store:
     return store
 
 
-def plan_twice(planner: Planner, store: Store, key: Key, moment: PlanContext) -> Plan:
+def plan_twice(planner: Planner, store: Store, key: Key, context: PlanContext) -> Plan:
     """Let a planner compute the changes for `key` twice, and return them.
 
     Fails if the two results differ, or if they write fields that the planner does not own.
     """
-    seeded = replace(moment)
+    seeded = replace(context)
     first = planner.plan(store.view(), key, seeded)
-    again = planner.plan(store.view(), key, replace(a_context(moment.now), memo=moment.memo))
+    again = planner.plan(store.view(), key, replace(a_context(context.now), memo=context.memo))
     assert first == again, "planning twice on the same view gave two plans"
     demand_ownership(planner, first, store.view())
     store.verify()

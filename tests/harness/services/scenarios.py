@@ -192,7 +192,7 @@ class _Run:
         await self._swarm.add_node(node, name)
 
     async def step(self, step: Mapping[str, Any]) -> None:
-        """Carry out one step. Records the swarm's answer, and which tasks run afterwards."""
+        """Carry out one step. Records the swarm's response, and which tasks run afterwards."""
         self._log.phase = len(self._steps)
         loop = asyncio.get_running_loop()
         begun, said = loop.time(), "ok"

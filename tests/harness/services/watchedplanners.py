@@ -27,16 +27,16 @@ class Watched(Planner):
         self.burst_seconds = planner.burst_seconds
 
     def all_keys(self, view: View) -> Iterable[Key]:
-        """Return the wrapped planner's answer: all keys that may need a plan."""
+        """Return the wrapped planner's response: all keys that may need a plan."""
         return self._planner.all_keys(view)
 
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
-        """Return the wrapped planner's answer: the keys to plan again because of an event."""
+        """Return the wrapped planner's response: the keys to plan again because of an event."""
         return self._planner.keys_for(event, view)
 
-    def plan(self, view: View, key: Key, moment: PlanContext) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Return the wrapped planner's plan for `key`, after checking which fields it changes."""
-        plan = self._planner.plan(view, key, moment)
+        plan = self._planner.plan(view, key, context)
         demand_ownership(self, plan, view)
         return plan
 
@@ -44,16 +44,16 @@ class Watched(Planner):
 class Twice(Watched):
     """Wraps a planner, lets it make every plan twice, and checks that both are equal."""
 
-    def plan(self, view: View, key: Key, moment: PlanContext) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Return the plan, after comparing it with a second one made with the same ids."""
         ids: list[str] = []
 
         def new_id() -> str:
-            ids.append(moment.new_id())
+            ids.append(context.new_id())
             return ids[-1]
 
-        first = self._planner.plan(view, key, replace(moment, new_id=new_id))
-        again = replace(moment, new_id=partial(next, iter(ids)))
+        first = self._planner.plan(view, key, replace(context, new_id=new_id))
+        again = replace(context, new_id=partial(next, iter(ids)))
         if first != self._planner.plan(view, key, again):
             raise InvariantViolation(f"{self.name} made two plans for {key}")
         return first

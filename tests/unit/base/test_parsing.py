@@ -82,8 +82,8 @@ def test_fields_that_take_longer_count_more(field: bytes, count: int) -> None:
 
 
 def test_a_response_that_names_such_a_node_is_read() -> None:
-    answer = api.ListNodesResponse(nodes=[a_node(), api.Node(id="other")])
-    read = methods.find("Control/ListNodes").parse(go_bytes(answer))
+    response = api.ListNodesResponse(nodes=[a_node(), api.Node(id="other")])
+    read = methods.find("Control/ListNodes").parse(go_bytes(response))
     assert [node.id for node in read.nodes] == ["n", "other"]
 
 

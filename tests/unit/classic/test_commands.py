@@ -279,6 +279,6 @@ async def test_join_goes_on_when_the_service_is_away(caplog: pytest.LogCaptureFi
     assert "nobody there" in caplog.text
 
 
-def test_a_command_of_swarm_mode_is_answered_with_its_program() -> None:
+def test_a_command_of_swarm_mode_names_its_program() -> None:
     ran = CliRunner().invoke(program, ["init", "--advertise-addr", "eth0"])
     assert ran.exit_code and "run 'swarmctl init'" in ran.output

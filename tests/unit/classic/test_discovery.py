@@ -223,7 +223,7 @@ def test_who_fills_the_file_loses_clusters_to_newcomers(tmp_path: Path) -> None:
     registry.close()
 
 
-def test_clusters_registered_in_once_make_room_after_a_day(tmp_path: Path) -> None:
+def test_clusters_registered_in_once_are_evicted_after_a_day(tmp_path: Path) -> None:
     registry = opened(tmp_path / "d.db", RegistryLimits(clusters_max=3))
     tokens = [registry.create(0.0) for _ in range(3)]
     for token in tokens:
@@ -360,8 +360,8 @@ async def test_a_full_disk_during_a_sweep_ends_nothing(
 
 async def test_web_pages_are_refused(tmp_path: Path) -> None:
     async with serving(tmp_path / "d.db", ManualClock()) as port:
-        link = TcpClient(f"127.0.0.1:{port}", "hub", None)
-        head, _ = await link.call("POST", "/clusters", headers={"Origin": "http://evil.example"})
+        client = TcpClient(f"127.0.0.1:{port}", "hub", None)
+        head, _ = await client.call("POST", "/clusters", headers={"Origin": "http://evil.example"})
         assert head.status == 403
 
 

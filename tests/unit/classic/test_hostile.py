@@ -86,7 +86,7 @@ async def odd_engine(odd_path: str, odd: Any) -> AsyncIterator[str]:
     If `odd` begins like an HTTP response, it is sent unchanged.
     """
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         head = await reader.readuntil(b"\r\n\r\n")
         path = head.split()[1].decode().partition("?")[0]
         path = "/" + path.split("/", 2)[2] if path.startswith("/v1.") else path
@@ -95,7 +95,7 @@ async def odd_engine(odd_path: str, odd: Any) -> AsyncIterator[str]:
         writer.write(body if body.startswith(b"HTTP") else HEAD + b"\r\n" + body)
         writer.close()
 
-    async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
@@ -124,9 +124,9 @@ async def test_an_odd_response_costs_only_its_engine(path: str, odd: Any) -> Non
             while True:
                 event_line(await channel.get())
         for target in ("/info", "/containers/json?all=1", "/images/json", "/networks", "/volumes"):
-            head, answer = await it.link.call("GET", target)
-            assert head.status == 200, (target, answer)
-            json.loads(answer, parse_constant=refuse)
+            head, respond = await it.client.call("GET", target)
+            assert head.status == 200, (target, respond)
+            json.loads(respond, parse_constant=refuse)
         assert "/good/web" in await it.names()
         assert "internal error" not in engine.error
 

@@ -53,16 +53,16 @@ class Managed:
 
     cluster: Cluster
     members: Members
-    link: TcpClient
+    client: TcpClient
 
     async def ask(self, method: str, target: str, body: Any = None) -> tuple[Head, Any]:
         data = b"" if body is None else json.dumps(body).encode()
         kind = "" if body is None else "application/json"
-        head, answer = await self.link.call(method, "/v1.40" + target, data, kind)
+        head, response = await self.client.call(method, "/v1.40" + target, data, kind)
         try:
-            return head, json.loads(answer)
+            return head, json.loads(response)
         except ValueError:
-            return head, answer.decode()
+            return head, response.decode()
 
     async def names(self, query: str = "") -> list[str]:
         _, lines = await self.ask("GET", f"/containers/json{query}")
@@ -236,8 +236,8 @@ async def test_commands_go_to_the_engine_that_has_the_container() -> None:
             assert head.status == 409
             assert (await it.ask("POST", "/containers/web/rename?name=www"))[0].status == 204
             assert await it.names("?all=1") == ["/n1/www", "/n2/db"]
-            head, answer = await it.ask("POST", "/containers/www/pause")
-            assert (head.status, answer) == (409, {"message": "refused by the engine"})
+            head, response = await it.ask("POST", "/containers/www/pause")
+            assert (head.status, response) == (409, {"message": "refused by the engine"})
             assert (await it.ask("DELETE", f"/containers/{web[:12]}"))[0].status == 204
             assert await it.names("?all=1") == ["/n2/db"]
             head, text = await it.ask("GET", "/containers/www/json")
@@ -294,7 +294,7 @@ async def test_info_lists_the_nodes() -> None:
 async def test_events_of_all_engines_carry_their_node() -> None:
     async with fake_engines("n1", "n2") as (one, two), managing(one, two) as it:
         before = it.cluster.listeners
-        connection = await it.link.open()
+        connection = await it.client.open()
         connection.send_head("GET", "/v1.40/events", [("Host", "x")])
         head = await connection.head()
         await eventually(lambda: it.cluster.listeners == before + 1)
@@ -357,7 +357,7 @@ async def test_a_container_that_asked_for_it_outlives_its_node_once() -> None:
 
 async def test_a_manager_is_no_engine() -> None:
     async with fake_engines("n1") as (one,), managing(one) as it:
-        itself = it.link.address
+        itself = it.client.address
         it.members.addresses.append(itself)
         await eventually(lambda: itself in it.cluster.engines)
         await eventually(lambda: "make sure" in it.cluster.engines[itself].error)
@@ -391,18 +391,18 @@ async def test_a_web_page_cannot_create_containers(headers: dict[str, str], stat
     async with fake_engines("n1") as (one,), managing(one) as it:
         one.images = [BOX]
         fields = {"Content-Type": "application/json", **headers}
-        link = TcpClient(it.link.address, "manager", None, host=fields.pop("Host", "docker"))
+        client = TcpClient(it.client.address, "manager", None, host=fields.pop("Host", "docker"))
         body = json.dumps({"Image": "box", "HostConfig": {"Privileged": True}}).encode()
-        head, _ = await link.call("POST", "/containers/create", body, headers=fields)
+        head, _ = await client.call("POST", "/containers/create", body, headers=fields)
         assert head.status == status
         assert len(one.containers) == (status == 201)
 
 
 async def test_a_web_page_cannot_read_through_a_name_of_its_own() -> None:
     async with fake_engines("n1") as (one,), managing(one) as it:
-        link = TcpClient(it.link.address, "manager", None, host="evil.example")
-        head, answer = await link.call("GET", "/containers/json")
-        assert (head.status, b"use an IP address" in answer) == (403, True)
+        client = TcpClient(it.client.address, "manager", None, host="evil.example")
+        head, response = await client.call("GET", "/containers/json")
+        assert (head.status, b"use an IP address" in response) == (403, True)
 
 
 async def test_a_unix_socket_takes_any_host_and_content_type(tmp_path: Path) -> None:
@@ -410,9 +410,9 @@ async def test_a_unix_socket_takes_any_host_and_content_type(tmp_path: Path) -> 
     path = tmp_path / "manage.sock"
     async with fake_engines("n1") as (one,), managing(one, hosts=[f"unix://{path}"]):
         one.images = [BOX]
-        link = UnixClient(str(path), "manager", host="evil.example")
+        client = UnixClient(str(path), "manager", host="evil.example")
         body = json.dumps({"Image": "box"}).encode()
-        head, _ = await link.call("POST", "/containers/create", body, "text/plain")
+        head, _ = await client.call("POST", "/containers/create", body, "text/plain")
         assert head.status == 201
 
 
@@ -429,12 +429,14 @@ async def test_a_socket_in_use_is_not_taken_over(tmp_path: Path) -> None:
     [{"networks": [{"Name": "without id"}]}, {"networks": ["text"]}, {"images": {"a": 1}}],
     ids=["key", "type", "shape"],
 )
-async def test_an_engine_that_answers_nonsense_costs_only_itself(nonsense: dict[str, Any]) -> None:
+async def test_an_engine_that_returns_nonsense_costs_only_itself(nonsense: dict[str, Any]) -> None:
     async with fake_engines("n1", "n2") as (one, two), managing(one, two) as it:
         two.add("web")
         for name, value in nonsense.items():
             setattr(one, name, value)
-        await eventually(lambda: "no answer of an engine" in it.cluster.engines[one.address].error)
+        await eventually(
+            lambda: "no response of an engine" in it.cluster.engines[one.address].error
+        )
         two.add("db")
         await eventually(lambda: len(it.cluster.engines[two.address].engine_state.containers) == 2)
         assert await it.names() == ["/n2/db", "/n2/web"]
@@ -465,7 +467,7 @@ async def test_json_nested_too_deeply_is_a_bad_request() -> None:
     async with fake_engines("n1") as (one,), managing(one) as it:
         kind = "application/json"
         deep = b'{"a":' + b"[" * 100_000
-        head, _ = await it.link.call("POST", "/containers/create", deep, kind)
+        head, _ = await it.client.call("POST", "/containers/create", deep, kind)
         assert head.status == 400
 
 
@@ -474,7 +476,7 @@ async def test_silent_clients_neither_pile_up_nor_lock_others_out(
 ) -> None:
     monkeypatch.setattr(api_server, "CLIENTS_MAX", 8)
     async with fake_engines("n1") as (one,), managing(one) as it:
-        host, _, port = it.link.address.rpartition(":")
+        host, _, port = it.client.address.rpartition(":")
         silent = [await asyncio.open_connection(host, int(port)) for _ in range(20)]
         assert (await it.ask("GET", "/info"))[0].status == 200
         async with asyncio.timeout(10):

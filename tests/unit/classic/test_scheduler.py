@@ -23,14 +23,14 @@ from swarmd.classic.scheduler.strategies import STRATEGIES
 GIB = 1 << 30
 
 
-def a_wish(*env: str, **host: Any) -> ContainerConfig:
+def a_config(*env: str, **host: Any) -> ContainerConfig:
     return ContainerConfig({"Image": "busybox", "Env": list(env), "HostConfig": host})
 
 
 def a_container(id: str, name: str = "", **more: Any) -> EngineContainer:
-    wish = ContainerConfig({"HostConfig": more.pop("host", {}), "Labels": more.pop("labels", {})})
-    summary = {"Id": id, "Names": [f"/{name}"] if name else [], "Labels": wish.labels}
-    return EngineContainer("E", "e", wish, summary, {"HostConfig": wish.host, **more})
+    config = ContainerConfig({"HostConfig": more.pop("host", {}), "Labels": more.pop("labels", {})})
+    summary = {"Id": id, "Names": [f"/{name}"] if name else [], "Labels": config.labels}
+    return EngineContainer("E", "e", config, summary, {"HostConfig": config.host, **more})
 
 
 def a_node(name: str, *containers: EngineContainer, **more: Any) -> Node:
@@ -45,35 +45,35 @@ def a_node(name: str, *containers: EngineContainer, **more: Any) -> Node:
     return Node(id=f"ID-{name}", name=name, containers=list(containers), **settings)
 
 
-def chosen(wish: ContainerConfig, *nodes: Node, strategy: str = "spread") -> list[str]:
+def chosen(config: ContainerConfig, *nodes: Node, strategy: str = "spread") -> list[str]:
     return [
-        node.name for node in ContainerScheduler(SeededEntropy(1), strategy).select(wish, nodes)
+        node.name for node in ContainerScheduler(SeededEntropy(1), strategy).select(config, nodes)
     ]
 
 
 def test_expressions_leave_the_environment_and_become_labels() -> None:
-    wish = ContainerConfig(
+    config = ContainerConfig(
         {
             "Env": ["A=1", "constraint:node==n1", "affinity:image==redis", "constraint:x!=y", "B"],
             "Labels": {"com.docker.swarm.constraints": '["region==eu"]'},
         }
     )
-    assert wish.body["Env"] == ["A=1", "B"]
-    assert wish.expressions("constraints") == ["region==eu", "node==n1", "x!=y"]
-    assert wish.expressions("affinities") == ["image==redis"]
-    assert wish.labels["com.docker.swarm.affinities"] == '["image==redis"]'
-    assert wish.has_node_constraint()
-    again = wish.copy()
-    assert again.expressions("constraints") == wish.expressions("constraints")
+    assert config.body["Env"] == ["A=1", "B"]
+    assert config.expressions("constraints") == ["region==eu", "node==n1", "x!=y"]
+    assert config.expressions("affinities") == ["image==redis"]
+    assert config.labels["com.docker.swarm.affinities"] == '["image==redis"]'
+    assert config.has_node_constraint()
+    again = config.copy()
+    assert again.expressions("constraints") == config.expressions("constraints")
     again.remove("constraints", "node==n1")
     assert not again.has_node_constraint()
-    assert wish.has_node_constraint()
+    assert config.has_node_constraint()
 
 
 def test_fields_of_old_clients_count() -> None:
-    wish = ContainerConfig({"Memory": 5, "CpuShares": 2, "Cpuset": "0", "MemorySwap": 0})
-    assert (wish.memory, wish.cpus, wish.host["CpusetCpus"]) == (5, 2, "0")
-    assert "Memory" not in wish.body
+    config = ContainerConfig({"Memory": 5, "CpuShares": 2, "Cpuset": "0", "MemorySwap": 0})
+    assert (config.memory, config.cpus, config.host["CpusetCpus"]) == (5, 2, "0")
+    assert "Memory" not in config.body
 
 
 @pytest.mark.parametrize(
@@ -82,12 +82,12 @@ def test_fields_of_old_clients_count() -> None:
 )
 def test_reschedule_policies_are_checked(policies: list[str], text: str) -> None:
     with pytest.raises(InvalidArgument, match=text):
-        a_wish(*(f"reschedule:{policy}" for policy in policies)).validate()
+        a_config(*(f"reschedule:{policy}" for policy in policies)).validate()
 
 
 @given(st.integers(1, 64), st.integers(0, 64))
 def test_cpus_come_back_from_the_engines_shares(engine_cpus: int, cpus: int) -> None:
-    body = a_wish(CpuShares=cpus).for_engine(engine_cpus)
+    body = a_config(CpuShares=cpus).for_engine(engine_cpus)
     back = from_inspect({"Config": {}, "HostConfig": body["HostConfig"]}, engine_cpus)
     assert back.cpus == cpus
 
@@ -200,30 +200,30 @@ def bound(port: str, ip: str = "") -> dict[str, Any]:
 
 
 FILTERED: list[tuple[str, ContainerConfig, list[str]]] = [
-    ("health", a_wish(), ["n1", "n2"]),
-    ("port", a_wish(**bound("80")), ["n2", "n3"]),
-    ("port", a_wish(**bound("80", "10.0.0.1")), ["n2", "n3"]),
-    ("port", a_wish(**bound("81")), ["n1", "n2", "n3"]),
-    ("port", a_wish(**bound("90", "10.0.0.9")), ["n1", "n2", "n3"]),
-    ("port", a_wish(**bound("90", "10.0.0.1")), ["n1", "n3"]),
-    ("port", a_wish(**bound("")), ["n1", "n2", "n3"]),
-    ("containerslots", a_wish(), ["n2", "n3"]),
-    ("dependency", a_wish(VolumesFrom=["web:ro"]), ["n1"]),
-    ("dependency", a_wish(Links=["db:alias"]), ["n2"]),
-    ("dependency", a_wish(NetworkMode="container:n2/db"), ["n2"]),
-    ("dependency", a_wish(NetworkMode="bridge"), ["n1", "n2", "n3"]),
-    ("affinity", a_wish("affinity:container==web"), ["n1"]),
-    ("affinity", a_wish("affinity:container!=web"), ["n2", "n3"]),
-    ("affinity", a_wish("affinity:container==c*"), ["n1"]),
-    ("affinity", a_wish("affinity:image==redis"), ["n2"]),
-    ("affinity", a_wish("affinity:image==redis:7"), ["n2"]),
-    ("affinity", a_wish("affinity:tier==front"), ["n1"]),
-    ("constraint", a_wish("constraint:node==n2"), ["n2"]),
-    ("constraint", a_wish("constraint:node==ID-n3"), ["n3"]),
-    ("constraint", a_wish("constraint:storage==ssd"), ["n1", "n2"]),
-    ("constraint", a_wish("constraint:storage!=ssd"), ["n3"]),
-    ("constraint", a_wish("constraint:storage==ssd", "constraint:node!=n1"), ["n2"]),
-    ("whitelist", a_wish("whitelist:node==n1|n3"), ["n1", "n3"]),
+    ("health", a_config(), ["n1", "n2"]),
+    ("port", a_config(**bound("80")), ["n2", "n3"]),
+    ("port", a_config(**bound("80", "10.0.0.1")), ["n2", "n3"]),
+    ("port", a_config(**bound("81")), ["n1", "n2", "n3"]),
+    ("port", a_config(**bound("90", "10.0.0.9")), ["n1", "n2", "n3"]),
+    ("port", a_config(**bound("90", "10.0.0.1")), ["n1", "n3"]),
+    ("port", a_config(**bound("")), ["n1", "n2", "n3"]),
+    ("containerslots", a_config(), ["n2", "n3"]),
+    ("dependency", a_config(VolumesFrom=["web:ro"]), ["n1"]),
+    ("dependency", a_config(Links=["db:alias"]), ["n2"]),
+    ("dependency", a_config(NetworkMode="container:n2/db"), ["n2"]),
+    ("dependency", a_config(NetworkMode="bridge"), ["n1", "n2", "n3"]),
+    ("affinity", a_config("affinity:container==web"), ["n1"]),
+    ("affinity", a_config("affinity:container!=web"), ["n2", "n3"]),
+    ("affinity", a_config("affinity:container==c*"), ["n1"]),
+    ("affinity", a_config("affinity:image==redis"), ["n2"]),
+    ("affinity", a_config("affinity:image==redis:7"), ["n2"]),
+    ("affinity", a_config("affinity:tier==front"), ["n1"]),
+    ("constraint", a_config("constraint:node==n2"), ["n2"]),
+    ("constraint", a_config("constraint:node==ID-n3"), ["n3"]),
+    ("constraint", a_config("constraint:storage==ssd"), ["n1", "n2"]),
+    ("constraint", a_config("constraint:storage!=ssd"), ["n3"]),
+    ("constraint", a_config("constraint:storage==ssd", "constraint:node!=n1"), ["n2"]),
+    ("whitelist", a_config("whitelist:node==n1|n3"), ["n1", "n3"]),
 ]
 
 
@@ -248,35 +248,37 @@ def three_nodes() -> list[Node]:
     ]
 
 
-@pytest.mark.parametrize(("name", "wish", "kept"), FILTERED)
-def test_filters_keep_the_right_nodes(name: str, wish: ContainerConfig, kept: list[str]) -> None:
-    assert [node.name for node in FILTERS[name].keep(wish, three_nodes(), True)] == kept
+@pytest.mark.parametrize(("name", "config", "kept"), FILTERED)
+def test_filters_keep_the_right_nodes(name: str, config: ContainerConfig, kept: list[str]) -> None:
+    assert [node.name for node in FILTERS[name].keep(config, three_nodes(), True)] == kept
 
 
 def test_exposed_ports_of_the_host_network() -> None:
     info = {"Config": {"ExposedPorts": {"80/tcp": {}}}}
     taken = a_node("n1", a_container("c", host={"NetworkMode": "host"}, **info))
-    wish = ContainerConfig({"HostConfig": {"NetworkMode": "host"}, "ExposedPorts": {"80/tcp": {}}})
-    assert chosen(wish, taken, a_node("n2")) == ["n2"]
+    config = ContainerConfig(
+        {"HostConfig": {"NetworkMode": "host"}, "ExposedPorts": {"80/tcp": {}}}
+    )
+    assert chosen(config, taken, a_node("n2")) == ["n2"]
     with pytest.raises(NoNode, match=r"\[port 80/tcp \(Host mode\)\]"):
-        chosen(wish, taken)
+        chosen(config, taken)
 
 
 def test_a_container_being_made_holds_its_port() -> None:
     node = a_node("n1")
-    wish = a_wish(Memory=GIB, **bound("80"))
-    node.add(EngineContainer(node.id, node.name, wish))
+    config = a_config(Memory=GIB, **bound("80"))
+    node.add(EngineContainer(node.id, node.name, config))
     assert node.used_memory == GIB
-    assert chosen(wish, node, a_node("n2")) == ["n2"]
+    assert chosen(config, node, a_node("n2")) == ["n2"]
 
 
 def test_soft_conditions_are_given_up_and_hard_ones_not() -> None:
     one, two = a_node("n1"), a_node("n2")
-    assert chosen(a_wish("constraint:node==~n2"), one, two) == ["n2"]
-    assert chosen(a_wish("constraint:node==~n9"), one, two) == ["n1", "n2"]
-    assert chosen(a_wish("affinity:container!=~x"), one, two) == ["n1", "n2"]
+    assert chosen(a_config("constraint:node==~n2"), one, two) == ["n2"]
+    assert chosen(a_config("constraint:node==~n9"), one, two) == ["n1", "n2"]
+    assert chosen(a_config("affinity:container!=~x"), one, two) == ["n1", "n2"]
     with pytest.raises(NoNode) as caught:
-        chosen(a_wish("constraint:node==n9", "affinity:a1==~b"), one, two)
+        chosen(a_config("constraint:node==n9", "affinity:a1==~b"), one, two)
     assert caught.value.message == (
         "Unable to find a node that satisfies the following conditions "
         "\n[available container slots]\n[a1==b (soft=true)]\n[node==n9]"
@@ -285,33 +287,33 @@ def test_soft_conditions_are_given_up_and_hard_ones_not() -> None:
 
 def test_an_unreadable_condition_is_named() -> None:
     with pytest.raises(NoNode, match="error from constraint filter: One of operator ==, !="):
-        chosen(a_wish("constraint:node"), a_node("n1"))
+        chosen(a_config("constraint:node"), a_node("n1"))
 
 
 def test_without_healthy_nodes() -> None:
     with pytest.raises(NoNode, match="No healthy node available in the cluster"):
-        chosen(a_wish(), a_node("n1", health=0))
+        chosen(a_config(), a_node("n1", health=0))
     with pytest.raises(NoNode, match="No nodes available in the cluster"):
-        ContainerScheduler(SeededEntropy(1), "spread", []).select(a_wish(), [])
+        ContainerScheduler(SeededEntropy(1), "spread", []).select(a_config(), [])
 
 
 def test_spread_and_binpack_go_opposite_ways() -> None:
     empty = a_node("n1")
     full = a_node("n2", a_container("a"), a_container("b"), used_memory=2 * GIB, used_cpus=1)
-    wish = a_wish(Memory=GIB)
-    assert chosen(wish, full, empty) == ["n1", "n2"]
-    assert chosen(wish, full, empty, strategy="binpack") == ["n2", "n1"]
-    assert chosen(a_wish(), full, empty) == ["n1", "n2"]  # no reservation: fewest containers
+    config = a_config(Memory=GIB)
+    assert chosen(config, full, empty) == ["n1", "n2"]
+    assert chosen(config, full, empty, strategy="binpack") == ["n2", "n1"]
+    assert chosen(a_config(), full, empty) == ["n1", "n2"]  # no reservation: fewest containers
     ailing = a_node("n3", health=33)
     for strategy in ("spread", "binpack"):
-        assert chosen(a_wish(), ailing, full, strategy=strategy) == ["n2", "n3"]
+        assert chosen(a_config(), ailing, full, strategy=strategy) == ["n2", "n3"]
 
 
 def test_what_does_not_fit_goes_nowhere() -> None:
     node = a_node("n1", used_memory=4 * GIB, used_cpus=4)
-    for wish in (a_wish(Memory=GIB), a_wish(CpuShares=1), a_wish(Memory=5 * GIB)):
+    for config in (a_config(Memory=GIB), a_config(CpuShares=1), a_config(Memory=5 * GIB)):
         with pytest.raises(NoNode, match="no resources available to schedule container"):
-            chosen(wish, node)
+            chosen(config, node)
 
 
 def test_names_of_strategies_and_filters_are_checked() -> None:
@@ -354,7 +356,7 @@ def test_placement_is_sound(
         )
         for number, (used, used_cpus, count, health) in enumerate(drawn)
     ]
-    wish = a_wish(Memory=memory, CpuShares=cpus)
+    config = a_config(Memory=memory, CpuShares=cpus)
     fits = {
         node.name
         for node in nodes
@@ -363,7 +365,7 @@ def test_placement_is_sound(
         and (not cpus or node.used_cpus + cpus <= node.total_cpus)
     }
     try:
-        picked = ContainerScheduler(SeededEntropy(seed), strategy).select(wish, nodes)
+        picked = ContainerScheduler(SeededEntropy(seed), strategy).select(config, nodes)
     except NoNode:
         assert strategy != "random" or not any(node.health for node in nodes)
         assert strategy == "random" or not any(
@@ -381,5 +383,5 @@ def test_placement_is_sound(
     if strategy == "spread" and not memory and not cpus:
         ranks = [(-node.health, len(node.containers)) for node in picked]
         assert ranks == sorted(ranks)
-    again = ContainerScheduler(SeededEntropy(seed), strategy).select(wish, nodes)
+    again = ContainerScheduler(SeededEntropy(seed), strategy).select(config, nodes)
     assert [node.name for node in again] == names

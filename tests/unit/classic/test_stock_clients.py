@@ -46,7 +46,7 @@ class Client:
     def say(self, text: str, token: str = "") -> None:
         self.writer.write(text.format(port=self.port, token=token).encode())
 
-    async def answer(self) -> tuple[int, dict[str, str], str]:
+    async def response(self) -> tuple[int, dict[str, str], str]:
         """Return status, headers and body of the next response."""
         async with asyncio.timeout(20):
             head = (await self.reader.readuntil(b"\r\n\r\n")).decode().split("\r\n")
@@ -56,7 +56,7 @@ class Client:
 
     async def ask(self, text: str, token: str = "") -> tuple[int, str]:
         self.say(text, token)
-        status, _, body = await self.answer()
+        status, _, body = await self.response()
         return status, body
 
     async def over(self) -> bytes:
@@ -119,16 +119,18 @@ async def hub(
         await made.close()
 
 
-async def test_the_recorded_exchange_is_answered_as_the_client_wants(tmp_path: Path) -> None:
+async def test_the_recorded_exchange_gets_the_responses_that_the_client_wants(
+    tmp_path: Path,
+) -> None:
     authority = Authority(tmp_path / "ca")
     async with hub(tmp_path, authority=authority) as service:
         client = await service.client()
         client.say(CREATE)
-        status, fields, token = await client.answer()
+        status, fields, token = await client.response()
         assert (status, len(token)) == (200, 32)
         assert fields["content-type"].startswith("text/plain")
         client.say(LIST, token)
-        status, fields, body = await client.answer()
+        status, fields, body = await client.response()
         # The client asked for gzip, but it also accepts our uncompressed answer.
         assert (status, body, "content-encoding" in fields) == (200, "[]", False)
         assert fields["content-type"].startswith("application/json")
@@ -144,22 +146,22 @@ async def test_the_recorded_exchange_is_answered_as_the_client_wants(tmp_path: P
 
 async def test_one_address_gets_so_many_connections(tmp_path: Path) -> None:
     async with hub(tmp_path, ConnectionLimits(per_address_max=3)) as service:
-        guests = [await service.client() for _ in range(3)]
-        for guest in guests:
-            assert (await guest.ask(LIST, "no"))[0] == 404
+        clients = [await service.client() for _ in range(3)]
+        for client in clients:
+            assert (await client.ask(LIST, "no"))[0] == 404
         newest = await service.client()
-        assert await guests[0].over() == b""  # the oldest one makes room
-        for guest in (guests[1], guests[2], newest):
-            assert (await guest.ask(LIST, "no"))[0] == 404
+        assert await clients[0].over() == b""  # the oldest one makes room
+        for client in (clients[1], clients[2], newest):
+            assert (await client.ask(LIST, "no"))[0] == 404
         assert len(service.server.limiter) == 3
 
 
 async def test_all_addresses_together_get_so_many(tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca")
     async with hub(tmp_path, ConnectionLimits(connections_max=1), authority) as service:
-        guest = await service.client()
+        client = await service.client()
         newest = await service.client()
-        assert await guest.over() == b""
+        assert await client.over() == b""
         assert (await newest.ask(LIST, "no"))[0] == 404
         assert len(service.server.limiter) == 1
 
@@ -201,7 +203,7 @@ async def test_who_does_not_read_the_responses_loses_the_place(tmp_path: Path) -
     async with hub(tmp_path, ConnectionLimits(stalled_seconds_max=0.3)) as service:
         client = await service.client()
         _, token = await client.ask(CREATE)
-        for number in range(50):  # to make the answer long
+        for number in range(50):  # to make the response long
             address = f"{'h' * 200}-{number:03}:2376"
             text = JOIN.replace("10.0.0.11:2376", address).replace(" 14", f" {len(address)}")
             assert (await client.ask(text, token))[0] == 200

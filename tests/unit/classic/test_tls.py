@@ -155,7 +155,7 @@ async def test_asyncios_own_client_is_served(tmp_path: Path) -> None:
 
 
 @needs_library
-async def test_answers_nobody_reads_are_not_kept_without_end(
+async def test_unread_responses_are_not_kept_without_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tlsconnection, "UNREAD_BYTES_MAX", 20_000)

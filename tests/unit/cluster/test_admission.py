@@ -82,7 +82,7 @@ def test_a_limit_of_a_later_release_is_seen() -> None:
     assert admission.decode(payload).unknown == ("moon",)
 
 
-def a_guest(**labels: str) -> api.Node:
+def a_token_node(**labels: str) -> api.Node:
     node = api.Node(id="n")
     node.spec.annotations.labels.update(labels)
     return node
@@ -92,13 +92,13 @@ def a_guest(**labels: str) -> api.Node:
     ("hostname", "admitted"), [("web-1", True), ("WEB-1", True), ("db-1", False), ("", False)]
 )
 def test_the_host_name_counts_at_the_first_registration(hostname: str, admitted: bool) -> None:
-    node = a_guest(**labels_of("t1", replace(GRANT, hostname="web-*")))
+    node = a_token_node(**labels_of("t1", replace(GRANT, hostname="web-*")))
     description = api.NodeDescription(hostname=hostname)
     assert (name_rejection(node, description) == "") is admitted
     assert name_rejection(node, None)
     node.description.hostname = "web-1"
     assert name_rejection(node, description) == ""
-    assert name_rejection(a_guest(), description) == ""
+    assert name_rejection(a_token_node(), description) == ""
 
 
 def test_what_a_token_gives_is_seen_in_the_labels() -> None:
@@ -128,7 +128,7 @@ STATE = api.NodeStatus.State
 def test_an_ephemeral_node_may_be_down_for_a_while(
     label: str, state: api.NodeStatus.State, seconds: int | None
 ) -> None:
-    node = a_guest(**{"swarmd.ephemeral": label})
+    node = a_token_node(**{"swarmd.ephemeral": label})
     node.description.hostname = "h"
     node.status.state = state
     assert absence_allowed(node) == seconds

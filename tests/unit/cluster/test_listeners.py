@@ -1,4 +1,4 @@
-"""Which changes of the cluster object concern the gossip ring and the manager port."""
+"""Which changes of the cluster object concern the gossip cluster and the manager port."""
 
 from __future__ import annotations
 

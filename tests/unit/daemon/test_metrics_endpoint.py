@@ -21,8 +21,8 @@ async def page() -> AsyncIterator[MetricsServer]:
 
 
 async def status(page: MetricsServer, host: str = "127.0.0.1", **headers: str) -> int:
-    link = TcpClient(f"127.0.0.1:{page.port}", "page", None, host=host)
-    head, body = await link.call("GET", "/metrics", headers=headers)
+    client = TcpClient(f"127.0.0.1:{page.port}", "page", None, host=host)
+    head, body = await client.call("GET", "/metrics", headers=headers)
     assert (b"process_open_fds" in body) == (head.status == 200)
     return head.status
 

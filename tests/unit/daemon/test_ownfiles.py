@@ -11,7 +11,7 @@ import pytest
 from swarmd.daemon.idfiles import daemon_id, pidfile
 
 
-def test_a_pidfile_does_not_follow_links_and_is_writable_by_its_owner_only(tmp_path: Path) -> None:
+def test_a_pidfile_follows_no_symlinks_and_is_writable_by_its_owner_only(tmp_path: Path) -> None:
     victim, path = tmp_path / "shadow", tmp_path / "swarmd.pid"
     victim.write_text("precious")
     path.symlink_to(victim)

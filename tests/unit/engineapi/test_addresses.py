@@ -20,9 +20,9 @@ LO = an_interface("lo", "127.0.0.1", "::1")
 ETH0 = an_interface("eth0", "10.77.30.2", "fe80::1")
 
 
-def told(refusal: pytest.ExceptionInfo[HTTPError]) -> tuple[int, str]:
-    """Return status and text of a refusal."""
-    return refusal.value.status, refusal.value.message
+def told(rejection: pytest.ExceptionInfo[HTTPError]) -> tuple[int, str]:
+    """Return status and text of a rejection."""
+    return rejection.value.status, rejection.value.message
 
 
 @pytest.mark.parametrize(

@@ -24,12 +24,12 @@ from swarmd.worker.executor import EngineExecutor, MemoryFiles
 
 
 @asynccontextmanager
-async def answering(path: Path, answer: Any) -> AsyncIterator[str]:
-    """Run an engine that gives the same answer to every request. Yields the path of its socket."""
+async def answering(path: Path, response: Any) -> AsyncIterator[str]:
+    """Run an engine that gives the same response to every request. Yields its socket path."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
-        body = json.dumps(answer).encode()
+        body = json.dumps(response).encode()
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % len(body) + body)
         await writer.drain()
         writer.close()
@@ -83,21 +83,21 @@ def test_an_engine_with_an_odd_swarm_section_is_in_no_swarm() -> None:
     assert not engine_in_swarm({"Swarm": 5})
 
 
-@pytest.mark.parametrize("answer", [5, [{"Labels": 5}], {"Config": 5}, {"State": 5}])
+@pytest.mark.parametrize("response", [5, [{"Labels": 5}], {"Config": 5}, {"State": 5}])
 async def test_odd_responses_about_containers_are_errors_of_the_engine(
-    tmp_path: Path, answer: Any
+    tmp_path: Path, response: Any
 ) -> None:
     """The worker's loops retry after a `SwarmError`. Any other exception ends the daemon."""
     task = api.Task(id="")
     files = MemoryFiles([tmp_path / "memory"])
-    async with answering(tmp_path, answer) as socket:
+    async with answering(tmp_path, response) as socket:
         node, records = api.NodeDescription, tmp_path / "records"
         executor = EngineExecutor(lambda: socket, node, files, records, SystemClock())
         for call in (executor.look(task), executor.tasks("n1")):
             try:
                 await call
             except SwarmError as error:
-                assert "unusable answer" in str(error)
+                assert "unusable response" in str(error)
 
 
 async def test_the_log_says_once_why_an_engine_cannot_be_reached(

@@ -1,4 +1,4 @@
-"""Services, tasks, secrets, configs and logs: recorded answers, and objects made from requests."""
+"""Services, tasks, secrets, configs and logs: recorded responses, and objects from requests."""
 
 from __future__ import annotations
 

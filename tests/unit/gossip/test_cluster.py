@@ -85,12 +85,12 @@ def network_event(kind: int, time: int, node: str, network: str = "net") -> User
     return User(encode_message(networkdb.NETWORK_EVENT, event))
 
 
-def test_a_join_is_announced_to_all_before_it_is_answered(cluster: GossipCluster) -> None:
+def test_a_join_is_announced_to_all_before_its_response(cluster: GossipCluster) -> None:
     joining = NodeState("c", C, 1, 0)
-    answer = cluster.receive_stream(7.0, PushPull(True, (joining,)))
+    response = cluster.receive_stream(7.0, PushPull(True, (joining,)))
     assert sorted(sent(cluster)) == [(A, Alive(1, "c", C)), (B, Alive(1, "c", C))]
-    assert answer is not None
-    told = read_stream(answer)
+    assert response is not None
+    told = read_stream(response)
     assert isinstance(told, PushPull)
     assert {node.node for node in told.nodes} == {OWN, "a", "b", "c"}
 
@@ -100,7 +100,7 @@ def test_the_join_of_a_member_is_routine(cluster: GossipCluster) -> None:
     assert sent(cluster) == []
 
 
-def test_pings_are_answered_by_the_node_they_name(cluster: GossipCluster) -> None:
+def test_pings_are_acknowledged_by_the_node_they_name(cluster: GossipCluster) -> None:
     cluster.receive_packet(7.0, Ping(5, OWN), A)
     cluster.receive_packet(7.0, Ping(6, "someone else"), A)
     cluster.receive_packet(7.0, Ping(7, OWN, source=B), A)
@@ -176,17 +176,17 @@ def test_networks_of_nodes(cluster: GossipCluster) -> None:
     cluster.receive_packet(7.0, network_event(join, 5, "stranger"), A)
     cluster.receive_packet(7.0, network_event(leave, 5, "b"), A)
     assert cluster.networkdb.attachments.networks_of("a") == ["net"]
-    assert cluster.queued == 1, "only the news are passed on"
-    answer = read_stream(cluster.receive_stream(7.0, PushPull(False, ())) or b"")
-    assert isinstance(answer, PushPull)
+    assert cluster.queued == 1, "only new facts are passed on"
+    response = read_stream(cluster.receive_stream(7.0, PushPull(False, ())) or b"")
+    assert isinstance(response, PushPull)
     other = GossipCluster("other", C, SeededEntropy(2), 0.0)
-    other.receive_response(0.0, answer)
+    other.receive_response(0.0, response)
     assert other.networkdb.attachments.networks_of("a") == ["net"]
     cluster.receive_packet(7.0, network_event(leave, 6, "a"), A)
     assert cluster.networkdb.attachments.networks_of("a") == []
 
 
-def test_a_request_for_records_is_answered_at_once(cluster: GossipCluster) -> None:
+def test_a_request_for_records_is_served_at_once(cluster: GossipCluster) -> None:
     ask = networkdb.BulkSyncMessage(
         l_time=70, unsolicited=True, node_name="a", networks=["net"], payload=b""
     )
@@ -211,7 +211,7 @@ def test_a_request_that_names_very_many_networks_is_refused(cluster: GossipClust
         cluster.receive_stream(7.0, User(encode_message(networkdb.BULK_SYNC, ask)))
 
 
-def test_goodbye(cluster: GossipCluster) -> None:
+def test_leaving(cluster: GossipCluster) -> None:
     cluster.leave()
     told = sent(cluster)
     assert {to for to, _ in told} == {A, B}

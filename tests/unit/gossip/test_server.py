@@ -22,7 +22,7 @@ from tests.harness.lab.daemons import free_port, own_loopback_ip
 from tests.harness.waiting import eventually
 
 
-def ring_keys(*times: int) -> list[api.EncryptionKey]:
+def gossip_keys(*times: int) -> list[api.EncryptionKey]:
     """Return gossip keys as managers keep them. A key's bytes are derived from its time."""
     return [
         api.EncryptionKey(subsystem="networking:gossip", key=bytes([time]) * 16, lamport_time=time)
@@ -31,9 +31,9 @@ def ring_keys(*times: int) -> list[api.EncryptionKey]:
 
 
 def key_ring(*times: int) -> KeyRing:
-    ring = KeyRing(SystemEntropy())
-    ring.replace(ring_keys(*times))
-    return ring
+    keyring = KeyRing(SystemEntropy())
+    keyring.replace(gossip_keys(*times))
+    return keyring
 
 
 @asynccontextmanager
@@ -42,14 +42,14 @@ async def peers(*rings: KeyRing) -> AsyncIterator[Sequence[GossipServer]]:
     made = []
     async with Tasks() as tasks:
         first = None
-        for ring in rings:
+        for keyring in rings:
             ip = own_loopback_ip()
             address = Address(ip, free_port(ip))
             first = first or address
             now, entropy = asyncio.get_running_loop().time(), SystemEntropy()
             cluster = GossipCluster(new_name(entropy), address, entropy, now)
             cluster.reconnect(now, [first])
-            made.append(GossipServer(cluster, ring))
+            made.append(GossipServer(cluster, keyring))
             ready = asyncio.Event()
             tasks.spawn(made[-1].run(ready, address.ip), "peer")
             await ready.wait()
@@ -60,7 +60,7 @@ async def until_known(seen: Sequence[GossipServer], count: int) -> None:
     await eventually(lambda: all(len(peer.cluster.members) == count for peer in seen))
 
 
-async def test_peers_find_each_other_and_say_goodbye() -> None:
+async def test_peers_find_each_other_and_announce_their_leave() -> None:
     async with peers(key_ring(1, 2, 3), key_ring(1, 2, 3)) as (one, two):
         await until_known([one, two], 2)
         async with peers(key_ring(2, 3, 4)) as (three,):

@@ -33,7 +33,7 @@ async def test_a_waiting_message_is_counted_until_it_is_handled() -> None:
     streams = Streams(lambda _, data: waiting.append(data))
     message = a_message(100)
     stream = sent(streams, message + b"more")
-    assert waiting == [message], "a sender that wants no answer closes at once"
+    assert waiting == [message], "a sender that wants no response closes at once"
     assert (streams.unfinished, len(streams.limiter)) == (len(message), 1)
     stream.finish(b"")
     assert (streams.unfinished, len(streams.limiter)) == (0, 0)

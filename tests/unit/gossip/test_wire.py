@@ -140,7 +140,7 @@ def test_messages_inside_each_other_have_a_limit() -> None:
 
 
 def test_a_packet_with_too_many_messages_is_refused() -> None:
-    """Each could be a ping, which needs an answer."""
+    """Each could be a ping, which needs a response."""
     full = compound([write(Ack(1))] * 250)
     assert len(read_packet(full)) == 250
     with pytest.raises(BadMessage, match="more than 255 messages"):

@@ -59,10 +59,10 @@ async def test_an_impossible_port_cannot_be_reached(port: str) -> None:
 
 
 async def test_the_body_of_a_rejection_has_an_end() -> None:
-    """The answer of a stream has no time limit, so its error text needs a size limit."""
+    """The response of a stream has no time limit, so its error text needs a size limit."""
     taken = 0
 
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         nonlocal taken
         await reader.readuntil(b"\r\n\r\n")
         writer.write(b"HTTP/1.1 500 no\r\n\r\n")
@@ -75,7 +75,7 @@ async def test_the_body_of_a_rejection_has_an_end() -> None:
             pass
         writer.close()
 
-    async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
+    async with await asyncio.start_server(respond, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
         calls = JsonClient(TcpClient(f"127.0.0.1:{port}", "engine", None))
         with pytest.raises(HTTPError, match="too large"):

@@ -296,7 +296,7 @@ async def test_a_log_without_its_head_goes_on_and_says_so(tmp_path: Path) -> Non
     )
 
 
-async def test_old_entries_make_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_old_entries_are_evicted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(auditfiles, "SEGMENT_BYTES_MAX", 1000)
     files = AuditFiles(tmp_path / "audit")
     files.open()
@@ -322,7 +322,7 @@ async def test_the_leader_knows_who_asked(tmp_path: Path) -> None:
     ]
 
 
-def test_wrong_tokens_are_answered_late_and_right_ones_at_once(tmp_path: Path) -> None:
+def test_wrong_tokens_are_refused_late_and_right_ones_accepted_at_once(tmp_path: Path) -> None:
     async def scenario() -> None:
         world = World()
         server = CAServer(world.store, world.committer, CLUSTER_ID, AuditLog(None, world.store))

@@ -159,7 +159,7 @@ async def test_a_failing_change_undoes_only_itself(scene: Scene) -> None:
     asked.append(scene.ask(make("c")))
     await scene.turn()
     assert scene.log.actions(0) == ["1 a", "1 c"]
-    assert not any(one.done() for one in asked), "b's refusal rests on a, which may still fail"
+    assert not any(one.done() for one in asked), "b's rejection rests on a, which may still fail"
     scene.log.commit()
     a, b, c, d = await asyncio.gather(*asked, return_exceptions=True)
     assert (a.id, d.id) == ("a", "c")
@@ -515,11 +515,11 @@ def test_leadership_lost_while_waiting_for_company_is_told() -> None:
 async def test_callers_do_not_wait_for_all_that_control_loops_want(scene: Scene) -> None:
     """And control loops do not wait for callers, even if each change of a caller fills an entry."""
 
-    def wish(id: str, size: int = 5) -> asyncio.Task[Any]:
+    def request(id: str, size: int = 5) -> asyncio.Task[Any]:
         return tasks.create_task(scene.committer.for_loops.update(make(id, size=size)))
 
     tasks = asyncio.get_running_loop()
-    options = [wish(f"w{number}") for number in range(5 * CHANGES_PER_ENTRY_MAX)]
+    options = [request(f"w{number}") for number in range(5 * CHANGES_PER_ENTRY_MAX)]
     await scene.turn()
     caller = scene.ask(make("a"))
     scene.log.commit()
@@ -532,7 +532,7 @@ async def test_callers_do_not_wait_for_all_that_control_loops_want(scene: Scene)
         await scene.turn()
 
     large = [scene.ask(make(f"b{number}", size=ENTRY_BYTES_MAX - 500)) for number in range(5)]
-    late = wish("late")
+    late = request("late")
     await scene.turn()
     scene.log.commit()
     await scene.turn()

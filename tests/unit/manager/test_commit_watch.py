@@ -70,7 +70,7 @@ async def test_a_reader_too_far_behind_is_cut_off_after_what_it_has() -> None:
             await watch.next()
 
 
-async def test_a_closed_watch_hears_nothing_more() -> None:
+async def test_a_closed_watch_receives_nothing_more() -> None:
     store = Store()
     watch = StoreWatch(store)
     put(store, "a")

@@ -30,7 +30,7 @@ class Five(Standing):
     def __init__(self) -> None:
         super().__init__()
         self.unreachable: set[str] = set()
-        self.hanging: set[str] = set()  # control calls get no answer there
+        self.hanging: set[str] = set()  # control calls get no response there
         self.silent: set[str] = set()  # attempts to connect time out there
         self.forced: set[str] = set()  # these lead clusters of their own
         self.connections: list[Connection] = []
@@ -122,7 +122,7 @@ def test_a_forced_new_cluster_is_no_relay() -> None:
     run_virtual(main())
 
 
-def test_a_leader_that_is_heard_but_not_reached_is_asked_through_a_relay() -> None:
+def test_a_leader_that_sends_but_cannot_be_reached_is_called_through_a_relay() -> None:
     async def main() -> None:
         async with five() as group:
             group.unreachable = {"leader"}

@@ -132,7 +132,7 @@ def world() -> World:
     return world
 
 
-# Refusals ------------------------------------------------------------------------------
+# Rejections ------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -152,7 +152,7 @@ async def test_selectors_are_needed(world: World, request_, text: str) -> None:
         assert caught.value.message == text
 
 
-async def test_without_leadership_nothing_is_answered(world: World) -> None:
+async def test_without_leadership_nothing_is_served(world: World) -> None:
     for call in (
         soon(world.subscribe(service_ids=["s"])),
         soon(world.listen("a")),
@@ -266,7 +266,7 @@ async def test_a_node_that_vanishes_is_named(world: World) -> None:
 
 
 async def test_a_node_that_falls_silent_holds_up_nobody(world: World) -> None:
-    """Without a goodbye its stream looks open, long after the dispatcher has marked it as down."""
+    """Without a FIN its stream looks open, long after the dispatcher has marked it as down."""
     world.committer.write(lambda tx: tx.create(api.Node(id="a")))
 
     def go_down(tx) -> None:

@@ -33,7 +33,7 @@ from tests.harness.services.planners import StoreCommitter, store_of
 from tests.harness.virtual import LoopClock, VirtualLoop, run_virtual
 
 
-class Ring(Effect, frozen=True):
+class Notify(Effect, frozen=True):
     """An effect for tests."""
 
     who: str
@@ -61,9 +61,9 @@ class Scripted(Planner):
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
         return [event.object.id] if isinstance(event.object, api.Node) else []
 
-    def plan(self, view: View, key: Key, moment: PlanContext) -> Plan:
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         self.looks.append((round(asyncio.get_running_loop().time(), 6), key))
-        return self.decide(view, key, moment)
+        return self.decide(view, key, context)
 
 
 async def assert_at_rest(planner: Scripted) -> None:
@@ -73,11 +73,11 @@ async def assert_at_rest(planner: Scripted) -> None:
     assert len(planner.looks) == looks
 
 
-def nothing(view: View, key: Key, moment: PlanContext) -> Plan:
+def nothing(view: View, key: Key, context: PlanContext) -> Plan:
     return Plan()
 
 
-def address(view: View, key: Key, moment: PlanContext) -> Plan:
+def address(view: View, key: Key, context: PlanContext) -> Plan:
     """Return a plan that gives every node an address."""
     node = view.get(api.Node, key)
     if node is None or node.status.addr:
@@ -100,8 +100,8 @@ class OneKey(Planner):
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
         return ["all"]
 
-    def plan(self, view: View, key: Key, moment: PlanContext) -> Plan:
-        plans = [address(view, node.id, moment) for node in view.all(api.Node)]
+    def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
+        plans = [address(view, node.id, context) for node in view.all(api.Node)]
         changes = [change for plan in plans for change in plan.changes]
         return Plan(tuple(changes[:CHANGES_PER_PLAN_MAX]))
 
@@ -114,7 +114,7 @@ class Rig:
     committer: StoreCommitter
     reconciler: Reconciler
     clock: LoopClock
-    rung: list[str] = field(default_factory=list)
+    notified: list[str] = field(default_factory=list)
 
     def put(self, *ids: str) -> None:
         """Create nodes in one entry, as another writer."""
@@ -144,15 +144,17 @@ def with_rig(
     async def main() -> Rig:
         store = store_of(*(api.Node(id=id) for id in nodes))
         committer = StoreCommitter(store, delay)
-        rung: list[str] = []
+        notified: list[str] = []
 
-        async def ring(effect: Ring) -> None:
+        async def notify(effect: Notify) -> None:
             await asyncio.sleep(0.5)
-            rung.append(effect.who)
+            notified.append(effect.who)
 
         clock = LoopClock()
-        reconciler = Reconciler(planners, store, committer, clock, SeededEntropy(7), {Ring: ring})
-        rig = Rig(store, committer, reconciler, clock, rung)
+        reconciler = Reconciler(
+            planners, store, committer, clock, SeededEntropy(7), {Notify: notify}
+        )
+        rig = Rig(store, committer, reconciler, clock, notified)
         async with Tasks() as tasks:
             ready = asyncio.Event()
             tasks.spawn(reconciler.run(ready), "reconciler")
@@ -181,7 +183,7 @@ class TestLooking:
         with_rig([planner], script, nodes="cab")
 
     def test_others_get_as_much_time_as_the_first_plans_of_each_planner(self) -> None:
-        def decide(view: View, key: Key, moment: PlanContext) -> Plan:
+        def decide(view: View, key: Key, context: PlanContext) -> Plan:
             loop = asyncio.get_running_loop()
             assert isinstance(loop, VirtualLoop)
             loop.passed += 0.1  # planning takes this long
@@ -357,10 +359,10 @@ class TestCommitting:
         with_rig([planner], script, nodes="a", delay=1.0)
 
     def test_creates_do_not_double(self) -> None:
-        def one_task_each(view: View, key: Key, moment: PlanContext) -> Plan:
+        def one_task_each(view: View, key: Key, context: PlanContext) -> Plan:
             if view.by(api.Task, "node", key):
                 return Plan()
-            return Plan((Create(api.Task(id=moment.new_id(), node_id=key)),))
+            return Plan((Create(api.Task(id=context.new_id(), node_id=key)),))
 
         planner = Scripted(one_task_each)
 
@@ -374,13 +376,13 @@ class TestCommitting:
         with_rig([planner], script, nodes="a", delay=1.0)
 
     def test_changes_that_belong_together_are_made_together_or_not_at_all(self) -> None:
-        def both(view: View, key: Key, moment: PlanContext) -> Plan:
+        def both(view: View, key: Key, context: PlanContext) -> Plan:
             node = view.get(api.Node, key)
             if node is None or node.status.addr:
                 return Plan()
             draft = edit(node)
             draft.status.addr = "here"
-            return Plan((Together((Create(api.Task(id=moment.new_id())), Update(draft))),))
+            return Plan((Together((Create(api.Task(id=context.new_id())), Update(draft))),))
 
         planner = Scripted(both)
 
@@ -450,7 +452,7 @@ class TestCommitting:
         with_rig([Deaf()], script, nodes=nodes)
 
     def test_a_delete_minds_the_version(self) -> None:
-        def remove(view: View, key: Key, moment: PlanContext) -> Plan:
+        def remove(view: View, key: Key, context: PlanContext) -> Plan:
             node = view.get(api.Node, key)
             if node is None or node.status.message == "..":
                 return Plan()
@@ -483,7 +485,7 @@ class TestCommitting:
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr("swarmd.manager.leader.reconciler.PLANS_IN_FLIGHT_MAX", 2)
-        waits = Scripted(lambda view, key, moment: Plan(effects=(Ring(key),)), name="waits")
+        waits = Scripted(lambda view, key, context: Plan(effects=(Notify(key),)), name="waits")
         planner = Scripted(address)
 
         async def script(rig: Rig) -> None:
@@ -494,16 +496,16 @@ class TestCommitting:
         with_rig([waits, planner], script, nodes="abcde")
 
     def test_a_planner_with_many_keys_does_not_hold_up_another(self) -> None:
-        crowd = Scripted(nothing, name="crowd")
+        nodes = Scripted(nothing, name="crowd")
         planner = Scripted(address)
 
         async def script(rig: Rig) -> None:
             rig.put(*(f"n{number:04}" for number in range(5000)))
             while not planner.looks:
                 await wait(0)
-            assert len(crowd.looks) < 100
+            assert len(nodes.looks) < 100
 
-        with_rig([crowd, planner], script)
+        with_rig([nodes, planner], script)
 
 
 class TestFailing:
@@ -512,10 +514,10 @@ class TestFailing:
     ) -> None:
         broken = True
 
-        def sometimes(view: View, key: Key, moment: PlanContext) -> Plan:
+        def sometimes(view: View, key: Key, context: PlanContext) -> Plan:
             if key == "a" and broken:
                 raise ValueError("no")
-            return address(view, key, moment)
+            return address(view, key, context)
 
         planner = Scripted(sometimes)
 
@@ -577,7 +579,7 @@ class TestFailing:
         with_rig([planner], script, nodes="ab")
 
     def test_a_broken_invariant_ends_the_run(self) -> None:
-        def broken(view: View, key: Key, moment: PlanContext) -> Plan:
+        def broken(view: View, key: Key, context: PlanContext) -> Plan:
             raise InvariantViolation("impossible")
 
         async def never(rig: Rig) -> None:
@@ -588,7 +590,7 @@ class TestFailing:
         assert caught.group_contains(InvariantViolation, match="impossible", depth=None)
 
     def test_a_plan_that_writes_a_field_of_another_loop_is_a_bug(self) -> None:
-        def promote(view: View, key: Key, moment: PlanContext) -> Plan:
+        def promote(view: View, key: Key, context: PlanContext) -> Plan:
             draft = edit(view.get(api.Node, key) or api.Node())
             draft.role = api.NodeRole.MANAGER
             return Plan((Together((Update(draft),)),))
@@ -610,7 +612,7 @@ class TestFailing:
 
         with pytest.raises(ExceptionGroup) as caught:
             with_rig(
-                [Scripted(lambda view, key, moment: Plan(effects=(Unknown(),)))], never, nodes="a"
+                [Scripted(lambda view, key, context: Plan(effects=(Unknown(),)))], never, nodes="a"
             )
         assert caught.group_contains(InvariantViolation, match="nobody does Unknown", depth=None)
 
@@ -624,8 +626,8 @@ class TestFailing:
 
 class TestTimers:
     def test_a_planner_is_woken_when_it_asked(self) -> None:
-        def daily(view: View, key: Key, moment: PlanContext) -> Plan:
-            return Plan(wake_at=moment.now + 86_400)
+        def daily(view: View, key: Key, context: PlanContext) -> Plan:
+            return Plan(wake_at=context.now + 86_400)
 
         planner = Scripted(daily)
 
@@ -639,7 +641,7 @@ class TestTimers:
 
     @pytest.mark.parametrize("step", [-86_400.0, -60.0, 0.0])
     def test_a_clock_that_is_set_back_puts_nothing_off(self, step: float) -> None:
-        planner = Scripted(lambda view, key, moment: Plan(wake_at=moment.now + 5))
+        planner = Scripted(lambda view, key, context: Plan(wake_at=context.now + 5))
 
         async def script(rig: Rig) -> None:
             await wait(7)
@@ -651,7 +653,7 @@ class TestTimers:
         with_rig([planner], script, nodes="a")
 
     def test_a_clock_that_is_set_forward_brings_wakeups_forward(self) -> None:
-        def until_tomorrow(view: View, key: Key, moment: PlanContext) -> Plan:
+        def until_tomorrow(view: View, key: Key, context: PlanContext) -> Plan:
             return Plan(wake_at=LoopClock().start + 86_400)
 
         planner = Scripted(until_tomorrow)
@@ -664,12 +666,12 @@ class TestTimers:
 
         with_rig([planner], script, nodes="a")
 
-    def test_the_last_wish_counts(self) -> None:
+    def test_the_last_request_counts(self) -> None:
         options = iter((100.0, 50.0, None, None))
 
-        def decide(view: View, key: Key, moment: PlanContext) -> Plan:
-            wish = next(options)
-            return Plan(wake_at=None if wish is None else moment.now + wish)
+        def decide(view: View, key: Key, context: PlanContext) -> Plan:
+            request = next(options)
+            return Plan(wake_at=None if request is None else context.now + request)
 
         planner = Scripted(decide)
 
@@ -684,7 +686,7 @@ class TestTimers:
         with_rig([planner], script, nodes="a")
 
     def test_a_wakeup_in_the_past_does_not_spin(self) -> None:
-        planner = Scripted(lambda view, key, moment: Plan(wake_at=moment.now - 5))
+        planner = Scripted(lambda view, key, context: Plan(wake_at=context.now - 5))
 
         async def script(rig: Rig) -> None:
             await wait(1)
@@ -693,7 +695,7 @@ class TestTimers:
         with_rig([planner], script, nodes="a")
 
     def test_old_timers_do_not_pile_up(self) -> None:
-        planner = Scripted(lambda view, key, moment: Plan(wake_at=moment.now + 1000))
+        planner = Scripted(lambda view, key, context: Plan(wake_at=context.now + 1000))
 
         async def script(rig: Rig) -> None:
             for _ in range(300):
@@ -709,10 +711,10 @@ class TestTimers:
     def test_memos_come_back_once_committed(self) -> None:
         memos: list[object] = []
 
-        def remember(view: View, key: Key, moment: PlanContext) -> Plan:
-            memos.append(moment.memo)
-            count = moment.memo if isinstance(moment.memo, int) else 0
-            plan = address(view, key, moment)
+        def remember(view: View, key: Key, context: PlanContext) -> Plan:
+            memos.append(context.memo)
+            count = context.memo if isinstance(context.memo, int) else 0
+            plan = address(view, key, context)
             return Plan(plan.changes, memo=count + 1)
 
         planner = Scripted(remember)
@@ -728,9 +730,9 @@ class TestTimers:
         with_rig([planner], script, nodes="a")
 
     def test_nothing_is_kept_for_keys_that_are_gone(self) -> None:
-        def woken(view: View, key: Key, moment: PlanContext) -> Plan:
+        def woken(view: View, key: Key, context: PlanContext) -> Plan:
             there = view.get(api.Node, key) is not None
-            return Plan(wake_at=moment.now + 9) if there else Plan()
+            return Plan(wake_at=context.now + 9) if there else Plan()
 
         planner = Scripted(woken)
 
@@ -744,9 +746,9 @@ class TestTimers:
 
 class TestEffects:
     def test_effects_run_after_the_commit_and_once(self) -> None:
-        def decide(view: View, key: Key, moment: PlanContext) -> Plan:
-            plan = address(view, key, moment)
-            return Plan(plan.changes, (Ring(key),) if plan.changes else ())
+        def decide(view: View, key: Key, context: PlanContext) -> Plan:
+            plan = address(view, key, context)
+            return Plan(plan.changes, (Notify(key),) if plan.changes else ())
 
         planner = Scripted(decide)
 
@@ -754,23 +756,23 @@ class TestEffects:
             await wait(0.3)
             node = rig.store.view().get(api.Node, "a")
             assert node is not None and node.status.addr == "here"
-            assert rig.rung == [] and len(planner.looks) == 1  # the key pauses in the meantime
+            assert rig.notified == [] and len(planner.looks) == 1  # the key pauses in the meantime
             await wait(5)
-            assert rig.rung == ["a"]
+            assert rig.notified == ["a"]
             await assert_at_rest(planner)
 
         with_rig([planner], script, nodes="a")
 
     def test_the_key_is_looked_at_again_after_an_effect_but_not_for_ever(self) -> None:
         planner = Scripted(
-            lambda view, key, moment: Plan(effects=(Ring(key),), wake_at=moment.now + 100)
+            lambda view, key, context: Plan(effects=(Notify(key),), wake_at=context.now + 100)
         )
 
         async def script(rig: Rig) -> None:
             await wait(90)
-            assert rig.rung == ["a", "a"]
+            assert rig.notified == ["a", "a"]
             await wait(100)
-            assert rig.rung == ["a", "a", "a"]
+            assert rig.notified == ["a", "a", "a"]
 
         with_rig([planner], script, nodes="a")
 
@@ -778,17 +780,24 @@ class TestEffects:
         tries: list[float] = []
 
         async def main() -> None:
-            async def ring(effect: Ring) -> None:
+            async def notify(effect: Notify) -> None:
                 tries.append(asyncio.get_running_loop().time())
                 if len(tries) < 4:
                     raise OSError("no bell")
 
             store = store_of(api.Node(id="a"))
             planner = Scripted(
-                lambda view, key, moment: Plan() if len(tries) > 3 else Plan(effects=(Ring(key),))
+                lambda view, key, context: (
+                    Plan() if len(tries) > 3 else Plan(effects=(Notify(key),))
+                )
             )
             reconciler = Reconciler(
-                [planner], store, StoreCommitter(store), LoopClock(), SeededEntropy(1), {Ring: ring}
+                [planner],
+                store,
+                StoreCommitter(store),
+                LoopClock(),
+                SeededEntropy(1),
+                {Notify: notify},
             )
             async with Tasks() as tasks:
                 tasks.spawn(reconciler.run(asyncio.Event()), "reconciler")
@@ -802,10 +811,10 @@ class TestEffects:
 
 def test_a_run_is_the_same_every_time() -> None:
     def trace() -> list[tuple[float, Key]]:
-        def shaky(view: View, key: Key, moment: PlanContext) -> Plan:
-            if moment.token(1)[0] < 60:
+        def shaky(view: View, key: Key, context: PlanContext) -> Plan:
+            if context.token(1)[0] < 60:
                 raise ValueError("unlucky")
-            return address(view, key, moment)
+            return address(view, key, context)
 
         planner = Scripted(shaky, quiet=0.05)
 

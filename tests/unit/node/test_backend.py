@@ -113,7 +113,7 @@ def test_a_certificate_that_begins_in_the_future_is_told(local_state: LocalNodeS
 async def test_only_what_a_manager_said_of_a_join_is_called_an_rpc_error(
     error: SwarmError, answered: tuple[int, str]
 ) -> None:
-    async def join(wish: object) -> None:
+    async def join(options: object) -> None:
         raise error
 
     backend = NodeBackend(cast(Any, SimpleNamespace(join=join)))

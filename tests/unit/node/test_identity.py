@@ -46,7 +46,7 @@ T = TypeVar("T")
 ONE, TWO = Remote("m1", "10.0.0.1:2377"), Remote("m2", "10.0.0.2:2377")
 
 
-class FakeCaller:
+class FakeClient:
     """Calls a manager's services as the peer that the credentials belong to."""
 
     def __init__(self, manager: Manager, peer: Peer) -> None:
@@ -88,7 +88,7 @@ class Manager:
         self.error: dict[str, list[Any]] = {}
         self.dialled: list[tuple[str, Credentials, str]] = []
         self.down: set[str] = set()
-        self.callers: list[FakeCaller] = []
+        self.clients: list[FakeClient] = []
         self.signing = True
 
     async def dial(
@@ -99,9 +99,9 @@ class Manager:
             raise Unavailable("connection error")
         if credentials.roots_pem is not None and self.world.cluster.root_ca.ca_cert:
             chains.parse(credentials.roots_pem)
-        caller = FakeCaller(self, self._peer(credentials))
-        self.callers.append(caller)
-        return caller
+        client = FakeClient(self, self._peer(credentials))
+        self.clients.append(client)
+        return client
 
     def _peer(self, credentials: Credentials) -> Peer:
         if not credentials.cert_pem:
@@ -253,7 +253,7 @@ def test_joining_as_worker() -> None:
         addr, credentials, name = manager.dialled[1]
         assert credentials == Credentials(manager.world.root.pem)
         assert (addr, name, len(manager.dialled)) == (ONE.addr, "swarm-ca", 2)
-        assert [caller.closed for caller in manager.callers] == [1, 1]
+        assert [client.closed for client in manager.clients] == [1, 1]
 
     play(test)
 
@@ -318,7 +318,7 @@ def status(state: api.IssuanceStatus.State, csr: bytes = b"") -> Message:
     )
 
 
-def test_answers_that_do_not_count_are_polled_past() -> None:
+def test_responses_that_do_not_count_are_polled_past() -> None:
     async def test(manager: Manager) -> None:
         manager.error["NodeCA/NodeCertificateStatus"] = [
             status(State.ISSUED, b"an earlier request"),
@@ -340,21 +340,21 @@ def test_a_lost_connection_while_waiting_does_not_lose_the_request() -> None:
         await join(manager)
         assert manager.methods().count("NodeCA/IssueNodeCertificate") == 1
         assert len(manager.dialled) == 4
-        assert all(caller.closed == 1 for caller in manager.callers)
+        assert all(client.closed == 1 for client in manager.clients)
 
     play(test)
 
 
 def test_a_join_whose_response_was_lost_makes_one_node() -> None:
     async def test(manager: Manager) -> None:
-        answer = NodeCA(manager.server).issue_node_certificate
+        response = NodeCA(manager.server).issue_node_certificate
 
         class Deaf(NodeCA):
             """Records the first request. Then its manager restarts without answering."""
 
             async def issue_node_certificate(self, request: Any, peer: Peer) -> Any:
                 manager.services["NodeCA"] = NodeCA(manager.server)
-                await answer(request, peer)
+                await response(request, peer)
                 raise Unavailable("connection reset")
 
         manager.services["NodeCA"] = Deaf(manager.server)
@@ -397,7 +397,7 @@ def test_a_cancelled_join_closes_its_connection() -> None:
         async with running(manager):
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(join(manager), 20)
-        assert [caller.closed for caller in manager.callers] == [1, 1]
+        assert [client.closed for client in manager.clients] == [1, 1]
 
     run_virtual(test())
 
@@ -447,7 +447,7 @@ def test_a_renewal_whose_request_was_lost_asks_again() -> None:
 def test_a_manager_asks_itself_first_then_others() -> None:
     async def test(manager: Manager) -> None:
         first = await join(manager, "manager")
-        own = FakeCaller(manager, Peer(node_id=first.identity.node_id, local=True))
+        own = FakeClient(manager, Peer(node_id=first.identity.node_id, local=True))
         before = len(manager.dialled)
         again = Request(current=first.identity)
         await client_of(manager, local=lambda: own).obtain(first.root_pem, again)
@@ -460,8 +460,8 @@ def test_a_manager_asks_itself_first_then_others() -> None:
     play(test)
 
 
-class RemovedManager(FakeCaller):
-    """The node's own manager after its removal: it forwards the request but gets no answer."""
+class RemovedManager(FakeClient):
+    """The node's own manager after its removal: it forwards the request but gets no response."""
 
     async def unary(self, method: str, request: Message, *, timeout: float | None = None) -> Any:
         if method != "NodeCA/NodeCertificateStatus":

@@ -49,14 +49,14 @@ async def test_a_refused_join_ends_nothing_but_itself(
         monkeypatch.setattr(state, "forget", failing)
     node = SwarmNode(state, NodeDeps(SystemClock(), SeededEntropy(1), refuse, "host"))
     token = World().cluster.root_ca.join_tokens.worker
-    wish = JoinOptions(token, NodeSettings(remote_addr="127.0.0.1:1"))
+    request = JoinOptions(token, NodeSettings(remote_addr="127.0.0.1:1"))
     async with Tasks() as tasks:
         ready = asyncio.Event()
         running = tasks.spawn(node.run(ready), "node")
         await ready.wait()
         for _ in range(2):
             with pytest.raises(InvalidArgument, match="A valid join token"):
-                await asyncio.wait_for(node.join(wish), 10)
+                await asyncio.wait_for(node.join(request), 10)
             assert node.local_state is LocalNodeState.INACTIVE and not running.done()
     assert ("could not be deleted" in caplog.text) == broken
 
@@ -66,7 +66,7 @@ async def test_a_port_in_use_is_told_of_a_join_as_of_an_init(
 ) -> None:
     state = StateDir(tmp_path / "swarm")
 
-    async def certify(wish: JoinOptions) -> KeyStore:
+    async def certify(options: JoinOptions) -> KeyStore:
         return KeyStore(state, SeededEntropy(1))
 
     async def once(*_: object) -> None:

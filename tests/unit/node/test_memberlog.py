@@ -65,7 +65,7 @@ def read(directory: Path, keys: KeyStore) -> int:
     return loaded.member.raft_id
 
 
-async def test_before_the_first_request_there_is_room_and_a_note(node: Node) -> None:
+async def test_before_the_first_request_space_is_reserved_and_the_join_noted(node: Node) -> None:
     assert not await node.log.prepare()
     assert not node.log.exists and node.state.may_be_member()
     assert node.state.remotes() == OTHERS, "after a crash any of them can be asked"
@@ -98,7 +98,9 @@ async def test_a_raft_id_is_noted_on_a_disk_that_became_full(
     assert node.state.raft_ids() == [0xAB]
 
 
-async def test_without_room_nobody_is_asked(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_without_disk_space_nobody_is_asked(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 

@@ -63,7 +63,7 @@ def test_exclusion_by_id_and_address() -> None:
         Remotes().select(rng)
 
 
-def test_the_edge_of_chance_is_safe() -> None:
+def test_the_extreme_random_value_is_safe() -> None:
     class Edge:
         def __init__(self, high: bool) -> None:
             self.high = high

@@ -34,7 +34,7 @@ def test_renewal_time_is_between_half_and_four_fifths(life: float) -> None:
         assert max(found) - min(found) > (last - first) * 0.8
 
 
-def test_the_edge_of_chance_stays_inside() -> None:
+def test_the_extreme_random_value_stays_inside() -> None:
     class Edge:
         def token(self, size: int) -> bytes:
             return bytes(size)
@@ -57,11 +57,11 @@ class Node:
     async def renew(self) -> Identity:
         loop = asyncio.get_running_loop()
         self.times.append(loop.time())
-        answer = self.responses.pop(0) if self.responses else fresh(loop.time())
-        if isinstance(answer, SwarmError):
-            raise answer
-        self.identity = answer
-        return answer
+        response = self.responses.pop(0) if self.responses else fresh(loop.time())
+        if isinstance(response, SwarmError):
+            raise response
+        self.identity = response
+        return response
 
 
 def fresh(since: float, role: str = WORKER_ROLE, life: float = 90 * DAY) -> Identity:

@@ -154,7 +154,7 @@ def test_locking_with_a_new_certificate_asks_for_new_raft_keys(state: StateDir) 
 def test_an_unlock_key_that_was_asked_for_earlier_does_not_undo_a_newer_one(
     state: StateDir,
 ) -> None:
-    """Autolock was turned on between the leader's answer to a renewal and writing it to disk."""
+    """Autolock was turned on between the leader's response to a renewal and writing it to disk."""
     world, store = World(), store_of(state)
     store.write(world.pair("n1", MANAGER_ROLE), KEK(b"", 3))
     store.update(lambda file: file.with_kek(KEK(b"k" * 32, 5)))
@@ -280,7 +280,7 @@ def test_a_full_disk_keeps_the_old_pair(state: StateDir, monkeypatch: pytest.Mon
     assert not list(state.certificates.glob(".tmp-*"))
 
 
-def test_a_link_is_not_followed_when_writing(state: StateDir, tmp_path: Path) -> None:
+def test_a_symlink_is_not_followed_when_writing(state: StateDir, tmp_path: Path) -> None:
     state.prepare()
     victim = tmp_path / "victim"
     victim.write_bytes(b"precious")

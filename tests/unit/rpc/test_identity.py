@@ -93,7 +93,7 @@ def test_what_a_follower_sends_is_what_the_leader_reads(subject: CertificateSubj
         Origin(sent, subject, "192.0.2.2:8", lambda: None).onward()
 
 
-def test_a_caller_cannot_smuggle_an_identity_past_a_follower() -> None:
+def test_a_client_cannot_smuggle_an_identity_past_a_follower() -> None:
     forged = [
         ("forwarded_cert", "true"),
         ("forwarded_cert_cn", "other"),

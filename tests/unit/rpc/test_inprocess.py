@@ -37,13 +37,13 @@ def local(overrides: dict[str, Any] | None = None, seen: list[Seen] | None = Non
 
 async def test_everything_the_control_socket_offers_is_open_to_the_node_itself() -> None:
     seen: list[Seen] = []
-    caller = local(seen=seen)
+    client = local(seen=seen)
     offered = [method for method in methods.table().values() if method.in_process]
     for method in offered:
-        assert isinstance(await call(caller, method.short, timeout=5), method.response)
+        assert isinstance(await call(client, method.short, timeout=5), method.response)
     assert [item.method for item in seen] == [method.short for method in offered]
     assert {item.peer for item in seen} == {LOCAL}
-    await caller.close()
+    await client.close()
 
 
 @pytest.mark.parametrize("short", ["Raft/ProcessRaftMessage", "RaftMembership/Join"])
@@ -60,12 +60,12 @@ async def test_other_peers_need_their_roles(method: methods.Method) -> None:
         Peer("w", "c", ("swarm-worker",)),
         Peer("m", "c", ("swarm-manager",)),
     ):
-        caller = InProcess(services, peer, None)
+        client = InProcess(services, peer, None)
         if method.insecure or set(peer.roles) & set(method.roles):
-            await call(caller, method.short)
+            await call(client, method.short)
         else:
             with pytest.raises(PermissionDenied, match="unauthorized peer role"):
-                await call(caller, method.short)
+                await call(client, method.short)
 
 
 @pytest.mark.parametrize("short", ["Health/Check", "Control/ListNodes", "Watch/Watch"])
@@ -98,7 +98,7 @@ def test_each_of_several_calls_ends_at_its_own_deadline() -> None:
         now = asyncio.get_running_loop().time
         begun = now()
         try:
-            await call(caller, "Health/Check", timeout=timeout)
+            await call(client, "Health/Check", timeout=timeout)
         except DeadlineExceeded:
             return round(now() - begun, 3), False
         await asyncio.sleep(100)  # a call that has ended in time is never cancelled
@@ -109,7 +109,7 @@ def test_each_of_several_calls_ends_at_its_own_deadline() -> None:
         found = await asyncio.gather(*(ends(*plan) for plan in plans))
         assert found == [(min(limit, 7), limit > 7) for _, limit in plans]
 
-    caller = local({"Health/Check": slow})
+    client = local({"Health/Check": slow})
     run_virtual(test())
 
 
@@ -140,15 +140,15 @@ async def test_a_deadline_and_a_cancellation_at_once_are_a_cancellation() -> Non
         await task
 
 
-async def test_a_handler_that_answers_at_its_deadline_is_heard() -> None:
+async def test_a_response_at_the_deadline_arrives() -> None:
     async def stubborn(request: Any, peer: Peer) -> Any:
         try:
             await asyncio.Event().wait()
         except asyncio.CancelledError:
             return api.HealthCheckResponse(status=api.HealthCheckResponse.ServingStatus.SERVING)
 
-    answer = await call(local({"Health/Check": stubborn}), "Health/Check", timeout=0.02)
-    assert answer.status == api.HealthCheckResponse.ServingStatus.SERVING
+    response = await call(local({"Health/Check": stubborn}), "Health/Check", timeout=0.02)
+    assert response.status == api.HealthCheckResponse.ServingStatus.SERVING
     task = asyncio.current_task()
     assert task is not None
     assert task.cancelling() == 0
@@ -169,7 +169,7 @@ async def test_errors_pass_and_surprises_are_logged_once(
     async def bug(request: Any, peer: Peer) -> Any:
         raise InvariantViolation("two leaders")
 
-    caller = local(
+    client = local(
         {
             "Control/GetNode": known,
             "Control/GetTask": surprise,
@@ -178,13 +178,13 @@ async def test_errors_pass_and_surprises_are_logged_once(
         }
     )
     with pytest.raises(NotFound, match=r"^node x not found$"):
-        await call(caller, "Control/GetNode")
+        await call(client, "Control/GetNode")
     with pytest.raises(InvariantViolation):
-        await call(caller, "Control/GetService")
+        await call(client, "Control/GetService")
     assert not caplog.records
     for short in ("Control/GetTask", "Control/GetCluster"):
         with pytest.raises(Internal, match=f"^internal error in {short}$"):
-            await call(caller, short, timeout=5)
+            await call(client, short, timeout=5)
     assert len(caplog.records) == 2
 
 
@@ -231,8 +231,8 @@ async def test_handlers_may_return_plain_iterators() -> None:
             self.left -= 1
             return api.WatchMessage()
 
-    caller = local({"Watch/Watch": lambda request, peer: Three()})
-    stream = caller.server_stream("Watch/Watch", api.WatchRequest())
+    client = local({"Watch/Watch": lambda request, peer: Three()})
+    stream = client.server_stream("Watch/Watch", api.WatchRequest())
     assert len([message async for message in stream]) == 3
 
 

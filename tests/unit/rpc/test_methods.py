@@ -82,13 +82,13 @@ def test_bind_refuses_forgotten_methods_unknown_and_duplicate_ones() -> None:
         async def issue_node_certificate(self, request: Any, peer: Any) -> Any:
             return None
 
-    class Stranger:
+    class UnknownService:
         SERVICE = "docker.swarmkit.v1.Nonsense"
 
     with pytest.raises(InvariantViolation, match="Half lacks NodeCA/NodeCertificateStatus"):
         methods.bind([Half()])
-    with pytest.raises(InvariantViolation, match="Stranger names no known SERVICE"):
-        methods.bind([Stranger()])
+    with pytest.raises(InvariantViolation, match="UnknownService names no known SERVICE"):
+        methods.bind([UnknownService()])
     with pytest.raises(InvariantViolation, match="two objects serve Health/Check"):
         methods.bind([Health(), Health()])
 

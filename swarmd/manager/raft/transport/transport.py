@@ -220,7 +220,7 @@ class Peers:
             self._lost(message)
             return
         self._unknown_peers.add(raft_id)
-        tasks.spawn(self._find_unknown_peer(message), f"raft-stranger-{raft_id:x}")
+        tasks.spawn(self._find_unknown_peer(message), f"raft-unknown-peer-{raft_id:x}")
 
     async def _find_unknown_peer(self, message: raftpb.Message) -> None:
         """Send a message to a member that our list lacks, at the address that others know."""

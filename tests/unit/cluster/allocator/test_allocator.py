@@ -14,7 +14,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.allocator import Allocator, nodes, planner
-from swarmd.cluster.allocator.ledger import Ledger
+from swarmd.cluster.allocator.allocations import Allocations
 from swarmd.cluster.allocator.planner import KEY
 from swarmd.cluster.allocator.reservations import Reservations
 from swarmd.cluster.model.defaults import ClusterStart, ensure_started
@@ -38,14 +38,14 @@ class Lab:
         self.allocator = Allocator()
         self.memo: object = None
         self.woken = False  # whether an event has asked for a plan
-        self.store.subscribe(self.hear)
+        self.store.subscribe(self.on_batch)
         numbers = count()
         start = ClusterStart(
             "c1", "n1", b"", b"", "", "", "", default_address_pool=pool, subnet_size=bits
         )
         self.change(lambda tx: ensure_started(tx, start, lambda: f"w{next(numbers)}"))
 
-    def hear(self, batch: Batch) -> None:
+    def on_batch(self, batch: Batch) -> None:
         """Pass the events of a batch to the allocator, as its runner does."""
         for event in batch.events:
             self.woken |= KEY in self.allocator.keys_for(event, self.store.view())
@@ -782,7 +782,7 @@ def test_the_addresses_of_a_subnet_are_counted_as_docker_does(part: str, left: i
     network.ipam.configs.add(subnet="10.0.1.0/24", gateway="10.0.1.1", range=part)
     service.endpoint.virtual_ips.add(network_id="n", addr="10.0.1.2/24")
     node.attachments.add(network=network, addresses=["10.0.1.200/24"])
-    ledger = Ledger()
+    allocations = Allocations()
     for each in (network, service, node):
-        ledger.enter(each)
-    assert ledger.usage("n") == {"10.0.1.0/24": (5, left)}
+        allocations.enter(each)
+    assert allocations.usage("n") == {"10.0.1.0/24": (5, left)}

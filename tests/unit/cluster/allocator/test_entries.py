@@ -78,10 +78,10 @@ def test_a_network_costs_the_same_however_many_there_are(lab: Lab) -> None:
             nonlocal calls
             calls += 1
 
-        moment = a_context(NOW, memo=lab.memo)
+        context = a_context(NOW, memo=lab.memo)
         sys.setprofile(count)
         try:
-            plan = lab.allocator.plan(lab.store.view(), KEY, moment)
+            plan = lab.allocator.plan(lab.store.view(), KEY, context)
         finally:
             sys.setprofile(None)
         assert len(plan.changes) == 1

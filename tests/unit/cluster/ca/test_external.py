@@ -73,12 +73,12 @@ def test_cross_sign_request() -> None:
         external.cross_sign_request(load_root(OTHER.pem, NOW))
 
 
-def answer(**fields: object) -> bytes:
+def response(**fields: object) -> bytes:
     return json.dumps({"success": True, "errors": [], "messages": [], **fields}).encode()
 
 
 def test_a_certificate_in_the_response() -> None:
-    assert external.parse_response(200, answer(result={"certificate": "PEM"})) == b"PEM"
+    assert external.parse_response(200, response(result={"certificate": "PEM"})) == b"PEM"
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_a_certificate_in_the_response() -> None:
         (200, b"[]", "unable to parse JSON response: not an object"),
     ],
 )
-def test_answers_after_which_asking_again_may_help(status: int, body: bytes, text: str) -> None:
+def test_errors_after_which_a_retry_may_help(status: int, body: bytes, text: str) -> None:
     with pytest.raises(ExternalCAUnavailable) as caught:
         external.parse_response(status, body)
     assert str(caught.value) == text
@@ -102,20 +102,23 @@ def test_answers_after_which_asking_again_may_help(status: int, body: bytes, tex
 @pytest.mark.parametrize(
     ("body", "text"),
     [
-        (answer(success=False, result=None), "certificate signing request failed"),
-        (answer(success=False, result={"certificate": "x"}), "certificate signing request failed"),
+        (response(success=False, result=None), "certificate signing request failed"),
         (
-            answer(success=False, errors=[{"code": 5200, "message": "no"}]),
+            response(success=False, result={"certificate": "x"}),
+            "certificate signing request failed",
+        ),
+        (
+            response(success=False, errors=[{"code": 5200, "message": "no"}]),
             "response errors: [{5200 no}]",
         ),
-        (answer(success=False, errors="x"), "certificate signing request failed"),
-        (answer(success=False, errors=[3]), "response errors: []"),
-        (answer(result="x"), "invalid result type: str"),
-        (answer(result={}), "invalid result certificate field type: NoneType"),
-        (answer(result={"certificate": 5}), "invalid result certificate field type: int"),
+        (response(success=False, errors="x"), "certificate signing request failed"),
+        (response(success=False, errors=[3]), "response errors: []"),
+        (response(result="x"), "invalid result type: str"),
+        (response(result={}), "invalid result certificate field type: NoneType"),
+        (response(result={"certificate": 5}), "invalid result certificate field type: int"),
     ],
 )
-def test_answers_that_are_final(body: bytes, text: str) -> None:
+def test_errors_that_are_final(body: bytes, text: str) -> None:
     with pytest.raises(ExternalCAError) as caught:
         external.parse_response(200, body)
     assert str(caught.value) == text
@@ -124,5 +127,5 @@ def test_answers_that_are_final(body: bytes, text: str) -> None:
 def test_long_rejections_are_cut() -> None:
     errors = [{"code": 1, "message": "x" * 5000}] * 20
     with pytest.raises(ExternalCAError) as caught:
-        external.parse_response(200, answer(success=False, errors=errors))
+        external.parse_response(200, response(success=False, errors=errors))
     assert len(str(caught.value)) <= 1024

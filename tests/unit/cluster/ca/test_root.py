@@ -121,9 +121,9 @@ def test_rejections(cert: bytes, key: bytes, message: str) -> None:
 def test_signing_certificate_and_key_come_together() -> None:
     with pytest.raises(InvalidRoot, match="must provide both a signing key and a signing cert"):
         load_root(GOOD, NOW, signing_key=text_of(P256))
-    stranger = self_signed(OTHER)
+    other_root = self_signed(OTHER)
     with pytest.raises(InvalidRoot, match="error while validating signing CA certificate against"):
-        load_root(GOOD, NOW, signing_cert=stranger, signing_key=text_of(OTHER))
+        load_root(GOOD, NOW, signing_cert=other_root, signing_key=text_of(OTHER))
     with pytest.raises(InvalidRoot, match="invalid signing CA cert"):
         load_root(GOOD, NOW, signing_cert=b"junk", signing_key=text_of(P256))
 
@@ -313,10 +313,10 @@ def test_requests_with_weak_keys_are_refused() -> None:
 
 def test_names_in_the_request_are_ignored() -> None:
     made = new_root(NOW, SeededEntropy(1))
-    wish = x509.CertificateSigningRequestBuilder(
+    request = x509.CertificateSigningRequestBuilder(
         x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "swarm-manager")])
     ).add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-    csr = wish.sign(P256, hashes.SHA256()).public_bytes(Encoding.PEM)
+    csr = request.sign(P256, hashes.SHA256()).public_bytes(Encoding.PEM)
     chain = sign(made, csr, Subject("n", "c", (WORKER_ROLE,)), now=NOW, entropy=SeededEntropy(1))
     leaf = chains.parse(chain)[0]
     assert chains.subject_of(leaf) == Subject("n", "c", (WORKER_ROLE,))

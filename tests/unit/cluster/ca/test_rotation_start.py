@@ -30,7 +30,7 @@ class Externals:
         self.signer = signer
         self.asked: list[tuple[str, bytes]] = []
         self.requests: list[bytes] = []
-        self.answer: bytes | None = None
+        self.response: bytes | None = None
 
     async def is_reachable(self, url: str, roots_pem: bytes) -> bool:
         self.asked.append((url, roots_pem))
@@ -38,8 +38,8 @@ class Externals:
 
     async def sign(self, urls: Sequence[str], request: bytes, roots_pem: bytes) -> bytes:
         self.requests.append(request)
-        if self.answer is not None:
-            return self.answer
+        if self.response is not None:
+            return self.response
         if self.signer is None:
             raise ExternalCAUnavailable("down")
         return cross_sign(self.signer, NEW.pem)
@@ -301,16 +301,16 @@ async def test_external_to_external_is_refused() -> None:
 
 async def test_external_cross_signature_that_fails_or_is_wrong() -> None:
     world = World(with_key=False)
-    wish = spec_of(world.cluster, cert=NEW.pem, key=key_of(NEW), external=[(URL, b"")])
+    request = spec_of(world.cluster, cert=NEW.pem, key=key_of(NEW), external=[(URL, b"")])
     down = Externals([URL])
     wrong = Externals([URL])
-    stranger = Externals([URL], NEXT)
+    outsider = Externals([URL], NEXT)
     junk = Externals([URL])
-    wrong.answer = cross_sign(world.root, NEXT.pem)
-    junk.answer = b"not a certificate"
-    for externals in (down, wrong, stranger, junk):
+    wrong.response = cross_sign(world.root, NEXT.pem)
+    junk.response = b"not a certificate"
+    for externals in (down, wrong, outsider, junk):
         with pytest.raises(Internal, match="unable to generate a cross-signed certificate"):
-            await start(world.cluster, wish, externals)
+            await start(world.cluster, request, externals)
 
 
 async def test_a_rotation_to_an_external_root_keeps_needing_its_url() -> None:

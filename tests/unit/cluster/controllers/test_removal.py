@@ -14,7 +14,7 @@ NOW = 1_800_000_000.0
 STATE = api.NodeStatus.State
 
 
-def a_guest(id: str, *, state: STATE = STATE.DOWN, name: str = "h", **labels: str) -> api.Node:
+def a_token_node(id: str, *, state: STATE = STATE.DOWN, name: str = "h", **labels: str) -> api.Node:
     node = api.Node(id=id)
     node.spec.annotations.labels.update({f"swarmd.{key}": text for key, text in labels.items()})
     node.status.state = state
@@ -35,9 +35,9 @@ def left(store: Store) -> list[str]:
 
 def test_a_node_that_was_down_for_too_long_is_removed_and_cannot_return() -> None:
     store = a_swarm(
-        a_guest("away", ephemeral="10m"),
-        a_guest("back", ephemeral="10m", state=STATE.READY),
-        a_guest("host"),
+        a_token_node("away", ephemeral="10m"),
+        a_token_node("back", ephemeral="10m", state=STATE.READY),
+        a_token_node("host"),
     )
     planner = AbsentNodes()
     first = plan_twice(planner, store, "nodes", a_context(NOW))
@@ -54,7 +54,7 @@ def test_a_node_that_was_down_for_too_long_is_removed_and_cannot_return() -> Non
 
 
 def test_a_node_that_came_back_begins_again() -> None:
-    store = a_swarm(a_guest("n", ephemeral="10m", state=STATE.READY))
+    store = a_swarm(a_token_node("n", ephemeral="10m", state=STATE.READY))
     plan = plan_twice(AbsentNodes(), store, "nodes", a_context(NOW, memo={"n": NOW - 599}))
     assert (plan.memo, plan.wake_at) == (None, None)
 
@@ -62,28 +62,28 @@ def test_a_node_that_came_back_begins_again() -> None:
 @pytest.mark.parametrize("label", ["hostname", "ephemeral"])
 @pytest.mark.parametrize(("seconds", "gone"), [(299, False), (300, True)])
 def test_a_node_that_never_registers_is_removed(label: str, seconds: int, gone: bool) -> None:
-    store = a_swarm(a_guest("n", state=STATE.UNKNOWN, name="", **{label: "1s"}))
+    store = a_swarm(a_token_node("n", state=STATE.UNKNOWN, name="", **{label: "1s"}))
     memo = plan_twice(AbsentNodes(), store, "nodes", a_context(NOW)).memo
     plan = plan_twice(AbsentNodes(), store, "nodes", a_context(NOW + seconds, memo=memo))
     assert bool(plan.changes) is gone
 
 
 def test_a_node_that_registered_under_its_name_stays() -> None:
-    store = a_swarm(a_guest("n", hostname="web-*", name="web-1"))
+    store = a_swarm(a_token_node("n", hostname="web-*", name="web-1"))
     assert plan_twice(AbsentNodes(), store, "nodes", a_context(NOW)).wake_at is None
 
 
 def test_a_thousand_nodes_that_went_together_are_removed() -> None:
-    store = a_swarm(*(a_guest(f"n{number:04}", ephemeral="0s") for number in range(1000)))
+    store = a_swarm(*(a_token_node(f"n{number:04}", ephemeral="0s") for number in range(1000)))
     settle(AbsentNodes(), store, NOW, rounds_max=12)
     assert left(store) == []
 
 
 def test_a_clock_that_is_set_ends_no_absence() -> None:
-    store = a_swarm(a_guest("n", ephemeral="10m"))
-    moment = a_context(NOW)
-    memo = plan_twice(AbsentNodes(), store, "nodes", moment).memo
+    store = a_swarm(a_token_node("n", ephemeral="10m"))
+    context = a_context(NOW)
+    memo = plan_twice(AbsentNodes(), store, "nodes", context).memo
     for step in (-7200, 7200):
-        later = replace(a_context(NOW + step, memo=memo), uptime=moment.uptime + 60)
+        later = replace(a_context(NOW + step, memo=memo), uptime=context.uptime + 60)
         plan = AbsentNodes().plan(store.view(), "nodes", later)
         assert (plan.changes, plan.wake_at) == ((), NOW + step + 540)

@@ -138,8 +138,8 @@ def test_keys() -> None:
     nodes = [a_node(id, MANAGER, MANAGER) for id in ("n3", "n1", "n2")]
     view = store_of(*nodes).view()
     assert list(manager.all_keys(view)) == ["n1", "n2", "n3", "gone"]
-    wish = a_node("n1", MANAGER, WORKER)
-    assert list(manager.keys_for(Event(Action.UPDATE, wish), view)) == ["n1"]
+    request = a_node("n1", MANAGER, WORKER)
+    assert list(manager.keys_for(Event(Action.UPDATE, request), view)) == ["n1"]
     assert list(manager.keys_for(Event(Action.UPDATE, nodes[0]), view)) == []
     assert list(manager.keys_for(Event(Action.DELETE, nodes[0]), view)) == ["n3"]
     assert list(manager.keys_for(Event(Action.CREATE, api.Task(id="t")), view)) == []
@@ -196,11 +196,11 @@ async def run(raft: Raft, store: Store, seconds: float, *options: api.Node) -> S
         ready = asyncio.Event()
         tasks.spawn(runner.run(ready), "reconciler")
         await ready.wait()
-        for wish in options:
-            held = store.view().get(api.Node, wish.id)
+        for request in options:
+            held = store.view().get(api.Node, request.id)
             assert held is not None
             draft = edit(held)
-            draft.spec.desired_role = wish.spec.desired_role
+            draft.spec.desired_role = request.spec.desired_role
             committer.now(lambda tx, draft=draft: tx.update(draft))
         await asyncio.sleep(seconds)
     return committer

@@ -23,7 +23,7 @@ from tests.harness.ca.ca_kit import NOW, State, World, report
 NEW = new_root(NOW, SeededEntropy(50))
 
 
-def moment(now: float = NOW, memo: object | None = None) -> PlanContext:
+def context(now: float = NOW, memo: object | None = None) -> PlanContext:
     return PlanContext(now=now, new_id=lambda: "id", memo=memo, token=SeededEntropy(1).token)
 
 
@@ -44,7 +44,7 @@ def rotating(nodes: int = 0, *, external: bool = False) -> World:
 
 
 def plan(world: World, at: PlanContext | None = None) -> Plan:
-    return RootRotation().plan(world.store.view(), "root", at or moment())
+    return RootRotation().plan(world.store.view(), "root", at or context())
 
 
 def told(found: Plan) -> list[str]:
@@ -68,17 +68,17 @@ def test_thirty_nodes_every_three_seconds() -> None:
     assert first.wake_at == NOW + ROUND_SECONDS
     assert first == plan(world)
     world.committer.write(lambda tx: [tx.update(change.object) for change in first.changes])
-    early = plan(world, moment(NOW + 1, first.memo))
+    early = plan(world, context(NOW + 1, first.memo))
     assert (early.changes, early.wake_at) == ((), NOW + ROUND_SECONDS)
-    second = plan(world, moment(NOW + 3, first.memo))
+    second = plan(world, context(NOW + 3, first.memo))
     assert told(second) == [f"n{number:03}" for number in range(30, 60)]
     world.committer.write(lambda tx: [tx.update(change.object) for change in second.changes])
-    third = plan(world, moment(NOW + 6, second.memo))
+    third = plan(world, context(NOW + 6, second.memo))
     assert len(told(third)) == 10 and third.wake_at is None
     world.committer.write(lambda tx: [tx.update(change.object) for change in third.changes])
-    assert plan(world, moment(NOW + 60, third.memo)).changes == ()
+    assert plan(world, context(NOW + 60, third.memo)).changes == ()
     # no node waits longer if the clock is set back
-    assert told(plan(rotating(3), moment(NOW, Round(NOW + 9999)))) == ["n000", "n001", "n002"]
+    assert told(plan(rotating(3), context(NOW, Round(NOW + 9999)))) == ["n000", "n001", "n002"]
 
 
 def test_who_is_not_told() -> None:
@@ -198,21 +198,21 @@ def with_blacklist(**ends: float | None) -> World:
 def test_entries_go_a_week_after_their_certificate() -> None:
     week = BLACKLIST_GRACE_SECONDS
     world = with_blacklist(over=NOW - week - 1, just=NOW - week + 1, fresh=NOW + 5, endless=None)
-    found = Blacklist().plan(world.store.view(), "blacklist", moment())
+    found = Blacklist().plan(world.store.view(), "blacklist", context())
     change = found.changes[0]
     assert isinstance(change, Update) and isinstance(change.object, api.Cluster)
     assert sorted(change.object.blacklisted_certificates) == ["endless", "fresh", "just"]
     assert found.wake_at is not None and NOW < found.wake_at <= NOW + 3
     world.committer.write(lambda tx: tx.update(change.object))
-    again = Blacklist().plan(world.store.view(), "blacklist", moment())
+    again = Blacklist().plan(world.store.view(), "blacklist", context())
     assert again.changes == ()
-    later = Blacklist().plan(world.store.view(), "blacklist", moment(again.wake_at or 0))
+    later = Blacklist().plan(world.store.view(), "blacklist", context(again.wake_at or 0))
     assert len(later.changes) == 1
 
 
 def test_nothing_to_prune() -> None:
     world = with_blacklist(endless=None)
-    found = Blacklist().plan(world.store.view(), "blacklist", moment())
+    found = Blacklist().plan(world.store.view(), "blacklist", context())
     assert found.changes == () and found.wake_at is None
     assert not prune_blacklist(edit(world.cluster), NOW + 1e9)
 

@@ -24,13 +24,13 @@ KEY, CSR = new_key_and_csr()
 URL = "https://ca.example/sign"
 
 
-def moment(now: float = NOW, memo: object | None = None, seed: int = 1) -> PlanContext:
+def context(now: float = NOW, memo: object | None = None, seed: int = 1) -> PlanContext:
     entropy = SeededEntropy(seed)
     return PlanContext(now=now, new_id=lambda: "id", memo=memo, token=entropy.token)
 
 
 def plan(world: World, node_id: str = "n1", at: PlanContext | None = None) -> Plan:
-    return Signer().plan(world.store.view(), node_id, at or moment())
+    return Signer().plan(world.store.view(), node_id, at or context())
 
 
 def only_update(found: Plan) -> api.Node:
@@ -180,12 +180,12 @@ def test_external_ca_comes_first_and_keeps_its_distance() -> None:
     assert effect.subject == Subject("n1", CLUSTER_ID, (WORKER_ROLE,))
     assert (effect.csr, effect.trust_pem, effect.intermediates) == (CSR, world.root.pem, b"")
     assert isinstance(found.memo, SigningAttempt)
-    soon = plan(world, at=moment(NOW + 3, found.memo))
+    soon = plan(world, at=context(NOW + 3, found.memo))
     assert (soon.effects, soon.wake_at, soon.memo) == ((), NOW + RETRY_SECONDS, found.memo)
-    later = plan(world, at=moment(NOW + RETRY_SECONDS, found.memo))
+    later = plan(world, at=context(NOW + RETRY_SECONDS, found.memo))
     assert later.effects == (effect,)
     # the wall clock was set back: the wait must not become endless
-    assert plan(world, at=moment(NOW - 1000, found.memo)).effects == (effect,)
+    assert plan(world, at=context(NOW - 1000, found.memo)).effects == (effect,)
 
 
 def test_a_new_request_or_new_urls_are_not_held_back() -> None:
@@ -194,10 +194,10 @@ def test_a_new_request_or_new_urls_are_not_held_back() -> None:
     world.add_node("n1", state=State.PENDING, csr=CSR)
     memo = plan(world).memo
     world.change_node("n1", lambda draft: setattr(draft.certificate, "csr", b"other"))
-    assert plan(world, at=moment(NOW + 1, memo)).effects
+    assert plan(world, at=context(NOW + 1, memo)).effects
     world.change_node("n1", lambda draft: setattr(draft.certificate, "csr", CSR))
     with_urls(world, "https://second")
-    assert plan(world, at=moment(NOW + 1, memo)).effects
+    assert plan(world, at=context(NOW + 1, memo)).effects
 
 
 def test_a_new_role_is_not_held_back() -> None:
@@ -206,7 +206,7 @@ def test_a_new_role_is_not_held_back() -> None:
     world.add_node("n1", state=State.RENEW, csr=CSR)
     memo = plan(world).memo
     world.change_node("n1", lambda draft: setattr(draft, "role", api.NodeRole.MANAGER))
-    effect = plan(world, at=moment(NOW + 1, memo)).effects[0]
+    effect = plan(world, at=context(NOW + 1, memo)).effects[0]
     assert isinstance(effect, SignExternally) and effect.subject.roles == (MANAGER_ROLE,)
 
 
@@ -251,7 +251,7 @@ def test_planning_on_the_result_is_empty() -> None:
 def test_the_signer_follows_a_new_root() -> None:
     world, planner = World(), Signer()
     world.add_node("n1", state=State.PENDING, csr=CSR)
-    assert planner.plan(world.store.view(), "n1", moment()).changes
+    assert planner.plan(world.store.view(), "n1", context()).changes
     other = new_root(NOW, SeededEntropy(44))
     assert other.signer is not None
     key = other.signer.key_pem
@@ -260,7 +260,7 @@ def test_the_signer_follows_a_new_root() -> None:
         draft.root_ca.ca_cert, draft.root_ca.ca_key = other.pem, key
 
     world.change_cluster(replace)
-    node = only_update(planner.plan(world.store.view(), "n1", moment()))
+    node = only_update(planner.plan(world.store.view(), "n1", context()))
     assert verify(node.certificate.certificate, other.pem, NOW)
 
 

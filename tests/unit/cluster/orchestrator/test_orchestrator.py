@@ -54,7 +54,7 @@ def test_further_tasks_are_created_when_the_first_have_a_node(
     assert (len(last.changes), last.wake_at) == (2, None)
 
 
-def test_nodes_that_a_new_leader_hears_of_cause_no_plans() -> None:
+def test_nodes_that_register_with_a_new_leader_cause_no_plans() -> None:
     """Each plan of a global service reads all nodes, and there may be thousands."""
     spec = api.ServiceSpec()
     getattr(spec, "global").SetInParent()

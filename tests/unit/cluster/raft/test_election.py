@@ -63,13 +63,13 @@ def test_a_member_that_was_cut_off_does_not_disturb_with_pre_vote():
 @pytest.mark.parametrize(
     ("index", "log_term", "granted"), [(1, 1, False), (2, 2, True), (3, 2, True), (2, 3, True)]
 )
-def test_pre_votes_are_answered_whatever_the_own_setting(pre_vote, index, log_term, granted):
+def test_pre_votes_get_a_response_whatever_the_own_setting(pre_vote, index, log_term, granted):
     group = Group(3, pre_vote=pre_vote)
     group.elect(1)
     group[2].raft.randomized_ticks = 19
     group.tick(2, 10)
     group[2].node.step(vote(PRE_VOTE, 3, 2, 3, index=index, log_term=log_term))
-    # A grant has the requested term, a refusal the member's own. Its own term does not change.
+    # A grant has the requested term, a rejection the member's own. Its own term does not change.
     expected = (raftpb.MsgPreVoteResp, 3, 3 if granted else 2, not granted)
     assert expected in responses(group, 2)
     assert group[2].raft.term == 2
@@ -98,7 +98,7 @@ def test_a_refused_pre_candidate_takes_the_higher_term():
     assert (group[1].raft.role, group[1].raft.term) == (FOLLOWER, 7)
 
 
-def test_a_pre_candidate_follows_a_leader_it_hears():
+def test_a_pre_candidate_follows_a_leader_that_sends_to_it():
     group = Group(3)
     group[1].node.campaign()
     group[1].node.step(incoming(raftpb.MsgHeartbeat, 2, 1, term=1))

@@ -90,7 +90,7 @@ def test_a_lost_window_is_found_by_heartbeats():
     group.drop(2)
     group.tick(1)
     group.stabilize()
-    # The heartbeat's answer allows one empty append. It is refused, so the leader probes again.
+    # The heartbeat's response allows one empty append. It is refused, so the leader probes again.
     assert len(group[2].data) == 4
 
 
@@ -329,7 +329,7 @@ def test_a_snapshot_replaces_log_and_members():
     ],
     ids=["old", "zero", "without"],
 )
-def test_useless_snapshots_are_answered_with_the_commit_index(message):
+def test_useless_snapshots_get_the_commit_index_in_response(message):
     peer = Group(3)[1]
     peer.node.step(message)
     ready = peer.node.ready()

@@ -498,7 +498,7 @@ def test_impossible_waits(wait):
 
 
 def test_who_stands_waits_within_its_bounds_and_asks_again_soon_but_once():
-    """Counts the ticks between the requests of many members that get no answers."""
+    """Counts the ticks between the requests of many members that get no responses."""
     group = Group(60)
     waits = [set(), set(), set()]
     for id, peer in group.peers.items():

@@ -250,7 +250,7 @@ def test_5_3_followers_apply_in_order_once_told():
 
 
 @pytest.mark.parametrize(
-    ("index", "log_term", "answer"),
+    ("index", "log_term", "response"),
     [
         # (index, reject, hint, hint term); the member has 1/1 2/2 and has committed 1
         (0, 0, (1, False, 0, 0)),
@@ -262,14 +262,14 @@ def test_5_3_followers_apply_in_order_once_told():
         (3, 1, (3, True, 1, 1)),
     ],
 )
-def test_5_3_the_consistency_check(index, log_term, answer):
+def test_5_3_the_consistency_check(index, log_term, response):
     group = with_log((1, 2))
     peer = group[1]
     peer.raft.log.commit_to(1)
     peer.node.step(incoming(raftpb.MsgApp, 2, 1, term=2, index=index, log_term=log_term))
     message = peer.process()[-1]
     found = (message.index, message.reject, message.rejectHint, message.logTerm)
-    assert found == answer
+    assert found == response
 
 
 @pytest.mark.parametrize(
@@ -304,7 +304,7 @@ FIGURE_7 = {
 @pytest.mark.parametrize("old_hints", [False, True])
 @pytest.mark.parametrize("name", sorted(FIGURE_7))
 def test_5_3_figure_7_logs_are_brought_in_line(name, old_hints):
-    """With the hints of etcd 3.5, and with older refusals, which lack the hint's term."""
+    """With the hints of etcd 3.5, and with older rejections, which lack the hint's term."""
     group = with_log((1, 1, 1, 4, 4, 5, 5, 6, 6, 6), term=8)
     group[1].raft.log.commit_to(9 if name == "a" else 3)
     storage = MemoryStorage()

@@ -82,25 +82,25 @@ def test_become_replicate_and_snapshot():
 
 
 @pytest.mark.parametrize(
-    ("acked", "match", "next_index", "news"),
+    ("acked", "match", "next_index", "changed"),
     [(2, 3, 5, False), (3, 3, 5, False), (4, 4, 5, True), (5, 5, 6, True), (6, 6, 7, True)],
 )
-def test_maybe_update(acked, match, next_index, news):
+def test_maybe_update(acked, match, next_index, changed):
     progress = a_progress(match=3, next_index=5)
     progress.flow_paused = True
-    assert progress.maybe_update(acked) is news
+    assert progress.maybe_update(acked) is changed
     assert (progress.match, progress.next) == (match, next_index)
-    assert progress.flow_paused is not news
+    assert progress.flow_paused is not changed
 
 
 @pytest.mark.parametrize(
-    ("state", "match", "next_index", "rejected", "hint", "news", "then"),
+    ("state", "match", "next_index", "rejected", "hint", "changed", "then"),
     [
-        # replicating: an answer is outdated unless it is beyond the known match
+        # replicating: a response is outdated unless it is beyond the known match
         (REPLICATE, 5, 10, 5, 5, False, 10),
         (REPLICATE, 5, 10, 4, 4, False, 10),
         (REPLICATE, 5, 10, 9, 9, True, 6),
-        # probing: an answer is outdated unless it belongs to the last probe
+        # probing: a response is outdated unless it belongs to the last probe
         (PROBE, 0, 0, 0, 0, False, 0),
         (PROBE, 0, 10, 5, 5, False, 10),
         (PROBE, 0, 10, 9, 9, True, 9),
@@ -111,10 +111,10 @@ def test_maybe_update(acked, match, next_index, news):
         (PROBE, 4, 10, 9, 0, True, 5),
     ],
 )
-def test_maybe_decrease(state, match, next_index, rejected, hint, news, then):
+def test_maybe_decrease(state, match, next_index, rejected, hint, changed, then):
     progress = a_progress(state, match=match, next_index=next_index)
     progress.flow_paused = True
-    assert progress.maybe_decrease(rejected, hint) is news
+    assert progress.maybe_decrease(rejected, hint) is changed
     assert (progress.match, progress.next) == (match, then)
 
 

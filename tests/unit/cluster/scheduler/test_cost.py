@@ -62,8 +62,8 @@ class Lab:
     def plan(self) -> Plan:
         """Make and carry out one plan. `checks` counts those of this plan."""
         self.checks = 0
-        moment = a_context(memo=self.memo)
-        plan = self.scheduler.plan(self.store.view(), planner.KEY, moment)
+        context = a_context(memo=self.memo)
+        plan = self.scheduler.plan(self.store.view(), planner.KEY, context)
         self.memo = plan.memo
         self.version += 10
         carry_out(self.store, plan, self.version)
@@ -128,8 +128,8 @@ def test_a_plan_has_a_limit_and_the_next_goes_on(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(planner, "CHECKS_PER_PLAN_MAX", 3 * 2 * NODES)
     services = [each for n in range(8) for each in waiting(n, f"node.labels.zone=={n}")]
     lab = Lab(monkeypatch, *services)
-    moment = a_context().now
-    for explained, wake_at in ((3, moment), (6, moment), (8, None)):
+    context = a_context().now
+    for explained, wake_at in ((3, context), (6, context), (8, None)):
         assert lab.plan().wake_at == wake_at
         assert lab.checks <= 3 * 2 * NODES
         assert sum(bool(task.status.err) for task in lab.tasks()) == explained

@@ -34,9 +34,9 @@ def a_node(*plugins: tuple[str, str]) -> NodeInfo:
 )
 def test_a_log_driver_must_be_there(plugins: list[tuple[str, str]], fits: bool) -> None:
     task = api.Task(log_driver=api.Driver(name="fluentd"))
-    refusal = first_failing_filter(filters_for(task, Volumes(Store().view())), a_node(*plugins))
-    assert (refusal is None) == fits
-    assert refusal is None or refusal.name == "plugins"
+    rejection = first_failing_filter(filters_for(task, Volumes(Store().view())), a_node(*plugins))
+    assert (rejection is None) == fits
+    assert rejection is None or rejection.name == "plugins"
 
 
 def test_a_node_with_thousands_of_plugins_costs_no_more_per_task() -> None:

@@ -61,10 +61,10 @@ class Lab:
         self.store = store_of(*map(a_node, "abc"), service, *objects)
         self.committer, self.scheduler = StoreCommitter(self.store), Scheduler()
         self.woken = True
-        self.store.subscribe(self.hear)
+        self.store.subscribe(self.on_batch)
         self.settle()
 
-    def hear(self, batch: Batch) -> None:
+    def on_batch(self, batch: Batch) -> None:
         for event in batch.events:
             self.woken |= KEY in self.scheduler.keys_for(event, self.store.view())
 

@@ -69,8 +69,8 @@ def ask(token: str = "", csr: bytes = CSR, **more: int) -> api.IssueNodeCertific
 async def test_root_certificate_is_for_everybody() -> None:
     world = World()
     service = CA(ca_server(world))
-    answer = await service.get_root_ca_certificate(api.GetRootCACertificateRequest(), ANYBODY)
-    assert answer.certificate == world.root.pem
+    response = await service.get_root_ca_certificate(api.GetRootCACertificateRequest(), ANYBODY)
+    assert response.certificate == world.root.pem
 
 
 async def test_root_certificate_before_there_is_a_cluster_object() -> None:
@@ -78,8 +78,8 @@ async def test_root_certificate_before_there_is_a_cluster_object() -> None:
     server = CAServer(
         store, LocalCommitter(store, ManualClock()), "c", AuditLog(None, store), lambda: b"own root"
     )
-    answer = await CA(server).get_root_ca_certificate(api.GetRootCACertificateRequest(), ANYBODY)
-    assert answer.certificate == b"own root"
+    response = await CA(server).get_root_ca_certificate(api.GetRootCACertificateRequest(), ANYBODY)
+    assert response.certificate == b"own root"
     with pytest.raises(Aborted, match="CA signer is still starting"):
         await CA(server).get_unlock_key(api.GetUnlockKeyRequest(), ANYBODY)
 
@@ -93,13 +93,13 @@ async def test_unlock_key_only_with_autolock() -> None:
 
     world.change_cluster(keys)
     service = CA(ca_server(world))
-    answer = await service.get_unlock_key(api.GetUnlockKeyRequest(), member("m", MANAGER_ROLE))
-    assert (answer.unlock_key, answer.version) == (b"", world.cluster.meta.version)
+    response = await service.get_unlock_key(api.GetUnlockKeyRequest(), member("m", MANAGER_ROLE))
+    assert (response.unlock_key, response.version) == (b"", world.cluster.meta.version)
     world.change_cluster(
         lambda draft: setattr(draft.spec.encryption_config, "auto_lock_managers", True)
     )
-    answer = await service.get_unlock_key(api.GetUnlockKeyRequest(), member("m", MANAGER_ROLE))
-    assert (answer.unlock_key, answer.version) == (b"yes", world.cluster.meta.version)
+    response = await service.get_unlock_key(api.GetUnlockKeyRequest(), member("m", MANAGER_ROLE))
+    assert (response.unlock_key, response.version) == (b"yes", world.cluster.meta.version)
 
 
 # --- IssueNodeCertificate ------------------------------------------------------------------
@@ -136,12 +136,12 @@ async def test_a_token_admits_a_new_node(role: api.NodeRole, availability: int) 
     token = tokens.manager if role == api.NodeRole.MANAGER else tokens.worker
     async with running(ca_server(world)) as service:
         # the deprecated role field has the other role and is ignored
-        answer = await service.issue_node_certificate(
+        response = await service.issue_node_certificate(
             ask(token, availability=availability, role=1 - role), ANYBODY
         )
-    assert answer.node_membership == api.NodeSpec.Membership.ACCEPTED
-    node = world.node(answer.node_id)
-    expected = api.Node(id=answer.node_id, role=role, VXLANUDPPort=4789)
+    assert response.node_membership == api.NodeSpec.Membership.ACCEPTED
+    node = world.node(response.node_id)
+    expected = api.Node(id=response.node_id, role=role, VXLANUDPPort=4789)
     expected.spec.annotations.SetInParent()
     expected.spec.desired_role = role
     expected.spec.membership = api.NodeSpec.Membership.ACCEPTED
@@ -201,9 +201,9 @@ async def test_a_certificate_renews_with_the_role_of_the_node(roles: tuple[str, 
     manager_token = world.cluster.root_ca.join_tokens.manager
     async with running(ca_server(world)) as service:
         # a token is ignored if the caller has a certificate
-        answer = await service.issue_node_certificate(ask(manager_token), member("n1", *roles))
-    assert answer.node_id == "n1"
-    assert answer.node_membership == api.NodeSpec.Membership.ACCEPTED
+        response = await service.issue_node_certificate(ask(manager_token), member("n1", *roles))
+    assert response.node_id == "n1"
+    assert response.node_membership == api.NodeSpec.Membership.ACCEPTED
     assert world.node("n1").certificate == api.Certificate(
         role=api.NodeRole.MANAGER,
         csr=CSR,
@@ -217,8 +217,8 @@ async def test_local_calls_renew_the_local_node() -> None:
     world = World()
     world.add_node("me")
     async with running(ca_server(world)) as service:
-        answer = await service.issue_node_certificate(ask(), Peer(node_id="me", local=True))
-    assert answer.node_id == "me"
+        response = await service.issue_node_certificate(ask(), Peer(node_id="me", local=True))
+    assert response.node_id == "me"
     assert world.node("me").certificate.status.state == State.RENEW
 
 
@@ -249,7 +249,7 @@ async def test_renewal_of_an_unknown_node() -> None:
     "peer",
     [
         member("n1", organization="another"),
-        member("n1", "swarm-guest"),
+        member("n1", "swarm-other"),
         member("removed"),
         Peer(node_id="", organization=CLUSTER_ID, roles=(WORKER_ROLE,)),
     ],
@@ -263,10 +263,10 @@ async def test_certificates_that_do_not_count_need_a_token(peer: Peer) -> None:
     async with running(ca_server(world)) as service:
         with pytest.raises(InvalidArgument, match=BAD_TOKEN):
             await service.issue_node_certificate(ask(), peer)
-        answer = await service.issue_node_certificate(
+        response = await service.issue_node_certificate(
             ask(world.cluster.root_ca.join_tokens.worker), peer
         )
-    assert answer.node_id not in ("n1", "removed")
+    assert response.node_id not in ("n1", "removed")
     assert world.node("n1").certificate.status.state == State.ISSUED
 
 
@@ -333,9 +333,9 @@ async def test_final_states_are_told_at_once(state: api.IssuanceStatus.State) ->
     world = World()
     world.add_node("n1", state=state, csr=CSR)
     async with running(ca_server(world)) as service:
-        answer = await service.node_certificate_status(about("n1"), ANYBODY)
-    assert answer.status.state == state
-    assert answer.certificate == world.node("n1").certificate
+        response = await service.node_certificate_status(about("n1"), ANYBODY)
+    assert response.status.state == state
+    assert response.certificate == world.node("n1").certificate
 
 
 @pytest.mark.parametrize("state", [State.PENDING, State.RENEW, State.UNKNOWN])
@@ -353,12 +353,12 @@ async def test_others_are_waited_for(state: api.IssuanceStatus.State) -> None:
         world.change_node(
             "n1", lambda draft: setattr(draft.certificate.status, "state", State.ISSUED)
         )
-        answer = await asyncio.wait_for(waiting, 5)
-    assert answer.status.state == State.ISSUED
+        response = await asyncio.wait_for(waiting, 5)
+    assert response.status.state == State.ISSUED
 
 
 async def outcome(service: NodeCA, node_id: str) -> Any:
-    """Return the answer, or the error that was raised."""
+    """Return the response, or the error that was raised."""
     try:
         return await service.node_certificate_status(about(node_id), ANYBODY)
     except SwarmError as error:
@@ -402,17 +402,17 @@ async def test_a_cancelled_wait_leaves_nothing_behind() -> None:
         assert service._server._waiting == {}
 
 
-# --- the door ------------------------------------------------------------------------------
+# --- authorization---------------------------------------------------------------------------
 
 
 def test_authorizer_reads_the_store() -> None:
     world = World()
-    door = StoreAuthorizer(world.store, CLUSTER_ID)
-    assert door.organization == CLUSTER_ID
-    assert not door.is_blacklisted("n1")
+    authorizer = StoreAuthorizer(world.store, CLUSTER_ID)
+    assert authorizer.organization == CLUSTER_ID
+    assert not authorizer.is_blacklisted("n1")
     world.change_cluster(lambda draft: draft.blacklisted_certificates["n1"].SetInParent())
-    assert door.is_blacklisted("n1")
-    assert not door.is_blacklisted("n2")
+    assert authorizer.is_blacklisted("n1")
+    assert not authorizer.is_blacklisted("n2")
     assert not StoreAuthorizer(Store(), "c").is_blacklisted("n1")
 
 
@@ -422,13 +422,13 @@ def test_authorizer_knows_what_a_certificate_is_worth_now() -> None:
     world.add_node("w1")
     leader = StoreAuthorizer(world.store, CLUSTER_ID)
     follower = StoreAuthorizer(world.store, CLUSTER_ID, lambda: False)
-    for door in (leader, follower):
-        assert door.role_of("m1", watch) == "swarm-manager"
-        assert door.role_of("w1", watch) == "swarm-worker"
-        assert door.role_of("gone", watch) == ""
+    for authorizer in (leader, follower):
+        assert authorizer.role_of("m1", watch) == "swarm-manager"
+        assert authorizer.role_of("w1", watch) == "swarm-worker"
+        assert authorizer.role_of("gone", watch) == ""
         # A follower may use these calls to learn that the node has become a manager.
-        assert door.role_of("w1", find("Raft/ProcessRaftMessage")) is None
-        assert door.role_of("w1", find("Health/Check")) is None
+        assert authorizer.role_of("w1", find("Raft/ProcessRaftMessage")) is None
+        assert authorizer.role_of("w1", find("Health/Check")) is None
     assert leader.role_of("new", session) == ""
     assert follower.role_of("new", session) is None  # the leader already knows the node
     assert StoreAuthorizer(Store(), "c").role_of("m1", watch) is None  # is joining just now

@@ -291,13 +291,13 @@ async def test_a_silent_signer_costs_the_time_limit_only(
 
 
 async def test_tls_is_checked_both_ways(place: Place, tmp_path: Path) -> None:
-    stranger = new_root(place.now, SeededEntropy(31))
-    async with serving(CfsslServer(place.root), place.root.pem, tmp_path, stranger) as signer:
+    other_root = new_root(place.now, SeededEntropy(31))
+    async with serving(CfsslServer(place.root), place.root.pem, tmp_path, other_root) as signer:
         assert not await place.client.is_reachable(signer.url, place.root.pem)
         with pytest.raises(ExternalCAUnavailable):
             await place.client.sign([signer.url], b"{}", place.root.pem)
-        assert await place.client.is_reachable(signer.url, stranger.pem)
-    async with serving(CfsslServer(place.root), stranger.pem, tmp_path) as signer:
+        assert await place.client.is_reachable(signer.url, other_root.pem)
+    async with serving(CfsslServer(place.root), other_root.pem, tmp_path) as signer:
         with pytest.raises(ExternalCAUnavailable):
             await place.client.sign([signer.url], b"{}", place.root.pem)
         assert signer.requests == []

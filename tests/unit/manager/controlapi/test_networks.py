@@ -237,8 +237,8 @@ async def test_old_service_level_networks_count_when_the_task_names_none() -> No
     spec = a_service_spec()
     spec.networks.add().target = network.id
     harness.add(api.Service(id="s1", spec=spec))
-    answer = ("FAILED_PRECONDITION", f"network {network.id} is in use by service s1")
-    assert await removal(harness, network.id) == answer
+    response = ("FAILED_PRECONDITION", f"network {network.id} is in use by service s1")
+    assert await removal(harness, network.id) == response
 
 
 TASKS = [
@@ -262,8 +262,8 @@ async def test_only_tasks_that_will_run_hold_a_network(
     task.spec.networks.add().target = network.id
     harness.add(task)
     if holds:
-        answer = ("FAILED_PRECONDITION", f"network {network.id} is in use by task t1")
-        assert await removal(harness, network.id) == answer
+        response = ("FAILED_PRECONDITION", f"network {network.id} is in use by task t1")
+        assert await removal(harness, network.id) == response
         return
     await harness.control.remove_network(api.RemoveNetworkRequest(network_id=network.id), PEER)
     assert harness.get(api.Network, network.id) is None

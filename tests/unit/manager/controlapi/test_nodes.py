@@ -112,13 +112,13 @@ async def test_list_filters(filters: dict[str, object], found: str) -> None:
 
 async def test_get_rejections() -> None:
     harness = ControlHarness()
-    for id, answer in (
+    for id, response in (
         ("", ("INVALID_ARGUMENT", "invalid argument")),
         ("x", ("NOT_FOUND", "node x not found")),
     ):
         with pytest.raises(SwarmError) as caught:
             await harness.control.get_node(api.GetNodeRequest(node_id=id), PEER)
-        assert told(caught.value) == answer
+        assert told(caught.value) == response
 
 
 async def test_update_replaces_the_spec_only() -> None:

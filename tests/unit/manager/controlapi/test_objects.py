@@ -100,8 +100,8 @@ async def test_task_get_and_remove() -> None:
     await call(harness, "remove_task", task_id="t1")
     for method in ("get_task", "remove_task"):
         assert await rejection(harness, method) == (INVALID, "invalid argument")
-        answer = ("NOT_FOUND", "task t1 not found")
-        assert await rejection(harness, method, task_id="t1") == answer
+        response = ("NOT_FOUND", "task t1 not found")
+        assert await rejection(harness, method, task_id="t1") == response
 
 
 def set_image(task: api.Task) -> None:
@@ -195,20 +195,20 @@ async def test_up_to_date(change: Any, current: bool) -> None:
 
 async def test_extension_life() -> None:
     harness = ControlHarness()
-    answer = (INVALID, "extension name must be provided")
-    assert await rejection(harness, "create_extension") == answer
+    response = (INVALID, "extension name must be provided")
+    assert await rejection(harness, "create_extension") == response
     made = await call(harness, "create_extension", annotations={"name": "kind1"}, description="d")
     id = made.extension.id
     assert (await call(harness, "get_extension", extension_id=id)).extension == made.extension
     assert made.extension.description == "d"
     for name in ("KIND1", "service"):
-        answer = await rejection(harness, "create_extension", annotations={"name": name})
-        assert answer == ("ALREADY_EXISTS", f"extension {name} already exists")
+        response = await rejection(harness, "create_extension", annotations={"name": name})
+        assert response == ("ALREADY_EXISTS", f"extension {name} already exists")
     await call(harness, "remove_extension", extension_id=id)
-    answer = await rejection(harness, "get_extension", extension_id=id)
-    assert answer == ("NOT_FOUND", f"extension {id} not found")
-    answer = await rejection(harness, "remove_extension", extension_id=id)
-    assert answer == ("NOT_FOUND", f"could not find extension {id}")
+    response = await rejection(harness, "get_extension", extension_id=id)
+    assert response == ("NOT_FOUND", f"extension {id} not found")
+    response = await rejection(harness, "remove_extension", extension_id=id)
+    assert response == ("NOT_FOUND", f"could not find extension {id}")
     for method in ("get_extension", "remove_extension"):
         assert await rejection(harness, method) == (INVALID, "extension ID must be provided")
 
@@ -217,9 +217,9 @@ async def test_an_extension_with_resources_stays() -> None:
     harness = ControlHarness()
     made = await call(harness, "create_extension", annotations={"name": "kind1"})
     await call(harness, "create_resource", annotations={"name": "r1"}, kind="kind1")
-    answer = await rejection(harness, "remove_extension", extension_id=made.extension.id)
+    response = await rejection(harness, "remove_extension", extension_id=made.extension.id)
     text = "cannot delete extension because objects of this type exist in the data store"
-    assert answer == ("UNKNOWN", text)
+    assert response == ("UNKNOWN", text)
 
 
 async def test_resources_filed_under_the_extensions_id_are_named() -> None:
@@ -238,10 +238,10 @@ async def test_resources_filed_under_the_extensions_id_are_named() -> None:
 async def test_resource_life() -> None:
     harness = ControlHarness()
     assert await rejection(harness, "create_resource") == (INVALID, "Resource must have a name")
-    answer = await rejection(harness, "create_resource", annotations={"name": "r"})
-    assert answer == (INVALID, "Resource must belong to an Extension")
-    answer = await rejection(harness, "create_resource", annotations={"name": "r"}, kind="k")
-    assert answer == (INVALID, "Kind k is not registered")
+    response = await rejection(harness, "create_resource", annotations={"name": "r"})
+    assert response == (INVALID, "Resource must belong to an Extension")
+    response = await rejection(harness, "create_resource", annotations={"name": "r"}, kind="k")
+    assert response == (INVALID, "Kind k is not registered")
     await call(harness, "create_extension", annotations={"name": "k"})
     payload = AnyMessage(type_url="t", value=b"v")
     made = await call(
@@ -249,12 +249,12 @@ async def test_resource_life() -> None:
     )
     resource = made.resource
     assert (await call(harness, "get_resource", resource_id=resource.id)).resource == resource
-    answer = await rejection(harness, "create_resource", annotations={"name": "R"}, kind="k")
-    assert answer == ("ALREADY_EXISTS", "A resource with name R already exists")
+    response = await rejection(harness, "create_resource", annotations={"name": "R"}, kind="k")
+    assert response == ("ALREADY_EXISTS", "A resource with name R already exists")
     await call(harness, "remove_resource", resource_id=resource.id)
     for method in ("get_resource", "remove_resource"):
-        answer = await rejection(harness, method, resource_id=resource.id)
-        assert answer == ("NOT_FOUND", f"resource {resource.id} not found")
+        response = await rejection(harness, method, resource_id=resource.id)
+        assert response == ("NOT_FOUND", f"resource {resource.id} not found")
         assert await rejection(harness, method) == (INVALID, "resource ID must be present")
 
 
@@ -277,18 +277,18 @@ async def test_resource_update_touches_only_what_is_given() -> None:
     await call(harness, "update_resource", **fields(payload=other))
     stored = harness.there(api.Resource, id)
     assert stored.payload == other and dict(stored.annotations.labels) == {"a": "1"}
-    answer = await rejection(harness, "update_resource", **fields(annotations={"name": "R"}))
-    assert answer == (INVALID, "cannot change resource name")
+    response = await rejection(harness, "update_resource", **fields(annotations={"name": "R"}))
+    assert response == (INVALID, "cannot change resource name")
     stale = fields()
     stale["resource_version"] = api.Version(index=1)
-    answer = await rejection(harness, "update_resource", **stale)
-    assert answer == (INVALID, "update out of sequence")
-    answer = (INVALID, "must include ID and version")
-    assert await rejection(harness, "update_resource", resource_id=id) == answer
+    response = await rejection(harness, "update_resource", **stale)
+    assert response == (INVALID, "update out of sequence")
+    response = (INVALID, "must include ID and version")
+    assert await rejection(harness, "update_resource", resource_id=id) == response
     missing = fields()
     missing["resource_id"] = "x"
-    answer = ("NOT_FOUND", "resource x not found")
-    assert await rejection(harness, "update_resource", **missing) == answer
+    response = ("NOT_FOUND", "resource x not found")
+    assert await rejection(harness, "update_resource", **missing) == response
 
 
 @pytest.mark.parametrize(
@@ -345,12 +345,12 @@ async def test_volume_life() -> None:
     assert await rejection(harness, "create_volume") == (INVALID, "spec must not be nil")
     volume = (await call(harness, "create_volume", spec=VOLUME)).volume
     assert (await call(harness, "get_volume", volume_id=volume.id)).volume == volume
-    answer = ("UNKNOWN", "name conflicts with an existing object")
-    assert await rejection(harness, "create_volume", spec=VOLUME) == answer
+    response = ("UNKNOWN", "name conflicts with an existing object")
+    assert await rejection(harness, "create_volume", spec=VOLUME) == response
     await call(harness, "remove_volume", volume_id=volume.id)
     for method in ("get_volume", "remove_volume"):
-        answer = ("NOT_FOUND", f"volume {volume.id} not found")
-        assert await rejection(harness, method, volume_id=volume.id) == answer
+        response = ("NOT_FOUND", f"volume {volume.id} not found")
+        assert await rejection(harness, method, volume_id=volume.id) == response
 
 
 @pytest.mark.parametrize(
@@ -370,8 +370,8 @@ async def test_most_of_a_volume_is_fixed(field: str, value: Any, text: str) -> N
     harness = ControlHarness()
     volume = (await call(harness, "create_volume", spec=VOLUME)).volume
     fields = {"volume_id": volume.id, "volume_version": volume.meta.version}
-    answer = await rejection(harness, "update_volume", **fields, spec={**VOLUME, field: value})
-    assert answer == (INVALID, text)
+    response = await rejection(harness, "update_volume", **fields, spec={**VOLUME, field: value})
+    assert response == (INVALID, text)
 
 
 async def test_volume_labels_and_availability_change() -> None:
@@ -411,8 +411,8 @@ async def test_a_made_volume_is_only_marked_and_a_used_one_stays() -> None:
         harness.add(volume)
     await call(harness, "remove_volume", volume_id="made")
     assert harness.there(api.Volume, "made").pending_delete
-    answer = await rejection(harness, "remove_volume", volume_id="used")
-    assert answer == ("FAILED_PRECONDITION", "volume is still in use")
+    response = await rejection(harness, "remove_volume", volume_id="used")
+    assert response == ("FAILED_PRECONDITION", "volume is still in use")
     for id in ("made", "used"):
         await call(harness, "remove_volume", volume_id=id, force=True)
         assert harness.get(api.Volume, id) is None
@@ -436,11 +436,11 @@ async def test_no_volume_is_written_beside_managers_that_drop_them(
         await call(harness, "remove_volume", volume_id="there")
         return
     text = "cluster volumes need every manager to run engine 23.0 or later; older: m2"
-    answer = ("FAILED_PRECONDITION", text)
-    assert await rejection(harness, "create_volume", spec=VOLUME) == answer
-    assert await rejection(harness, "remove_volume", volume_id="there", force=True) == answer
+    response = ("FAILED_PRECONDITION", text)
+    assert await rejection(harness, "create_volume", spec=VOLUME) == response
+    assert await rejection(harness, "remove_volume", volume_id="there", force=True) == response
     fields = {"volume_id": "there", "volume_version": {"index": 1}, "spec": VOLUME}
-    assert await rejection(harness, "update_volume", **fields) == answer
+    assert await rejection(harness, "update_volume", **fields) == response
 
 
 @pytest.mark.parametrize(

@@ -100,8 +100,8 @@ async def test_names_are_unique_without_regard_to_case(kind: Kind) -> None:
     harness = ControlHarness()
     await kind.make(harness)
     spec = {"annotations": {"name": "ONE"}, "data": b"x"}
-    answer = await kind.rejection(harness, "Create", spec=spec)
-    assert answer == ("ALREADY_EXISTS", f"{kind.word} ONE already exists")
+    response = await kind.rejection(harness, "Create", spec=spec)
+    assert response == ("ALREADY_EXISTS", f"{kind.word} ONE already exists")
 
 
 @both
@@ -120,8 +120,8 @@ async def test_empty_requests(kind: Kind) -> None:
     missing = ("NOT_FOUND", f"{kind.word} x not found")
     assert await kind.rejection(harness, "Get", **id) == missing
     assert await kind.rejection(harness, "Update", **id, **version, spec={}) == missing
-    answer = await kind.rejection(harness, "Remove", **id)
-    assert answer == ("NOT_FOUND", f"could not find {kind.word} x")
+    response = await kind.rejection(harness, "Remove", **id)
+    assert response == ("NOT_FOUND", f"could not find {kind.word} x")
 
 
 @both
@@ -163,13 +163,13 @@ async def test_removal_names_the_users(kind: Kind) -> None:
         setattr(reference, f"{kind.word}_id", made.id)
         harness.add(api.Service(id=f"s{number}", spec=spec))
     id = {f"{kind.word}_id": made.id}
-    answer = await kind.rejection(harness, "Remove", **id)
+    response = await kind.rejection(harness, "Remove", **id)
     text = f"{kind.word} 'one' is in use by the following services: web1, web2"
-    assert answer == ("INVALID_ARGUMENT", text)
+    assert response == ("INVALID_ARGUMENT", text)
     harness.committer.write(lambda tx: tx.delete(api.Service, "s1"))
-    answer = await kind.rejection(harness, "Remove", **id)
+    response = await kind.rejection(harness, "Remove", **id)
     text = f"{kind.word} 'one' is in use by the following service: web2"
-    assert answer == ("INVALID_ARGUMENT", text)
+    assert response == ("INVALID_ARGUMENT", text)
     harness.committer.write(lambda tx: tx.delete(api.Service, "s2"))
     await kind.call(harness, "Remove", **id)
     assert harness.get(kind.type, made.id) is None
@@ -233,8 +233,8 @@ async def test_internal_secrets_are_not_listed() -> None:
 async def test_secret_drivers() -> None:
     harness = ControlHarness()
     spec = {"annotations": {"name": "a"}, "driver": {}}
-    answer = await SECRET.rejection(harness, "Create", spec=spec)
-    assert answer == ("INVALID_ARGUMENT", "secret driver must have a name")
+    response = await SECRET.rejection(harness, "Create", spec=spec)
+    assert response == ("INVALID_ARGUMENT", "secret driver must have a name")
     spec["driver"] = {"name": "vault"}
-    answer = await SECRET.rejection(harness, "Create", spec=spec)
-    assert answer == ("UNKNOWN", 'plugin "vault" not found')
+    response = await SECRET.rejection(harness, "Create", spec=spec)
+    assert response == ("UNKNOWN", 'plugin "vault" not found')

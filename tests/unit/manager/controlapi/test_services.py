@@ -128,11 +128,11 @@ async def test_update_rejections() -> None:
     assert await update_refused(harness, message) == (UNKNOWN, "update out of sequence")
     message = update_of(harness, made.id)
     message.spec.annotations.name = "other"
-    answer = ("UNIMPLEMENTED", "renaming services is not supported")
-    assert await update_refused(harness, message) == answer
+    response = ("UNIMPLEMENTED", "renaming services is not supported")
+    assert await update_refused(harness, message) == response
     getattr(message.spec, "global").SetInParent()
-    answer = ("UNIMPLEMENTED", "service mode change is not allowed")
-    assert await update_refused(harness, message) == answer
+    response = ("UNIMPLEMENTED", "service mode change is not allowed")
+    assert await update_refused(harness, message) == response
     message = update_of(harness, made.id)
     message.spec.task.container.secrets.add(secret_id="x", secret_name="y").file.name = "f"
     assert await update_refused(harness, message) == (INVALID, "secret not found: y")
@@ -149,10 +149,10 @@ async def test_old_networks_move_only_with_the_tasks() -> None:
     made = await create(harness, spec)
     message = update_of(harness, made.id)
     message.spec.networks[0].target = "n2"
-    answer = ("UNIMPLEMENTED", "networks must be migrated to TaskSpec before being changed")
-    assert await update_refused(harness, message) == answer
+    response = ("UNIMPLEMENTED", "networks must be migrated to TaskSpec before being changed")
+    assert await update_refused(harness, message) == response
     message.spec.ClearField("networks")
-    assert await update_refused(harness, message) == answer
+    assert await update_refused(harness, message) == response
     message.spec.task.networks.add().target = "n1"
     await update(harness, message)
 
@@ -225,16 +225,16 @@ async def test_defaults_fill_gaps_only() -> None:
 
 async def test_get_and_remove_rejections() -> None:
     harness = ControlHarness()
-    for id, answer in (
+    for id, response in (
         ("", (INVALID, "invalid argument")),
         ("x", ("NOT_FOUND", "service x not found")),
     ):
         with pytest.raises(SwarmError) as caught:
             await harness.control.get_service(api.GetServiceRequest(service_id=id), PEER)
-        assert told(caught.value) == answer
+        assert told(caught.value) == response
         with pytest.raises(SwarmError) as caught:
             await harness.control.remove_service(api.RemoveServiceRequest(service_id=id), PEER)
-        assert told(caught.value) == answer
+        assert told(caught.value) == response
 
 
 async def test_removal_leaves_the_tasks_to_the_orchestrator() -> None:

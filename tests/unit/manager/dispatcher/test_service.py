@@ -193,7 +193,7 @@ async def test_without_leadership_every_call_is_aborted(world: World) -> None:
         d.disconnect("a")
 
 
-async def test_taking_over_answers_only_when_nodes_are_marked(world: World) -> None:
+async def test_a_new_leader_responds_only_when_nodes_are_marked(world: World) -> None:
     world.committer.gate.clear()
     async with Tasks() as tasks:
         ready = asyncio.Event()
@@ -405,7 +405,7 @@ async def test_a_node_sent_away_gets_a_last_message_and_is_disconnected(world: W
             await world.heartbeat("a", message.session_id)
 
 
-async def test_losing_leadership_says_goodbye_and_writes_nothing(world: World) -> None:
+async def test_losing_leadership_ends_the_sessions_and_writes_nothing(world: World) -> None:
     async with world.leading():
         stream, message = await world.register()
         assignments = world.assignments("a", message.session_id)
@@ -456,13 +456,13 @@ async def test_a_node_has_no_session_under_a_name_its_join_token_does_not_admit(
     labels = {"swarmd.hostname": "web-*"}
     world.edit(api.Node, "a", lambda node: node.spec.annotations.labels.update(labels))
     async with world.leading():
-        refusal = 'join token is not valid for the host name "db-1", only for web-*'
+        rejection = 'join token is not valid for the host name "db-1", only for web-*'
         for _ in range(2):
             denied = world.session("a", hostname="db-1")
-            await ends(denied, PermissionDenied, refusal + leader_state.GIVE_UP)
+            await ends(denied, PermissionDenied, rejection + leader_state.GIVE_UP)
         await world.pass_seconds(60)
         assert world.node("a").status == api.NodeStatus(
-            state=N.DOWN, message=refusal, addr="192.168.1.9"
+            state=N.DOWN, message=rejection, addr="192.168.1.9"
         )
         assert told == [("a", "db-1", "192.168.1.9")]
         assert not world.node("a").HasField("description")

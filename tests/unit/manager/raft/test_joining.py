@@ -72,8 +72,8 @@ class Group:
 
     async def join(self, *lost: int) -> int:
         try:
-            answer = await join_group(self.dial, lambda: self.managers, "10.0.0.2:2377", lost)
-            return answer.raft_id
+            response = await join_group(self.dial, lambda: self.managers, "10.0.0.2:2377", lost)
+            return response.raft_id
         finally:
             assert self.open == 0
 
@@ -180,7 +180,7 @@ def test_managers_that_were_never_reached_are_not_waited_for_long() -> None:
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "response",
     [
         Disconnected("transport is closing"),
         DeadlineExceeded("context deadline exceeded"),
@@ -189,14 +189,14 @@ def test_managers_that_were_never_reached_are_not_waited_for_long() -> None:
     ],
 )
 def test_a_request_without_a_clear_response_is_repeated_until_there_is_one(
-    answer: SwarmError,
+    response: SwarmError,
 ) -> None:
     """The leader may have died after the commit. Then the others wait for this node's vote."""
 
     async def main() -> None:
         group = Group()
         group.managers = ["10.0.0.1:2377", "10.0.0.3:2377"]
-        group.error[JOIN] = answer
+        group.error[JOIN] = response
         async with asyncio.timeout(3600), asyncio.TaskGroup() as tasks:
             joining = tasks.create_task(group.join())
             await asyncio.sleep(5)

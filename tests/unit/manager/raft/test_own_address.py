@@ -73,7 +73,7 @@ class FakeRaft:
 
 
 class FakeWays:
-    """Gives the answers from a list, then accepts and makes the change after a while."""
+    """Gives the responses from a list, then accepts and makes the change after a while."""
 
     def __init__(self, raft: FakeRaft, *responses: SwarmError) -> None:
         self.raft = raft
@@ -175,17 +175,17 @@ def test_what_passes_is_waited_out(failure: SwarmError) -> None:
 
 
 @pytest.mark.parametrize(
-    "refusal",
+    "rejection",
     [UNREACHABLE, InvalidArgument("invalid address"), AlreadyExists("somebody's")],
     ids=lambda error: error.message[:20],
 )
-def test_what_is_refused_is_raised_at_once_and_wanted_no_more(refusal: SwarmError) -> None:
+def test_what_is_refused_is_raised_at_once_and_wanted_no_more(rejection: SwarmError) -> None:
     raft = FakeRaft()
-    ways = FakeWays(raft, refusal)
+    ways = FakeWays(raft, rejection)
     made = address(raft, ways, OLD)
     with pytest.raises(SwarmError) as caught:
         run_virtual(made.move(NEW))
-    assert caught.value is refusal
+    assert caught.value is rejection
     assert len(ways.asked) == 1
     assert (made.wanted, made.known, made.settled) == (OLD, OLD, True)
 

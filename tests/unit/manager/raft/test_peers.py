@@ -72,12 +72,12 @@ class Far:
     take: Callable[[str, raftpb.Message], Awaitable[None]] | None = None
     open: int = 0
 
-    async def dial(self, addr: str) -> FarCaller:
+    async def dial(self, addr: str) -> FarClient:
         self.dials.append(asyncio.get_running_loop().time())
         if not self.up:
             raise Disconnected(f"nobody listens on {addr}")
         self.open += 1
-        return FarCaller(self, addr)
+        return FarClient(self, addr)
 
     async def arrive(self, way: str, got: raftpb.Message) -> None:
         if not self.up:
@@ -90,7 +90,7 @@ class Far:
         return [got.commit for _, got in self.got]
 
 
-class FarCaller:
+class FarClient:
     """A connection to the other manager."""
 
     def __init__(self, far: Far, addr: str) -> None:
@@ -137,7 +137,7 @@ class FarCaller:
 
 @dataclass
 class Told:
-    """Records what the links report."""
+    """Records what the connections report."""
 
     unreachable: list[int] = field(default_factory=list)
     snapshots: list[tuple[int, bool]] = field(default_factory=list)
@@ -152,19 +152,19 @@ class Told:
         )
 
 
-def with_link(
+def with_connection(
     far: Far, told: Told, work: Callable[[PeerConnection], Coroutine[Any, Any, None]]
 ) -> None:
-    """Run `work` with a link to `far`, in virtual time."""
+    """Run `work` with a connection to `far`, in virtual time."""
 
     async def main() -> None:
-        link = PeerConnection(2, "10.0.0.2:2377", far.dial, told.reports(), SeededEntropy(1))
+        connection = PeerConnection(2, "10.0.0.2:2377", far.dial, told.reports(), SeededEntropy(1))
         async with asyncio.TaskGroup() as group:
-            running = group.create_task(link.run())
-            await work(link)
+            running = group.create_task(connection.run())
+            await work(connection)
             running.cancel()
         assert far.open == 0, "a connection was left open"
-        assert not link.active
+        assert not connection.active
 
     run_virtual(main())
 
@@ -192,7 +192,7 @@ def test_only_snapshots_are_cut() -> None:
     assert [piece.message for piece in requests_for(big, 1000)] == [big]
 
 
-# One link
+# One connection
 
 
 def test_messages_arrive_one_by_one_in_order() -> None:
@@ -208,13 +208,13 @@ def test_messages_arrive_one_by_one_in_order() -> None:
 
     far.take = slow
 
-    async def work(link: PeerConnection) -> None:
+    async def work(connection: PeerConnection) -> None:
         for commit in range(5):
-            assert link.put(message(commit=commit))
+            assert connection.put(message(commit=commit))
         await asyncio.sleep(10)
-        assert link.active and far.checks == 1 and len(far.dials) == 1
+        assert connection.active and far.checks == 1 and len(far.dials) == 1
 
-    with_link(far, told, work)
+    with_connection(far, told, work)
     assert far.commits() == [0, 1, 2, 3, 4]
     assert told == Told()
 
@@ -223,12 +223,12 @@ def test_only_snapshots_are_streamed() -> None:
     far, told = Far(), Told()
     kinds = [raftpb.MsgHeartbeat, raftpb.MsgApp, raftpb.MsgSnap, raftpb.MsgAppResp]
 
-    async def work(link: PeerConnection) -> None:
+    async def work(connection: PeerConnection) -> None:
         for kind in kinds:
-            link.put(message(kind))
+            connection.put(message(kind))
             await asyncio.sleep(1)
 
-    with_link(far, told, work)
+    with_connection(far, told, work)
     assert [way for way, _ in far.got] == ["unary", "unary", "stream", "unary"]
     assert [got.type for _, got in far.got] == kinds
 
@@ -236,19 +236,19 @@ def test_only_snapshots_are_streamed() -> None:
 def test_a_commit_index_waits_a_moment_for_entries_to_go_with() -> None:
     far, told = Far(), Told()
 
-    async def work(link: PeerConnection) -> None:
+    async def work(connection: PeerConnection) -> None:
         await asyncio.sleep(0.1)
-        link.put(append(7, commit=7))
+        connection.put(append(7, commit=7))
         await asyncio.sleep(COMMIT_NOTICE_SECONDS / 2)
         assert far.got == []
-        link.put(append(7, 8, 9, commit=7))
+        connection.put(append(7, 8, 9, commit=7))
         await asyncio.sleep(0.001)
         assert [len(got.entries) for _, got in far.got] == [2]
-        link.put(append(9, commit=9))
+        connection.put(append(9, commit=9))
         await asyncio.sleep(COMMIT_NOTICE_SECONDS * 2)
         assert far.commits() == [7, 9], "nothing came: it went alone"
 
-    with_link(far, told, work)
+    with_connection(far, told, work)
     assert told == Told()
 
 
@@ -263,15 +263,15 @@ def test_old_managers_get_unary_calls_and_are_asked_again_after_a_redial() -> No
 
     far.take = old
 
-    async def work(link: PeerConnection) -> None:
+    async def work(connection: PeerConnection) -> None:
         for commit in range(2):
-            link.put(message(raftpb.MsgSnap, commit=commit))
+            connection.put(message(raftpb.MsgSnap, commit=commit))
             await asyncio.sleep(1)
-        await link.refresh()
-        link.put(message(raftpb.MsgSnap, commit=2))
+        await connection.refresh()
+        connection.put(message(raftpb.MsgSnap, commit=2))
         await asyncio.sleep(1)
 
-    with_link(far, told, work)
+    with_connection(far, told, work)
     assert ways == ["stream", "unary", "unary", "stream"]
     assert far.commits() == [0, 1, 2]
     assert told.snapshots == [(2, True)] * 3 and told.unreachable == []
@@ -286,21 +286,21 @@ def test_a_message_without_response_is_lost_after_two_seconds() -> None:
 
     far.take = hang
 
-    async def work(link: PeerConnection) -> None:
+    async def work(connection: PeerConnection) -> None:
         await asyncio.sleep(0.1)
-        assert link.active
+        assert connection.active
         for commit in (1, 2):
-            link.put(message(commit=commit))
+            connection.put(message(commit=commit))
         await asyncio.sleep(1.9)
-        assert told.unreachable == [] and link.active
+        assert told.unreachable == [] and connection.active
         await asyncio.sleep(0.2)
         assert told.unreachable == [2, 2], "what waited behind it is as stale"
-        assert not link.active
-        link.put(message(commit=3))
+        assert not connection.active
+        connection.put(message(commit=3))
         await asyncio.sleep(2)
-        assert link.active and far.commits() == [3]
+        assert connection.active and far.commits() == [3]
 
-    with_link(far, told, work)
+    with_connection(far, told, work)
 
 
 def test_a_big_snapshot_may_take_long_while_pieces_get_through(
@@ -317,16 +317,16 @@ def test_a_big_snapshot_may_take_long_while_pieces_get_through(
 
     far.take = slow
 
-    async def work(link: PeerConnection) -> None:
-        link.put(message(raftpb.MsgSnap, data=b"s" * 9000))
+    async def work(connection: PeerConnection) -> None:
+        connection.put(message(raftpb.MsgSnap, data=b"s" * 9000))
         for commit in range(1, 11):
             await asyncio.sleep(1)
-            link.put(message(commit=commit))
+            connection.put(message(commit=commit))
             await asyncio.sleep(0.1)
             assert far.commits()[-1] == commit, "a heartbeat waited for the snapshot"
         await asyncio.sleep(20)
 
-    with_link(far, told, work)
+    with_connection(far, told, work)
     assert told == Told(snapshots=[(2, True)])
     assert sum(len(got.snapshot.data) for _, got in far.got) == 9000
 
@@ -340,15 +340,15 @@ def test_a_snapshot_that_stalls_is_reported_and_leaves_the_connection_alone() ->
 
     far.take = stall
 
-    async def work(link: PeerConnection) -> None:
-        link.put(message(raftpb.MsgSnap, data=b"s"))
+    async def work(connection: PeerConnection) -> None:
+        connection.put(message(raftpb.MsgSnap, data=b"s"))
         await asyncio.sleep(2.1)
         assert told == Told(unreachable=[2], snapshots=[(2, False)])
-        link.put(message(commit=1))
+        connection.put(message(commit=1))
         await asyncio.sleep(0.1)
-        assert len(far.dials) == 1 and link.active
+        assert len(far.dials) == 1 and connection.active
 
-    with_link(far, told, work)
+    with_connection(far, told, work)
 
 
 def test_a_full_queue_takes_no_more() -> None:
@@ -359,14 +359,14 @@ def test_a_full_queue_takes_no_more() -> None:
 
     far.take = hang
 
-    async def work(link: PeerConnection) -> None:
-        link.put(message())
+    async def work(connection: PeerConnection) -> None:
+        connection.put(message())
         await asyncio.sleep(0.1)  # this message is being sent now
-        assert all(link.put(message(commit=n)) for n in range(QUEUE_MESSAGES_MAX))
-        assert not link.put(message())
+        assert all(connection.put(message(commit=n)) for n in range(QUEUE_MESSAGES_MAX))
+        assert not connection.put(message())
         await asyncio.sleep(0.1)
 
-    with_link(far, told, work)
+    with_connection(far, told, work)
     assert len(told.unreachable) == QUEUE_MESSAGES_MAX, "what was never sent is reported"
 
 
@@ -387,102 +387,102 @@ def test_only_the_exact_words_mean_removal(error: SwarmError, removed: int) -> N
 
     far.take = refuse
 
-    async def work(link: PeerConnection) -> None:
-        link.put(message())
+    async def work(connection: PeerConnection) -> None:
+        connection.put(message())
         await asyncio.sleep(1)
 
-    with_link(far, told, work)
+    with_connection(far, told, work)
     assert told.removed == removed
     assert told.unreachable == [2]
 
 
-def test_the_words_of_removal_are_those_we_answer_with() -> None:
+def test_the_words_of_removal_are_those_of_our_own_error() -> None:
     assert NotMember().message == REMOVED
 
 
 def test_a_dead_peer_is_dialled_in_bounded_steps_and_found_again() -> None:
     far, told = Far(up=False), Told()
 
-    async def work(link: PeerConnection) -> None:
+    async def work(connection: PeerConnection) -> None:
         for commit in range(60):
-            link.put(message(commit=commit))
+            connection.put(message(commit=commit))
             await asyncio.sleep(1)
         assert 30 <= len(far.dials) <= 62
         assert far.dials[-1] > 55, "it gave up"
-        assert not link.active and len(told.unreachable) >= 55
+        assert not connection.active and len(told.unreachable) >= 55
         far.up = True
-        link.put(message(commit=99))
+        connection.put(message(commit=99))
         await asyncio.sleep(1.5)
-        assert link.active and far.commits()[-1] == 99
+        assert connection.active and far.commits()[-1] == 99
 
-    with_link(far, told, work)
+    with_connection(far, told, work)
 
 
 def test_an_unreachable_peer_nobody_writes_to_is_looked_for() -> None:
     far, told = Far(up=False), Told()
 
-    async def work(link: PeerConnection) -> None:
+    async def work(connection: PeerConnection) -> None:
         await asyncio.sleep(12)
-        assert not link.active
+        assert not connection.active
         far.up = True
         await asyncio.sleep(6)
-        assert link.active
+        assert connection.active
 
-    with_link(far, told, work)
+    with_connection(far, told, work)
     assert told == Told()
 
 
 def test_a_peer_that_does_not_serve_is_not_active() -> None:
     far, told = Far(health=api.HealthCheckResponse.ServingStatus.NOT_SERVING), Told()
 
-    async def work(link: PeerConnection) -> None:
+    async def work(connection: PeerConnection) -> None:
         await asyncio.sleep(1)
-        assert not link.active and far.checks == 1
+        assert not connection.active and far.checks == 1
         with pytest.raises(SwarmError, match="NOT_SERVING"):
-            await link.check()
+            await connection.check()
 
-    with_link(far, told, work)
+    with_connection(far, told, work)
 
 
 def test_a_peer_with_a_status_nobody_knows_is_not_active_and_ends_nothing() -> None:
-    """gRPC's health protocol also has 3, SERVICE_UNKNOWN. It used to end all links of the group."""
+    """gRPC's health protocol also has 3, SERVICE_UNKNOWN. It once ended all connections."""
     far, told = Far(health=cast("Any", 3)), Told()
 
-    async def work(link: PeerConnection) -> None:
+    async def work(connection: PeerConnection) -> None:
         await asyncio.sleep(1)
-        assert not link.active and far.checks == 1
+        assert not connection.active and far.checks == 1
         with pytest.raises(SwarmError, match="status 3"):
-            await link.check()
+            await connection.check()
 
-    with_link(far, told, work)
+    with_connection(far, told, work)
 
 
-def test_a_retired_link_sends_what_it_has_and_ends() -> None:
+def test_a_retired_connection_sends_what_it_has_and_ends() -> None:
     far, told = Far(), Told()
 
     async def main() -> None:
-        link = PeerConnection(2, "a:1", far.dial, told.reports(), SeededEntropy(1))
-        link.put(message(commit=1))
-        link.put(message(commit=2))
-        link.retire()
-        assert not link.put(message(commit=3))
+        connection = PeerConnection(2, "a:1", far.dial, told.reports(), SeededEntropy(1))
+        connection.put(message(commit=1))
+        connection.put(message(commit=2))
+        connection.retire()
+        assert not connection.put(message(commit=3))
         async with asyncio.timeout(5):
-            await link.run()
+            await connection.run()
         assert far.commits() == [1, 2] and far.open == 0
 
     run_virtual(main())
 
 
-def test_a_retired_link_to_a_dead_peer_ends_too() -> None:
+def test_a_retired_connection_to_a_dead_peer_ends_too() -> None:
     far, told = Far(up=False), Told()
 
     async def main() -> None:
-        link = PeerConnection(2, "a:1", far.dial, told.reports(), SeededEntropy(1))
-        link.put(message(commit=1))
-        link.put(message(commit=2))
-        link.retire()
+        connection = PeerConnection(2, "a:1", far.dial, told.reports(), SeededEntropy(1))
+        connection.put(message(commit=1))
+        connection.put(message(commit=2))
+        connection.retire()
         async with asyncio.timeout(5):
-            await link.run()
+            await connection.run()
         assert told.unreachable == [2, 2]
 
     run_virtual(main())
@@ -531,7 +531,7 @@ class Net:
         self.far = {addr: Far() for addr in addrs}
         self.nodes: dict[str, str] = {}  # by address, for addresses that only one node may have
 
-    async def dial(self, addr: str, node_id: str) -> FarCaller:
+    async def dial(self, addr: str, node_id: str) -> FarClient:
         if addr not in self.far:
             raise Disconnected(f"nobody listens on {addr}")
         if node_id not in ("", self.nodes.get(addr, node_id)):
@@ -564,7 +564,7 @@ def with_peers(
     return node, removed
 
 
-def test_links_follow_the_member_list() -> None:
+def test_connections_follow_the_member_list() -> None:
     net = Net("b:1", "b:2", "c:1")
 
     async def work(peers: Peers, node: OwnNode) -> None:
@@ -644,7 +644,7 @@ def test_a_member_nobody_told_us_of_is_looked_up_at_a_reachable_one() -> None:
     with_peers(net, work)
 
 
-def test_a_member_is_not_whoever_answers_at_its_address() -> None:
+def test_a_member_is_not_whoever_listens_at_its_address() -> None:
     """A host that lost its state and joined again is another member at the same address."""
     net = Net("b:1")
     net.nodes = {"b:1": "node3"}
@@ -773,14 +773,14 @@ def test_a_peer_is_not_called_unreachable_when_we_close_the_connection(
 
     far, told = Far(take=closed), Told()
 
-    async def work(link: PeerConnection) -> None:
-        link.put(message())
+    async def work(connection: PeerConnection) -> None:
+        connection.put(message())
         await asyncio.sleep(1)
         assert "is unreachable" not in caplog.text
         assert told.unreachable == [2], "Raft learns that the message is lost"
         far.up = False
-        link.put(message())
+        connection.put(message())
         await asyncio.sleep(1)
-        assert "is unreachable" in caplog.text and not link.active
+        assert "is unreachable" in caplog.text and not connection.active
 
-    with_link(far, told, work)
+    with_connection(far, told, work)

@@ -34,17 +34,17 @@ from tests.wire.rpc_kit import dummy_services
 class FakeClient:
     """A connection that answers one call."""
 
-    def __init__(self, addr: str, answer: Any = None) -> None:
-        self.addr, self.answer, self.closed, self.retired = addr, answer, False, False
+    def __init__(self, addr: str, response: Any = None) -> None:
+        self.addr, self.response, self.closed, self.retired = addr, response, False, False
         self.asked: list[tuple[str, Any, float | None]] = []
 
     async def unary(
         self, method: str, request: Any, *, timeout: float | None = None, metadata: Any = ()
     ) -> Any:
         self.asked.append((method, request, timeout))
-        if isinstance(self.answer, SwarmError):
-            raise self.answer
-        return self.answer
+        if isinstance(self.response, SwarmError):
+            raise self.response
+        return self.response
 
     async def close(self) -> None:
         self.closed = True
@@ -60,8 +60,8 @@ async def test_joining_is_one_call() -> None:
         assert addr == line.addr
         return line
 
-    answer = await join_group(dial, lambda: [line.addr], "0.0.0.0:2377")
-    assert answer.raft_id == 7 and line.closed
+    response = await join_group(dial, lambda: [line.addr], "0.0.0.0:2377")
+    assert response.raft_id == 7 and line.closed
     assert line.asked == [
         ("RaftMembership/Join", api.JoinRequest(addr="0.0.0.0:2377"), JOIN_SECONDS)
     ]
@@ -169,7 +169,7 @@ async def test_the_connection_to_the_leader_is_kept_until_something_changes() ->
 
 
 @pytest.mark.parametrize(
-    ("answer", "leads", "without"),
+    ("response", "leads", "without"),
     [
         (NotFound("unknown service"), False, "n2"),
         (api.HealthCheckResponse(), False, ""),
@@ -177,9 +177,9 @@ async def test_the_connection_to_the_leader_is_kept_until_something_changes() ->
     ],
 )
 async def test_a_leader_is_asked_for_a_service_that_stock_managers_lack(
-    answer: Any, leads: bool, without: str
+    response: Any, leads: bool, without: str
 ) -> None:
-    raft, line = Standing(), FakeClient("10.0.0.2:2377", answer)
+    raft, line = Standing(), FakeClient("10.0.0.2:2377", response)
     raft.leads = leads
 
     async def dial(_: str) -> Any:
@@ -208,8 +208,8 @@ def test_calls_wait_for_a_leader_that_is_coming_up() -> None:
             assert not dialled
             raft.lead = 2
             raft.changed()
-        caller: Any = waiting.result()
-        assert caller.addr == raft.addr and len(dialled) == 3
+        client: Any = waiting.result()
+        assert client.addr == raft.addr and len(dialled) == 3
         assert loop.time() < 1, "each second counts"
         assert not raft.callbacks
 

@@ -449,7 +449,7 @@ async def test_an_entry_of_a_lost_leader_that_was_committed_is_applied_once(
 ) -> None:
     one, two, three_ = await three(group)
     await write(one, "before")
-    # Appends reach the others, but their answers do not reach the leader.
+    # Appends reach the others, but their responses do not reach the leader.
     group.network.dropped = lambda message: (
         message.to == one.node.id and message.type != raftpb.MsgApp
     )
@@ -592,12 +592,12 @@ async def test_a_removed_leader_leads_on_until_the_others_know(group: Group) -> 
     await eventually(one.node.is_leader)
     two = await group.join(one, "b")
     await eventually(lambda: len(two.node.members()) == 2)
-    news = {"lost": 0}
+    commits = {"lost": 0}
 
     def dropped(message: raftpb.Message) -> bool:
         """Drop the first messages that contain the commit of the removal."""
-        tells = message.to == two.node.id and message.commit >= removal and news["lost"] < 3
-        news["lost"] += tells
+        tells = message.to == two.node.id and message.commit >= removal and commits["lost"] < 3
+        commits["lost"] += tells
         return tells
 
     removal = one.node.log_end() + 1
@@ -608,7 +608,7 @@ async def test_a_removed_leader_leads_on_until_the_others_know(group: Group) -> 
     await done
     assert not one.node.is_leader()
     await eventually(two.node.is_leader)
-    assert news["lost"] == 3 and one.task is not None
+    assert commits["lost"] == 3 and one.task is not None
     with pytest.raises(NotMember):
         await one.task
 

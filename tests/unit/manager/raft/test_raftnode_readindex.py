@@ -1,4 +1,4 @@
-"""Confirming leadership with a quorum: many callers share a round, and no answer is wrong."""
+"""Confirming leadership with a quorum: many callers share a round, and no response is wrong."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ TICK = 0.2  # seconds
 
 
 class Asked:
-    """Callers of one member's `ReadIndexer`, with the answers they got."""
+    """Callers of one member's `ReadIndexer`, with the responses they got."""
 
     def __init__(self, group: raft_group.Group, id: int = 1) -> None:
         self.peer = group[id]
@@ -61,7 +61,7 @@ def test_a_member_that_is_alone_needs_nobody() -> None:
     assert asked.told == ["a", "b"]
 
 
-def test_a_quorum_answers_and_those_who_come_later_share_the_next_round() -> None:
+def test_a_quorum_confirms_and_later_reads_share_the_next_round() -> None:
     group = raft_group.Group(3)
     group.elect(1)
     asked = Asked(group)
@@ -103,7 +103,7 @@ def test_a_lost_round_is_repeated_by_the_next_heartbeat() -> None:
     assert asked.told == ["a"]
 
 
-def test_answers_to_an_earlier_leadership_confirm_nothing() -> None:
+def test_responses_to_an_earlier_leadership_confirm_nothing() -> None:
     group = raft_group.Group(3)
     group.elect(1)
     asked = Asked(group)

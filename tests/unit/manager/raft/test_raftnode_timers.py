@@ -32,7 +32,7 @@ def heartbeat(mark: int, term: int = 5) -> raftpb.Message:
     return raftpb.Message(type=raftpb.MsgHeartbeat, term=term, rejectHint=mark)
 
 
-def answer(sender: int, mark: int, term: int = 5) -> raftpb.Message:
+def heartbeat_response(sender: int, mark: int, term: int = 5) -> raftpb.Message:
     made = raftpb.Message(type=raftpb.MsgHeartbeatResp, term=term, rejectHint=mark)
     setattr(made, "from", sender)
     return made
@@ -80,7 +80,7 @@ FROM_A_LEADER = [raftpb.MsgApp, raftpb.MsgHeartbeat, raftpb.MsgSnap]
 def test_a_leader_is_fast_where_no_stock_vote_is_needed_to_replace_it(
     stock: tuple[int, ...], voters: tuple[int, ...], fast: bool, kind: raftpb.MessageType
 ) -> None:
-    timers = leading(*(answer(id, 0) for id in stock), voters=voters)
+    timers = leading(*(heartbeat_response(id, 0) for id in stock), voters=voters)
     assert timers.fast == fast
     wait(timers, EAGER_TICKS, voters)
     assert timers.now() == (QUICK_LEADER if fast else STOCK)
@@ -88,9 +88,9 @@ def test_a_leader_is_fast_where_no_stock_vote_is_needed_to_replace_it(
 
 
 def test_the_last_response_of_a_member_counts() -> None:
-    timers = leading(answer(2, HELLO), answer(3, HELLO), voters=(1, 2, 3))
+    timers = leading(heartbeat_response(2, HELLO), heartbeat_response(3, HELLO), voters=(1, 2, 3))
     for mark, fast in ((0, False), (HELLO, True)):  # another program with the state of 3
-        timers.observe(answer(3, mark), 5)
+        timers.observe(heartbeat_response(3, mark), 5)
         timers.on_members((1, 2, 3))
         assert timers.fast == fast
 
@@ -98,7 +98,7 @@ def test_the_last_response_of_a_member_counts() -> None:
 def test_heartbeats_stay_fast_while_the_followers_learn_to_wait_longer() -> None:
     timers = leading(voters=(1, 2, 3))
     wait(timers, 2 * EAGER_TICKS, (1, 2, 3))
-    timers.observe(answer(3, 0), 5)
+    timers.observe(heartbeat_response(3, 0), 5)
     wait(timers, EAGER_TICKS - 1, (1, 2, 3))
     assert (marked(timers, raftpb.MsgHeartbeat), timers.now()) == (HELLO, QUICK_LEADER)
     wait(timers, 1, (1, 2, 3))
@@ -116,7 +116,7 @@ def test_a_new_member_gets_fast_heartbeats_for_a_time(after: tuple[int, ...], ti
 
 
 def test_responses_of_another_term_say_nothing() -> None:
-    timers = leading(answer(2, 0, 4), answer(3, 0, 4), voters=(1, 2, 3))
+    timers = leading(heartbeat_response(2, 0, 4), heartbeat_response(3, 0, 4), voters=(1, 2, 3))
     assert timers.fast
 
 
@@ -161,7 +161,7 @@ def test_long_without_a_leader_all_is_stock_again() -> None:
 def test_only_a_leader_that_knows_marks_gets_one(greeting: int, mark: int) -> None:
     timers = RaftTimers(True)
     timers.observe(heartbeat(greeting), 5)
-    response = answer(1, 0)
+    response = heartbeat_response(1, 0)
     timers.mark(response)
     assert response.rejectHint == mark
 
@@ -169,7 +169,7 @@ def test_only_a_leader_that_knows_marks_gets_one(greeting: int, mark: int) -> No
 def test_nothing_happens_where_it_is_not_allowed() -> None:
     timers = RaftTimers(False)
     timers.observe(heartbeat(FAST), 5)
-    sent, response = heartbeat(0), answer(1, 0)
+    sent, response = heartbeat(0), heartbeat_response(1, 0)
     timers.mark(sent)
     timers.mark(response)
     assert (sent.rejectHint, response.rejectHint, timers.now()) == (0, 0, STOCK)

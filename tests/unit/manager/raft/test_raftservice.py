@@ -64,7 +64,7 @@ class Checks:
     async def health_check(self, raft_id: int) -> None:
         self.asked.append(raft_id)
         if not self.healthy:
-            raise DeadlineExceeded("no answer")
+            raise DeadlineExceeded("no response")
 
 
 class Reservations:
@@ -296,8 +296,10 @@ async def test_two_ordinary_messages_in_one_stream() -> None:
 
 async def test_addresses_of_members() -> None:
     reservations = Reservations()
-    answer = await reservations.service.resolve_address(api.ResolveAddressRequest(raft_id=2), PEER)
-    assert answer.addr == "10.0.0.2:2377"
+    response = await reservations.service.resolve_address(
+        api.ResolveAddressRequest(raft_id=2), PEER
+    )
+    assert response.addr == "10.0.0.2:2377"
     for raft_id, text in ((3, "member 3 not found"), (0xABC, "member abc not found")):
         with pytest.raises(SwarmError) as caught:
             await reservations.service.resolve_address(
@@ -358,7 +360,7 @@ class Changes:
         self.removed.append(raft_id)
 
 
-class Hall:
+class JoinRig:
     """The membership service with the objects it uses."""
 
     def __init__(self) -> None:
@@ -391,67 +393,67 @@ class Hall:
 
 
 async def test_a_manager_joins_at_the_address_it_calls_from() -> None:
-    hall = Hall()
-    answer = await hall.service.join(api.JoinRequest(addr="0.0.0.0:2377"), PEER)
-    assert hall.checked == [("10.0.0.9:2377", 5.0, "joiner")], "nobody else may answer there"
-    assert hall.changes.added == [("joiner", "10.0.0.9:2377")]
-    assert answer.raft_id == 99
-    assert {m.raft_id: m.addr for m in answer.members} == {
+    rig = JoinRig()
+    response = await rig.service.join(api.JoinRequest(addr="0.0.0.0:2377"), PEER)
+    assert rig.checked == [("10.0.0.9:2377", 5.0, "joiner")], "nobody else may answer there"
+    assert rig.changes.added == [("joiner", "10.0.0.9:2377")]
+    assert response.raft_id == 99
+    assert {m.raft_id: m.addr for m in response.members} == {
         1: "10.0.0.1:2377",
         2: "10.0.0.2:2377",
         99: "10.0.0.9:2377",
     }
-    assert not any(m.HasField("status") for m in answer.members)
-    assert not answer.removed_members
+    assert not any(m.HasField("status") for m in response.members)
+    assert not response.removed_members
 
 
 @pytest.mark.parametrize("addr", ["10.0.0.7:2377", "10.0.0.2:2377"])
-async def test_a_member_that_moves_must_answer_there_itself(addr: str) -> None:
-    hall = Hall()
+async def test_a_member_that_moves_must_respond_there_itself(addr: str) -> None:
+    rig = JoinRig()
     member = Peer(node_id="node2", roles=("swarm-manager",), remote_addr="10.0.0.2:40000")
-    await hall.service.join(api.JoinRequest(addr=addr), member)
-    assert hall.checked == [(addr, 5.0, "node2")]
-    assert hall.changes.added == [("node2", addr)]
+    await rig.service.join(api.JoinRequest(addr=addr), member)
+    assert rig.checked == [(addr, 5.0, "node2")]
+    assert rig.changes.added == [("node2", addr)]
 
 
 @pytest.mark.parametrize("addr", ["10.0.0.2:2377", "10.0.0.7:2377"])
-async def test_without_a_leader_a_member_still_hears_who_it_is(addr: str) -> None:
+async def test_without_a_leader_a_member_still_learns_who_it_is(addr: str) -> None:
     """It died while joining, or returned with another address.
 
     Without its vote there is no leader.
     """
-    hall = Hall()
-    hall.node.leads = False
+    rig = JoinRig()
+    rig.node.leads = False
     member = Peer(node_id="node2", roles=("swarm-manager",), remote_addr="10.0.0.2:40000")
-    answer = await hall.service.join(api.JoinRequest(addr=addr), member)
-    assert hall.checked == [(addr, 5.0, "node2")] and hall.changes.added == []
-    assert hall.found == {2: addr}, "votes are asked for and checked there now"
-    assert answer.raft_id == 2
-    assert {m.raft_id: m.addr for m in answer.members} == {1: "10.0.0.1:2377", 2: addr}
+    response = await rig.service.join(api.JoinRequest(addr=addr), member)
+    assert rig.checked == [(addr, 5.0, "node2")] and rig.changes.added == []
+    assert rig.found == {2: addr}, "votes are asked for and checked there now"
+    assert response.raft_id == 2
+    assert {m.raft_id: m.addr for m in response.members} == {1: "10.0.0.1:2377", 2: addr}
 
 
 async def test_without_a_leader_a_forwarded_call_moves_no_member() -> None:
     """A demoted manager could name a relay of its own as the member's address."""
-    hall = Hall()
-    hall.node.leads = False
+    rig = JoinRig()
+    rig.node.leads = False
     claimed = Peer(node_id="node2", roles=("swarm-manager",), forwarded_by="former")
     with pytest.raises(SwarmError, match="lost leader status"):
-        await hall.service.join(api.JoinRequest(addr="10.0.0.7:2377"), claimed)
-    assert hall.checked == [] and hall.found == {}
+        await rig.service.join(api.JoinRequest(addr="10.0.0.7:2377"), claimed)
+    assert rig.checked == [] and rig.found == {}
 
 
 async def test_a_member_that_moves_is_dialled_there_before_the_change_is_committed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    hall = Hall()
+    rig = JoinRig()
 
     async def add(node_id: str, addr: str, admit: object) -> int:
-        assert hall.found == {2: addr}
+        assert rig.found == {2: addr}
         return 2
 
-    monkeypatch.setattr(hall.changes, "add", add)
+    monkeypatch.setattr(rig.changes, "add", add)
     member = Peer(node_id="node2", roles=("swarm-manager",), remote_addr="10.0.0.2:40000")
-    await hall.service.join(api.JoinRequest(addr="10.0.0.7:2377"), member)
+    await rig.service.join(api.JoinRequest(addr="10.0.0.7:2377"), member)
 
 
 @pytest.mark.parametrize("own_id", [0, 7], ids=["no log", "empty log"])
@@ -459,47 +461,47 @@ async def test_a_member_that_moves_is_dialled_there_before_the_change_is_committ
 async def test_a_joining_node_takes_an_address_only_from_its_owner(
     own_id: int, forwarder: str
 ) -> None:
-    hall = Hall()
-    hall.node.id, hall.node.leads, hall.node.membership = own_id, False, Members()
+    rig = JoinRig()
+    rig.node.id, rig.node.leads, rig.node.membership = own_id, False, Members()
     peer = Peer(node_id="node2", forwarded_by=forwarder)
     with pytest.raises(SwarmError):
-        await hall.service.join(api.JoinRequest(addr="10.0.0.7:2377"), peer)
-    assert hall.moved == ({} if forwarder else {"node2": "10.0.0.7:2377"})
+        await rig.service.join(api.JoinRequest(addr="10.0.0.7:2377"), peer)
+    assert rig.moved == ({} if forwarder else {"node2": "10.0.0.7:2377"})
 
 
 async def test_a_node_whose_role_is_not_manager_does_not_join() -> None:
     """A demoted node keeps its manager certificate for a while."""
-    hall = Hall()
-    hall.managers.clear()
+    rig = JoinRig()
+    rig.managers.clear()
     with pytest.raises(SwarmError, match="node joiner is not a manager") as caught:
-        await hall.service.join(api.JoinRequest(addr="10.0.0.5:2377"), PEER)
+        await rig.service.join(api.JoinRequest(addr="10.0.0.5:2377"), PEER)
     assert caught.value.code is Code.PERMISSION_DENIED
-    assert hall.checked == [] and hall.changes.added == []
+    assert rig.checked == [] and rig.changes.added == []
 
 
 async def test_a_member_that_is_removed_while_it_moves_does_not_join_again() -> None:
-    hall = Hall()
+    rig = JoinRig()
 
     async def demote(addr: str, seconds: float, node_id: str) -> None:
-        hall.node.membership.remove(2)
+        rig.node.membership.remove(2)
 
-    changes = MemberChanges(hall.node, SeededEntropy(1))
-    service = RaftMembershipService(hall.node, changes, demote, hall, hall.managers.__contains__)
+    changes = MemberChanges(rig.node, SeededEntropy(1))
+    service = RaftMembershipService(rig.node, changes, demote, rig, rig.managers.__contains__)
     with pytest.raises(SwarmError, match="node node2 is not a manager"):
         await service.join(api.JoinRequest(addr="10.0.0.7:2377"), Peer(node_id="node2"))
 
 
 async def test_who_cannot_be_called_back_does_not_join() -> None:
-    hall = Hall()
-    hall.error = DeadlineExceeded("context deadline exceeded")
+    rig = JoinRig()
+    rig.error = DeadlineExceeded("context deadline exceeded")
     with pytest.raises(SwarmError) as caught:
-        await hall.service.join(api.JoinRequest(addr="10.0.0.5:2377"), PEER)
+        await rig.service.join(api.JoinRequest(addr="10.0.0.5:2377"), PEER)
     assert caught.value.code is Code.UNKNOWN
     assert caught.value.message == (
         "could not connect to prospective new cluster member using its advertised address: "
         "rpc error: code = DeadlineExceeded desc = context deadline exceeded"
     )
-    assert hall.changes.added == []
+    assert rig.changes.added == []
 
 
 @pytest.mark.parametrize(
@@ -515,32 +517,32 @@ async def test_who_cannot_be_called_back_does_not_join() -> None:
 async def test_only_a_leading_member_takes_others_in(
     change: Callable[[OwnNode], None], text: str
 ) -> None:
-    hall = Hall()
-    change(hall.node)
+    rig = JoinRig()
+    change(rig.node)
     with pytest.raises(SwarmError) as caught:
-        await hall.service.join(api.JoinRequest(addr="nonsense"), PEER)
+        await rig.service.join(api.JoinRequest(addr="nonsense"), PEER)
     assert (caught.value.code, caught.value.message) == (Code.FAILED_PRECONDITION, text)
     with pytest.raises(SwarmError) as caught:
-        await hall.service.leave(api.LeaveRequest(node=api.RaftMember(raft_id=2)), PEER)
+        await rig.service.leave(api.LeaveRequest(node=api.RaftMember(raft_id=2)), PEER)
     assert (caught.value.code, caught.value.message) == (Code.UNKNOWN, text)
-    assert hall.checked == []
+    assert rig.checked == []
 
 
 async def test_a_wrong_address_is_refused_before_anybody_is_dialled() -> None:
-    hall = Hall()
+    rig = JoinRig()
     with pytest.raises(SwarmError, match="invalid address nonsense in raft join request"):
-        await hall.service.join(api.JoinRequest(addr="nonsense"), PEER)
-    assert hall.checked == []
+        await rig.service.join(api.JoinRequest(addr="nonsense"), PEER)
+    assert rig.checked == []
 
 
 async def test_leaving_and_why_not() -> None:
-    hall = Hall()
+    rig = JoinRig()
     request = api.LeaveRequest(node=api.RaftMember(raft_id=2))
-    await hall.service.leave(request, PEER)
-    assert hall.changes.removed == [2]
-    hall.changes.error = QuorumAtRisk()
+    await rig.service.leave(request, PEER)
+    assert rig.changes.removed == [2]
+    rig.changes.error = QuorumAtRisk()
     with pytest.raises(SwarmError) as caught:
-        await hall.service.leave(request, PEER)
+        await rig.service.leave(request, PEER)
     assert caught.value.code is Code.UNKNOWN
     assert caught.value.message == (
         "raft: member cannot be removed, because removing it may result in loss of quorum"

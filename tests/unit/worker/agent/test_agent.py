@@ -128,7 +128,7 @@ class Manager:
     def __init__(self) -> None:
         self.lines: list[Line] = []
         self.attempts: list[float] = []
-        self.refusal: Exception | None = None
+        self.rejection: Exception | None = None
         self.listen_error: SwarmError = Unimplemented("unknown service swarmd.v1.AgentBroker")
         self.period = 5.0
         self.silent = False
@@ -139,8 +139,8 @@ class Manager:
     async def connect(self) -> Line:
         self.attempts.append(now())
         self.connected.set()
-        if self.refusal is not None:
-            raise self.refusal
+        if self.rejection is not None:
+            raise self.rejection
         line = Line(self)
         if not self.silent:
             line.session.queue.put_nowait(self.first)
@@ -348,9 +348,9 @@ async def test_a_manager_that_hangs_up_at_once_is_a_failure(world: World) -> Non
         assert world.node.sessions == ["the manager ended the session stream"]
 
 
-@cases("refusal", [Unavailable("no route"), ConnectionRefusedError("refused")], ["rpc", "os"])
-async def test_pauses_grow_to_eight_seconds(world: World, refusal: Exception) -> None:
-    world.manager.refusal = refusal
+@cases("rejection", [Unavailable("no route"), ConnectionRefusedError("refused")], ["rpc", "os"])
+async def test_pauses_grow_to_eight_seconds(world: World, rejection: Exception) -> None:
+    world.manager.rejection = rejection
     async with world.running():
         while len(world.manager.attempts) < 10:
             world.manager.connected.clear()
@@ -358,7 +358,7 @@ async def test_pauses_grow_to_eight_seconds(world: World, refusal: Exception) ->
         times = world.manager.attempts
         pauses = [b - a for a, b in itertools.pairwise(times)]
         assert pauses == pytest.approx([0.1, 0.3, 0.7, 1.5, 3.1, 6.3, 8.0, 8.0, 8.0])
-        world.manager.refusal = None
+        world.manager.rejection = None
         line = await world.next_session()
         line.session.queue.put_nowait(Aborted("node must disconnect"))
         await world.next_session()
@@ -370,8 +370,11 @@ def test_a_failure_is_logged_once_until_there_is_another_one(
 ) -> None:
     async def fail_again_and_again(world: World) -> None:
         async with world.running():
-            for refusal, attempts in ((Unavailable("no leader"), 6), (Unavailable("no route"), 9)):
-                world.manager.refusal = refusal
+            for rejection, attempts in (
+                (Unavailable("no leader"), 6),
+                (Unavailable("no route"), 9),
+            ):
+                world.manager.rejection = rejection
                 while len(world.manager.attempts) < attempts:
                     world.manager.connected.clear()
                     await world.manager.connected.wait()
@@ -678,7 +681,7 @@ def subscription(id: str, close: bool = False) -> api.SubscriptionMessage:
 
 @cases(
     "error",
-    [None, NotFound("unknown subscription ID"), Internal("no answer")],
+    [None, NotFound("unknown subscription ID"), Internal("no response")],
     ["answered", "client gone", "stock manager answers nothing"],
 )
 async def test_log_subscriptions_are_closed_once(world: World, error) -> None:

@@ -54,7 +54,7 @@ def assign(worker: Worker, id: str, service: str) -> None:
     worker.sync()
 
 
-def a_wish(*, follow: bool, service: str = "s") -> api.SubscriptionMessage:
+def a_subscription(*, follow: bool, service: str = "s") -> api.SubscriptionMessage:
     selector = api.LogSelector(service_ids=[service])
     options = api.LogSubscriptionOptions(follow=follow)
     return api.SubscriptionMessage(id="x", selector=selector, options=options)
@@ -68,7 +68,7 @@ def test_a_client_gets_the_logs_of_its_service_and_the_end() -> None:
         talker.broken.add("b")
         outlet = LogBatcher("x")
         async with Tasks() as tasks:
-            tasks.spawn(collect(worker, a_wish(follow=False), outlet), "collect")
+            tasks.spawn(collect(worker, a_subscription(follow=False), outlet), "collect")
             return [message async for message in outlet.messages()]
 
     messages = run_virtual(work())
@@ -88,7 +88,7 @@ def test_a_client_that_follows_gets_tasks_that_begin_later() -> None:
                 lines.extend(line.data for line in message.messages)
 
         async with Tasks() as tasks:
-            tasks.spawn(collect(worker, a_wish(follow=True), outlet), "collect")
+            tasks.spawn(collect(worker, a_subscription(follow=True), outlet), "collect")
             tasks.spawn(read(), "read")
             await asyncio.sleep(100)
             talker.phases["late"] = Phase.CREATED

@@ -139,7 +139,7 @@ def test_the_source_address_decides_what_is_seen(lab: Lab, tcp: bool) -> None:
         ask(BOX, "web", tcp=tcp, timeout=0.2)
 
 
-def test_a_changed_record_is_not_answered_from_the_cache(lab: Lab) -> None:
+def test_a_changed_record_is_not_served_from_the_cache(lab: Lab) -> None:
     assert ask(DB, "web") == ["10.0.2.100"]
     lab.update([DB])
     assert ask(DB, "web") == "NXDOMAIN"

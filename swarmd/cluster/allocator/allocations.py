@@ -1,7 +1,7 @@
 """Which subnets, addresses, VXLAN ids and ports are in use, according to the stored objects.
 
-`Ledger` is kept up to date from events; `Reservations` adds what one plan of the allocator takes.
-The ledger covers networks, nodes, services and tasks, including what a stock leader gave them, so
+`Allocations` is kept up to date from events; `Reservations` adds what one plan of the allocator
+takes. It covers networks, nodes, services and tasks, including what a stock leader gave them, so
 that nothing is given twice.
 """
 
@@ -66,7 +66,7 @@ class _Claims(Struct, frozen=True):
 _NOTHING = _Claims()
 
 
-class Ledger:
+class Allocations:
     """The subnets, addresses, VXLAN ids and ports that stored objects use."""
 
     def __init__(self) -> None:
@@ -82,14 +82,14 @@ class Ledger:
         self._uses: dict[str, dict[str, int]] = {}
 
     @classmethod
-    def of(cls, view: View) -> Ledger:
-        """Return a ledger of the subnets, addresses, ids and ports that all stored objects use."""
-        ledger = cls()
+    def of(cls, view: View) -> Allocations:
+        """Return the subnets, addresses, ids and ports that all stored objects use."""
+        allocations = cls()
         for kind in (api.Network, api.Node, api.Service, api.Task):
             held: Iterable[Any] = view.all(kind)
             for obj in held:
-                ledger.enter(obj)
-        return ledger
+                allocations.enter(obj)
+        return allocations
 
     def enter(self, obj: Object) -> bool:
         """Record the addresses, ids and ports that an object uses now, and free its former ones.

@@ -119,7 +119,7 @@ def test_long_lists_of_nodes_are_cut() -> None:
         demand_found(known, "id-m", "new:1")
 
 
-class News:
+class FakeManager:
     """A manager's address, with the callbacks for its changes."""
 
     def __init__(self) -> None:
@@ -140,7 +140,7 @@ class News:
 
 
 async def test_a_move_is_followed_and_written_down_once_it_holds() -> None:
-    news: Any = News()
+    manager: Any = FakeManager()
     done: list[str] = []
 
     async def settled() -> None:
@@ -149,17 +149,17 @@ async def test_a_move_is_followed_and_written_down_once_it_holds() -> None:
             raise StateError("disk full")  # the error is logged, and the manager continues
 
     async with Tasks() as tasks:
-        tasks.spawn(follow_address(news, lambda: done.append("moved"), settled), "follow")
-        await news.tell("a:1", settled=True)
+        tasks.spawn(follow_address(manager, lambda: done.append("moved"), settled), "follow")
+        await manager.tell("a:1", settled=True)
         assert done == ["settled"] * len(done)
         done.clear()
-        await news.tell("a:1", settled=False)
+        await manager.tell("a:1", settled=False)
         assert done == []
-        await news.tell("b:1", settled=True)
+        await manager.tell("b:1", settled=True)
         assert done == ["moved", "settled"]
-        await news.tell("", settled=True)  # for example: not a member for a moment
+        await manager.tell("", settled=True)  # for example: not a member for a moment
         done += ["full"] * 5
-        await news.tell("c:1", settled=True)
-        await news.tell("d:1", settled=True)
+        await manager.tell("c:1", settled=True)
+        await manager.tell("d:1", settled=True)
         assert done.count("moved") == 3
-    assert news.callbacks == []
+    assert manager.callbacks == []

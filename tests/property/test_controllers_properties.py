@@ -86,8 +86,8 @@ def test_keys_settle_and_times_only_grow(held: list[tuple[str, int]], passing: l
         before = store.view().cluster()
         assert before is not None
         newest = max(key.lamport_time for key in before.network_bootstrap_keys)
-        moment = a_context(NOW + after, memo=memo)
-        plan = plan_twice(planner, store, "c1", moment)
+        context = a_context(NOW + after, memo=memo)
+        plan = plan_twice(planner, store, "c1", context)
         memo = plan.memo
         if not plan.changes:
             assert plan.wake_at is not None and plan.wake_at > NOW + after
