@@ -439,7 +439,7 @@ async def test_many_calls_at_once_through_a_follower() -> None:
         ]
         await asyncio.gather(
             *(
-                client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
+                client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=3600)  # pytest's is shorter
                 for client in clients
                 for _ in range(20)
             )

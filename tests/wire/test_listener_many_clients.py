@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack
 from typing import Any
 
 import uvloop
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.net.descriptors import raise_limit
@@ -18,6 +19,7 @@ from swarmd.rpc.tls import Credentials
 from tests.wire.rpc_kit import HEARTBEAT, Root, dummy_services, serving
 
 NODES = 1000
+NEVER_SECONDS = 3600.0  # pytest ends a test that hangs
 FILES = 16_384
 """A low limit of open files, from which the port's connection limits follow."""
 
@@ -37,16 +39,25 @@ async def all_at_once(root: Root, nodes: list[Credentials], method: str, request
 
     Returns how many remain connected.
     """
-    manager, limits = root.issue("m1", "swarm-manager"), few_files()
+    # The limits on numbers are under test. How long a thousand handshakes take, with both ends in
+    # one process, depends on the machine; the limits on time have tests of their own.
+    limits = few_files()
+    limits = replace(
+        limits,
+        handshake_seconds=NEVER_SECONDS,
+        preface_seconds=NEVER_SECONDS,
+        anonymous=replace(limits.anonymous, age_seconds=NEVER_SECONDS),
+    )
+    manager = root.issue("m1", "swarm-manager")
     async with (
         serving(dummy_services([]), manager, limits=limits) as server,
         AsyncExitStack() as stack,
     ):
 
         async def come(credentials: Credentials) -> None:
-            client = await dial(f"127.0.0.1:{server.port}", credentials, timeout=60)
+            client = await dial(f"127.0.0.1:{server.port}", credentials, timeout=NEVER_SECONDS)
             stack.push_async_callback(client.close)
-            await client.unary(method, request, timeout=60)
+            await client.unary(method, request, timeout=NEVER_SECONDS)
 
         async with asyncio.TaskGroup() as group:
             for credentials in nodes:
