@@ -1,5 +1,4 @@
-"""Write the screenshots of the web UI for the documentation: `make screenshots`, or FOLDER as
-argument.
+"""Take the documentation's screenshots of the web UI: `make screenshots`, or FOLDER as argument.
 
 Three real managers, simulated workers and a browser run in network namespaces, so it needs root and
 chromium.

@@ -262,8 +262,10 @@ def test_rotation_progress_on_a_terminal() -> None:
         + "one: b "
         + down.format(2)
     )
-    narrow = ProgressLines(Terminal(), columns=80)
-    assert narrow._bar(3, 4, "nodes") == "3/4 nodes" and narrow._bar(5, 4, "nodes") == "5 nodes"
+    for done, shown in ((3, "3/4 nodes"), (5, "5 nodes")):
+        narrow = Terminal()
+        ProgressLines(narrow, columns=80).line("two", "", done, 4, "nodes")
+        assert narrow.getvalue() == f"\n{up.format(1)}two:  {shown}{down.format(1)}"
 
 
 def test_a_watcher_may_go_away(run: Run, daemon: FakeDaemon, monkeypatch: Any) -> None:

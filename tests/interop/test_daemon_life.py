@@ -72,7 +72,7 @@ def test_command_line_beats_environment_beats_file(place: Path) -> None:
     with daemon:
         assert daemon.get("/info")["Name"] == "from-file"
         assert mode(daemon.socket) == 0o660
-    daemon._env["SWARMD_HOSTNAME"] = "from-environment"
+    daemon.env["SWARMD_HOSTNAME"] = "from-environment"
     with daemon:
         assert daemon.get("/info")["Name"] == "from-environment"
     daemon.args += ["--hostname", "from-line"]

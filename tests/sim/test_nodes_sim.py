@@ -35,7 +35,7 @@ def pick_in_turn(monkeypatch, names):
     """Let the steps of a scenario choose these hosts, one letter each. `restart` does, too."""
     hosts = map("abcdef".index, names)
     monkeypatch.setattr(
-        Scenario, "_pick", lambda scenario, fits=None: scenario._world.hosts[next(hosts)]
+        Scenario, "_pick", lambda scenario, fits=None: scenario.world.hosts[next(hosts)]
     )
     monkeypatch.setattr(Scenario, "restart", lambda scenario: scenario._pick().start())
 
@@ -60,12 +60,12 @@ def test_a_joining_manager_finds_the_only_other_one_after_its_move(monkeypatch, 
         return raft_id
 
     async def join(scenario):
-        a, _, c, *_ = scenario._world.hosts
+        a, _, c, *_ = scenario.world.hosts
         if also == "no list of managers":
-            scenario._network.losing.add("Dispatcher/Session")
-        c.process.spawn(scenario._operator.join(c, a, "manager"))
+            scenario.network.losing.add("Dispatcher/Session")
+        c.process.spawn(scenario.operator.join(c, a, "manager"))
         await asyncio.sleep(10)
-        assert not a.process.alive and len(scenario._committed.members) == 2
+        assert not a.process.alive and len(scenario.committed.members) == 2
         if also == "a restart":
             c.process.kill()
             c.start()
@@ -84,8 +84,7 @@ def test_a_joining_manager_finds_the_only_other_one_after_its_move(monkeypatch, 
             c.start()
 
     monkeypatch.setattr(MemberChanges, "add", add_and_die)
-    monkeypatch.setattr(Scenario, "join", join)
-    assert run_seed(0, ["join", "check"], managers=1).tally["M2"]
+    assert run_seed(0, [join, "check"], managers=1).tally["M2"]
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -98,8 +97,8 @@ def test_a_removed_member_votes_when_the_leader_dies_before_the_others_know(
     waited = []
 
     async def demote(scenario):
-        network, a = scenario._network, scenario._progress.leader()
-        b, c, d = (host for host in scenario._world.hosts if host.manager and host is not a)
+        network, a = scenario.network, scenario.progress.leader()
+        b, c, d = (host for host in scenario.world.hosts if host.manager and host is not a)
         gone = d.manager.raft
 
         def apply_alone(raft, *arguments):
@@ -114,15 +113,14 @@ def test_a_removed_member_votes_when_the_leader_dies_before_the_others_know(
             network.cut |= {(a, d), (d, a)}
             await asyncio.sleep(25)
         a.process.spawn(
-            scenario._operator.set_role(d.membership.identity.node_id, api.NodeRole.WORKER)
+            scenario.operator.set_role(d.membership.identity.node_id, api.NodeRole.WORKER)
         )
         await eventually(lambda: gone.leaving)
         a.process.kill()
         await eventually(lambda: b.manager.raft.is_leader() or c.manager.raft.is_leader())
         waited.append(True)
 
-    monkeypatch.setattr(Scenario, "demote", demote, raising=False)
-    run_seed(seed, ["check", "demote"], managers=4)
+    run_seed(seed, ["check", demote], managers=4)
     assert waited
 
 
@@ -133,12 +131,12 @@ def test_two_managers_that_join_at_once_outlive_the_first(monkeypatch, seed, res
     add = MemberChanges.add
 
     async def join(scenario):
-        a, _, c, d, *_ = scenario._world.hosts
+        a, _, c, d, *_ = scenario.world.hosts
 
         async def add_and_die(changes, node_id, *arguments):
             raft_id = await add(changes, node_id, *arguments)
-            if len(scenario._committed.members) == 3 and a.process.alive:
-                second = scenario._committed.host_of[node_id]
+            if len(scenario.committed.members) == 3 and a.process.alive:
+                second = scenario.committed.host_of[node_id]
                 await asyncio.sleep(0.5)  # the first of them learns of the commit
                 a.process.kill()
                 if restart:
@@ -147,14 +145,13 @@ def test_two_managers_that_join_at_once_outlive_the_first(monkeypatch, seed, res
 
         monkeypatch.setattr(MemberChanges, "add", add_and_die)
         for host in (c, d):
-            host.process.spawn(scenario._operator.join(host, a, "manager"))
+            host.process.spawn(scenario.operator.join(host, a, "manager"))
         await asyncio.sleep(10)
         assert not a.process.alive
         for host in (c, d):
             host.start()
 
-    monkeypatch.setattr(Scenario, "join", join)
-    assert run_seed(seed, ["join", "check"], managers=1).tally["M2"]
+    assert run_seed(seed, [join, "check"], managers=1).tally["M2"]
 
 
 @pytest.mark.parametrize("meanwhile", ["age", "rotate"])
@@ -167,13 +164,12 @@ def test_a_node_that_missed_the_end_of_a_rotation_returns(monkeypatch, meanwhile
 
 def test_a_manager_cut_off_from_the_leader_follows_rotations(monkeypatch):
     def cut(scenario):
-        a, _, c, *_ = scenario._world.hosts
-        scenario._network.cut |= {(a, c), (c, a)}
+        a, _, c, *_ = scenario.world.hosts
+        scenario.network.cut |= {(a, c), (c, a)}
 
-    monkeypatch.setattr(Scenario, "cut", cut)
     pick_in_turn(monkeypatch, "aa")
-    steps = "check cut rotate check rotate check age check mend_all check"
-    assert run_seed(0, steps.split(), managers=3).tally["R4"]
+    steps = "rotate check rotate check age check mend_all check"
+    assert run_seed(0, ["check", cut, *steps.split()], managers=3).tally["R4"]
 
 
 @pytest.mark.parametrize(
@@ -186,64 +182,61 @@ def test_no_node_is_down_when_its_manager_is_cut_off_from_the_leader(
     """Worker d has its session through manager c. Leader a must miss neither c nor d."""
 
     async def cut(scenario):
-        a, _, c, d, *_ = scenario._world.hosts
-        await a.process.spawn(scenario._operator.set_heartbeat(heartbeat_seconds))
-        while scenario._network.at(d.membership.host.picker.picked.addr) is not c:
+        a, _, c, d, *_ = scenario.world.hosts
+        await a.process.spawn(scenario.operator.set_heartbeat(heartbeat_seconds))
+        while scenario.network.at(d.membership.host.picker.picked.addr) is not c:
             d.membership.host.agent.reopen()
             await asyncio.sleep(3)
-        await asyncio.sleep(scenario._rng.uniform(6, 9))
-        getattr(scenario._network, link).add((c, a))
+        await asyncio.sleep(scenario.rng.uniform(6, 9))
+        getattr(scenario.network, link).add((c, a))
         if link == "cut":
-            scenario._network.cut.add((a, c))
+            scenario.network.cut.add((a, c))
         await asyncio.sleep(20)
-        assert not [line for line in scenario._world.lines if "heartbeat failure" in line]
-        assert scenario._network.at(d.membership.host.picker.picked.addr) is not c
+        assert not [line for line in scenario.world.lines if "heartbeat failure" in line]
+        assert scenario.network.at(d.membership.host.picker.picked.addr) is not c
 
     if timing == "stock":
         monkeypatch.setattr("swarmd.manager.raft.node.timers.RaftTimers.mark", nothing)
-    monkeypatch.setattr(Scenario, "cut", cut)
-    run_seed(5, ["cut"], managers=3)
+    run_seed(5, [cut], managers=3)
 
 
 @pytest.mark.parametrize("managers", [2, 3])
 def test_a_demoted_manager_is_not_down_while_it_waits_for_its_certificate(monkeypatch, managers):
     async def demote(scenario):
-        a, b, *_ = scenario._world.hosts
-        await a.process.spawn(scenario._operator.set_heartbeat(2))
+        a, b, *_ = scenario.world.hosts
+        await a.process.spawn(scenario.operator.set_heartbeat(2))
         await asyncio.sleep(20)
         node_id = b.membership.identity.node_id
         with monkeypatch.context() as patch:
             patch.setattr(IdentityClient, "obtain", lambda *arguments: asyncio.Future())
-            await a.process.spawn(scenario._operator.set_role(node_id, api.NodeRole.WORKER))
+            await a.process.spawn(scenario.operator.set_role(node_id, api.NodeRole.WORKER))
             await asyncio.sleep(50)
-        assert not [line for line in scenario._world.lines if "heartbeat failure" in line]
+        assert not [line for line in scenario.world.lines if "heartbeat failure" in line]
         b.process.kill()  # its renewal would hang for ever
         b.start()
 
-    monkeypatch.setattr(Scenario, "demote", demote)
-    run_seed(5, ["demote"], managers=managers)
+    run_seed(5, [demote], managers=managers)
 
 
 def test_a_manager_joins_a_leader_that_is_newer_than_a_snapshot(monkeypatch):
     """Manager a moves, which takes a snapshot. Then c and d join, a dies, and e joins."""
 
     async def join(scenario):
-        a, _, c, d, e, _ = scenario._world.hosts
-        a.addrs.append(scenario._world.new_addr())
+        a, _, c, d, e, _ = scenario.world.hosts
+        a.addrs.append(scenario.world.new_addr())
         await a.process.spawn(a.process.node.move(a.settings()))
         for host in (c, d):
-            await host.process.spawn(scenario._operator.join(host, a, "manager"))
+            await host.process.spawn(scenario.operator.join(host, a, "manager"))
             await asyncio.sleep(3)
         a.process.kill()
         await asyncio.sleep(5)
-        e.process.spawn(scenario._operator.join(e, c, "manager"))
+        e.process.spawn(scenario.operator.join(e, c, "manager"))
         await asyncio.sleep(30)
         assert len(e.manager.members()) == 4 and e.manager.raft.leader() is not None
 
     monkeypatch.setattr(Snapshotter, "due", only_when_asked)
-    monkeypatch.setattr(Scenario, "join", join)
     for seed in range(2):
-        run_seed(seed, ["join", "check"], managers=1)
+        run_seed(seed, [join, "check"], managers=1)
 
 
 def only_when_asked(self, applied, config, due=Snapshotter.due):
@@ -258,15 +251,14 @@ def test_rare_heartbeats_of_a_stock_leader_are_no_cut(monkeypatch, heartbeat_tic
 
     async def cut(scenario):
         await asyncio.sleep(90)
-        assert not [line for line in scenario._world.lines if "commands go through" in line]
+        assert not [line for line in scenario.world.lines if "commands go through" in line]
 
     monkeypatch.setattr("swarmd.manager.raft.node.timers.RaftTimers.mark", nothing)
     monkeypatch.setattr("swarmd.manager.raft.node.timers.EAGER_TICKS", 0)
     monkeypatch.setattr("swarmd.manager.raft.node.timers.STOCK", Timing(100, heartbeat_ticks))
     monkeypatch.setattr("swarmd.rpc.leaderproxy.LeaderProxy.be_certain", idle)
     monkeypatch.setattr("tests.harness.nodesim.operator.Operator.write_and_read", idle)
-    monkeypatch.setattr(Scenario, "cut", cut)
-    run_seed(5, ["cut"], managers=3)
+    run_seed(5, [cut], managers=3)
 
 
 def test_a_new_leader_whose_writes_are_refused_pauses_between_attempts(monkeypatch):
@@ -280,15 +272,14 @@ def test_a_new_leader_whose_writes_are_refused_pauses_between_attempts(monkeypat
         raise NotLeader
 
     async def restart(scenario):
-        a = scenario._world.hosts[0]
+        a = scenario.world.hosts[0]
         a.process.kill()
         monkeypatch.setattr(RaftNode, "submit", refuse)
         a.start()
         await asyncio.sleep(10)
         assert times[-1] - times[0] > 1
 
-    monkeypatch.setattr(Scenario, "restart", restart)
-    run_seed(0, ["restart", "check"], managers=1)
+    run_seed(0, [restart, "check"], managers=1)
 
 
 def test_a_seed_is_a_run():

@@ -219,7 +219,7 @@ def test_a_rollback_goes_on_if_the_reaper_deletes_a_task_at_once(
             other.annotations.name = "other"
             await swarm.control.create_service(api.CreateServiceRequest(spec=other), None)
             await asyncio.sleep(after)
-            await swarm.workers[new.node_id]._finish(new.id, 1)
+            await swarm.workers[new.node_id].finish(new.id, 1)
             await asyncio.sleep(25)
             return watched.states
 

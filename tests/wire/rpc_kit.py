@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from swarmd import api
+from swarmd.base import metrics
 from swarmd.rpc import methods
 from swarmd.rpc.client import dial
 from swarmd.rpc.limits import Limits
@@ -282,8 +283,19 @@ def calls_in_progress(server: Server) -> int:
     return sum(client.calls for client in server.clients)
 
 
+def open_connections() -> float | None:
+    """Return how many connections the newest server has, in any stage, as its metrics say."""
+    return metrics.registry.get_sample_value("swarmd_rpc_connections")
+
+
+async def call_raw(client: Any, path: str, body: bytes) -> bytes:
+    """Make a unary call that our client would not make. Raises `grpc.aio.AioRpcError`."""
+    connection = await client._get_connection()
+    return await connection._channel.unary_unary(path)(body, timeout=5)
+
+
 def connection_of(client: Any) -> Any:
-    """Return the TLS connection of a caller."""
+    """Return the TLS connection of a client, for faults that no call can cause."""
     return client._connection.tunnel.connection
 
 

@@ -17,6 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 
+import grpc
 import pytest
 from msgspec.structs import replace
 
@@ -36,10 +37,12 @@ from tests.wire.rpc_kit import (
     Root,
     Seen,
     call,
+    call_raw,
     calls_in_progress,
     connection_of,
     dialled,
     dummy_services,
+    open_connections,
     raw_connection,
     serving,
 )
@@ -274,7 +277,7 @@ async def test_many_silent_clients_do_not_delay_others() -> None:
 async def test_silent_connections_do_not_keep_a_node_out() -> None:
     async with served(Limits(handshake_seconds=30, handshakes_max=3)) as at:
         connections = [await at.raw() for _ in range(3)]
-        await eventually(lambda: len(at.server._listener._connections) == 3)
+        await eventually(lambda: open_connections() == 3)
         async with dialled(at.server, at.root.issue("w1")) as client:
             await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
             (oldest, _), *others = connections
@@ -282,7 +285,7 @@ async def test_silent_connections_do_not_keep_a_node_out() -> None:
             assert not any(reader.at_eof() for reader, _ in others)
         for _, writer in connections:
             writer.close()
-        await eventually(lambda: not at.server._listener._connections)
+        await eventually(lambda: open_connections() == 0)
 
 
 async def test_silent_connections_do_not_interrupt_a_handshake() -> None:
@@ -376,7 +379,7 @@ async def test_a_connection_closed_for_a_fault_leaves_no_garbage(secure: bool) -
             writer.write(PREFACE + b"\xff" * 300)
             await ended(reader)
             writer.close()
-            await eventually(lambda: not at.server._listener._connections)
+            await eventually(lambda: open_connections() == 0)
             await eventually(lambda: not _connections_in_memory())
         finally:
             gc.enable()
@@ -391,7 +394,7 @@ async def test_a_connection_that_ended_leaves_no_garbage() -> None:
             async with dialled(at.server, at.root.issue("w1")) as client:
                 await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)
                 await eventually(lambda: len(at.server.clients) == 1)
-            await eventually(lambda: not at.server._listener._connections)
+            await eventually(lambda: open_connections() == 0)
             await eventually(lambda: not _connections_in_memory())
         finally:
             gc.enable()
@@ -450,8 +453,6 @@ async def test_rejections_are_not_logged_without_end(caplog: pytest.LogCaptureFi
 
 
 async def test_unknown_methods_get_the_stock_response() -> None:
-    import grpc
-
     root = Root()
     services = [item for item in dummy_services([]) if type(item).__name__ != "NodeCA"]
     async with (
@@ -460,23 +461,17 @@ async def test_unknown_methods_get_the_stock_response() -> None:
     ):
         with pytest.raises(Unimplemented, match=r"^unknown service docker\.swarmkit\.v1\.NodeCA$"):
             await call(client, "NodeCA/IssueNodeCertificate", timeout=5)
-        line = await client._get_connection()
         with pytest.raises(grpc.aio.AioRpcError) as error:
-            await line._channel.unary_unary("/docker.swarmkit.v1.CA/Nonsense")(b"", timeout=5)
+            await call_raw(client, "/docker.swarmkit.v1.CA/Nonsense", b"")
         assert error.value.details() == (
             "unknown method Nonsense for service docker.swarmkit.v1.CA"
         )
 
 
 async def test_unreadable_request_is_the_clients_fault_only() -> None:
-    import grpc
-
     async with served() as at, dialled(at.server, at.root.issue("w1")) as client:
-        line = await client._get_connection()
         with pytest.raises(grpc.aio.AioRpcError) as error:
-            await line._channel.unary_unary("/docker.swarmkit.v1.Dispatcher/Heartbeat")(
-                b"\xff\xff\xff", timeout=5
-            )
+            await call_raw(client, "/docker.swarmkit.v1.Dispatcher/Heartbeat", b"\xff\xff\xff")
         assert error.value.code() is grpc.StatusCode.INTERNAL
         assert not at.seen
         await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=5)

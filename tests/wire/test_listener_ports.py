@@ -14,7 +14,6 @@ import pytest
 import uvloop
 
 from swarmd.base.errors import Unavailable
-from swarmd.net import sockets
 from swarmd.rpc.client import dial
 from swarmd.rpc.peer import RpcClient
 from swarmd.rpc.server import Server
@@ -160,14 +159,14 @@ def test_another_process_on_the_port_is_not_shared_with(run: Run) -> None:
 def test_a_wildcard_stays_if_what_it_replaced_cannot_be_had(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def gone(name: str) -> socket.socket:
-        raise OSError(errno.EADDRNOTAVAIL, f"{name} is gone")
+    def gone(address: object, **_: object) -> socket.socket:
+        raise OSError(errno.EADDRNOTAVAIL, f"{address} is gone")
 
     async def work() -> None:
         async with manager("127.0.0.1") as (server, worker):
             everywhere = f"0.0.0.0:{server.port}"
             assert await server.listen_also(everywhere)
-            monkeypatch.setattr(sockets, "_listening", gone)
+            monkeypatch.setattr(socket, "create_server", gone)
             await server.stop_listening(everywhere)
             assert server.addresses == [everywhere]
             await responds_at(f"127.0.0.1:{server.port}", worker)

@@ -34,6 +34,7 @@ from tests.wire.rpc_kit import (
     Root,
     Seen,
     call,
+    connection_of,
     dialled,
     dummy_services,
     serving,
@@ -261,8 +262,7 @@ async def test_broken_request_stream_never_looks_whole(how: str) -> None:
         if how == "cancelled":
             task.cancel()
         elif how == "hung up":
-            assert client._connection is not None
-            client._connection.tunnel.connection.abort()
+            connection_of(client).abort()
         await asyncio.wait_for(over.wait(), 5)
         task.cancel()
         await asyncio.wait({task})
@@ -294,8 +294,7 @@ async def test_client_that_reads_no_bytes_at_all_stops_the_sender() -> None:
     async with pair({"Dispatcher/Session": served.flood}) as (server, client):
         stream = client.server_stream("Dispatcher/Session", SESSION)
         await anext(stream)
-        assert client._connection is not None
-        connection = client._connection.tunnel.connection
+        connection = connection_of(client)
         connection.hold()
         before = -1
         async with asyncio.timeout(20):

@@ -15,7 +15,16 @@ from swarmd.base.errors import ResourceExhausted, Unavailable
 from swarmd.rpc.limits import Limits
 from swarmd.rpc.tls import Credentials
 from tests.harness.waiting import eventually
-from tests.wire.rpc_kit import HEARTBEAT, Root, Seen, call, dialled, dummy_services, serving
+from tests.wire.rpc_kit import (
+    HEARTBEAT,
+    Root,
+    Seen,
+    call,
+    connection_of,
+    dialled,
+    dummy_services,
+    serving,
+)
 from tests.wire.test_listener_streams import SESSION, Endless
 
 
@@ -84,14 +93,14 @@ def test_slow_reader_stops_the_sender_on_uvloop() -> None:
         ):
             async with aclosing(client.server_stream("Dispatcher/Session", SESSION)) as stream:
                 await anext(stream)
-                client._connection.tunnel.connection.hold()
+                connection_of(client).hold()
                 before = -1
                 async with asyncio.timeout(20):
                     while served.sent != before:
                         before = served.sent
                         await asyncio.sleep(0.3)
                 assert served.sent < 40, "the server collects what nobody reads"
-                client._connection.tunnel.connection.release()
+                connection_of(client).release()
                 for _ in range(60):
                     await anext(stream)
             await eventually(lambda: served.open == 0)

@@ -1,5 +1,4 @@
-"""The registered nodes, their sessions and their deadlines. Pure: time and randomness are
-arguments.
+"""The registered nodes, their sessions and deadlines. Pure: time and randomness are arguments.
 
 This follows the node store of stock managers (manager/dispatcher/nodes.go, period.go): heartbeat
 periods with jitter; expiry after three periods (six while a node is unknown after a change of

@@ -91,7 +91,7 @@ class Daemon(DaemonProcess):
         self.port = free_port(self._ip)
         self.args = list(args)
         """Further options, used from the next start on."""
-        self._env = dict(env or {})
+        self.env = dict(env or {})
         self._user = list(user)
         self._own_dirs = own_dirs
         self.state_dir = root / "state"
@@ -125,7 +125,7 @@ class Daemon(DaemonProcess):
     def environment(self) -> dict[str, str]:
         """Return the daemon's environment. It selects no engine and prevents bytecode files."""
         own = {"PYTHONDONTWRITEBYTECODE": "1", "SWARMD_ENGINE": "none"}
-        return super().environment() | own | self._env
+        return super().environment() | own | self.env
 
     # REST
 

@@ -15,6 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import TypeAlias
 
 from swarmd import api
 from swarmd.node.swarm import LocalNodeState
@@ -44,6 +45,10 @@ CHECKS = ("E2", "E3", "E4", "M1", "R2", "R5", "F1", "F2", *BOUNDS)
 KINDS = (*dict.fromkeys(EVENTS), "force", "written", *FATES, *CHECKS)
 
 
+Step: TypeAlias = "str | Callable[[Scenario], object]"
+"""The name of a method of `Scenario`, or a test's own function, which may be a coroutine's."""
+
+
 class _NotNow(Exception):
     """No host is in the state that the chosen event needs."""
 
@@ -52,23 +57,24 @@ class Scenario:
     """The events of one run."""
 
     def __init__(self, world: World, committed: CommittedState) -> None:
-        self._world, self._committed = world, committed
-        self._rng, self._network = world.rng, world.network
-        self._progress = Progress(world, committed)
-        self._operator = Operator(world, committed)
+        self.world, self.committed = world, committed
+        self.rng, self.network = world.rng, world.network
+        self.progress = Progress(world, committed)
+        self.operator = Operator(world, committed)
         self.waits: dict[str, list[float]] = defaultdict(list)
 
-    async def run(self, directory: Path, managers: int, steps: Sequence[str]) -> None:
-        """Found a swarm, and call the methods that `steps` names."""
-        world, rng = self._world, self._rng
+    async def run(self, directory: Path, managers: int, steps: Sequence[Step]) -> None:
+        """Found a swarm, and take the steps."""
+        world, rng = self.world, self.rng
         world.hosts.extend(Host(world, name, directory) for name in "abcdef")
-        beside = [asyncio.create_task(self._network.run())]
+        beside = [asyncio.create_task(self.network.run())]
         try:
-            await self._operator.found(managers)
-            beside.append(asyncio.create_task(self._operator.write_and_read()))
-            for name in steps:
+            await self.operator.found(managers)
+            beside.append(asyncio.create_task(self.operator.write_and_read()))
+            for step in steps:
+                name = step if isinstance(step, str) else step.__name__
                 with suppress(_NotNow):
-                    chosen = getattr(self, name)()
+                    chosen = getattr(self, step)() if isinstance(step, str) else step(self)
                     world.tell(name, await chosen if asyncio.iscoroutine(chosen) else chosen)
                 await self._pass(rng.choice((0.002, 0.05, 0.5, 3)) * rng.random())
         finally:
@@ -82,8 +88,8 @@ class Scenario:
 
     async def _pass(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
-        if self._world.failure:
-            raise Broken(self._world.failure)
+        if self.world.failure:
+            raise Broken(self.world.failure)
 
     async def settle(self, skipped: str = "") -> None:
         """Wait until all is true that is owed under the faults that stand."""
@@ -91,12 +97,12 @@ class Scenario:
         for _ in range(2 * max(BOUNDS.values())):
             await self._pass(1)
             before, waited = waited, {}
-            for name, what, done in self._progress.duties():
+            for name, what, done in self.progress.duties():
                 seconds = before.get((name, what), 0)
                 if not done and name != skipped:
                     waited[name, what] = seconds + 1
                     text = f"not within {seconds} s: {what}"
-                    self._world.demand(seconds < BOUNDS[name], name, text)
+                    self.world.demand(seconds < BOUNDS[name], name, text)
                 elif seconds:
                     self.waits[f"seconds until {name}"].append(seconds)
             if not waited:
@@ -105,77 +111,77 @@ class Scenario:
 
     def _pick(self, fits: Callable[[Host], object] = lambda host: True) -> Host:
         """Choose a host; managers more often than others, and the leader most often."""
-        hosts = [host for host in self._world.hosts if fits(host)]
+        hosts = [host for host in self.world.hosts if fits(host)]
         if not hosts:
             raise _NotNow
         weights = [2 + 2 * host.manager.raft.is_leader() if host.manager else 1 for host in hosts]
-        return self._rng.choices(hosts, weights)[0]
+        return self.rng.choices(hosts, weights)[0]
 
     def _manager(self) -> Host:
         return self._pick(lambda host: host.manager and host.manager.ready.is_set())
 
     def _node(self, role: api.NodeRole) -> str:
-        nodes = [one.id for one in self._committed.nodes.values() if one.spec.desired_role == role]
+        nodes = [one.id for one in self.committed.nodes.values() if one.spec.desired_role == role]
         if not nodes:
             raise _NotNow
-        return self._rng.choice(nodes)
+        return self.rng.choice(nodes)
 
     # Faults. Each event returns what it has chosen, for the record.
 
     def cut(self) -> object:
         one = self._pick()
         other = self._pick(lambda host: host is not one)
-        how = self._rng.choice(("both ways", "one way", "firewall"))
-        (self._network.barred if how == "firewall" else self._network.cut).add((one, other))
+        how = self.rng.choice(("both ways", "one way", "firewall"))
+        (self.network.barred if how == "firewall" else self.network.cut).add((one, other))
         if how == "both ways":
-            self._network.cut.add((other, one))
+            self.network.cut.add((other, one))
         return one, other, how
 
     def isolate(self) -> object:
         host = self._pick()
-        for other in self._world.hosts:
+        for other in self.world.hosts:
             if other is not host:
-                self._network.cut |= {(host, other), (other, host)}
+                self.network.cut |= {(host, other), (other, host)}
         return host
 
     def lose_responses(self) -> None:
-        self._network.losing.update(REPEATED)
+        self.network.losing.update(REPEATED)
 
     def mend(self) -> object:
-        faults = self._network.cut, self._network.barred
+        faults = self.network.cut, self.network.barred
         host = self._pick(lambda one: any(one in link for links in faults for link in links))
         for links in faults:
             links -= {link for link in links if host in link}
         return host
 
     def mend_all(self) -> None:
-        self._network.cut.clear()
-        self._network.barred.clear()
-        for host in self._world.hosts:
+        self.network.cut.clear()
+        self.network.barred.clear()
+        for host in self.world.hosts:
             host.disk_full, host.process.steps_left = False, 0
             host.start()
 
     def kill(self) -> object:
         host = self._pick(lambda host: host.membership)
-        host.powered = self._rng.random() < 0.5
+        host.powered = self.rng.random() < 0.5
         host.process.kill()
         return host, "daemon" if host.powered else "host"
 
     def kill_later(self) -> object:
         host = self._pick(lambda host: host.membership)
-        host.process.steps_left = self._rng.randint(1, 60)
+        host.process.steps_left = self.rng.randint(1, 60)
         return host
 
     def restart(self) -> object:
-        hosts = [host for host in self._world.hosts if not host.process.alive]
-        hosts = [host for host in hosts if self._rng.random() < 0.8]
+        hosts = [host for host in self.world.hosts if not host.process.alive]
+        hosts = [host for host in hosts if self.rng.random() < 0.8]
         for host in hosts:
             host.start()
         return hosts
 
     def lose_log(self) -> object:
         """A manager starts without its log, if the others have a quorum of logs."""
-        committed = self._committed
+        committed = self.committed
         if len(committed.members.keys() - committed.lost) < 3:
             raise _NotNow
         host = self._manager()
@@ -192,20 +198,20 @@ class Scenario:
 
     def age(self) -> object:
         """All certificates become due. Only once, or those of absent nodes would expire."""
-        if self._world.tally["age"]:
+        if self.world.tally["age"]:
             raise _NotNow
-        self._world.clock.start += 80 * 86_400
+        self.world.clock.start += 80 * 86_400
         return "80 days"
 
     def return_elsewhere(self) -> object:
         """A manager starts under a new address, if the others are where it remembers them."""
         host = self._manager()
-        for other in self._world.hosts:
+        for other in self.world.hosts:
             members = other.manager.members() if other.manager else ()
-            if any(self._network.at(member.addr) is None for member in members):
+            if any(self.network.at(member.addr) is None for member in members):
                 raise _NotNow
         host.process.kill()
-        host.addrs = [self._world.new_addr()]
+        host.addrs = [self.world.new_addr()]
         host.start()
         return host, host.addr
 
@@ -213,17 +219,17 @@ class Scenario:
 
     def join(self) -> object:
         host, via = self._pick(_is_outside_swarm), self._manager()
-        kind = self._rng.choice(("manager", "manager", "worker"))
-        if self._rng.random() < 0.6:
-            steps = self._rng.randint(1, self._rng.choice((15, 60)))
-            self._rng.choice((host, via)).process.steps_left = steps
-        host.process.spawn(self._operator.join(host, via, kind))
+        kind = self.rng.choice(("manager", "manager", "worker"))
+        if self.rng.random() < 0.6:
+            steps = self.rng.randint(1, self.rng.choice((15, 60)))
+            self.rng.choice((host, via)).process.steps_left = steps
+        host.process.spawn(self.operator.join(host, via, kind))
         return host, kind, via
 
     def join_all(self) -> None:
         """All hosts outside the swarm join at once, with a token that admits fewer."""
-        for host in filter(_is_outside_swarm, self._world.hosts):
-            host.process.spawn(self._operator.join(host, self._manager(), "limited"))
+        for host in filter(_is_outside_swarm, self.world.hosts):
+            host.process.spawn(self.operator.join(host, self._manager(), "limited"))
 
     def promote(self) -> object:
         return self._change_role(api.NodeRole.WORKER, api.NodeRole.MANAGER)
@@ -233,13 +239,13 @@ class Scenario:
 
     def _change_role(self, old: api.NodeRole, new: api.NodeRole) -> object:
         node_id, via = self._node(old), self._manager()
-        via.process.spawn(self._operator.set_role(node_id, new))
-        return self._committed.host_of.get(node_id), via
+        via.process.spawn(self.operator.set_role(node_id, new))
+        return self.committed.host_of.get(node_id), via
 
     def remove(self) -> object:
         node_id, via = self._node(api.NodeRole.WORKER), self._manager()
-        via.process.spawn(self._operator.remove(node_id))
-        return self._committed.host_of.get(node_id), via
+        via.process.spawn(self.operator.remove(node_id))
+        return self.committed.host_of.get(node_id), via
 
     def leave(self) -> object:
         host = self._pick(lambda host: host.membership and not host.process.node.is_manager)
@@ -248,21 +254,21 @@ class Scenario:
 
     def move(self) -> object:
         host = self._manager()
-        host.addrs.append(self._world.new_addr())
+        host.addrs.append(self.world.new_addr())
         host.process.spawn(host.process.node.move(host.settings()))
         return host, host.addr
 
     def rotate(self) -> object:
         via = self._manager()
-        via.process.spawn(self._operator.rotate())
+        via.process.spawn(self.operator.rotate())
         return via
 
     async def force(self) -> None:
         """End the scenario with a forced cluster, to which all old members return."""
-        world, host = self._world, self._manager()
+        world, host = self.world, self._manager()
         world.tell("forcing", host)
         host.process.steps_left = 0
-        manager = await host.process.spawn(self._operator.force(host))
+        manager = await host.process.spawn(self.operator.force(host))
         if manager is None:
             return
         self.mend_all()
@@ -274,7 +280,7 @@ class Scenario:
             world.demand(leads or not term, "F1", f"{host} has lost its forced cluster")
             await self._pass(1)
         if term:
-            written = await host.process.spawn(self._operator.write("forced"))
+            written = await host.process.spawn(self.operator.write("forced"))
             world.demand(written, "F1", f"the forced cluster of {host} takes no write")
 
 
@@ -297,7 +303,7 @@ def random_steps(rng: random.Random) -> list[str]:
     return [*steps, "force"] if rng.random() < 0.3 else [*steps, "mend_all", "check"]
 
 
-def run_seed(seed: int, steps: Sequence[str] = (), managers: int = 0) -> Report:
+def run_seed(seed: int, steps: Sequence[Step] = (), managers: int = 0) -> Report:
     """Run one scenario. Raises `Broken` with the number of the guarantee, and all daemons' logs.
 
     The seed chooses hosts and moments; also the steps and the number of managers, unless given.

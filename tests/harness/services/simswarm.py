@@ -216,14 +216,15 @@ class SimWorker:
             if await self._climb(task, rule):
                 await self._until(task.id, _State.SHUTDOWN, rule.get("run"))
                 if self._desired[task.id] < _State.SHUTDOWN:
-                    await self._finish(task.id, rule.get("exit", 0))
+                    await self.finish(task.id, rule.get("exit", 0))
                     return
                 await asyncio.sleep(rule.get("stop", 0.1))
             known = self._known.get(task.id)
             if known is None or known.state < _State.COMPLETE:
                 await self._tell(task.id, _State.SHUTDOWN, "shutdown")
 
-    async def _finish(self, id: str, code: int) -> None:
+    async def finish(self, id: str, code: int) -> None:
+        """Report that the program of a task has ended with this exit code."""
         if code:
             await self._tell(id, _State.FAILED, "started", f"task: non-zero exit ({code})")
         else:

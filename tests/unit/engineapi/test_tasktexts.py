@@ -40,11 +40,13 @@ async def test_a_task_that_changed_is_shown_anew(change: dict[str, int]) -> None
     assert shown[0]["Spec"]["ContainerSpec"]["Image"] == "app:2"
 
 
-async def test_no_more_texts_are_kept_than_allowed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_more_texts_are_kept_than_allowed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(taskcache, "TEXTS_MAX", 10)
     texts = TaskJsonCache()
+    common = texts.each(a_task("asked for each time"), V41, {})
+    rare = {}
     for number in range(50):
-        await texts.of([a_task("asked for each time"), a_task(f"t{number}")], V41)
-        kept = texts._young.keys() | texts._old.keys()
-        assert len(kept) <= 10
-        assert any(state[0] == "asked for each time" for state in kept)
+        rare[number] = texts.each(a_task(f"t{number}"), V41, {})
+        assert texts.each(a_task("asked for each time"), V41, {}) is common
+    kept = [n for n in reversed(rare) if texts.each(a_task(f"t{n}"), V41, {}) is rare[n]]
+    assert 0 < len(kept) < 10

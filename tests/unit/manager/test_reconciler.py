@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import gc
+import weakref
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
@@ -838,8 +840,10 @@ def test_the_subscription_ends_with_the_run() -> None:
         rig.put("a")
 
     rig = with_rig([planner], script)
-    rig.put("b")
-    assert len(rig.reconciler._batches) <= 1
+    store, reconciler = rig.store, weakref.ref(rig.reconciler)
+    del rig
+    gc.collect()
+    assert store.view().get(api.Node, "a") and reconciler() is None, "the store would hold it"
 
 
 @pytest.mark.parametrize("planner", control_loops(list), ids=lambda planner: planner.name)

@@ -213,12 +213,13 @@ def test_a_root_that_breaks_the_rules_is_not_taken() -> None:
 def test_five_tries_two_seconds_apart() -> None:
     async def test(manager: Manager) -> None:
         manager.down.add(ONE.addr)
-        client = client_of(manager)
+        remotes = Remotes([ONE])
+        client = IdentityClient(manager.dial, remotes, LoopClock(NOW), SeededEntropy(5))
         with pytest.raises(Unavailable):
             await client.download_root(token_of(manager.world))
         assert len(manager.dialled) == 5
         assert asyncio.get_running_loop().time() == pytest.approx(8, abs=0.1)
-        assert client._remotes.weights()[ONE] < 0
+        assert remotes.weights()[ONE] < 0
 
     play(test)
 

@@ -174,6 +174,6 @@ async def test_few_logs_are_kept_and_none_on_a_worker(node: Node) -> None:
     assert not list(node.state.path.glob("raft-removed-*")) and not node.keys.file().dek
 
 
-def test_nothing_is_set_aside_where_there_is_no_log(node: Node) -> None:
-    node.log._set_aside(7)
+async def test_nothing_is_set_aside_where_there_is_no_log(node: Node) -> None:
+    await node.log.set_aside(7)
     assert not list(node.state.path.glob("raft*"))

@@ -118,7 +118,7 @@ async def test_a_restart_leads_at_once_and_has_everything(group: Group) -> None:
     assert again.node.is_leader()
     assert again.store.save() == one.store.save()
     assert [member.addr for member in again.node.members()] == [
-        member.addr for member in one.node._members.all()
+        member.addr for member in one.node.membership.all()
     ]
 
 

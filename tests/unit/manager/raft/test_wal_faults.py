@@ -72,6 +72,11 @@ def create(directory: Path, files: Files, segment_bytes: int = 8192) -> RaftDisk
     return RaftDisk.create(directory, MEMBER, box, files=files, segment_bytes=segment_bytes)
 
 
+def rotate(disk: RaftDisk) -> None:
+    """Begin a new segment, by a rotation to the same key."""
+    disk.rotate(secretbox(KEY, SeededEntropy(3)), lambda: None)
+
+
 def load(directory: Path, files: Files | None = None) -> LoadedState:
     box = secretbox(KEY, SeededEntropy(2))
     return RaftDisk.load(directory, box, decryptor(KEY), files=files, segment_bytes=8192)
@@ -195,7 +200,7 @@ def test_a_segment_that_ends_early_with_a_record_is_reported(
 def test_a_new_segment_before_the_first_write_is_valid(tmp_path: Path) -> None:
     """A member that has just joined and rotates its key makes one."""
     disk = create(tmp_path, Files())
-    disk._wal.cut()
+    rotate(disk)
     disk.close()
     loaded = load(tmp_path)
     assert (loaded.entries, loaded.damage) == ((), ())
@@ -208,10 +213,10 @@ def test_a_crash_in_the_second_cut_before_the_first_write_is_no_damage(
 ) -> None:
     files = Faulty()
     disk = create(tmp_path, files)
-    disk._wal.cut()
+    rotate(disk)
     files.fail[call] = OSError(errno.EIO, os.strerror(errno.EIO))
     with pytest.raises(DiskFailed):
-        disk._wal.cut()
+        rotate(disk)
     loaded = load(tmp_path)
     assert (loaded.member, loaded.entries, loaded.damage) == (MEMBER, (), ())
     loaded.disk.save(state(1), [entry(1)])

@@ -181,12 +181,15 @@ class World:
         self.manager = Manager()
         self.node = Node()
         self.hostname = "host"
+        self.describe_error: SwarmError | None = None
         self.agent = Agent(
             self.manager.connect, self.describe, self.node, LoopClock(), Longest(), b"root"
         )
         self.ready = asyncio.Event()
 
     async def describe(self) -> api.NodeDescription:
+        if self.describe_error is not None:
+            raise self.describe_error
         return api.NodeDescription(hostname=self.hostname)
 
     @property
@@ -504,14 +507,11 @@ async def test_a_failing_stream_of_requests_is_retried_slowly_in_the_same_sessio
 
 @agent_test
 async def test_a_faulty_description_is_a_failed_session(world: World) -> None:
-    async def broken() -> api.NodeDescription:
-        raise SwarmError("certificate unreadable")
-
-    good, world.agent._describe = world.agent._describe, broken
+    world.describe_error = SwarmError("certificate unreadable")
     async with world.running():
         await world.node.failed.wait()
         assert world.node.sessions == ["certificate unreadable"]
-        world.agent._describe = good
+        world.describe_error = None
         await world.next_session()
 
 
