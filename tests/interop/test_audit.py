@@ -6,6 +6,7 @@ import pytest
 
 from tests.harness.lab.engines import require_netns, wait_until
 from tests.harness.lab.lan import Lan
+from tests.harness.lab.overlay import Lab
 from tests.harness.lab.quorum import init, keep_short_log, wait_leader, wait_listed
 from tests.harness.lab.rest import Rest
 from tests.harness.lab.swarmds import Swarmd
@@ -114,3 +115,25 @@ def test_a_manager_that_catches_up_from_a_snapshot_says_so() -> None:
         m3.start()
         wait_until("m3 tells of a gap", lambda: "log-gap" in m3.ctl("audit", check=False).stdout)
         assert "may have missed changes" in m3.ctl("audit", "--verify").stderr
+
+
+@pytest.mark.engine
+def test_what_docker_does_through_swarmd_is_recorded_and_a_stock_manager_is_named() -> None:
+    require_netns()
+    with Lab() as lab:
+        m1 = lab.node("m1")
+        made = m1.docker("run", "-d", "--name", "db", "-e", "P=hunter2", "busybox", "sleep", "99")
+        m1.docker("exec", "db", "echo", "hunter2")
+        m1.docker("cp", "db:/bin/sh", str(m1.root / "copied"))
+        m1.docker("rm", "-f", made.stdout[:12])
+        form = "{{.Action}} {{.Result}} {{.ObjectID}}"
+        lines = m1.ctl("audit", "--object", "db", "--format", form).stdout.splitlines()
+        actions = ["container-create", "container-start", "exec-create", "exec-start"]
+        actions += ["exec-start-end", "container-copy-out", "container-remove"]
+        assert sorted(lines) == sorted(f"{one} ok {made.stdout.strip()}" for one in actions)
+
+        lab.stock("e1", manager=True)
+        wait_listed(m1, e1="Ready Reachable")
+        shown = m1.ctl("audit", "--format", "json")
+        assert "WARNING: manager e1 is a stock manager" in shown.stderr
+        assert "hunter2" not in shown.stdout and "SWMTKN" not in shown.stdout
