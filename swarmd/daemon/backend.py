@@ -213,7 +213,7 @@ class NodeBackend:
             if self._requests is None:
                 raise
             node_id = self.local().node_id
-            return [NodeLogs(node_id, "this node", await self._requests.search(query, node_id))]
+            return [NodeLogs(node_id, "", await self._requests.search(query, node_id))]
         return await manager.audit_search.search_all(query, manager.raft.members())
 
     def audit_warning(self) -> str:

@@ -185,7 +185,7 @@ class NodeLogs(Struct, frozen=True):
     """What one node has found in its logs."""
 
     node_id: str  # empty outside of a swarm
-    hostname: str
+    hostname: str  # empty for the asking node, if it is no manager
     excerpts: Sequence[api.AuditExcerpt] = ()
     error: str = ""  # why it has not responded, as the rest of a sentence that begins with its name
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 
 import msgspec
 from aiohttp import web
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
@@ -80,9 +81,10 @@ async def service_changes(context: Context, call: RestCall) -> web.StreamRespons
 
 async def _search(context: Context, query: api.AuditQuery) -> Sequence[NodeLogs]:
     try:
-        return await context.backend.search_audit(query)
+        nodes = await context.backend.search_audit(query)
     except SwarmError as error:
         raise plain(error) from error
+    return [replace(node, hostname=node.hostname or context.host.hostname) for node in nodes]
 
 
 def _newest(records: list[Record], limit: int) -> list[Record]:

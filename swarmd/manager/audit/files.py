@@ -198,8 +198,9 @@ def _write_end(path: Path, data: bytes) -> None:
         size = os.fstat(file).st_size
         if size and os.pread(file, 1, size - 1) != b"\n":
             data = b"\n" + data  # the file was cut by hand
-        if (written := os.pwrite(file, data, size)) < len(data):
-            raise OSError(f"{path}: only {written} of {len(data)} bytes were written")
+        written = 0
+        while written < len(data):  # after a short write, the next one raises the reason
+            written += os.pwrite(file, data[written:], size + written)
         os.fsync(file)
     finally:
         os.close(file)
