@@ -7,7 +7,7 @@ import socket
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
@@ -247,6 +247,10 @@ class NodeBackend:
                 raise HTTPError(400, text)
             task = found[0]
         return TaskExplanation(task, verdicts(view, task))
+
+    def stored(self, noun: str, id: str) -> Any:
+        """Return an object in this manager's own copy of the store. Raises `Unavailable`."""
+        return self._manager().store.view().get(getattr(api, noun.capitalize()), id)
 
     def stored_resource(self, name: str) -> api.Resource | None:
         """Return a resource in this manager's own copy of the store. Raises `Unavailable`."""

@@ -174,7 +174,7 @@ class RestrictedClient:
             await self.check_service(spec, spec)
         else:
             self._call.subject = Subject(kind.noun, found.id, found.spec.annotations.name)
-            self._checked[found.id] = found
+            self._checked[found.id] = self._call.target = found
             await self._own(kind, found.id)
         return str(found.id)
 
@@ -241,34 +241,34 @@ class RestrictedClient:
         self, spec: api.ServiceSpec, stored: api.ServiceSpec | None, prefix: str = ""
     ) -> None:
         """Raise `Forbidden` unless the client may replace `stored` by `spec`, or create it."""
-        facts = await self._facts(spec)
+        facts = await self._facts(spec, stored)
         self._refuse(policy.check_service(self._principal, spec, facts, stored), prefix)
 
-    async def _facts(self, spec: policy.Spec) -> Facts:
+    async def _facts(self, spec: policy.Spec, stored: api.ServiceSpec | None = None) -> Facts:
         facts = Facts()
         if not policy.owns(self._principal, spec.annotations):
             return facts
         if isinstance(spec, api.ServiceSpec):
-            facts = Facts(await self._used_by(spec), ports=await self._ports(spec))
+            facts = Facts(await self._used_by(spec, stored), ports=await self._ports(spec))
         if policy.names_may_collide(self._principal, spec, facts.objects):
             services = (await SERVICE.ask(self._control, "List")).services
-            stored = await RESOURCE.ask(self._control, "List", filters={"kind": users.EXTENSION})
-            known = filter(None, (users.decode(each.payload) for each in stored.resources))
+            listed = await RESOURCE.ask(self._control, "List", filters={"kind": users.EXTENSION})
+            known = filter(None, (users.decode(each.payload) for each in listed.resources))
             stacks = frozenset(stack for user in known for stack in user.stacks)
             facts = replace(facts, services=[each.spec for each in services], stacks=stacks)
         return facts
 
-    async def _used_by(self, spec: api.ServiceSpec) -> dict[str, policy.Usable]:
-        container = spec.task.container
-        wanted: list[tuple[ObjectKind[Any], str]] = [
-            *((SECRET, each.secret_id) for each in container.secrets),
-            *((CONFIG, each.config_id) for each in container.configs),
-            *((NETWORK, each.target) for each in (*spec.task.networks, *spec.networks)),
-        ]
-        found = {}
-        for kind, id in dict.fromkeys(wanted):
+    async def _used_by(
+        self, spec: api.ServiceSpec, stored: api.ServiceSpec | None
+    ) -> dict[str, policy.Usable]:
+        # A read at the leader takes a round trip to a quorum, almost as long as the write. What the
+        # service has already is judged by this manager's own copy: if that lags, a deployer only
+        # keeps a little longer what was its own.
+        kept, found = _references(stored) if stored is not None else {}, {}
+        for kind, id in _references(spec):
+            own_copy = self._context.backend.stored(kind.noun, id) if (kind, id) in kept else None
             try:
-                found[id] = await self._get(kind, id or "-")
+                found[id] = own_copy or await self._get(kind, id or "-")
             except NotFound:
                 break  # the policy refuses the spec, however long its list goes on
         return found
@@ -283,6 +283,18 @@ class RestrictedClient:
         if any(port.protocol == api.PortConfig.Protocol.UDP for port in published):
             ports.add((await self._context.cluster()).VXLANUDPPort)
         return frozenset(ports)
+
+
+def _references(spec: api.ServiceSpec) -> dict[tuple[ObjectKind[Any], str], None]:
+    """Return the secrets, configs and networks of a service by kind and id, each once."""
+    container = spec.task.container
+    return dict.fromkeys(
+        [
+            *((SECRET, each.secret_id) for each in container.secrets),
+            *((CONFIG, each.config_id) for each in container.configs),
+            *((NETWORK, each.target) for each in (*spec.task.networks, *spec.networks)),
+        ]
+    )
 
 
 def _clusters_and_configs(response: Message) -> Sequence[api.Cluster | api.Config]:

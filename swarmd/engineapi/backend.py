@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from msgspec import Struct
 
@@ -272,6 +272,13 @@ class Backend(Protocol):
 
         `reference` is the task's id or its beginning. Raises `HTTPError` if it matches no task or
         several.
+        """
+        ...
+
+    def stored(self, noun: str, id: str) -> Any:
+        """Return a `secret`, `config` or `network` in the local manager's state, or None.
+
+        It is the stored object itself, with a secret's data. Raises `Unavailable`.
         """
         ...
 

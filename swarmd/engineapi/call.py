@@ -137,6 +137,8 @@ class RestCall:
         self.replies = replies
         self.ident = request.match_info.get("id", "")
         """The decoded id or name in the path; empty if it has none."""
+        self.target: Any = None
+        """The stored object that `ident` names, if the authorization has read it."""
         self.query = request.query
         """If a name is repeated the first value counts, as in Go."""
         self.query_text = request.rel_url.raw_query_string

@@ -218,6 +218,10 @@ class FakeBackend:
         self._do("explain", reference)
         return self.explained
 
+    def stored(self, noun: str, id: str) -> Any:
+        """Return an object in the store set by the test."""
+        return self.store.view().get(getattr(api, noun.capitalize()), id)
+
     def stored_resource(self, name: str) -> api.Resource | None:
         """Return None: the simulated manager has no store."""
         return None

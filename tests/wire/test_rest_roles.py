@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -162,6 +163,7 @@ async def swarm(tmp_path: Path) -> AsyncIterator[Swarm]:
     an_ingress(harness)
     harness.add(api.Network(id="h" * 25, spec={"annotations": {"name": "host"}}))
     backend = FakeBackend(MANAGER, InProcess([harness.control], Peer(local=True), None))
+    backend.store = harness.store
     path, server = str(tmp_path / "e.sock"), RawServer(engine.respond)
     listener = await asyncio.get_running_loop().create_unix_server(server, path)
     async with listener, serving(tmp_path, backend, engine=path) as admin:
@@ -571,6 +573,27 @@ async def test_drivers_and_addresses(swarm: Swarm, kind: str, fields: Json, righ
 
 
 # What an admin has left in the stack
+
+
+async def test_update_asks_the_leader_no_more_than_an_admins_and_still_checks_what_it_keeps(
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own, others = service("a_own", **using("Secret", "a_key")), service(**using("Secret", "b_key"))
+    await swarm.add("service", own)
+    await swarm.add("service", others)
+    control, deployer = swarm.admin.backend.client, await swarm.deployer()
+    calls, unary = [], control.unary
+
+    async def counted(method: str, *arguments: Any, **options: Any) -> Any:
+        calls[-1].append(method)
+        return await unary(method, *arguments, **options)
+
+    monkeypatch.setattr(swarm.admin.backend, "client", SimpleNamespace(unary=counted))
+    for client in swarm.admin, deployer:
+        calls.append([])
+        assert (await swarm.update(client, own)).status == 200
+    assert calls[0] == calls[1]
+    assert "secret:b_key" in (await swarm.update(deployer, others)).message
 
 
 async def test_rollback_needs_the_rights_of_the_spec_that_returns(swarm: Swarm) -> None:

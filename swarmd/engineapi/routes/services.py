@@ -197,7 +197,7 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     control = context.control()
     spec = service_spec(fields, call.version, "")
     await _resolve_networks(context, control, spec)
-    service = await find(control, SERVICE, call.ident)
+    service = call.target or await find(control, SERVICE, call.ident)
     call.subject = subject_of(service)
     _limit_socket(spec, service.spec)
     _carry_auth(call, spec, service)
@@ -254,7 +254,7 @@ def _rollback(text: str) -> api.UpdateServiceRequest.Rollback:
 async def remove_service(context: Context, call: RestCall) -> web.StreamResponse:
     """Remove a service. Its tasks stop afterwards."""
     control = context.control()
-    service = await find(control, SERVICE, call.ident)
+    service = call.target or await find(control, SERVICE, call.ident)
     call.subject = subject_of(service)
     request = api.RemoveServiceRequest(service_id=service.id)
     await control.unary("Control/RemoveService", request, timeout=CALL_SECONDS)
