@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 import struct
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -58,6 +59,7 @@ class _Certificate(Struct, frozen=True):
 
     common_name: str
     fingerprint: str
+    not_after: float  # in seconds since the epoch
     is_user: bool
     is_node: bool
 
@@ -130,6 +132,9 @@ class Authenticator:
         if shown.is_node:  # the operator's CA may be the one that signs for the nodes
             text = "a node's certificate does not open the API: use `swarmctl user create`"
             raise ClientRejected(name, address, "node certificate", text)
+        if self._clock.now() > shown.not_after:  # a connection or a TLS session may outlive it
+            text = f"the certificate of {name} has expired"
+            raise ClientRejected(name, address, users.EXPIRED, text)
         if named := self.roles.named.get(shown.common_name):
             return replace(named, address=address)
         if self.roles.default is None:
@@ -172,6 +177,7 @@ def _certificate(transport: asyncio.Transport) -> _Certificate:
     return _Certificate(
         common_name=["", *_values(subject, "commonName")][-1],  # the last one counts, as in Go
         fingerprint=authority.fingerprint(tls.getpeercert(binary_form=True)),
+        not_after=ssl.cert_time_to_seconds(decoded["notAfter"]),
         is_user=any(map(authority.is_issuer, _values(issuer, "commonName"))),
         is_node=MANAGER_ROLE in units or WORKER_ROLE in units,
     )

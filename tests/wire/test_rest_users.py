@@ -238,6 +238,7 @@ async def test_resumed_tls_session_is_checked_like_a_new_one(
         with context.wrap_socket(plain, server_hostname="127.0.0.1", session=session) as tls:
             tls.sendall(b"GET /swarmd/whoami HTTP/1.0\r\n\r\n")
             text = b"".join(iter(lambda: tls.recv(4096), b""))
+            assert tls.session_reused == (session is not None)
             kept = tls.session
             tls.unwrap()  # else the session is not kept
             return text, kept
@@ -328,6 +329,9 @@ async def test_own_ca_works_beside_users(tmp_path: Path) -> None:
         manager.backend.state = LOCKED
         await manager.api.context.sessions.outlast_leases()
         assert await seen() == ["503 None", "403 None", "cert:ci deployer"]
+        connection = await manager.connect(ci)
+        swarm.clock.advance(DAY)
+        assert "has expired" in (await connection.send(WHOAMI))[1]["message"]
 
 
 async def test_user_gets_what_verifies_a_server_of_a_third_ca_and_no_key(tmp_path: Path) -> None:
