@@ -46,11 +46,17 @@ def services(seed: int) -> Report:
     return Report(Counter(entries=servicechaos.run(seed)))
 
 
+def moves(seed: int) -> Report:
+    """Run one seed of `servicechaos` with drains and rebalances."""
+    return Report(Counter(entries=servicechaos.run(seed, servicechaos.MOVES)))
+
+
 SUITES = (
     Suite("live", "leaders while faults stand", 50_000, live.run_seed, live.KINDS),
     Suite("raft", "Raft members in bad worlds", 10_000, sim.run_seed, KINDS),
     Suite("failover", "swarmd and stock timing", 2_000, failover.run_seed, failover.EPISODES),
     Suite("services", "services under failures and changes of leader", 10_000, services),
+    Suite("moves", "the same with drains and rebalances", 5_000, moves),
     Suite("nodes", "whole nodes while faults stand", 2_000, scenario.run_seed, scenario.KINDS),
 )
 

@@ -18,7 +18,7 @@ from swarmd.cluster.orchestrator import moves as replacing
 from swarmd.cluster.store import Batch, Transaction, edit
 from tests.harness.services import simswarm
 from tests.harness.services.moves import set_availability, start_drain, start_rebalance
-from tests.harness.services.servicechaos import Size, run
+from tests.harness.services.servicechaos import MOVES, run
 from tests.harness.services.serviceinvariants import Broken, Invariants
 from tests.harness.services.simservice import Watched, fail_over
 from tests.harness.services.simswarm import Behaviour, SimSwarm
@@ -26,7 +26,6 @@ from tests.harness.virtual import run_virtual
 
 _State = api.TaskState
 ORDERS = ["STOP_FIRST", "START_FIRST"]
-MOVES = Size(nodes=5, services=3, replicas=8, steps=24, bad=0.2, converge_seconds=240, moves=True)
 
 
 def spec_of(

@@ -67,6 +67,7 @@ class Size:
 
 
 DEFAULT = Size()
+MOVES = Size(nodes=5, services=3, replicas=8, steps=24, bad=0.2, converge_seconds=240, moves=True)
 # Sizes with about 2,000 and about 20,000 tasks.
 MIDDLE = Size(
     nodes=100,
