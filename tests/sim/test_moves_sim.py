@@ -403,6 +403,10 @@ def test_a_rebalance_makes_the_moves_of_its_dry_run(
     async def script(world: World) -> None:
         [web] = await crowded(world, spec_of(9, order))
         [planned] = world.planned()
+        totals = set()
+        world.swarm.store.subscribe(
+            lambda batch: totals.update(len(one.moved) + one.left for one in world.rebalances())
+        )
         await start_rebalance(world.swarm)
         if leader_dies_after is not None:
             await fail_over(world.swarm, leader_dies_after)
@@ -411,6 +415,7 @@ def test_a_rebalance_makes_the_moves_of_its_dry_run(
         assert sorted(slot for *_, slot in web.starts) == sorted(m.task.slot for m in planned.moves)
         [result] = world.rebalances()
         assert (result.state, len(result.moved), result.left) == ("completed", 3, 0)
+        assert totals == {0, 3}
 
     simulate(script)
 

@@ -64,6 +64,15 @@ async def test_a_drain_pauses_the_node_and_keeps_its_deadline(tmp_path: Path) ->
         assert (await post(rest, "/swarmd/nodes/n1/drain", {}))["TimeLeft"] == 60 * MINUTE
 
 
+async def test_info_names_a_task_that_blocks_a_drain(tmp_path: Path) -> None:
+    async with a_manager(tmp_path) as (_, rest):
+        await post(rest, "/swarmd/nodes/n0/drain", {})
+        assert (await rest.get("/info"))["Warnings"] is None
+        await post(rest, "/swarmd/nodes/n1/drain", {})
+        [warning] = (await rest.get("/info"))["Warnings"]
+        assert "db.1 and 5 more cannot move: no suitable node" in warning
+
+
 async def test_a_rebalance_is_stored_unless_it_is_a_dry_run(tmp_path: Path) -> None:
     async with a_manager(tmp_path) as (_, rest):
         planned = await post(rest, "/swarmd/rebalances", {"DryRun": True})

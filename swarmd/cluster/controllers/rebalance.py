@@ -98,7 +98,10 @@ def advance(plan: MovePlan, rebalances: Sequence[tuple[api.Resource, Rebalance]]
         for id, request in running.items()
         if request.state is RebalanceState.RUNNING and not _why_held(plan.services[id])
     }
-    due = any(_is_due(plan.services[id]) for id in ready) and not plan.awaits_nodes
+    due = (
+        any(_is_due(plan.services[id], each) for id, each in ready.items())
+        and not plan.awaits_nodes
+    )
     planned = _plan_together(plan, ready) if due else {}
     for id, request in running.items():
         _step(plan, plan.services[id], resources[id], request, planned.get(id))
@@ -116,13 +119,14 @@ def _why_held(service: ServiceMoves) -> str:
     return next(filter(None, reasons), "")
 
 
-def _under_way(service: ServiceMoves) -> int:
-    return sum(move.mark.cause is Cause.REBALANCE for move in service.moves.values())
+def _under_way(service: ServiceMoves, request: Rebalance) -> int:
+    slots = {move.old.slot for move in service.moves.values() if move.mark.cause is Cause.REBALANCE}
+    return len(slots.difference(request.moved))
 
 
-def _is_due(service: ServiceMoves) -> bool:
+def _is_due(service: ServiceMoves, request: Rebalance) -> bool:
     """True if a rebalance may begin a move, or may be complete."""
-    return service.may_begin() or not _under_way(service)
+    return service.may_begin() or not _under_way(service, request)
 
 
 def _observed(plan: MovePlan, service: ServiceMoves, request: Rebalance) -> Rebalance:
@@ -140,7 +144,8 @@ def _observed(plan: MovePlan, service: ServiceMoves, request: Rebalance) -> Reba
         if move.new is not None and not is_live(move.old) and service.is_healthy(move.old.slot):
             moved.add(move.old.slot)
     if len(moved) > len(request.moved) or request.progress_at > plan.now + STALL_SECONDS:
-        request = replace(request, moved=tuple(sorted(moved)), progress_at=plan.now)
+        left = max(0, request.left - len(moved) + len(request.moved))
+        request = replace(request, moved=tuple(sorted(moved)), left=left, progress_at=plan.now)
     stalled_at = request.progress_at + service.config.delay + STALL_SECONDS
     plan.wake(stalled_at)
     if stalled_at <= plan.now:
@@ -201,7 +206,7 @@ def _step(
                 break
             service.busy.add(each.task.slot)
             begun.append(each)
-        request = replace(request, left=len(planned) + _under_way(service))
+        request = replace(request, left=len(planned) + _under_way(service, request))
         if not request.left:
             request = replace(request, state=RebalanceState.COMPLETED, message="")
     if begun:

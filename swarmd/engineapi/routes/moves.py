@@ -116,6 +116,23 @@ def _drain_json(drain: DrainProgress) -> dict[str, Any]:
     }
 
 
+def blocked_drains(context: Context) -> list[str]:
+    """Return a warning for /info about each drain that waits for a task which cannot move.
+
+    It is the only hint that users of docker's own client get.
+    """
+    found = []
+    for drain in context.backend.drains(context.clock.now()):
+        if blocked := [each for each in drain.tasks if each.step is Step.BLOCKED]:
+            more = f" and {len(blocked) - 1} more" if len(blocked) > 1 else ""
+            name, first = drain.node.description.hostname, blocked[0]
+            found.append(
+                f"WARNING: node {name} is being drained, but {task_name(first.task)}{more} cannot "
+                f"move: {first.reason}. `swarmctl node drain --timeout 1s {name}` ends the wait"
+            )
+    return found
+
+
 async def rebalance(context: Context, call: RestCall) -> web.StreamResponse:
     """Begin to rebalance some services, or all that the caller may change. Returns the plan."""
     fields = await call.fields("swarmd.Rebalance")

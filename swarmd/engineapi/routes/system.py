@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import platform
+from contextlib import suppress
 from typing import Any
 
 from aiohttp import web
@@ -11,6 +12,7 @@ from aiohttp import web
 from swarmd import api
 from swarmd.base.errors import SwarmError
 from swarmd.cluster.access.principal import Role
+from swarmd.cluster.model.moves import is_draining
 from swarmd.cluster.model.nodes import swarmd_version
 from swarmd.engineapi import texts
 from swarmd.engineapi.backend import HostFacts
@@ -22,6 +24,7 @@ from swarmd.engineapi.convert.info import base_info
 from swarmd.engineapi.engine import parse_version
 from swarmd.engineapi.errors import HTTPError, status_and_message
 from swarmd.engineapi.routes import Table
+from swarmd.engineapi.routes.moves import blocked_drains
 from swarmd.engineapi.routes.swarm import engine_in_swarm
 from swarmd.http.errors import Unreachable
 
@@ -186,6 +189,10 @@ async def _add_cluster(context: Context, out: Json) -> None:
     out["Cluster"] = out_cluster
     if managers == 2 and out["LocalNodeState"] in ("active", "pending"):
         out["Warnings"] = [texts.TWO_MANAGERS]
+    if any(map(is_draining, nodes)):
+        with suppress(SwarmError):  # the manager is stopping
+            if blocked := blocked_drains(context):
+                out["Warnings"] = [*out.get("Warnings", ()), *blocked]
     for node in nodes:
         if node.manager_status.leader and node.description.hostname and not swarmd_version(node):
             features = ", ".join(texts.NEEDS_SWARMD_LEADER)

@@ -482,7 +482,8 @@ def _unfinished_moves(swarm: SimSwarm) -> list[str]:
         if not jobs or jobs != left or not named or progress.timed_out:
             steps = [(each.task.id, each.step, each.reason) for each in left]
             wrong.append(f"the drain of {progress.node.id}: {steps}")
-    marked = (task for task in view.all(api.Task) if moves.mark_of(task))
+    tasks = (task for task in view.all(api.Task) if view.get(api.Service, task.service_id))
+    marked = filter(moves.mark_of, tasks)
     return wrong + [f"task {task.id} is marked" for task in marked if not moves.is_evicted(task)]
 
 

@@ -137,9 +137,20 @@ class Invariants:
             and (one.spec_version, one.job_iteration) == series
             for one in there
         )
+        if is_restart and not is_job(service) and any(self._serves(view, o, task) for o in there):
+            raise Broken(f"{place} was restarted beside a task that does its work")
         self._restarts[place] = self._restarts[place] + 1 if is_restart else 0
         if 0 < task.spec.restart.max_attempts < self._restarts[place]:
             raise Broken(f"{place} was restarted {self._restarts[place]} times")
+
+    def _serves(self, view: View, task: api.Task, like: api.Task) -> bool:
+        """Whether a task with the spec of `like` runs, and has done so on a sound node."""
+        node = view.get(api.Node, task.node_id)
+        sound = node is not None and not is_lost(node) and self._is_old(node)
+        runs = is_wanted(task) and task.status.state == _State.RUNNING and self._is_old(task)
+        return (
+            sound and runs and task.spec == like.spec and task.endpoint.spec == like.endpoint.spec
+        )
 
     def _check_moves(self, view: View, event: Event) -> None:
         new, old = event.object, event.old
