@@ -279,6 +279,19 @@ def test_making_the_node_active_cancels_the_drain(order: str) -> None:
     simulate(script)
 
 
+def test_a_cancelled_drain_keeps_a_replacement_that_has_overtaken_its_task() -> None:
+    async def script(world: World) -> None:
+        world.rules.append({"node": "n0", "start": 100})
+        await world.create(spec_of(1))
+        await start_drain(world.swarm, "n0")
+        await asyncio.sleep(2)
+        await set_availability(world.swarm, "n0", "active")
+        await asyncio.sleep(10)
+        assert world.spread() == {"n1": 1}
+
+    simulate(script)
+
+
 @pytest.mark.parametrize("timeout", [5.0, 1000.0])
 def test_global_services_stop_after_all_other_tasks_have(timeout: float) -> None:
     async def script(world: World) -> None:

@@ -3,7 +3,8 @@
 The replacement is created beside the marked task, which runs on until the replacement is as far as
 it can get: healthy if the service's update order is start-first, otherwise ready to start on its
 node. So a task for which no replacement can be had stays. If its mark is removed, the replacement
-is stopped. `controllers/mover.py` decides which tasks are marked, and how many at a time.
+is stopped, unless it runs and the marked one does not. `controllers/mover.py` decides which
+tasks are marked, and how many at a time.
 """
 
 from __future__ import annotations
@@ -99,7 +100,7 @@ def _loser(changes: ServiceChanges, old: api.Task, new: api.Task, mark: Mark) ->
     if has_ended(new) or changes.must_leave(new):
         return new
     if mark_of(old) != mark or not rollout.is_clean(changes, old):
-        return new
+        return old if old.status.state < new.status.state == _State.RUNNING else new
     if is_start_first(changes.service):
         config = rollout.Config.of(changes.service)
         runs = new.status.state == _State.RUNNING
