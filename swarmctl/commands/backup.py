@@ -1,6 +1,6 @@
 """Backups of the swarm's state: create, verify, restore.
 
-The passphrase never leaves this program. `backupfile` is imported where it is used, because its
+The passphrase never leaves this program. `archive` is imported where it is used, because its
 libraries would slow the start of every other command.
 """
 
@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
 import click
@@ -37,6 +38,16 @@ def backup() -> None:
     """Manage backups of the swarm's state."""
 
 
+@contextmanager
+def _archive_errors() -> Iterator[None]:
+    from swarmd.base.archive import ArchiveError
+
+    try:
+        yield
+    except ArchiveError as error:
+        raise CliError(error.message) from None
+
+
 def _new_passphrase(client: Client, options: Options) -> tuple[str, str]:
     """Return the passphrase for a new backup, and its name: "passphrase" or "unlock key"."""
     if path := options["passphrase-file"]:
@@ -60,10 +71,11 @@ def _new_passphrase(client: Client, options: Options) -> tuple[str, str]:
 @click.argument("path", metavar="FILE", type=click.Path(readable=False))
 @pass_options
 @pass_client
+@_archive_errors()
 def create(client: Client, options: Options, path: str) -> None:
     """Write the state of a running manager to a file."""
-    # Imported here and in `_read`: 10 ms for every command would take `node ls` beyond its 200 ms.
-    from swarmctl import backupfile
+    # Imported where it is used: 10 ms for every command would take `node ls` beyond its 200 ms.
+    from swarmd.base.archive import files, unpack
 
     if os.path.exists(path) and not options["force"]:
         raise CliError(f"{path} exists; use --force to replace it")
@@ -71,22 +83,23 @@ def create(client: Client, options: Options, path: str) -> None:
     passphrase, name = ("", "") if options["no-encryption"] else _new_passphrase(client, options)
     with only_swarmd("make backups"):
         data = client.call("POST", "/swarmd/backup").content()
-    manifest = backupfile.unpack(data).manifest  # also checks that it arrived complete
-    backupfile.write(path, backupfile.encrypt(data, passphrase) if passphrase else data)
+    manifest = unpack(data).manifest  # also checks that it arrived complete
+    files.write(path, files.encrypt(data, passphrase) if passphrase else data)
     protection = f"encrypted with the {name}" if passphrase else "not encrypted"
     echo(f"Backup of swarm {manifest['ClusterID']} written to {path}, {protection}.")
     if not passphrase:
         warn("WARNING: whoever reads this file has every secret of the swarm.")
 
 
+@_archive_errors()
 def _read(options: Options, path: str) -> tuple[bytes, Mapping[str, Any], str]:
     """Return a backup's decrypted bytes, its manifest, and the name of what decrypted it."""
-    from swarmctl import backupfile
+    from swarmd.base.archive import files, unpack
 
-    data = backupfile.read(path)
+    data = files.read(path)
     only_one(options, "passphrase-file", "unlock-key-file")
-    if not backupfile.is_encrypted(data):
-        return data, backupfile.unpack(data).manifest, "none"
+    if not files.is_encrypted(data):
+        return data, unpack(data).manifest, "none"
     if options["unlock-key-file"]:
         passphrase, name = read_secret(options["unlock-key-file"]).strip(), "unlock key"
     elif options["passphrase-file"]:
@@ -96,8 +109,8 @@ def _read(options: Options, path: str) -> tuple[bytes, Mapping[str, Any], str]:
             "the backup is encrypted: give its passphrase by --passphrase-file, "
             "or the unlock key by --unlock-key-file"
         )
-    data = backupfile.decrypt(data, passphrase, name)
-    return data, backupfile.unpack(data).manifest, name
+    data = files.decrypt(data, passphrase, name)
+    return data, unpack(data).manifest, name
 
 
 @backup.command()

@@ -238,6 +238,10 @@ def swarm_lines(swarm: Info) -> Iterator[str]:
     healthy = not swarm.get("Error") and swarm.get("LocalNodeState") != "error"
     if swarm.get("Cluster") and manager and healthy:
         yield from _cluster(swarm, swarm["Cluster"])
+    if backups := swarm.get("Backups"):
+        yield f"  Backups: {backups['Schedule']} ({backups['TimeZone']})"
+        yield f"   Last: {backups['Last'] or 'none'} {backups['LastFile']}".rstrip()
+        yield f"   Next: {backups['Next']}"
     yield f"  Node Address: {swarm.get('NodeAddr', '')}"
     addresses = sorted(entry.get("Addr", "") for entry in swarm.get("RemoteManagers") or ())
     if addresses:

@@ -37,14 +37,14 @@ _TOTALS = (
 )
 
 
-async def all_metrics(node: SwarmNode) -> bytes:
+async def all_metrics(node: SwarmNode, *others: Collector) -> bytes:
     """Return the metrics of this process, its swarm and its network service, as Prometheus text."""
     service = None
     if node.network is not None and node.network.status is not None:
         with suppress(SwarmError, TimeoutError):
             async with asyncio.timeout(NETWORK_SERVICE_TIMEOUT_SECONDS):
                 service = await node.network.client.metrics()
-    return generate_latest(WithNetworkService([registry, SwarmMetrics(node)], service))
+    return generate_latest(WithNetworkService([registry, SwarmMetrics(node), *others], service))
 
 
 class WithNetworkService(Collector):

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from msgspec import Struct, field
 
+from swarmd.base.cron import Cron
 from swarmd.base.errors import SwarmError
 from swarmd.engineapi.authentication import CertificateRoles
 from swarmd.engineapi.listenertls import TcpListen
@@ -37,6 +38,15 @@ class UIOptions(Struct, frozen=True):
     changes: bool = False
 
 
+class BackupOptions(Struct, frozen=True):
+    """Settings of scheduled backups. Without `passphrase_file` the unlock key encrypts them."""
+
+    schedule: Cron
+    directory: Path
+    keep: int
+    passphrase_file: Path | None = None
+
+
 class DaemonConfig(Struct, frozen=True):
     """The settings of one daemon, after merging all sources."""
 
@@ -56,6 +66,7 @@ class DaemonConfig(Struct, frozen=True):
     gossip_listen: str = "auto"
     network_service: str = "auto"
     allow_privileges: tuple[str, ...] = ()
+    backup: BackupOptions | None = None
     discovery: Discovery | None = None
     ui: UIOptions | None = None
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import sys
 import tomllib
 from ipaddress import ip_address
@@ -17,11 +18,14 @@ import click
 
 from swarmd import COMMIT, VERSION
 from swarmd.base import labels, logs
+from swarmd.base.cron import parse_cron
 from swarmd.base.errors import SwarmError
 from swarmd.classic.discovery.server import parse_listen
 from swarmd.cluster.access import users
 from swarmd.cluster.access.principal import Principal, Role
+from swarmd.daemon.backups.scheduler import read_passphrase
 from swarmd.daemon.config import (
+    BackupOptions,
     DaemonConfig,
     Discovery,
     TLSFiles,
@@ -33,6 +37,8 @@ from swarmd.daemon.run import main
 from swarmd.engineapi.authentication import CertificateRoles
 from swarmd.engineapi.listenertls import is_certifiable
 from swarmd.rpc.address import split
+
+BACKUPS_KEPT = 7
 
 
 def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> str | None:
@@ -110,6 +116,26 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
 @click.option("--log-format", type=click.Choice(["text", "json"]), default="text")
 @click.option("--pidfile", type=click.Path(path_type=Path), help="File for the process id.")
 @click.option("--metrics-addr", default="", help="ADDR:PORT for Prometheus metrics.")
+@click.option(
+    "--backup-schedule",
+    default="",
+    metavar="CRON",
+    help="When a manager writes an encrypted backup, such as '0 3 * * *' or @hourly.",
+)
+@click.option("--backup-timezone", default="", metavar="ZONE", help="Its time zone (default: UTC).")
+@click.option(
+    "--backup-dir",
+    metavar="DIR",
+    help="Where backups are written (default: backups in the state directory).",
+)
+@click.option(
+    "--backup-keep", metavar="NUMBER", help=f"How many backups are kept (default: {BACKUPS_KEPT})."
+)
+@click.option(
+    "--backup-passphrase-file",
+    metavar="FILE",
+    help="File with their passphrase in its first line (default: the unlock key of autolock).",
+)
 @click.option("--tlscacert", type=click.Path(path_type=Path), help="Your own CA of TCP clients.")
 @click.option("--tlscert", type=click.Path(path_type=Path), help="Your own certificate for TCP.")
 @click.option("--tlskey", type=click.Path(path_type=Path), help="Its key.")
@@ -207,9 +233,49 @@ def resolve(options: dict[str, Any]) -> DaemonConfig:
         gossip_listen=check_gossip(options["gossip_listen"]),
         network_service=options["network_service"],
         allow_privileges=check_privileges(options["allow_privileges"]),
+        backup=resolve_backup(options, state_dir),
         discovery=resolve_discovery(options),
         ui=resolve_ui(options),
     )
+
+
+def resolve_backup(options: dict[str, Any], state_dir: Path) -> BackupOptions | None:
+    """Return the settings of scheduled backups, or None if there is no schedule.
+
+    Raises `click.UsageError`. The directory is not checked: a manager must start while a network
+    file system is away.
+    """
+    if not options["backup_schedule"]:
+        for name in ("timezone", "dir", "keep", "passphrase-file"):
+            if options[f"backup_{name.replace('-', '_')}"]:
+                raise click.UsageError(
+                    f"--backup-{name} needs a schedule, such as --backup-schedule '0 3 * * *'"
+                )
+        return None
+    zone, keep = options["backup_timezone"] or "UTC", options["backup_keep"] or str(BACKUPS_KEPT)
+    for flag, expression in (("timezone", "@daily"), ("schedule", options["backup_schedule"])):
+        try:
+            schedule = parse_cron(expression, zone)
+        except ValueError as error:
+            raise click.UsageError(f"--backup-{flag}: {error}") from None
+    if not re.fullmatch(r"[1-9][0-9]{0,8}", keep):
+        raise click.UsageError(
+            f"--backup-keep: want a number of backups, at least 1, such as 7, not {keep!r}"
+        )
+    directory = Path(options["backup_dir"] or state_dir / "backups").resolve()
+    if directory.is_relative_to((state_dir / "swarm").resolve()):
+        raise click.UsageError(
+            f"--backup-dir: {directory} is deleted when the node leaves its swarm: "
+            "want another directory, such as /var/backups/swarmd"
+        )
+    passphrase_file = None
+    if options["backup_passphrase_file"]:
+        passphrase_file = Path(options["backup_passphrase_file"]).absolute()
+        try:
+            read_passphrase(passphrase_file)
+        except SwarmError as error:
+            raise click.UsageError(error.message) from None
+    return BackupOptions(schedule, directory, int(keep), passphrase_file)
 
 
 def check_names(values: tuple[str, ...], *, has_files: bool) -> tuple[str, ...]:

@@ -23,6 +23,7 @@ from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import SwarmError
 from swarmd.classic.discovery.server import DiscoveryServer, parse_listen
 from swarmd.daemon.backend import NodeBackend, at_start
+from swarmd.daemon.backups.scheduler import BackupScheduler
 from swarmd.daemon.collector import all_metrics
 from swarmd.daemon.config import DaemonConfig, Discovery
 from swarmd.daemon.engine import DockerEngine, find_engine
@@ -87,7 +88,9 @@ async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) ->
     requests = RequestLog(config.state_dir / "audit", SystemClock())
     node, rest_api, engine = build(config, sockets, requests)
     node_ready, api_ready, hub_ready, ui_ready = (asyncio.Event() for _ in range(4))
-    metrics = MetricsServer(partial(all_metrics, node))
+    backups = BackupScheduler(node, config.backup, config.state_dir, SystemClock())
+    rest_api.api.context.backups = backups.summary
+    metrics = MetricsServer(partial(all_metrics, node, backups))
     # Nested, so that requests in progress are answered before the node stops.
     async with Tasks() as below, contextlib.aclosing(metrics), Tasks() as above:
         below.spawn(requests.run(asyncio.Event()), "request-log")
@@ -96,7 +99,8 @@ async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) ->
         below.spawn(node.run(node_ready), "node")
         await node_ready.wait()
         await metrics.listen(config.metrics_addr)
-        above.spawn(reload_at(hangup, Reloader(config, read_again, metrics)), "reload")
+        above.spawn(reload_at(hangup, Reloader(config, read_again, metrics, backups)), "reload")
+        above.spawn(backups.run(), "backups")
         if config.discovery is not None:
             above.spawn(serve_discovery(config, config.discovery, hub_ready), "discovery")
             await hub_ready.wait()

@@ -126,6 +126,17 @@ class LocalState(Struct, frozen=True):
     removed: bool = False  # a manager says that this node was removed from the swarm
 
 
+class BackupSummary(Struct, frozen=True):
+    """The scheduled backups of this manager. Times are seconds since the epoch; 0 is never."""
+
+    schedule: str
+    zone: str
+    last_time: float
+    last_file: str
+    next_time: float
+    warning: str  # why the operator must look; empty if all is well
+
+
 class HostFacts(Struct, frozen=True):
     """Facts about this machine for /info, /version and the headers of a ping."""
 

@@ -14,7 +14,7 @@ from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError
 from swarmd.base.images import ImageReference
 from swarmd.engineapi import texts
-from swarmd.engineapi.backend import Backend, HostFacts, LocalState
+from swarmd.engineapi.backend import Backend, BackupSummary, HostFacts, LocalState
 from swarmd.engineapi.engine import EngineClient, EngineFacts
 from swarmd.engineapi.errors import HTTPError, plain, unavailable
 from swarmd.engineapi.eventlog import EventLog
@@ -67,6 +67,8 @@ class Context(Struct):
     default_advertise: str = ""
     # Whether an entry of the engine's list of containers belongs to a task.
     is_task: Callable[[dict[str, Any]], bool] = lambda listed: False
+    # This manager's scheduled backups; None if it makes none.
+    backups: Callable[[], BackupSummary | None] = lambda: None
     task_texts: TaskJsonCache = field(default_factory=TaskJsonCache)
     # The TCP ports on which this daemon serves operators.
     listen_ports: frozenset[int] = frozenset()

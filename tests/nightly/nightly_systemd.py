@@ -212,3 +212,42 @@ def test_the_mesh_and_the_docker_socket_outlive_restarts_of_the_units(engine: En
 
 def _is_init(pid: int) -> bool:
     return Path(f"/proc/{pid}/comm").read_text() == "systemd\n"
+
+
+def test_scheduled_backups_under_the_unit(engine: Engine) -> None:
+    def swarm(*words: str) -> str:
+        return engine.host.run(["docker", "-H", SOCKET, *words]).stdout
+
+    def inside(script: str) -> str:
+        [init] = (pid for pid in engine.host.processes("--unit=both") if _is_init(pid))
+        command = ["nsenter", "-t", str(init), "-m", "-p", "sh", "-ec", script]
+        return subprocess.run(command, check=True, text=True, stdout=subprocess.PIPE).stdout
+
+    def configure(line: str, action: str) -> None:
+        text = f'backup-schedule = "@daily"\nbackup-passphrase-file = "/etc/phrase"\n{line}'
+        inside(f"echo '{text}' >/etc/swarmd.toml; systemctl {action} swarmd")
+
+    def warns(text: str) -> None:
+        wait_until(text, lambda: text in swarm("info", "--format", "{{.Warnings}}"), 90)
+
+    def written(folder: str) -> None:
+        wait_until(f"a backup in {folder}", lambda: inside(f"ls {folder} || :"), 90)
+
+    swarm("swarm", "init", "--advertise-addr", "127.0.0.1")
+    inside(
+        "mkdir -p /etc/default; echo SWARMD_CONFIG=/etc/swarmd.toml >/etc/default/swarmd; "
+        "(umask 077; echo phrase >/etc/phrase); chown swarmd /etc/phrase; "
+        "install -d -o swarmd -m 700 /var/backups/swarmd"
+    )
+    configure("", "restart")
+    written("/var/lib/swarmd/backups")
+    configure('backup-dir = "/var/tmp/backups"', "reload")
+    warns("systemd deletes /var/tmp/backups")
+    configure('backup-dir = "/var/backups/swarmd"', "reload")
+    warns("ReadWritePaths=-/var/backups/swarmd")
+    inside(
+        "printf '[Service]\\nReadWritePaths=-/var/backups/swarmd\\n' "
+        ">/etc/systemd/system/swarmd.service.d/backups.conf; "
+        "systemctl daemon-reload; systemctl restart swarmd"
+    )
+    written("/var/backups/swarmd")

@@ -1,6 +1,6 @@
 """Errors for backup files that cannot be read. Texts are for operators and hold no secrets.
 
-ArchiveError
+ArchiveError       also: a wrong passphrase, a file that cannot be read or written
 ├── NotAnArchive   another kind of file
 ├── NewerFormat    made by a later release
 └── Damaged        changed or cut off after it was made
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 
 class ArchiveError(Exception):
-    """A backup file cannot be read. The subclasses say why."""
+    """A backup file cannot be read or written."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message)

@@ -15,7 +15,7 @@ from swarmd.cluster.access.principal import Role
 from swarmd.cluster.model.moves import is_draining
 from swarmd.cluster.model.nodes import swarmd_version
 from swarmd.engineapi import texts
-from swarmd.engineapi.backend import HostFacts
+from swarmd.engineapi.backend import BackupSummary, HostFacts
 from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import OLDEST, Context
 from swarmd.engineapi.convert.cluster import cluster_json, empty_cluster_json
@@ -26,6 +26,7 @@ from swarmd.engineapi.errors import HTTPError, status_and_message
 from swarmd.engineapi.routes import Table
 from swarmd.engineapi.routes.moves import blocked_drains
 from swarmd.engineapi.routes.swarm import engine_in_swarm
+from swarmd.gocompat.times import show_time
 from swarmd.http.errors import Unreachable
 
 logger = logging.getLogger("engineapi")
@@ -165,11 +166,25 @@ async def swarm_info(context: Context) -> Json:
         ]
     if local.control_available:
         await _add_cluster(context, out)
+    if backups := context.backups():
+        _add_backups(backups, out)
     removed = texts.NODE_REMOVED if local.removed else ""
     for warning in (context.backend.gossip_warning(), local.warning, removed):
         if warning:
             out["Warnings"] = [f"WARNING: {warning}", *out.get("Warnings", ())]
     return out
+
+
+def _add_backups(backups: BackupSummary, out: Json) -> None:
+    out["Backups"] = {
+        "Schedule": backups.schedule,
+        "TimeZone": backups.zone,
+        "Last": show_time(int(backups.last_time)) if backups.last_time else "",
+        "LastFile": backups.last_file,
+        "Next": show_time(int(backups.next_time)),
+    }
+    if backups.warning:
+        out["Warnings"] = [*out.get("Warnings", ()), f"WARNING: {backups.warning}"]
 
 
 async def _add_cluster(context: Context, out: Json) -> None:

@@ -8,11 +8,11 @@ from __future__ import annotations
 import contextlib
 import os
 import tempfile
+from collections.abc import Callable
 
 import pyrage
 
-from swarmctl.errors import CliError
-from swarmd.base import archive
+from swarmd.base.archive.errors import ArchiveError
 
 _AGE_PREFIX = b"age-encryption.org/"
 # age refuses a file that would take this machine too long. It estimates that from a sample of a few
@@ -33,7 +33,7 @@ def encrypt(data: bytes, passphrase: str) -> bytes:
 def decrypt(data: bytes, passphrase: str, name: str) -> bytes:
     """Return the content of an age file. `name` is what errors call the passphrase.
 
-    Raises CliError if the passphrase is wrong, or if the file was changed or cut off.
+    Raises ArchiveError if the passphrase is wrong, or if the file was changed or cut off.
     """
     for _ in range(_DECRYPT_ATTEMPTS):
         try:
@@ -41,45 +41,41 @@ def decrypt(data: bytes, passphrase: str, name: str) -> bytes:
         except pyrage.DecryptError as error:
             reason = str(error).partition("\n")[0]
         if reason == "Decryption failed":
-            raise CliError(f"the {name} does not fit this backup")
+            raise ArchiveError(f"the {name} does not fit this backup")
         if not reason.startswith("Excessive work"):
-            raise CliError(f"the backup is damaged: it is cut off or was changed ({reason})")
-    raise CliError(
+            raise ArchiveError(f"the backup is damaged: it is cut off or was changed ({reason})")
+    raise ArchiveError(
         "the backup is damaged, or was encrypted on a much faster machine: "
         "try `age --decrypt`, whose output is a backup without encryption"
     )
 
 
-def unpack(data: bytes) -> archive.Bundle:
-    """Return the content of a backup without encryption. Raises CliError unless it is whole."""
-    try:
-        return archive.unpack(data)
-    except archive.ArchiveError as error:
-        raise CliError(error.message) from None
-
-
 def read(path: str) -> bytes:
-    """Return the bytes of the file at `path`. Raises CliError."""
+    """Return the bytes of the file at `path`. Raises ArchiveError."""
     try:
         with open(path, "rb") as file:
             return file.read()
     except OSError as error:
-        raise CliError(f"cannot read {path}: {error.strerror or error}") from None
+        raise ArchiveError(f"cannot read {path}: {error.strerror or error}") from None
 
 
-def write(path: str, data: bytes) -> None:
+def write(path: str, data: bytes, verify: Callable[[bytes], None] | None = None) -> None:
     """Write a file that only this user can read. It appears at `path` only when it is complete.
 
-    Raises CliError.
+    Until then it is named `.NAME.RANDOM.tmp`. `verify` gets the bytes as they are read back from
+    the disk; if it raises, no file is left. Raises ArchiveError.
     """
-    folder = os.path.dirname(path) or "."
+    folder, name = os.path.dirname(path) or ".", os.path.basename(path)
     temporary = ""
     try:
-        handle, temporary = tempfile.mkstemp(prefix=".swarmctl-", dir=folder)  # mode 0600
+        handle, temporary = tempfile.mkstemp(".tmp", f".{name[:60]}.", folder)  # mode 0600
         with os.fdopen(handle, "wb") as file:
             file.write(data)
             file.flush()
             os.fsync(handle)
+            if verify is not None:
+                os.posix_fadvise(handle, 0, 0, os.POSIX_FADV_DONTNEED)  # not from the cache
+                verify(read(temporary))
         os.replace(temporary, path)
         folder_handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
         try:
@@ -90,5 +86,5 @@ def write(path: str, data: bytes) -> None:
         with contextlib.suppress(OSError):
             os.unlink(temporary)
         if isinstance(error, OSError):
-            raise CliError(f"cannot write {path}: {error.strerror or error}") from None
+            raise ArchiveError(f"cannot write {path}: {error.strerror or error}") from None
         raise
