@@ -19,13 +19,16 @@ from prometheus_client.registry import Collector
 from swarmd import api
 from swarmd.base.errors import SwarmError
 from swarmd.base.metrics import registry
+from swarmd.cluster.ca import chains
+from swarmd.cluster.model.quorum import majority
 from swarmd.cluster.model.states import is_wanted
 from swarmd.cluster.model.statuses import live_node_ids, service_status
 from swarmd.cluster.store import Store, View
 from swarmd.cluster.store.kinds import number
+from swarmd.daemon.objectmetrics import node_metrics, service_metrics
 from swarmd.gossip.metrics import GossipMetrics
 from swarmd.manager.manager import Manager
-from swarmd.node.swarm import SwarmNode
+from swarmd.node.swarm import LocalNodeState, SwarmNode
 
 NETWORK_SERVICE_TIMEOUT_SECONDS = 2.0
 _NUMBER = re.compile(r"\b[0-9]+ nodes?\b|\b[0-9]+\b")
@@ -86,9 +89,52 @@ class SwarmMetrics(Collector):
         yield info
         manager = membership.manager if membership is not None else None
         yield _gauge("swarm_node_manager", "1 if this node is a manager", manager is not None)
+        yield from _of_node(self._node, manager)
+        yield from _of_quorum(manager)
         yield from _of_manager(manager)
         relay = self._node.network.relay if self._node.network else None
         yield from GossipMetrics(lambda: relay.cluster if relay else None).collect()
+
+
+def _of_node(node: SwarmNode, manager: Manager | None) -> Iterator[Metric]:
+    state = GaugeMetricFamily(
+        "swarmd_local_state", "1 for this node's state, as in `info`", labels=["state"]
+    )
+    for each in LocalNodeState:
+        state.add_metric([each.value], each is node.local_state)
+    yield state
+    wanted = node.network is not None and node.membership is not None and node.network.is_expected
+    yield _gauge("swarmd_network_expected", "1 if this node should have a network service", wanted)
+    periods = {}
+    if node.membership is not None:
+        periods["node"] = (node.membership.identity.not_before, node.membership.identity.not_after)
+    if manager is not None and (cluster := manager.store.view().cluster()):
+        with suppress(SwarmError):
+            periods["root"] = chains.validity(chains.parse(cluster.root_ca.ca_cert)[0])
+    for index, name in enumerate(("start", "expiry")):
+        family = GaugeMetricFamily(
+            f"swarmd_certificate_{name}_timestamp_seconds",
+            f"The {name} of this node's certificate, and on a manager of the root certificate",
+            labels=["certificate"],
+        )
+        for certificate, period in periods.items():
+            family.add_metric([certificate], period[index])
+        yield family
+
+
+def _of_quorum(manager: Manager | None) -> Iterator[Metric]:
+    members = manager.raft.members() if manager is not None else []
+    has_leader = any(member.leader and member.reachable for member in members)
+    yield _gauge("swarmd_manager_has_leader", "1 if this manager hears a leader", has_leader)
+    family = GaugeMetricFamily(
+        "swarmd_managers", "Managers; only the leader knows which are reachable", labels=["count"]
+    )
+    family.add_metric(["total"], len(members))
+    family.add_metric(["reachable"], sum(member.reachable for member in members))
+    family.add_metric(["quorum"], majority(len(members)) if members else 0)
+    yield family
+    term = manager.raft.term if manager is not None else 0
+    yield _gauge("swarmd_raft_term", "The Raft term, which grows with each election", term)
 
 
 def _of_manager(manager: Manager | None) -> Iterator[Metric]:
@@ -103,6 +149,8 @@ def _of_manager(manager: Manager | None) -> Iterator[Metric]:
         yield _gauge(f"swarm_manager_{name}_total", f"{name} in the store", view.count(kind))
     yield replicas(view)
     yield waiting(view)
+    yield from node_metrics(view)
+    yield from service_metrics(view)
 
 
 def replicas(view: View) -> GaugeMetricFamily:

@@ -108,6 +108,11 @@ class NodeNetwork:
         """True if the service runs or is about to."""
         return bool(self._has_engine) and not self.why_unusable()
 
+    @property
+    def is_expected(self) -> bool:
+        """True if the service should run: the node has an engine, and no option rules it out."""
+        return bool(self._has_engine) and not self._obstacle()
+
     def warnings(self) -> list[str]:
         """Return what an operator should know, such as a program to install."""
         why = self.why_unusable() if self._has_engine else ""

@@ -1,0 +1,67 @@
+"""Prometheus metrics of single nodes and services, computed from a manager's store.
+
+Every manager exports them; docs/guide/monitoring.md says how queries count them once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from prometheus_client.core import GaugeMetricFamily
+
+from swarmd import api
+from swarmd.base.labels import NAMESPACE_LABEL
+from swarmd.base.timestamps import seconds
+from swarmd.cluster.model.states import has_ended
+from swarmd.cluster.store import View
+
+_FAILED = (api.TaskState.FAILED, api.TaskState.REJECTED)
+_PAUSED = (api.UpdateStatus.UpdateState.PAUSED, api.UpdateStatus.UpdateState.ROLLBACK_PAUSED)
+
+
+def _family(name: str, text: str, *labels: str) -> GaugeMetricFamily:
+    return GaugeMetricFamily(f"swarmd_{name}", text, labels=labels)
+
+
+def node_metrics(view: View) -> Iterator[GaugeMetricFamily]:
+    """Yield state, tasks and resources of each node. Host names are not unique, so ids are added."""
+    own = ("node", "node_id")
+    ready = _family("node_ready", "1 if a node is ready", *own, "role", "availability")
+    tasks = _family("node_tasks", "Tasks on a node that have not ended", *own)
+    cpus = _family("node_cpus", "Processors of a node", *own, "count")
+    memory = _family("node_memory_bytes", "Memory of a node", *own, "count")
+    for node in view.all(api.Node):
+        names = (node.description.hostname or node.id, node.id)
+        role = "manager" if node.role == api.NodeRole.MANAGER else "worker"
+        # A later release of Docker may store values that have no name here.
+        availabilities = {number: name for name, number in api.NodeSpec.Availability.items()}
+        availability = availabilities.get(node.spec.availability, "unknown").lower()
+        is_ready = node.status.state == api.NodeStatus.State.READY
+        ready.add_metric([*names, role, availability], is_ready)
+        live = [task for task in view.by(api.Task, "node", node.id) if not has_ended(task)]
+        tasks.add_metric(names, len(live))
+        reserved = [task.spec.resources.reservations for task in live]
+        for count, parts in (("total", [node.description.resources]), ("reserved", reserved)):
+            cpus.add_metric([*names, count], sum(part.nano_cpus for part in parts) / 1e9)
+            memory.add_metric([*names, count], sum(part.memory_bytes for part in parts))
+    yield from (ready, tasks, cpus, memory)
+
+
+def service_metrics(view: View) -> Iterator[GaugeMetricFamily]:
+    """Yield stack and mode of each service, whether its update is paused, and its last failure."""
+    info = _family("service_info", "Stack and mode of a service", "service", "stack", "mode")
+    paused = _family("service_update_paused", "1 if an update or rollback is paused", "service")
+    failure = _family(
+        "service_last_failure_timestamp_seconds",
+        "When a task of a service failed last; 0 if the task history has none",
+        "service",
+    )
+    for service in view.all(api.Service):
+        name, labels = service.spec.annotations.name, service.spec.annotations.labels
+        mode = (service.spec.WhichOneof("mode") or "").replace("_", "-")
+        info.add_metric([name, labels.get(NAMESPACE_LABEL, ""), mode], 1)
+        paused.add_metric([name], service.update_status.state in _PAUSED)
+        tasks = view.by(api.Task, "service", service.id)
+        times = (seconds(task.status.timestamp) for task in tasks if task.status.state in _FAILED)
+        failure.add_metric([name], max(times, default=0))
+    yield from (info, paused, failure)
