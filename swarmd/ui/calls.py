@@ -31,6 +31,10 @@ READS = frozenset(
         "/swarm",
         "/swarmd/audit",
         "/swarmd/certificates",
+        "/swarmd/drains",
+        "/swarmd/schedules",
+        "/swarmd/services/*/audit",
+        "/swarmd/stats",
         "/swarmd/tasks/changes",
         "/swarmd/tokens",
         "/swarmd/whoami",
@@ -45,6 +49,8 @@ CHANGES = frozenset(
         ("GET", "/distribution/*/json"),  # makes the daemon ask a registry
         ("POST", "/nodes/*/update"),
         ("POST", "/services/*/update"),
+        ("POST", "/swarmd/nodes/*/drain"),
+        ("POST", "/swarmd/services/*/run"),
         ("POST", "/swarmd/tokens"),
     }
 )

@@ -240,6 +240,13 @@ def test_done_tasks_of_a_job_are_not_counted_as_running_nor_for_its_next_run(pag
     assert conclude(page, "taskCounts", MANAGERS, [job], tasks) == {"running": 1, "wanted": 2}
 
 
+def test_a_scheduled_job_lacks_no_task_between_its_runs(page: Page) -> None:
+    spec = {"Name": "web", "Mode": {"ReplicatedJob": {"TotalCompletions": 2}}}
+    job = a_service(Spec=spec, Schedule={})
+    assert notices(page, MANAGERS, job) == []
+    assert conclude(page, "taskCounts", MANAGERS, [job]) == {"running": 0, "wanted": 0}
+
+
 def test_a_task_that_runs_is_warned_of_until_its_service_is_changed(page: Page) -> None:
     times = [f"2027-01-15T07:59:{second}Z" for second in (10, 20, 30)]
     failed = a_task("failed", "shutdown", Timestamp=times[1], ContainerStatus={"ExitCode": 1})

@@ -62,11 +62,15 @@ def scene() -> Iterator[Scene]:
 def test_every_view_works_and_says_what_a_stock_manager_lacks(scene: Scene) -> None:
     errors: list[str] = []
     scene.page.on("pageerror", lambda error: errors.append(str(error)))
+    asked: list[str] = []
+    scene.page.on("request", lambda request: asked.append(request.url))
     for name in views_of(scene.page):
         show(scene.page, name)
     found = [fault for name in ("join", "audit") for fault in faults_of(scene.page, name)]
     assert not found, "\n".join(found)
     assert not errors
+    assert not [url for url in asked if "/swarmd/" in url]
+    expect(scene.page.locator("header .user")).to_have_count(0)
     for view, missing in (
         ("audit", "Stock engines keep no audit log"),
         ("cluster", "stock engines do not tell when each ends"),

@@ -1,11 +1,13 @@
 // Changes of services and nodes. Each reads the object first, because it must name its version.
 
+import { Refused } from "./api.js";
 import type { App } from "./app.js";
 import { type Child, type Described, h, patch } from "./dom.js";
 import { lacksEngine, quorum, removal } from "./facts.js";
 import { differences } from "./history.js";
 import { type Json, type Node, type Service, sub, text } from "./objects.js";
 import { changeList } from "./parts.js";
+import { mayAdminister, mayChange } from "./rights.js";
 import { count, image } from "./words.js";
 
 // A change by so many tasks or more is only made after a question, as is one to no task at all.
@@ -161,17 +163,28 @@ async function rollBack(app: App, service: Service): Promise<void> {
   await update(app, `/services/${service.id}`, `${service.name} returns to its previous settings.`, (spec) => spec, query);
 }
 
+async function runNow(app: App, { id, name }: Service): Promise<void> {
+  if (!(await ask(`Start a run of ${name} now?`, "Run"))) return;
+  try {
+    await app.api.post(`/swarmd/services/${id}/run`, {});
+    app.tell(`A run of ${name} has started.`);
+  } catch (error) {
+    app.tell(`Not started: ${error instanceof Error ? error.message : String(error)}`);
+  }
+}
+
 const button = (text: string, onclick: () => unknown): Described => {
   return h("button", { key: text, type: "button", onclick }, text);
 };
 
-/** Show what can be done with a service, or nothing if the page may only read. */
+/** Show what can be done with a service, or nothing if the page or its user may not change it. */
 export function serviceActions(app: App, service: Service): Child {
-  if (!app.api.session.changes) return null;
+  if (!mayChange(app, service)) return null;
   return h(
     "div.buttons",
     null,
     service.mode === "replicated" && scaling(app, service),
+    service.scheduled && button("Run now", () => runNow(app, service)),
     service.image && button("Change image", () => changeImage(app, service)),
     !service.mode.endsWith("job") && button("Restart tasks", () => restart(app, service)),
     service.previous && button("Roll back", () => rollBack(app, service)),
@@ -202,18 +215,33 @@ async function removeNode(app: App, node: Node): Promise<void> {
   }
 }
 
-/** Show what can be done with a node. If the page may only read, that is the command that removes one that is down. */
+/** Start swarmd's drain. Resolves to whether the user wants docker's instead, because the leader has no other. */
+async function drainGradually(app: App, node: Node): Promise<boolean> {
+  try {
+    await app.api.post(`/swarmd/nodes/${node.id}/drain`, {});
+    app.tell(`${node.name} is being drained, a few tasks at a time.`);
+  } catch (error) {
+    if (error instanceof Refused && [404, 409].includes(error.status)) {
+      const question = `The leader cannot move tasks one by one. Stop all tasks of ${node.name} at once, and start them elsewhere?`;
+      return Boolean(await ask(question, "Drain"));
+    }
+    app.tell(`Not drained: ${error instanceof Error ? error.message : String(error)}`);
+  }
+  return false;
+}
+
+/** Show what can be done with a node. Without the right to change it, that is the command that removes one that is down. */
 export function nodeActions(app: App, node: Node): Child {
   const isDown = node.state === "down";
-  if (!app.api.session.changes) {
+  if (!mayAdminister(app)) {
     return isDown && h("p", null, "If it will not return: ", h("code", null, removal(app.swarm, node, app.feed.ours)));
   }
   const set = (done: string, change: object) => (): unknown =>
     update(app, `/nodes/${node.id}`, done, (spec) => ({ ...spec, ...change }));
   const drain = async (): Promise<void> => {
-    if (await ask(`Move all tasks of services away from ${node.name}?`, "Drain")) {
-      await set(`${node.name} is drained.`, { Availability: "drain" })();
-    }
+    if (!(await ask(`Move all tasks of services away from ${node.name}?`, "Drain"))) return;
+    if (app.feed.ours && !(await drainGradually(app, node))) return;
+    await set(`${node.name} is drained.`, { Availability: "drain" })();
   };
   const turn = (role: "worker" | "manager", done: string) => async (): Promise<void> => {
     const reachability = role === "manager" ? "reachable" : "";
@@ -227,7 +255,7 @@ export function nodeActions(app: App, node: Node): Child {
     null,
     // Without a container engine it has no tasks, and gets none.
     isActive && !lacksEngine(node) && button("Drain", drain),
-    !isActive && node.engine && button("Activate", set(`${node.name} takes tasks again.`, { Availability: "active" })),
+    !isActive && node.engine && button(node.draining ? "Cancel the drain" : "Activate", set(`${node.name} takes tasks again.`, { Availability: "active" })),
     node.manager && !isLast && button("Demote to worker", turn("worker", `${node.name} becomes a worker.`)),
     !node.manager && node.state === "ready" && button("Promote to manager", turn("manager", `${node.name} becomes a manager.`)),
     isDown && !node.manager && button("Remove", () => removeNode(app, node)),

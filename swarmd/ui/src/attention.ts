@@ -1,10 +1,10 @@
 // What an operator should look at, in one sentence each. No I/O, no clock.
 
 import { validity } from "./certificate.js";
-import { type Progress, isOpen, progress, quorum, removal } from "./facts.js";
+import { type Progress, hasEnded, isOpen, isWanted, progress, quorum, removal } from "./facts.js";
 import type { Swarm } from "./model.js";
 import { byName } from "./model.js";
-import type { Node } from "./objects.js";
+import type { Node, Schedule } from "./objects.js";
 import { ofTask, pauseCause, sentence, troubles } from "./reasons.js";
 import { count, list, span } from "./words.js";
 
@@ -23,6 +23,7 @@ export function notices(swarm: Swarm, now: number, ours: boolean): Notice[] {
     ...(swarm.lost ? [{ level: "bad" as const, text: sentence(swarm.lost) }] : []),
     ...aboutManagers(swarm),
     ...aboutNodes(swarm, ours),
+    ...aboutDrains(swarm),
     ...aboutServices(swarm, now),
     ...aboutNodeCertificates(swarm, now),
     ...aboutCertificates(swarm, now),
@@ -82,6 +83,26 @@ function aboutNodes(swarm: Swarm, ours: boolean): Notice[] {
   return found;
 }
 
+function aboutDrains(swarm: Swarm): Notice[] {
+  return [...swarm.drains.values()].map(({ node, left, moving, timedOut, tasks }) => {
+    const blocked = tasks.filter((task) => task.state === "blocked");
+    const [first] = blocked;
+    const text = [
+      `${swarm.nodes.get(node)?.name ?? node} is being drained: ${count(left, "task")} left, ${moving} moving.`,
+      first && `${list(blocked.map(({ name }) => name))} cannot move. ${sentence(first.reason)}`,
+      timedOut && "Its time limit has passed.",
+    ];
+    return { level: first || timedOut ? "warn" : "note", text: text.filter(Boolean).join(" "), href: `#/topology/${node}` };
+  });
+}
+
+/** Say what is wrong with a scheduled job, or return an empty text. */
+function aboutSchedule(name: string, { error, runs }: Schedule): string {
+  if (error) return `${name} does not run. ${sentence(error)}`;
+  const last = runs.find((run) => run.result === "complete" || run.result === "failed");
+  return last?.result === "failed" ? `The last run of ${name} failed. ${last.error && sentence(last.error)}`.trim() : "";
+}
+
 function aboutServices(swarm: Swarm, now: number): Notice[] {
   const found: Notice[] = [];
   const troubled = new Map(troubles(swarm, now).map((trouble) => [trouble.service.id, trouble]));
@@ -90,7 +111,11 @@ function aboutServices(swarm: Swarm, now: number): Notice[] {
     const trouble = troubled.get(service.id);
     const tasks = swarm.tasksOf(service.id);
     const { running, wanted } = progress(service, tasks);
-    if (state === "paused" || state === "rollback_paused") {
+    const schedule = swarm.scheduleOf(service);
+    const failure = schedule && aboutSchedule(service.name, schedule);
+    if (failure) {
+      found.push({ level: "warn", text: failure, href: `#/services/${service.id}` });
+    } else if (state === "paused" || state === "rollback_paused") {
       const what = state === "paused" ? "update" : "rollback";
       const text = `The ${what} of ${service.name} is paused. ${pauseCause(service, tasks)}`;
       found.push({ level: "bad", text, href: `#/services/${service.id}` });
@@ -149,7 +174,8 @@ export function taskCounts(swarm: Swarm): Progress {
     const own = progress(service, tasks);
     const isJob = service.mode.endsWith("job");
     sum.running += isJob ? tasks.filter((task) => task.state === "running").length : own.running;
-    sum.wanted += isJob ? own.wanted - own.running : own.wanted;
+    if (service.scheduled) sum.wanted += tasks.filter((task) => isWanted(task) && !hasEnded(task)).length;
+    else sum.wanted += isJob ? own.wanted - own.running : own.wanted;
   }
   return sum;
 }

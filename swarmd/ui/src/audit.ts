@@ -5,6 +5,7 @@ import { type Child, type Described, h } from "./dom.js";
 import type { Swarm } from "./model.js";
 import { type Json, items, text, time } from "./objects.js";
 import { type Column, empty, state, table } from "./parts.js";
+import { isAdmin } from "./rights.js";
 import { clock } from "./words.js";
 
 /** One line of the view, from the audit log or from the events. */
@@ -47,6 +48,7 @@ function show(app: App): Child {
     search(app),
     (problem || refusal) && h("p.problem", null, problem || refusal),
     !app.feed.ours && h("p.quiet", null, "Stock engines keep no audit log, so these are their events."),
+    !isAdmin(app) && h("p.quiet", null, "Only admins read the audit log, so these are the events. Each service shows who changed it."),
     h("p.quiet", { role: "status" }, `${number} shown.`),
     shown.length > 0
       ? table("Audit and events", columns, shown, (entry) => entry.key)
@@ -147,7 +149,7 @@ async function read(app: App): Promise<void> {
 }
 
 function follow(app: App): void {
-  if (app.feed.ours && !reading && app.now >= nextReading) void read(app);
+  if (app.feed.ours && isAdmin(app) && !reading && app.now >= nextReading) void read(app);
 }
 
 export const AUDIT: View = { title: "Audit and events", show, follow };

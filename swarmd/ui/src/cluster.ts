@@ -4,10 +4,11 @@ import type { App, View } from "./app.js";
 import { type Notice, notices, taskCounts } from "./attention.js";
 import { type Validity, validity } from "./certificate.js";
 import { type Child, h } from "./dom.js";
-import { hasEnded, isOpen, quorum, totalCapacity } from "./facts.js";
+import { capacity, hasEnded, isOpen, quorum, totalCapacity } from "./facts.js";
 import { byName } from "./model.js";
 import type { Node } from "./objects.js";
 import { type Column, facts, link, meter, nodeState, state, table } from "./parts.js";
+import { followUsage, totalUsage, usageColumns, usageMeters } from "./usage.js";
 import { bytes, count, cpus, day, span } from "./words.js";
 
 const MINUTE = 60_000;
@@ -29,7 +30,6 @@ function figures(app: App): Child {
   const { managers, spare } = quorum(swarm.nodes.values());
   const all = [...swarm.nodes.values()];
   const tasks = taskCounts(swarm);
-  const { cpus: have, cpusReserved, memory, memoryReserved } = totalCapacity(swarm);
   const open = all.filter(isOpen).length;
   const lose = spare < 0 ? "no majority" : spare === 0 ? "none may be lost" : `${spare} may be lost`;
   return h(
@@ -39,14 +39,24 @@ function figures(app: App): Child {
     figure("Nodes", String(all.length), count(open, "takes tasks", "take tasks")),
     figure("Services", String(swarm.services.size), count(swarm.networks.size, "network")),
     figure("Tasks running", `${tasks.running}`, `of ${tasks.wanted} wanted`),
-    h(
-      "div.figure.room",
-      null,
-      h("h2", null, "Reserved"),
-      meter("CPUs", cpusReserved, have, `${cpus(cpusReserved)} of ${cpus(have)}`),
-      meter("Memory", memoryReserved, memory, `${bytes(memoryReserved)} of ${bytes(memory)}`),
-    ),
+    h("div.figure.room", null, resources(app, all.filter(isOpen))),
   );
+}
+
+/** Show what the `open` nodes use and reserve. Both figures are of the same nodes, so that they compare. */
+function resources({ swarm }: App, open: readonly Node[]): Child {
+  const reporting = open.filter(({ id }) => swarm.usage.has(id));
+  const used = totalUsage(swarm, reporting);
+  if (used) {
+    const part = reporting.length < open.length ? ` on the ${reporting.length} of ${open.length} nodes that report use` : "";
+    return [h("h2", null, `Used and reserved${part}`), h("div.pair", null, usageMeters(totalCapacity(swarm, reporting), used))];
+  }
+  const { cpus: have, cpusReserved, memory, memoryReserved } = totalCapacity(swarm);
+  return [
+    h("h2", null, "Reserved"),
+    meter("CPUs", cpusReserved, have, `${cpus(cpusReserved)} of ${cpus(have)}`),
+    meter("Memory", memoryReserved, memory, `${bytes(memoryReserved)} of ${bytes(memory)}`),
+  ];
 }
 
 function figure(title: string, number: string, text: string): Child {
@@ -90,8 +100,12 @@ function nodes(app: App): Child {
       class: "number",
       cell: (node) => swarm.tasksOn(node.id).filter((task) => !hasEnded(task)).length,
     },
+    ...usageColumns(swarm, rows, (node) => {
+      const { cpusReserved, memoryReserved } = capacity(node, swarm.tasksOn(node.id));
+      return { cpus: cpusReserved, memory: memoryReserved };
+    }),
     { title: "CPUs", class: "number wide", cell: (node) => (node.cpus ? cpus(node.cpus) : "–") },
-    { title: "Memory", class: "number wide", cell: (node) => (node.memory ? bytes(node.memory) : "–") },
+    { title: "Memory", class: "number short wide", cell: (node) => (node.memory ? bytes(node.memory) : "–") },
     { title: "Address", class: "wide", cell: (node) => h("code", null, node.address) },
     { title: "Engine", class: "wide", cell: (node) => node.engine || "–" },
     { title: "swarmd", class: "wide", cell: (node) => node.swarmd || "–" },
@@ -141,6 +155,7 @@ async function read(app: App): Promise<void> {
 }
 
 function follow(app: App): void {
+  followUsage(app);
   const pause = Math.max(MINUTE, Math.min(60 * MINUTE, (app.swarm.cluster?.certificateLife ?? 0) / 20));
   if (app.feed.ours && app.now - readAt > pause) void read(app);
 }

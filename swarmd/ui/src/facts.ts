@@ -131,10 +131,10 @@ export const lacksEngine = (node: Node): boolean => Boolean(node.swarmd) && !nod
 export const isOpen = (node: Node): boolean =>
   node.state === "ready" && node.availability === "active" && !lacksEngine(node);
 
-/** Return the capacity of all nodes that take new tasks. */
-export function totalCapacity(swarm: Swarm): Capacity {
+/** Return the capacity of those `nodes` that take new tasks. */
+export function totalCapacity(swarm: Swarm, nodes: Iterable<Node> = swarm.nodes.values()): Capacity {
   const sum = { cpus: 0, cpusReserved: 0, memory: 0, memoryReserved: 0 };
-  for (const node of swarm.nodes.values()) {
+  for (const node of nodes) {
     if (!isOpen(node)) continue;
     const own = capacity(node, swarm.tasksOn(node.id));
     for (const name of Object.keys(sum) as (keyof Capacity)[]) sum[name] += own[name];

@@ -28,6 +28,8 @@ const LOOKS = 6; // the looks, ten seconds apart, at which a page is hidden befo
 
 const GONE = "The page's server does not answer. Has it ended?";
 
+const isUnknownPath = (error: unknown): boolean => error instanceof Refused && [400, 404, 405, 501].includes(error.status);
+
 const sleep = (duration: number): Promise<void> => new Promise((done) => setTimeout(done, duration));
 
 const visible = (): Promise<void> =>
@@ -140,7 +142,7 @@ export class Feed {
     try {
       return await this.api.open("/swarmd/tasks/changes", { events, list: "1" }, signal);
     } catch (error) {
-      if (error instanceof Refused && [400, 404, 405, 501].includes(error.status)) return null;
+      if (isUnknownPath(error)) return null;
       throw error;
     }
   }
@@ -152,6 +154,7 @@ export class Feed {
       this.api.list("/services", {}, signal),
       this.api.list("/networks", { filters: { scope: ["swarm"] } }, signal),
       this.#readCluster(signal),
+      this.#readUser(signal),
     ]);
     this.swarm.listNodes(nodes.map(objects.node));
     this.swarm.listServices(services.map(objects.service));
@@ -160,17 +163,25 @@ export class Feed {
   }
 
   async #readCluster(signal: AbortSignal): Promise<void> {
-    const [info, cluster] = await Promise.all([
-      this.api.get("/info", {}, signal),
-      this.api.get("/swarm", {}, signal),
-    ]);
+    // Not /swarm: it has the join tokens, so each reading would be an entry of the audit log.
+    const info = await this.api.get("/info", {}, signal);
     this.#skew = objects.time(info, "SystemTime") - Date.now();
     const own = objects.sub(info, "Swarm");
     const error = objects.text(own, "Error");
-    const warnings = Array.isArray(own["Warnings"]) ? own["Warnings"].map(String) : [];
+    const warnings = objects.strings(own, "Warnings");
     this.swarm.self = objects.text(own, "NodeID");
     this.swarm.warnings = error ? [error, ...warnings] : warnings;
-    this.swarm.cluster = objects.cluster(cluster);
+    const cluster = objects.cluster(objects.sub(own, "Cluster"));
+    if (cluster.id) this.swarm.cluster = cluster; // it is empty while there is no leader
+  }
+
+  async #readUser(signal: AbortSignal): Promise<void> {
+    try {
+      this.swarm.user = this.ours ? objects.user(await this.api.get("/swarmd/whoami", {}, signal)) : null;
+    } catch (error) {
+      if (!isUnknownPath(error)) throw error;
+      this.swarm.user = null;
+    }
   }
 
   async #followStream(stream: Stream, begun: number): Promise<void> {
@@ -186,7 +197,7 @@ export class Feed {
     while (!signal.aborted) {
       this.swarm.heard = Date.now();
       await sleep(5 * SECOND);
-      await this.api.get("/swarm", { tokens: "false" }, signal);
+      await this.api.get(`/nodes/${this.swarm.self}`, {}, signal);
     }
   }
 

@@ -4,8 +4,9 @@
 
 import type { App, View } from "./app.js";
 import { type Child, type Described, h } from "./dom.js";
-import { type Json, type Node, items, text, time } from "./objects.js";
+import { type Json, type Node, items, sub, text, time } from "./objects.js";
 import { type Column, empty, link, nodeState, table } from "./parts.js";
+import { isAdmin, mayAdminister } from "./rights.js";
 import { span } from "./words.js";
 
 const SECOND = 1e9; // nanoseconds, the unit of times in the API
@@ -33,16 +34,20 @@ let before: ReadonlySet<string> | null = null;
 let tokens: readonly Json[] = [];
 /** The number of nodes when the tokens were read. Each node that joins uses one up. */
 let readAt = -1;
+/** The permanent tokens by role, and the version of the cluster at which they were asked for. */
+let permanentTokens: Json = {};
+let permanentVersion = -1;
 
 function show(app: App): Child {
   const { changes } = app.api.session;
+  if (!isAdmin(app)) return [h("h1", null, "Join a node"), empty("Only admins can add nodes", "Ask one for the command.")];
   return [
     h("h1", null, "Join a node"),
     h("p", null, "A machine with Docker or swarmd becomes a node when you run one command on it."),
     !changes ? readOnly(app) : app.feed.ours ? limited(app) : permanent(app),
     arrivals(app),
     app.feed.ours && openTokens(app),
-    app.feed.ours && hasPermanent(app) && h("details", { key: "permanent" }, h("summary", null, "Permanent tokens"), permanent(app)),
+    app.feed.ours && hasPermanent() && h("details", { key: "permanent" }, h("summary", null, "Permanent tokens"), permanent(app)),
   ];
 }
 
@@ -95,11 +100,10 @@ function command(app: App, program: string, token: string): Child {
 }
 
 /** Whether a page of swarmd gets permanent tokens. They can be turned off, and readers never get them. */
-const hasPermanent = (app: App): boolean => app.swarm.cluster?.workerToken.startsWith("SWMTKN-") ?? false;
+const hasPermanent = (): boolean => text(permanentTokens, "Worker").startsWith("SWMTKN-");
 
 function permanent(app: App): Child {
-  const { cluster } = app.swarm;
-  const tokens = { worker: cluster?.workerToken ?? "", manager: cluster?.managerToken ?? "" };
+  const tokens = { worker: text(permanentTokens, "Worker"), manager: text(permanentTokens, "Manager") };
   const sections = Object.entries(tokens).map(([role, token]) => [
     h(
       "section",
@@ -277,9 +281,22 @@ async function read(app: App): Promise<void> {
   }
 }
 
+/** Only this view reads the permanent tokens, because the audit log names everybody who does. */
+async function readPermanent(app: App, version: number): Promise<void> {
+  permanentVersion = version;
+  try {
+    permanentTokens = sub(await app.api.get("/swarm"), "JoinTokens");
+    app.refresh();
+  } catch {
+    permanentVersion = -1;
+  }
+}
+
 function follow(app: App): void {
   before ??= new Set(app.swarm.nodes.keys());
-  if (app.feed.ours && readAt !== app.swarm.nodes.size) void read(app);
+  const version = app.swarm.cluster?.version ?? 0;
+  if (mayAdminister(app) && app.feed.line === "live" && permanentVersion !== version) void readPermanent(app, version);
+  if (app.feed.ours && isAdmin(app) && readAt !== app.swarm.nodes.size) void read(app);
 }
 
 export const JOIN: View = { title: "Join a node", show, follow };

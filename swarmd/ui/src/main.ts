@@ -6,11 +6,14 @@ import { notices } from "./attention.js";
 import { AUDIT } from "./audit.js";
 import { CLUSTER } from "./cluster.js";
 import { type Child, h, patch } from "./dom.js";
+import { followDrains } from "./drains.js";
 import { Feed } from "./feed.js";
 import { JOIN } from "./join.js";
 import { Swarm } from "./model.js";
 import { NETWORKS } from "./networks.js";
 import { state } from "./parts.js";
+import { isAdmin, roleText } from "./rights.js";
+import { followSchedules } from "./schedules.js";
 import { SERVICES } from "./services.js";
 import { TOPOLOGY } from "./topology.js";
 import { WHY } from "./why.js";
@@ -71,6 +74,7 @@ class Page {
     main.addEventListener("keydown", (event) => {
       if (event.key === "Escape") main.querySelector<HTMLElement>(".detail .close")?.click();
     });
+    document.addEventListener("visibilitychange", () => this.refresh());
     window.setInterval(() => this.refresh(), CLOCK);
     // Later, so that the first calls do not wait for the layout.
     window.setTimeout(() => this.refresh(), PAUSE_MAX);
@@ -114,7 +118,7 @@ class Page {
     patch(main, loaded ? view.show(app) : this.#waiting());
     document.documentElement.dataset["live"] = { live: "yes", connecting: "no", lost: "lost" }[this.#feed.line];
     main.dataset["view"] = name;
-    if (loaded) view.follow?.(app);
+    if (loaded) for (const follow of [view.follow, followDrains, followSchedules]) follow?.(app);
     if (loaded && (!this.#view || this.#address !== location.hash)) this.#arrived(name);
     const ended = performance.now();
     const owed = Math.max(this.#rests, begun - SAVED_MAX) + (1 + REST) * (ended - begun);
@@ -154,14 +158,20 @@ class Page {
 
   #header(loaded: boolean): Child {
     const { line } = this.#feed;
-    const { lost, heard } = this.#swarm;
+    const { lost, heard, user } = this.#swarm;
     const words = { connecting: "connecting", live: "live", lost: heard ? `as of ${clock(heard, Date.now())}` : "not connected" };
     const tone = line === "live" ? "good" : line === "lost" ? "bad" : "busy";
     return [
       BRAND,
       // In its place, so that the page does not jump when the connection is lost.
       loaded && (line === "lost" ? h("span.problem", null, lost) : h("span.where", null, this.session.daemon)),
-      h("span.right", null, !this.session.changes && h("span.tag", null, "read-only"), state(tone, words[line])),
+      h(
+        "span.right",
+        null,
+        user && h("span.user", null, h("span.unseen", null, "Signed in as "), h("bdi", null, user.name), " ", h("span.quiet", null, roleText(user))),
+        !this.session.changes && h("span.tag", null, "read-only"),
+        state(tone, words[line]),
+      ),
     ];
   }
 }
@@ -176,7 +186,8 @@ function tell(text: string): void {
 
 function navigation(current: string, app: App): Child {
   const urgent = notices(app.swarm, app.now, app.feed.ours).filter((notice) => notice.level !== "note").length;
-  const links = Object.entries(VIEWS).map(([name, view]) => {
+  const offered = Object.entries(VIEWS).filter(([name]) => name !== "join" || isAdmin(app));
+  const links = offered.map(([name, view]) => {
     const badge = name === "cluster" && urgent > 0;
     return h(
       "li",

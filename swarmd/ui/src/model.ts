@@ -2,7 +2,7 @@
 
 import type { Validity } from "./certificate.js";
 import { hasEnded, remembered } from "./facts.js";
-import type { Cluster, Network, Node, Service, Task } from "./objects.js";
+import type { Cluster, Drain, Network, Node, Schedule, Service, Task, Usage, User } from "./objects.js";
 
 interface Stored {
   readonly id: string;
@@ -35,6 +35,14 @@ export class Swarm {
   cluster: Cluster | null = null;
   /** The nodes' certificates by node id, as far as the daemon tells them. */
   certificates: ReadonlyMap<string, Validity> = new Map();
+  /** Who is signed in; null if the daemon knows no users. */
+  user: User | null = null;
+  /** What nodes and tasks use now, by id, and why a node does not tell. */
+  usage: ReadonlyMap<string, Usage> = new Map();
+  usageErrors: ReadonlyMap<string, string> = new Map();
+  /** By the id of the node, and of the service. */
+  drains: ReadonlyMap<string, Drain> = new Map();
+  schedules: ReadonlyMap<string, Schedule> = new Map();
   /** The id of the node whose daemon answers, and what it warns of. */
   self = "";
   warnings: readonly string[] = [];
@@ -61,6 +69,11 @@ export class Swarm {
   /** Return the tasks of a service, the newest of each slot first. The same list until one changes. */
   tasksOf(service: string): readonly Task[] {
     return this.#byService.get(service);
+  }
+
+  /** Return the schedule of a service, if it still has one and that was read. */
+  scheduleOf(service: Service): Schedule | undefined {
+    return service.scheduled ? this.schedules.get(service.id) : undefined;
   }
 
   putTask(task: Task): void {

@@ -13,6 +13,8 @@ export interface Node {
   readonly leader: boolean;
   readonly reachability: string;
   readonly availability: string;
+  /** Whether swarmd is moving its tasks away. It is paused meanwhile. */
+  readonly draining: boolean;
   readonly state: string;
   readonly message: string;
   readonly address: string;
@@ -45,6 +47,8 @@ export interface Service {
   readonly name: string;
   readonly mode: "replicated" | "global" | "replicated-job" | "global-job";
   readonly replicas: number;
+  /** Whether it is a job that runs by the clock, and has no tasks in between. */
+  readonly scheduled: boolean;
   /** How often a job was started. Its former tasks are kept. */
   readonly iteration: number;
   readonly image: string;
@@ -95,14 +99,68 @@ export interface Network {
 
 export interface Cluster {
   readonly id: string;
+  readonly version: number;
   readonly created: number;
   readonly root: string;
   readonly issuer: string;
   readonly rotating: boolean;
   readonly certificateLife: number;
   readonly locked: boolean;
-  readonly workerToken: string;
-  readonly managerToken: string;
+}
+
+export interface User {
+  readonly name: string;
+  readonly role: string;
+  /** The stacks that a deployer may change. */
+  readonly stacks: readonly string[];
+}
+
+/** Billionths of a CPU, and bytes. */
+export interface Usage {
+  readonly cpus: number;
+  readonly memory: number;
+}
+
+export interface DrainTask {
+  readonly id: string;
+  readonly name: string;
+  readonly service: string;
+  readonly state: string;
+  readonly reason: string;
+}
+
+export interface Drain {
+  readonly node: string;
+  readonly deadline: number;
+  readonly timedOut: boolean;
+  readonly left: number;
+  /** The most tasks that this page has seen left. The daemon does not tell how many there were. */
+  readonly most: number;
+  readonly moving: number;
+  readonly tasks: readonly DrainTask[];
+}
+
+export interface Run {
+  readonly iteration: number;
+  readonly trigger: string;
+  readonly started: number;
+  readonly ended: number;
+  readonly result: string;
+  readonly error: string;
+}
+
+export interface Schedule {
+  readonly service: string;
+  readonly expression: string;
+  readonly zone: string;
+  readonly overlap: string;
+  readonly next: number;
+  /** What is wrong with its labels. */
+  readonly error: string;
+  readonly skipped: number;
+  readonly skipReason: string;
+  /** The newest first. */
+  readonly runs: readonly Run[];
 }
 
 export const sub = (value: unknown, name: string): Json => {
@@ -121,6 +179,7 @@ export const items = (value: Json, name: string): readonly Json[] => {
   const found = value[name];
   return Array.isArray(found) ? (found as Json[]) : [];
 };
+export const strings = (value: Json, name: string): string[] => items(value, name).map(String);
 
 /** Return a time in milliseconds, 0 if it is missing or the zero time of Go. */
 export function time(value: Json, name: string): number {
@@ -148,6 +207,7 @@ export function node(json: Json): Node {
     leader: manager["Leader"] === true,
     reachability: text(manager, "Reachability"),
     availability: text(spec, "Availability") || "active",
+    draining: text(spec, "Availability") === "pause" && "swarmd.drain" in sub(spec, "Labels"),
     state: text(status, "State") || "unknown",
     message: text(status, "Message"),
     address: text(status, "Addr"),
@@ -176,6 +236,7 @@ export function service(json: Json): Service {
     version: version(json),
     name: text(spec, "Name"),
     ...mode(sub(spec, "Mode")),
+    scheduled: "Schedule" in json,
     iteration: number(sub(sub(json, "JobStatus"), "JobIteration"), "Index"),
     image: text(sub(template, "ContainerSpec"), "Image"),
     ports: items(endpoint, "Ports").map(port),
@@ -285,16 +346,63 @@ export function network(json: Json): Network {
 export function cluster(json: Json): Cluster {
   const spec = sub(json, "Spec");
   const tls = sub(json, "TLSInfo");
-  const tokens = sub(json, "JoinTokens");
   return {
     id: text(json, "ID"),
+    version: version(json),
     created: time(json, "CreatedAt"),
     root: text(tls, "TrustRoot"),
     issuer: text(tls, "CertIssuerPublicKey") + text(tls, "CertIssuerSubject"),
     rotating: json["RootRotationInProgress"] === true,
     certificateLife: number(sub(spec, "CAConfig"), "NodeCertExpiry") / 1e6,
     locked: sub(spec, "EncryptionConfig")["AutoLockManagers"] === true,
-    workerToken: text(tokens, "Worker"),
-    managerToken: text(tokens, "Manager"),
+  };
+}
+
+export function user(json: Json): User {
+  return { name: text(json, "Name"), role: text(json, "Role"), stacks: strings(json, "Stacks") };
+}
+
+export function usage(json: Json): Usage {
+  return { cpus: number(json, "NanoCPUs"), memory: number(json, "MemoryBytes") };
+}
+
+/** Read a drain. `before`: the drains of the last reading, by node id. */
+export function drain(json: Json, before: ReadonlyMap<string, Drain>): Drain {
+  const [node, left] = [text(json, "NodeID"), number(json, "Left")];
+  return {
+    node,
+    deadline: time(json, "Deadline"),
+    timedOut: json["TimedOut"] === true,
+    left,
+    most: Math.max(left, before.get(node)?.most ?? 0),
+    moving: number(json, "Moving"),
+    tasks: items(json, "Tasks").map((task) => ({
+      id: text(task, "ID"),
+      name: text(task, "Name"),
+      service: text(task, "ServiceID"),
+      state: text(task, "State"),
+      reason: text(task, "Reason"),
+    })),
+  };
+}
+
+export function schedule(json: Json): Schedule {
+  return {
+    service: text(json, "ServiceID"),
+    expression: text(json, "Expression"),
+    zone: text(json, "TimeZone"),
+    overlap: text(json, "Overlap"),
+    next: time(json, "NextRun"),
+    error: text(json, "Error"),
+    skipped: time(sub(json, "LastSkipped"), "At"),
+    skipReason: text(sub(json, "LastSkipped"), "Reason"),
+    runs: items(json, "Runs").map((run) => ({
+      iteration: number(run, "Iteration"),
+      trigger: text(run, "Trigger"),
+      started: time(run, "StartedAt"),
+      ended: time(run, "EndedAt"),
+      result: text(run, "Result"),
+      error: text(run, "Error"),
+    })),
   };
 }

@@ -94,6 +94,7 @@ export function nodeState(node: Node): Described {
   if (node.state !== "ready") {
     return state(node.state === "down" ? "bad" : "warn", node.state);
   }
+  if (node.draining) return state("busy", "draining");
   if (node.availability === "drain") return state("idle", "drained");
   if (node.availability === "pause") return state("idle", "paused");
   return lacksEngine(node) ? state("idle", "no engine") : state("good", "ready");

@@ -58,7 +58,7 @@ const isRunning = (task: Task): boolean => task.state === "running" && task.desi
 
 function isMissing(service: Service, tasks: readonly Task[], now: number): boolean {
   const { wanted } = progress(service, tasks);
-  return tasks.length === 0 && wanted > 0 && now - service.updated > PATIENCE;
+  return !service.scheduled && tasks.length === 0 && wanted > 0 && now - service.updated > PATIENCE;
 }
 
 /** Group the tasks of one service by slot, or by node for a global service. The newest come first. */

@@ -2,6 +2,7 @@
 
 import { serviceActions } from "./actions.js";
 import type { App, View } from "./app.js";
+import { authorsSection, followAuthors } from "./authors.js";
 import { type Child, type Described, h } from "./dom.js";
 import { hasEnded, isUpdating, isWanted, progress, progressText, updated } from "./facts.js";
 import { type Moment, differences, moments } from "./history.js";
@@ -10,7 +11,9 @@ import { byName } from "./model.js";
 import { type Json, type Service, type Task, items, sub, text } from "./objects.js";
 import { type Column, type Tone, changeList, empty, facts, link, meter, state, table, taskPlace, taskTone } from "./parts.js";
 import { pauseCause, sentence, troubles } from "./reasons.js";
+import { scheduleList, scheduleSection, scheduleState } from "./schedules.js";
 import { stackOf, stackSettings, taskSettings } from "./settings.js";
+import { followUsage, usageColumns, usageText } from "./usage.js";
 import { ago, clock, count, image } from "./words.js";
 
 const UPDATES: Readonly<Record<string, readonly [Tone, string]>> = {
@@ -79,10 +82,15 @@ function overview(app: App): Child {
         table(isAlone ? "Services" : title, columns, services, (service) => service.id),
       );
     }),
+    scheduleList(app, rows),
   ];
 }
 
 function running(app: App, service: Service): Described {
+  if (service.scheduled) {
+    const schedule = app.swarm.scheduleOf(service);
+    return schedule ? scheduleState(schedule) : state("idle", "scheduled");
+  }
   const tasks = app.swarm.tasksOf(service.id);
   const { running: number, wanted } = progress(service, tasks);
   return state(toneOf(service, number, wanted), progressText(service, tasks));
@@ -126,9 +134,12 @@ function one(app: App, service: Service): Child {
 }
 
 function details(app: App, service: Service): Child {
+  const schedule = app.swarm.scheduleOf(service);
   return [
+    schedule && scheduleSection(app, schedule),
     updateSection(app, service),
     tasks(app, service),
+    authorsSection(app, service),
     h(
       "section",
       { key: "settings", "aria-labelledby": "settings" },
@@ -149,14 +160,15 @@ function details(app: App, service: Service): Child {
 
 function updateSection(app: App, service: Service): Child {
   const { previous } = service;
-  if (!service.update && !previous) return null;
+  if ((!service.update || service.scheduled) && !previous) return null;
   // Scaling is no update for the manager, whose status is then that of an older one.
   const completed = service.update?.completed ?? 0;
-  const update = completed > 0 && service.updated - completed > 2000 ? null : service.update;
+  const update = service.scheduled || (completed > 0 && service.updated - completed > 2000) ? null : service.update;
   const changes = previous ? differences(previous, service.spec, app.swarm.networkName) : [];
   const [tone, words] = UPDATES[update?.state ?? ""] ?? ["idle", "changed"];
   const { running: done, wanted } = updated(service, app.swarm.tasksOf(service.id));
-  const time = update?.completed || update?.started || service.updated;
+  // Each run changes a scheduled job, too.
+  const time = update?.completed || update?.started || (service.scheduled && completed) || service.updated;
   return h(
     "section.update",
     { key: "update", "aria-labelledby": "update" },
@@ -170,22 +182,26 @@ function updateSection(app: App, service: Service): Child {
 
 function tasks(app: App, service: Service): Child {
   const { swarm } = app;
-  const shown = swarm.tasksOf(service.id).filter((task) => isWanted(task) || !hasEnded(task));
+  const isCurrent = (task: Task): boolean => isWanted(task) && (!service.scheduled || task.iteration === service.iteration);
+  const shown = swarm.tasksOf(service.id).filter((task) => isCurrent(task) || !hasEnded(task));
   const columns: Column<Task>[] = [
     { title: "Task", cell: (task) => taskPlace(task, service, swarm.nodes.get(task.node)) },
     { title: "State", cell: (task) => state(taskTone(task), task.state) },
     { title: "Node", class: "short", cell: (task) => nodeOf(app, task) },
     { title: "Since", class: "short", cell: (task) => ago(task.since, app.now) },
+    ...usageColumns(swarm, shown, (task) => task),
     { title: "Image", class: "wide text", cell: (task) => h("code", null, image(task.image)) },
   ];
+  const used = usageText(swarm, shown);
   const isTroubled = troubles(swarm, app.now).some((trouble) => trouble.service === service);
   return h(
     "section",
     { key: "tasks", "aria-labelledby": "tasks" },
     h("h2", { id: "tasks" }, "Tasks"),
+    used && h("p.quiet", { key: "used" }, used),
     shown.length > 0
       ? table(`Tasks of ${service.name}`, columns, shown, (task) => task.id)
-      : h("p", null, service.replicas === 0 ? "The service is scaled to 0." : "It has no tasks."),
+      : h("p", null, service.replicas === 0 && !service.scheduled ? "The service is scaled to 0." : "It has no tasks."),
     isTroubled && h("p", null, link(`#/why/${service.id}`, "Why do some not run?")),
   );
 }
@@ -279,6 +295,10 @@ function nameNetworks(app: App, service: Service): void {
 function follow(app: App): void {
   const shown = app.swarm.services.get(app.path[0] ?? "");
   if (shown) nameNetworks(app, shown);
+  if (shown && app.path[1] !== "log") {
+    followUsage(app, shown.id);
+    followAuthors(app, shown);
+  }
   // A page that is not visible lets go of its connections.
   const isOpen = app.path[1] === "log" && !(document.hidden && app.feed.line !== "live");
   const service = isOpen ? app.swarm.services.get(app.path[0] ?? "") : undefined;

@@ -7,11 +7,13 @@
 import { nodeActions } from "./actions.js";
 import type { App, View } from "./app.js";
 import { type Child, type Described, h } from "./dom.js";
+import { drainMeter, drainSection } from "./drains.js";
 import { capacity, codes, isOpen, isWanted, progress, visibleTasks } from "./facts.js";
 import { flights, land } from "./flight.js";
 import { byName } from "./model.js";
-import type { Node, Service, Task } from "./objects.js";
+import type { Node, Service, Task, Usage } from "./objects.js";
 import { type Column, link, meter, nodeState, state, table, taskName, taskTone } from "./parts.js";
+import { followUsage, usageColumns, usageMeters, usageText } from "./usage.js";
 import { ago, bytes, count, cpus } from "./words.js";
 
 /** How the blocks of a service look, and its place among the others. */
@@ -91,6 +93,7 @@ function reveal(): void {
 
 /** Add the columns that the first view left out, let tasks fly, and keep the picked node in sight. */
 function follow(app: App): void {
+  followUsage(app);
   const picked = app.path[0] ?? "";
   if (picked && picked !== seen) reveal();
   seen = picked;
@@ -139,7 +142,8 @@ function counts(app: App, service: Service): string {
 }
 
 function column(app: App, node: Node, looks: Looks, picked: string): Described {
-  const stamp = `${app.swarm.revisionOf(node.id)} ${picked}`;
+  const [used, drain] = [app.swarm.usage.get(node.id), app.swarm.drains.get(node.id)];
+  const stamp = [app.swarm.revisionOf(node.id), picked, used?.cpus, used?.memory, drain?.left, drain?.most].join();
   const before = kept.get(node.id);
   if (before?.stamp === stamp) return before.column;
   const tasks = app.swarm.tasksOn(node.id);
@@ -156,14 +160,16 @@ function column(app: App, node: Node, looks: Looks, picked: string): Described {
       h("a", { href, "aria-current": current && "true" }, h("bdi", null, node.name)),
       node.leader ? h("span.tag", null, "leader") : node.manager && h("span.tag", null, "manager"),
     ),
-    isOpen(node) ? room(node, tasks) : h("p", null, nodeState(node)),
+    isOpen(node) ? room(node, tasks, used) : h("p", null, nodeState(node)),
+    drain && drainMeter(drain),
     blocks(app, visibleTasks(tasks), looks, picked),
   );
   kept.set(node.id, { stamp, column: made });
   return made;
 }
 
-function room(node: Node, tasks: readonly Task[]): Child {
+function room(node: Node, tasks: readonly Task[], used: Usage | undefined): Child {
+  if (used) return h("div.room", null, usageMeters(capacity(node, tasks), used));
   const { cpus: have, cpusReserved, memory, memoryReserved } = capacity(node, tasks);
   const free = `${cpus(have - cpusReserved)} unreserved`;
   return h(
@@ -236,18 +242,24 @@ function detail(app: App, picked: string): Child {
     { title: "Slot", class: "number wide", cell: (task) => task.slot || "–" },
     { title: "State", cell: (task) => state(taskTone(task), task.state) },
     { title: "Since", class: "short", cell: (task) => ago(task.since, app.now) },
+    ...usageColumns(swarm, tasks, (task) => task),
   ];
   if (tasks.some((task) => task.error)) {
     columns.push({ title: "Message", class: "wide text", cell: (task) => task.error });
   }
   const title = node ? node.name : (service?.name ?? "");
+  const drain = swarm.drains.get(picked);
+  const silence = swarm.usageErrors.get(picked);
+  const used = silence ? `Its use is not known: ${silence}` : usageText(swarm, tasks);
   return h(
     "section.detail",
     { "aria-labelledby": "picked" },
     h("h2", { id: "picked" }, node ? "Node " : "Service ", h("bdi", null, title)),
     h("a.close", { href: "#/topology" }, "Close"),
     node && h("p.quiet", null, describe(node)),
+    used && h("p.quiet", { key: "used" }, used),
     node && nodeActions(app, node),
+    drain && drainSection(app, drain, title),
     service && h("p", null, link(`#/services/${service.id}`, "Updates and log")),
     table(`Tasks of ${title}`, columns, tasks, (task) => task.id),
   );

@@ -232,8 +232,8 @@ var isBroken = (task2) => BROKEN.has(task2.state);
 var isWanted = (task2) => task2.desired === "running" || task2.desired === "ready" || task2.desired === "complete";
 var isHeld = (task2) => !hasEnded(task2) && task2.node !== "";
 function remembered(derive) {
-  const known2 = /* @__PURE__ */ new WeakMap();
-  return (from) => known2.get(from) ?? known2.set(from, derive(from)).get(from);
+  const known3 = /* @__PURE__ */ new WeakMap();
+  return (from) => known3.get(from) ?? known3.set(from, derive(from)).get(from);
 }
 var liveTasks = remembered((tasks2) => {
   const live = tasks2.filter((task2) => task2.desired === "running" || task2.desired === "ready");
@@ -295,9 +295,9 @@ function capacity(node2, tasks2) {
 }
 var lacksEngine = (node2) => Boolean(node2.swarmd) && !node2.engine;
 var isOpen = (node2) => node2.state === "ready" && node2.availability === "active" && !lacksEngine(node2);
-function totalCapacity(swarm) {
+function totalCapacity(swarm, nodes2 = swarm.nodes.values()) {
   const sum = { cpus: 0, cpusReserved: 0, memory: 0, memoryReserved: 0 };
-  for (const node2 of swarm.nodes.values()) {
+  for (const node2 of nodes2) {
     if (!isOpen(node2)) continue;
     const own = capacity(node2, swarm.tasksOn(node2.id));
     for (const name of Object.keys(sum)) sum[name] += own[name];
@@ -347,6 +347,14 @@ var Swarm = class {
   cluster = null;
   /** The nodes' certificates by node id, as far as the daemon tells them. */
   certificates = /* @__PURE__ */ new Map();
+  /** Who is signed in; null if the daemon knows no users. */
+  user = null;
+  /** What nodes and tasks use now, by id, and why a node does not tell. */
+  usage = /* @__PURE__ */ new Map();
+  usageErrors = /* @__PURE__ */ new Map();
+  /** By the id of the node, and of the service. */
+  drains = /* @__PURE__ */ new Map();
+  schedules = /* @__PURE__ */ new Map();
   /** The id of the node whose daemon answers, and what it warns of. */
   self = "";
   warnings = [];
@@ -369,6 +377,10 @@ var Swarm = class {
   /** Return the tasks of a service, the newest of each slot first. The same list until one changes. */
   tasksOf(service2) {
     return this.#byService.get(service2);
+  }
+  /** Return the schedule of a service, if it still has one and that was read. */
+  scheduleOf(service2) {
+    return service2.scheduled ? this.schedules.get(service2.id) : void 0;
   }
   putTask(task2) {
     const before2 = this.tasks.get(task2.id);
@@ -406,8 +418,8 @@ var Swarm = class {
     }
     for (const task2 of tasks2) this.putTask(task2);
   }
-  listNodes(nodes2, asked) {
-    for (const id of replace(this.nodes, nodes2, asked)) {
+  listNodes(nodes2, asked2) {
+    for (const id of replace(this.nodes, nodes2, asked2)) {
       this.#touch(id);
       for (const task2 of this.tasksOn(id)) {
         const judged = this.#judge(task2);
@@ -415,11 +427,11 @@ var Swarm = class {
       }
     }
   }
-  listServices(services2, asked) {
-    replace(this.services, services2, asked);
+  listServices(services2, asked2) {
+    replace(this.services, services2, asked2);
   }
-  listNetworks(networks, asked) {
-    replace(this.networks, networks, asked);
+  listNetworks(networks, asked2) {
+    replace(this.networks, networks, asked2);
   }
   happened(happening) {
     this.happenings.push(happening);
@@ -453,10 +465,10 @@ var Groups = class {
     return sorted;
   }
 };
-function replace(kept2, listed2, asked) {
+function replace(kept2, listed2, asked2) {
   const changed2 = [];
   const found = new Set(listed2.map((item) => item.id));
-  for (const id of asked ?? [...kept2.keys()]) {
+  for (const id of asked2 ?? [...kept2.keys()]) {
     if (!found.has(id) && kept2.delete(id)) changed2.push(id);
   }
   for (const item of listed2) {
@@ -608,7 +620,7 @@ function troubles(swarm, now) {
 var isRunning = (task2) => task2.state === "running" && task2.desired === "running";
 function isMissing(service2, tasks2, now) {
   const { wanted } = progress(service2, tasks2);
-  return tasks2.length === 0 && wanted > 0 && now - service2.updated > PATIENCE;
+  return !service2.scheduled && tasks2.length === 0 && wanted > 0 && now - service2.updated > PATIENCE;
 }
 function slots(tasks2) {
   const newest = [...tasks2].sort((a, b) => b.created - a.created);
@@ -672,8 +684,8 @@ function failure(task2) {
   if (task2.error.includes(": out of memory")) return "It was killed because it ran out of memory.";
   const [, output] = task2.error.split("unhealthy container");
   if (output !== void 0) return sentence(`Its health check failed${output}`);
-  const known2 = EXITS[task2.exit];
-  if (task2.exit !== 0) return `It ended with exit code ${task2.exit}${known2 ? `: ${known2}` : ""}.`;
+  const known3 = EXITS[task2.exit];
+  if (task2.exit !== 0) return `It ended with exit code ${task2.exit}${known3 ? `: ${known3}` : ""}.`;
   return task2.error ? sentence(task2.error) : "It ended, although it should run.";
 }
 var ofTask = (why) => why.replace(/^Its /, "A task's ").replace(/^It /, "A task ");
@@ -727,6 +739,7 @@ function notices(swarm, now, ours) {
     ...swarm.lost ? [{ level: "bad", text: sentence(swarm.lost) }] : [],
     ...aboutManagers(swarm),
     ...aboutNodes(swarm, ours),
+    ...aboutDrains(swarm),
     ...aboutServices(swarm, now),
     ...aboutNodeCertificates(swarm, now),
     ...aboutCertificates(swarm, now),
@@ -780,6 +793,23 @@ function aboutNodes(swarm, ours) {
   }
   return found;
 }
+function aboutDrains(swarm) {
+  return [...swarm.drains.values()].map(({ node: node2, left, moving, timedOut, tasks: tasks2 }) => {
+    const blocked = tasks2.filter((task2) => task2.state === "blocked");
+    const [first] = blocked;
+    const text2 = [
+      `${swarm.nodes.get(node2)?.name ?? node2} is being drained: ${count(left, "task")} left, ${moving} moving.`,
+      first && `${list(blocked.map(({ name }) => name))} cannot move. ${sentence(first.reason)}`,
+      timedOut && "Its time limit has passed."
+    ];
+    return { level: first || timedOut ? "warn" : "note", text: text2.filter(Boolean).join(" "), href: `#/topology/${node2}` };
+  });
+}
+function aboutSchedule(name, { error, runs }) {
+  if (error) return `${name} does not run. ${sentence(error)}`;
+  const last3 = runs.find((run) => run.result === "complete" || run.result === "failed");
+  return last3?.result === "failed" ? `The last run of ${name} failed. ${last3.error && sentence(last3.error)}`.trim() : "";
+}
 function aboutServices(swarm, now) {
   const found = [];
   const troubled = new Map(troubles(swarm, now).map((trouble) => [trouble.service.id, trouble]));
@@ -788,7 +818,11 @@ function aboutServices(swarm, now) {
     const trouble = troubled.get(service2.id);
     const tasks2 = swarm.tasksOf(service2.id);
     const { running: running2, wanted } = progress(service2, tasks2);
-    if (state2 === "paused" || state2 === "rollback_paused") {
+    const schedule2 = swarm.scheduleOf(service2);
+    const failure2 = schedule2 && aboutSchedule(service2.name, schedule2);
+    if (failure2) {
+      found.push({ level: "warn", text: failure2, href: `#/services/${service2.id}` });
+    } else if (state2 === "paused" || state2 === "rollback_paused") {
       const what = state2 === "paused" ? "update" : "rollback";
       const text2 = `The ${what} of ${service2.name} is paused. ${pauseCause(service2, tasks2)}`;
       found.push({ level: "bad", text: text2, href: `#/services/${service2.id}` });
@@ -836,7 +870,8 @@ function taskCounts(swarm) {
     const own = progress(service2, tasks2);
     const isJob = service2.mode.endsWith("job");
     sum.running += isJob ? tasks2.filter((task2) => task2.state === "running").length : own.running;
-    sum.wanted += isJob ? own.wanted - own.running : own.wanted;
+    if (service2.scheduled) sum.wanted += tasks2.filter((task2) => isWanted(task2) && !hasEnded(task2)).length;
+    else sum.wanted += isJob ? own.wanted - own.running : own.wanted;
   }
   return sum;
 }
@@ -974,17 +1009,22 @@ function set(element2, name, before2, after) {
 var objects_exports = {};
 __export(objects_exports, {
   cluster: () => cluster,
+  drain: () => drain,
   items: () => items,
   network: () => network,
   node: () => node,
   number: () => number,
   port: () => port,
   row: () => row,
+  schedule: () => schedule,
   service: () => service,
+  strings: () => strings,
   sub: () => sub,
   task: () => task,
   text: () => text,
-  time: () => time2
+  time: () => time2,
+  usage: () => usage,
+  user: () => user
 });
 var sub = (value, name) => {
   const found = value?.[name];
@@ -1002,6 +1042,7 @@ var items = (value, name) => {
   const found = value[name];
   return Array.isArray(found) ? found : [];
 };
+var strings = (value, name) => items(value, name).map(String);
 function time2(value, name) {
   const found = text(value, name);
   return found === "" || found.startsWith("0001-") ? 0 : Date.parse(found) || 0;
@@ -1013,7 +1054,7 @@ function node(json) {
   const status = sub(json, "Status");
   const manager2 = sub(json, "ManagerStatus");
   const platform = sub(description, "Platform");
-  const resources2 = sub(description, "Resources");
+  const resources3 = sub(description, "Resources");
   const tls = sub(description, "TLSInfo");
   const engine = sub(description, "Engine");
   const id = text(json, "ID");
@@ -1025,12 +1066,13 @@ function node(json) {
     leader: manager2["Leader"] === true,
     reachability: text(manager2, "Reachability"),
     availability: text(spec, "Availability") || "active",
+    draining: text(spec, "Availability") === "pause" && "swarmd.drain" in sub(spec, "Labels"),
     state: text(status, "State") || "unknown",
     message: text(status, "Message"),
     address: text(status, "Addr"),
     managerAddress: text(manager2, "Addr"),
-    cpus: number(resources2, "NanoCPUs"),
-    memory: number(resources2, "MemoryBytes"),
+    cpus: number(resources3, "NanoCPUs"),
+    memory: number(resources3, "MemoryBytes"),
     platform: [text(platform, "OS"), text(platform, "Architecture")].filter(Boolean).join(" "),
     engine: text(engine, "EngineVersion"),
     swarmd: text(sub(engine, "Labels"), "swarmd.version"),
@@ -1052,6 +1094,7 @@ function service(json) {
     version: version(json),
     name: text(spec, "Name"),
     ...mode(sub(spec, "Mode")),
+    scheduled: "Schedule" in json,
     iteration: number(sub(sub(json, "JobStatus"), "JobIteration"), "Index"),
     image: text(sub(template, "ContainerSpec"), "Image"),
     ports: items(endpoint, "Ports").map(port),
@@ -1151,17 +1194,59 @@ function network(json) {
 function cluster(json) {
   const spec = sub(json, "Spec");
   const tls = sub(json, "TLSInfo");
-  const tokens2 = sub(json, "JoinTokens");
   return {
     id: text(json, "ID"),
+    version: version(json),
     created: time2(json, "CreatedAt"),
     root: text(tls, "TrustRoot"),
     issuer: text(tls, "CertIssuerPublicKey") + text(tls, "CertIssuerSubject"),
     rotating: json["RootRotationInProgress"] === true,
     certificateLife: number(sub(spec, "CAConfig"), "NodeCertExpiry") / 1e6,
-    locked: sub(spec, "EncryptionConfig")["AutoLockManagers"] === true,
-    workerToken: text(tokens2, "Worker"),
-    managerToken: text(tokens2, "Manager")
+    locked: sub(spec, "EncryptionConfig")["AutoLockManagers"] === true
+  };
+}
+function user(json) {
+  return { name: text(json, "Name"), role: text(json, "Role"), stacks: strings(json, "Stacks") };
+}
+function usage(json) {
+  return { cpus: number(json, "NanoCPUs"), memory: number(json, "MemoryBytes") };
+}
+function drain(json, before2) {
+  const [node2, left] = [text(json, "NodeID"), number(json, "Left")];
+  return {
+    node: node2,
+    deadline: time2(json, "Deadline"),
+    timedOut: json["TimedOut"] === true,
+    left,
+    most: Math.max(left, before2.get(node2)?.most ?? 0),
+    moving: number(json, "Moving"),
+    tasks: items(json, "Tasks").map((task2) => ({
+      id: text(task2, "ID"),
+      name: text(task2, "Name"),
+      service: text(task2, "ServiceID"),
+      state: text(task2, "State"),
+      reason: text(task2, "Reason")
+    }))
+  };
+}
+function schedule(json) {
+  return {
+    service: text(json, "ServiceID"),
+    expression: text(json, "Expression"),
+    zone: text(json, "TimeZone"),
+    overlap: text(json, "Overlap"),
+    next: time2(json, "NextRun"),
+    error: text(json, "Error"),
+    skipped: time2(sub(json, "LastSkipped"), "At"),
+    skipReason: text(sub(json, "LastSkipped"), "Reason"),
+    runs: items(json, "Runs").map((run) => ({
+      iteration: number(run, "Iteration"),
+      trigger: text(run, "Trigger"),
+      started: time2(run, "StartedAt"),
+      ended: time2(run, "EndedAt"),
+      result: text(run, "Result"),
+      error: text(run, "Error")
+    }))
   };
 }
 
@@ -1240,6 +1325,7 @@ function nodeState(node2) {
   if (node2.state !== "ready") {
     return state(node2.state === "down" ? "bad" : "warn", node2.state);
   }
+  if (node2.draining) return state("busy", "draining");
   if (node2.availability === "drain") return state("idle", "drained");
   if (node2.availability === "pause") return state("idle", "paused");
   return lacksEngine(node2) ? state("idle", "no engine") : state("good", "ready");
@@ -1258,260 +1344,6 @@ function taskName(task2, service2, node2) {
   const own = service2?.name ?? "(removed service)";
   return `${own}${hasSlot(task2, service2) ? "." : " on "}${taskPlace(task2, service2, node2)}`;
 }
-
-// src/audit.ts
-var SHOWN_MAX = 200;
-var KEPT_MAX = 5e3;
-var PAUSE = 3e3;
-var filter = "";
-var source = "";
-var log = [];
-var cursor = "";
-var problem = "";
-var refusal = "";
-var reading = false;
-var nextReading = 0;
-function show(app) {
-  const all = entries(app.swarm);
-  const found = matching(all, filter, source);
-  const columns2 = [
-    { title: "Time", cell: (entry2) => h("time", { datetime: new Date(entry2.time).toISOString() }, clock(entry2.time, app.now)) },
-    { title: "What", cell: (entry2) => entry2.result ? state("bad", `${entry2.action} ${entry2.result}`) : entry2.action },
-    { title: "Details", class: "text", cell: (entry2) => entry2.detail },
-    { title: "From", class: "wide", cell: (entry2) => entry2.source === "audit" ? "audit log" : "events" }
-  ];
-  const shown2 = found.slice(0, SHOWN_MAX);
-  const number3 = found.length > shown2.length ? `The newest ${shown2.length} of ${found.length}` : `${found.length} of ${all.length}`;
-  return [
-    h("h1", null, "Audit and events"),
-    search(app),
-    (problem || refusal) && h("p.problem", null, problem || refusal),
-    !app.feed.ours && h("p.quiet", null, "Stock engines keep no audit log, so these are their events."),
-    h("p.quiet", { role: "status" }, `${number3} shown.`),
-    shown2.length > 0 ? table("Audit and events", columns2, shown2, (entry2) => entry2.key) : empty(all.length > 0 ? "Nothing matches" : "Nothing happened since yesterday", all.length > 0 && "Remove a word from the filter.")
-  ];
-}
-function search(app) {
-  const typed = (event) => {
-    filter = event.target.value;
-    app.refresh();
-  };
-  const chosen = (event) => {
-    source = event.target.value;
-    app.refresh();
-  };
-  const sources = [["", "Everything"], ["audit", "Audit log"], ["event", "Events"]];
-  return h(
-    "div.fields",
-    { role: "search" },
-    h(
-      "label",
-      null,
-      h("span", null, "Filter"),
-      h("input", { type: "search", name: "filter", value: filter, oninput: typed, placeholder: "node join refused", autocomplete: "off" })
-    ),
-    h(
-      "label",
-      null,
-      h("span", null, "Show"),
-      h("select", { name: "source", onchange: chosen }, sources.map(([value, words2]) => h("option", { value, selected: value === source }, words2)))
-    )
-  );
-}
-function matching(all, asked, from) {
-  const words2 = asked.toLowerCase().split(/\s+/).filter(Boolean);
-  return all.filter((entry2) => {
-    const line = `${entry2.action} ${entry2.result} ${entry2.detail}`.toLowerCase();
-    return (from === "" || from === entry2.source) && words2.every((word) => line.includes(word));
-  });
-}
-function entries(swarm) {
-  const events = swarm.happenings.map((event) => ({
-    key: `event ${event.time} ${event.id} ${event.action}`,
-    time: event.time,
-    source: "event",
-    action: `${event.kind} ${event.action}`,
-    result: "",
-    detail: [event.name || event.id.slice(0, 12), event.detail].filter(Boolean).join(", ")
-  }));
-  return [...log.map((entry2) => audited(entry2, swarm)), ...events].sort((a, b) => b.time - a.time);
-}
-function audited(entry2, swarm) {
-  const named = (id) => swarm.nodes.get(id)?.name ?? id;
-  const by = text(entry2, "User") || named(text(entry2, "By"));
-  const address = text(entry2, "Address");
-  const node2 = text(entry2, "Node");
-  const result = text(entry2, "Result");
-  const object = text(entry2, "ObjectName") || node2 && named(node2);
-  return {
-    key: `audit ${text(entry2, "ID")}`,
-    time: time2(entry2, "Time"),
-    source: "audit",
-    action: text(entry2, "Action"),
-    result: result === "ok" ? "" : result,
-    detail: [object, text(entry2, "Detail"), by && `by ${by}`, address && `from ${address}`].filter(Boolean).join(", ")
-  };
-}
-async function read2(app) {
-  reading = true;
-  try {
-    const answer = await app.api.get("/swarmd/audit", cursor ? { after: cursor } : { verify: "true" });
-    cursor = text(answer, "Cursor");
-    const known2 = new Map(log.map((entry2) => [text(entry2, "ID"), entry2]));
-    for (const entry2 of items(answer, "Entries")) {
-      if (!known2.has(text(entry2, "ID")) || text(entry2, "User")) known2.set(text(entry2, "ID"), entry2);
-    }
-    log = [...known2.values()].slice(-KEPT_MAX);
-    const problems = answer["Problems"];
-    const changed2 = Array.isArray(problems) && problems.length > 0;
-    if (changed2) problem = `The audit log was changed: ${problems.join(", ")}`;
-    const warnings = answer["Warnings"];
-    refusal = Array.isArray(warnings) ? warnings.join("; ") : "";
-  } catch (error) {
-    refusal = error instanceof Error ? error.message : String(error);
-  }
-  reading = false;
-  nextReading = Date.now() + PAUSE;
-  app.refresh();
-  window.setTimeout(() => app.refresh(), PAUSE);
-}
-function follow(app) {
-  if (app.feed.ours && !reading && app.now >= nextReading) void read2(app);
-}
-var AUDIT = { title: "Audit and events", show, follow };
-
-// src/cluster.ts
-var MINUTE = 6e4;
-var readAt = 0;
-function show2(app) {
-  const found = notices(app.swarm, app.now, app.feed.ours);
-  return [
-    h("h1", null, "Cluster"),
-    figures(app),
-    h("section", { "aria-labelledby": "attention" }, attention(found)),
-    h("section", { "aria-labelledby": "nodes" }, h("h2", { id: "nodes" }, "Nodes"), nodes(app)),
-    h("section", { "aria-labelledby": "security" }, certificates(app))
-  ];
-}
-function figures(app) {
-  const { swarm } = app;
-  const { managers, spare } = quorum(swarm.nodes.values());
-  const all = [...swarm.nodes.values()];
-  const tasks2 = taskCounts(swarm);
-  const { cpus: have, cpusReserved, memory, memoryReserved } = totalCapacity(swarm);
-  const open = all.filter(isOpen).length;
-  const lose = spare < 0 ? "no majority" : spare === 0 ? "none may be lost" : `${spare} may be lost`;
-  return h(
-    "div.figures",
-    null,
-    figure("Managers", String(managers), lose),
-    figure("Nodes", String(all.length), count(open, "takes tasks", "take tasks")),
-    figure("Services", String(swarm.services.size), count(swarm.networks.size, "network")),
-    figure("Tasks running", `${tasks2.running}`, `of ${tasks2.wanted} wanted`),
-    h(
-      "div.figure.room",
-      null,
-      h("h2", null, "Reserved"),
-      meter("CPUs", cpusReserved, have, `${cpus(cpusReserved)} of ${cpus(have)}`),
-      meter("Memory", memoryReserved, memory, `${bytes(memoryReserved)} of ${bytes(memory)}`)
-    )
-  );
-}
-function figure(title, number3, text2) {
-  return h("div.figure", null, h("h2", null, title), h("p.big", null, number3), h("p", null, text2));
-}
-function attention(found) {
-  const serious = found.filter((notice) => notice.level !== "note").length;
-  const title = serious === 0 ? "Nothing needs attention" : `${count(serious, "thing needs", "things need")} attention`;
-  const words2 = { bad: "Problem", warn: "Warning", note: "Note" };
-  return [
-    h("h2", { id: "attention" }, title),
-    h(
-      "ul.notices",
-      null,
-      found.map(
-        ({ level, text: text2, href }) => h(
-          "li",
-          { class: level, key: text2 },
-          h("span.state", { class: level === "note" ? "idle" : level }, words2[level]),
-          h("span.text", null, text2),
-          href && h("a", { href, "aria-label": `Details: ${text2}` }, "Details")
-        )
-      )
-    )
-  ];
-}
-var rank = (node2) => node2.leader ? 0 : node2.manager ? 1 : 2;
-function nodes(app) {
-  const { swarm } = app;
-  const rows = byName(swarm.nodes).sort((a, b) => rank(a) - rank(b));
-  const columns2 = [
-    { title: "Name", cell: (node2) => link(`#/topology/${node2.id}`, node2.name) },
-    { title: "State", cell: nodeState },
-    { title: "Role", cell: role },
-    {
-      title: "Tasks",
-      class: "number",
-      cell: (node2) => swarm.tasksOn(node2.id).filter((task2) => !hasEnded(task2)).length
-    },
-    { title: "CPUs", class: "number wide", cell: (node2) => node2.cpus ? cpus(node2.cpus) : "\u2013" },
-    { title: "Memory", class: "number wide", cell: (node2) => node2.memory ? bytes(node2.memory) : "\u2013" },
-    { title: "Address", class: "wide", cell: (node2) => h("code", null, node2.address) },
-    { title: "Engine", class: "wide", cell: (node2) => node2.engine || "\u2013" },
-    { title: "swarmd", class: "wide", cell: (node2) => node2.swarmd || "\u2013" }
-  ];
-  return table("Nodes", columns2, rows, (node2) => node2.id);
-}
-function role(node2) {
-  if (node2.leader) return h("strong", null, "leader");
-  if (!node2.manager) return "worker";
-  return node2.reachability === "unreachable" ? state("bad", "manager, unreachable") : "manager";
-}
-function certificates(app) {
-  const { cluster: cluster2, nodes: all, certificates: known2 } = app.swarm;
-  if (!cluster2) return null;
-  const end = validity(cluster2.root)?.end ?? 0;
-  const [first] = [...known2].filter(([id]) => all.has(id)).sort(([, a], [, b]) => a.end - b.end);
-  const life = `valid for ${span(cluster2.certificateLife)}, renewed by the nodes in time`;
-  const old = [...all.values()].filter((node2) => node2.issuer && node2.issuer !== cluster2.issuer);
-  const issued = old.length > 0 ? `${count(old.length, "node")} with a certificate of an older root` : "";
-  return [
-    h("h2", { id: "security" }, "Certificates and keys"),
-    facts(
-      ["Root certificate", end && `valid until ${day(end)}, ${span(end - app.now)} from now`],
-      ["Replacement of the root", cluster2.rotating ? state("busy", "in progress") : ""],
-      ["Nodes' certificates", app.feed.ours ? life : `${life}; stock engines do not tell when each ends`],
-      ["The first of them to end", first && `${day(first[1].end)}, of ${all.get(first[0])?.name}`],
-      ["Older certificates", issued],
-      ["Managers after a restart", cluster2.locked ? "need the unlock key" : "start without a key"],
-      ["Swarm", h("code", null, cluster2.id)]
-    )
-  ];
-}
-async function read3(app) {
-  readAt = app.now;
-  const found = await app.api.get("/swarmd/certificates").catch(() => ({}));
-  const known2 = /* @__PURE__ */ new Map();
-  for (const [id, pem] of Object.entries(found)) {
-    const own = validity(String(pem));
-    if (own) known2.set(id, own);
-  }
-  app.swarm.certificates = known2;
-  app.refresh();
-}
-function follow2(app) {
-  const pause = Math.max(MINUTE, Math.min(60 * MINUTE, (app.swarm.cluster?.certificateLife ?? 0) / 20));
-  if (app.feed.ours && app.now - readAt > pause) void read3(app);
-}
-var CLUSTER = { title: "Cluster", show: show2, follow: follow2 };
-
-// src/history.ts
-var history_exports = {};
-__export(history_exports, {
-  differences: () => differences,
-  eventText: () => eventText,
-  moments: () => moments
-});
 
 // src/settings.ts
 var settings_exports = {};
@@ -1608,7 +1440,427 @@ function resources(json) {
   return [nanos && `${nanos / 1e9} CPU`, memory && `${bytes(memory)} of memory`].filter(Boolean).join(", ");
 }
 
+// src/rights.ts
+var isAdmin = ({ swarm }) => !swarm.user || swarm.user.role === "admin";
+var mayAdminister = (app) => app.api.session.changes && isAdmin(app);
+function mayChange(app, service2) {
+  const { user: user2 } = app.swarm;
+  const isOwn = user2?.role === "deployer" && user2.stacks.includes(stackOf(service2.spec));
+  return app.api.session.changes && (isAdmin(app) || isOwn);
+}
+function roleText({ role: role2, stacks }) {
+  return role2 === "deployer" && stacks.length > 0 ? `deployer of ${list(stacks)}` : role2;
+}
+
+// src/audit.ts
+var SHOWN_MAX = 200;
+var KEPT_MAX = 5e3;
+var PAUSE = 3e3;
+var filter = "";
+var source = "";
+var log = [];
+var cursor = "";
+var problem = "";
+var refusal = "";
+var reading = false;
+var nextReading = 0;
+function show(app) {
+  const all = entries(app.swarm);
+  const found = matching(all, filter, source);
+  const columns2 = [
+    { title: "Time", cell: (entry2) => h("time", { datetime: new Date(entry2.time).toISOString() }, clock(entry2.time, app.now)) },
+    { title: "What", cell: (entry2) => entry2.result ? state("bad", `${entry2.action} ${entry2.result}`) : entry2.action },
+    { title: "Details", class: "text", cell: (entry2) => entry2.detail },
+    { title: "From", class: "wide", cell: (entry2) => entry2.source === "audit" ? "audit log" : "events" }
+  ];
+  const shown2 = found.slice(0, SHOWN_MAX);
+  const number3 = found.length > shown2.length ? `The newest ${shown2.length} of ${found.length}` : `${found.length} of ${all.length}`;
+  return [
+    h("h1", null, "Audit and events"),
+    search(app),
+    (problem || refusal) && h("p.problem", null, problem || refusal),
+    !app.feed.ours && h("p.quiet", null, "Stock engines keep no audit log, so these are their events."),
+    !isAdmin(app) && h("p.quiet", null, "Only admins read the audit log, so these are the events. Each service shows who changed it."),
+    h("p.quiet", { role: "status" }, `${number3} shown.`),
+    shown2.length > 0 ? table("Audit and events", columns2, shown2, (entry2) => entry2.key) : empty(all.length > 0 ? "Nothing matches" : "Nothing happened since yesterday", all.length > 0 && "Remove a word from the filter.")
+  ];
+}
+function search(app) {
+  const typed = (event) => {
+    filter = event.target.value;
+    app.refresh();
+  };
+  const chosen = (event) => {
+    source = event.target.value;
+    app.refresh();
+  };
+  const sources = [["", "Everything"], ["audit", "Audit log"], ["event", "Events"]];
+  return h(
+    "div.fields",
+    { role: "search" },
+    h(
+      "label",
+      null,
+      h("span", null, "Filter"),
+      h("input", { type: "search", name: "filter", value: filter, oninput: typed, placeholder: "node join refused", autocomplete: "off" })
+    ),
+    h(
+      "label",
+      null,
+      h("span", null, "Show"),
+      h("select", { name: "source", onchange: chosen }, sources.map(([value, words2]) => h("option", { value, selected: value === source }, words2)))
+    )
+  );
+}
+function matching(all, asked2, from) {
+  const words2 = asked2.toLowerCase().split(/\s+/).filter(Boolean);
+  return all.filter((entry2) => {
+    const line = `${entry2.action} ${entry2.result} ${entry2.detail}`.toLowerCase();
+    return (from === "" || from === entry2.source) && words2.every((word) => line.includes(word));
+  });
+}
+function entries(swarm) {
+  const events = swarm.happenings.map((event) => ({
+    key: `event ${event.time} ${event.id} ${event.action}`,
+    time: event.time,
+    source: "event",
+    action: `${event.kind} ${event.action}`,
+    result: "",
+    detail: [event.name || event.id.slice(0, 12), event.detail].filter(Boolean).join(", ")
+  }));
+  return [...log.map((entry2) => audited(entry2, swarm)), ...events].sort((a, b) => b.time - a.time);
+}
+function audited(entry2, swarm) {
+  const named = (id) => swarm.nodes.get(id)?.name ?? id;
+  const by = text(entry2, "User") || named(text(entry2, "By"));
+  const address = text(entry2, "Address");
+  const node2 = text(entry2, "Node");
+  const result = text(entry2, "Result");
+  const object = text(entry2, "ObjectName") || node2 && named(node2);
+  return {
+    key: `audit ${text(entry2, "ID")}`,
+    time: time2(entry2, "Time"),
+    source: "audit",
+    action: text(entry2, "Action"),
+    result: result === "ok" ? "" : result,
+    detail: [object, text(entry2, "Detail"), by && `by ${by}`, address && `from ${address}`].filter(Boolean).join(", ")
+  };
+}
+async function read2(app) {
+  reading = true;
+  try {
+    const answer = await app.api.get("/swarmd/audit", cursor ? { after: cursor } : { verify: "true" });
+    cursor = text(answer, "Cursor");
+    const known3 = new Map(log.map((entry2) => [text(entry2, "ID"), entry2]));
+    for (const entry2 of items(answer, "Entries")) {
+      if (!known3.has(text(entry2, "ID")) || text(entry2, "User")) known3.set(text(entry2, "ID"), entry2);
+    }
+    log = [...known3.values()].slice(-KEPT_MAX);
+    const problems = answer["Problems"];
+    const changed2 = Array.isArray(problems) && problems.length > 0;
+    if (changed2) problem = `The audit log was changed: ${problems.join(", ")}`;
+    const warnings = answer["Warnings"];
+    refusal = Array.isArray(warnings) ? warnings.join("; ") : "";
+  } catch (error) {
+    refusal = error instanceof Error ? error.message : String(error);
+  }
+  reading = false;
+  nextReading = Date.now() + PAUSE;
+  app.refresh();
+  window.setTimeout(() => app.refresh(), PAUSE);
+}
+function follow(app) {
+  if (app.feed.ours && isAdmin(app) && !reading && app.now >= nextReading) void read2(app);
+}
+var AUDIT = { title: "Audit and events", show, follow };
+
+// src/poll.ts
+var RETRY_MILLISECONDS = 15e3;
+var Poll = class {
+  /** `take` gets each response, or null after an error, and returns the milliseconds until the next read. */
+  constructor(take) {
+    this.take = take;
+  }
+  take;
+  #subject = "";
+  #due = 0;
+  #isReading = false;
+  #timer = 0;
+  /** Read if it is time, and at once if `subject` is a new one. Call it after each `show`. */
+  follow(app, subject, read6) {
+    if (!app.feed.ours || app.feed.line !== "live" || document.hidden || this.#isReading) return;
+    if (subject === this.#subject && performance.now() < this.#due) return;
+    this.#subject = subject;
+    this.#isReading = true;
+    void read6().catch(() => null).then((response) => {
+      const wanted = this.take(app, response);
+      const pause = response ? wanted : RETRY_MILLISECONDS;
+      this.#isReading = false;
+      this.#due = performance.now() + pause - 1;
+      window.clearTimeout(this.#timer);
+      this.#timer = window.setTimeout(() => app.refresh(), pause);
+      app.refresh();
+    });
+  }
+};
+
+// src/usage.ts
+var PAUSE_MILLISECONDS = 5e3;
+var TASK_MILLISECONDS = 5;
+var STALE_MILLISECONDS = 6e4;
+var RESOURCES = [
+  { name: "cpus", title: "CPUs", words: (nanos) => nanos < 1e9 ? String(Math.round(nanos / 1e7) / 100) : cpus(nanos) },
+  { name: "memory", title: "Memory", words: bytes }
+];
+var readAt = 0;
+var poll = new Poll(({ swarm }, response) => {
+  const [nodes2, tasks2] = [items(response ?? {}, "Nodes"), items(response ?? {}, "Tasks")];
+  const entry2 = (json) => [text(json, "ID"), usage(json)];
+  const silent = nodes2.filter((node2) => text(node2, "Error"));
+  swarm.usage = new Map([...nodes2.filter((node2) => !text(node2, "Error")), ...tasks2].map(entry2));
+  swarm.usageErrors = new Map(silent.map((node2) => [text(node2, "ID"), text(node2, "Error")]));
+  readAt = Date.now();
+  return PAUSE_MILLISECONDS + TASK_MILLISECONDS * tasks2.length;
+});
+function followUsage(app, service2 = "") {
+  if (app.swarm.usage.size > 0 && app.now - readAt > STALE_MILLISECONDS + TASK_MILLISECONDS * app.swarm.usage.size) {
+    app.swarm.usage = /* @__PURE__ */ new Map();
+    app.refresh();
+  }
+  poll.follow(app, service2 || "all", () => app.api.get("/swarmd/stats", service2 ? { service: service2 } : {}));
+}
+function totalUsage(swarm, objects) {
+  const found = objects.flatMap(({ id }) => swarm.usage.get(id) ?? []);
+  if (found.length === 0) return void 0;
+  return found.reduce((sum, one2) => ({ cpus: sum.cpus + one2.cpus, memory: sum.memory + one2.memory }));
+}
+function usageMeters(capacity2, used) {
+  return RESOURCES.map(({ name, title, words: words2 }) => {
+    const [whole, reserved] = [capacity2[name], capacity2[`${name}Reserved`]];
+    return h(
+      "div.usage",
+      { key: name },
+      meter(title, used[name], whole, `${words2(used[name])} used`),
+      meter(`of ${words2(whole)}`, reserved, whole, `${words2(reserved)} reserved`)
+    );
+  });
+}
+function usageColumns(swarm, rows, reservedBy) {
+  if (!rows.some(({ id }) => swarm.usage.has(id))) return [];
+  return RESOURCES.map(({ name, title, words: words2 }) => ({
+    title: `${title} used`,
+    class: "number short wide",
+    cell: (row2) => {
+      const [used, reserved] = [swarm.usage.get(row2.id), reservedBy(row2)[name]];
+      return [
+        used ? words2(used[name]) : h("span", { title: swarm.usageErrors.get(row2.id) }, "\u2013"),
+        reserved > 0 && h("span.quiet", null, ` (${words2(reserved)} reserved)`)
+      ];
+    }
+  }));
+}
+function usageText(swarm, tasks2) {
+  const running2 = tasks2.filter((task2) => task2.state === "running");
+  const known3 = running2.filter(({ id }) => swarm.usage.has(id));
+  const used = totalUsage(swarm, known3);
+  if (!used) return "";
+  const [processors, memory] = RESOURCES.map(({ name, words: words2 }) => {
+    const reserved = known3.reduce((sum, task2) => sum + task2[name], 0);
+    return `${words2(used[name])} ${name === "cpus" ? "CPUs" : "of memory"} (${reserved ? words2(reserved) : "none"} reserved)`;
+  });
+  const part = known3.length < running2.length ? ` by the ${known3.length} of ${running2.length} tasks that report it` : "";
+  return `In use${part}: ${processors} and ${memory}.`;
+}
+
+// src/cluster.ts
+var MINUTE = 6e4;
+var readAt2 = 0;
+function show2(app) {
+  const found = notices(app.swarm, app.now, app.feed.ours);
+  return [
+    h("h1", null, "Cluster"),
+    figures(app),
+    h("section", { "aria-labelledby": "attention" }, attention(found)),
+    h("section", { "aria-labelledby": "nodes" }, h("h2", { id: "nodes" }, "Nodes"), nodes(app)),
+    h("section", { "aria-labelledby": "security" }, certificates(app))
+  ];
+}
+function figures(app) {
+  const { swarm } = app;
+  const { managers, spare } = quorum(swarm.nodes.values());
+  const all = [...swarm.nodes.values()];
+  const tasks2 = taskCounts(swarm);
+  const open = all.filter(isOpen).length;
+  const lose = spare < 0 ? "no majority" : spare === 0 ? "none may be lost" : `${spare} may be lost`;
+  return h(
+    "div.figures",
+    null,
+    figure("Managers", String(managers), lose),
+    figure("Nodes", String(all.length), count(open, "takes tasks", "take tasks")),
+    figure("Services", String(swarm.services.size), count(swarm.networks.size, "network")),
+    figure("Tasks running", `${tasks2.running}`, `of ${tasks2.wanted} wanted`),
+    h("div.figure.room", null, resources2(app, all.filter(isOpen)))
+  );
+}
+function resources2({ swarm }, open) {
+  const reporting = open.filter(({ id }) => swarm.usage.has(id));
+  const used = totalUsage(swarm, reporting);
+  if (used) {
+    const part = reporting.length < open.length ? ` on the ${reporting.length} of ${open.length} nodes that report use` : "";
+    return [h("h2", null, `Used and reserved${part}`), h("div.pair", null, usageMeters(totalCapacity(swarm, reporting), used))];
+  }
+  const { cpus: have, cpusReserved, memory, memoryReserved } = totalCapacity(swarm);
+  return [
+    h("h2", null, "Reserved"),
+    meter("CPUs", cpusReserved, have, `${cpus(cpusReserved)} of ${cpus(have)}`),
+    meter("Memory", memoryReserved, memory, `${bytes(memoryReserved)} of ${bytes(memory)}`)
+  ];
+}
+function figure(title, number3, text2) {
+  return h("div.figure", null, h("h2", null, title), h("p.big", null, number3), h("p", null, text2));
+}
+function attention(found) {
+  const serious = found.filter((notice) => notice.level !== "note").length;
+  const title = serious === 0 ? "Nothing needs attention" : `${count(serious, "thing needs", "things need")} attention`;
+  const words2 = { bad: "Problem", warn: "Warning", note: "Note" };
+  return [
+    h("h2", { id: "attention" }, title),
+    h(
+      "ul.notices",
+      null,
+      found.map(
+        ({ level, text: text2, href }) => h(
+          "li",
+          { class: level, key: text2 },
+          h("span.state", { class: level === "note" ? "idle" : level }, words2[level]),
+          h("span.text", null, text2),
+          href && h("a", { href, "aria-label": `Details: ${text2}` }, "Details")
+        )
+      )
+    )
+  ];
+}
+var rank = (node2) => node2.leader ? 0 : node2.manager ? 1 : 2;
+function nodes(app) {
+  const { swarm } = app;
+  const rows = byName(swarm.nodes).sort((a, b) => rank(a) - rank(b));
+  const columns2 = [
+    { title: "Name", cell: (node2) => link(`#/topology/${node2.id}`, node2.name) },
+    { title: "State", cell: nodeState },
+    { title: "Role", cell: role },
+    {
+      title: "Tasks",
+      class: "number",
+      cell: (node2) => swarm.tasksOn(node2.id).filter((task2) => !hasEnded(task2)).length
+    },
+    ...usageColumns(swarm, rows, (node2) => {
+      const { cpusReserved, memoryReserved } = capacity(node2, swarm.tasksOn(node2.id));
+      return { cpus: cpusReserved, memory: memoryReserved };
+    }),
+    { title: "CPUs", class: "number wide", cell: (node2) => node2.cpus ? cpus(node2.cpus) : "\u2013" },
+    { title: "Memory", class: "number short wide", cell: (node2) => node2.memory ? bytes(node2.memory) : "\u2013" },
+    { title: "Address", class: "wide", cell: (node2) => h("code", null, node2.address) },
+    { title: "Engine", class: "wide", cell: (node2) => node2.engine || "\u2013" },
+    { title: "swarmd", class: "wide", cell: (node2) => node2.swarmd || "\u2013" }
+  ];
+  return table("Nodes", columns2, rows, (node2) => node2.id);
+}
+function role(node2) {
+  if (node2.leader) return h("strong", null, "leader");
+  if (!node2.manager) return "worker";
+  return node2.reachability === "unreachable" ? state("bad", "manager, unreachable") : "manager";
+}
+function certificates(app) {
+  const { cluster: cluster2, nodes: all, certificates: known3 } = app.swarm;
+  if (!cluster2) return null;
+  const end = validity(cluster2.root)?.end ?? 0;
+  const [first] = [...known3].filter(([id]) => all.has(id)).sort(([, a], [, b]) => a.end - b.end);
+  const life = `valid for ${span(cluster2.certificateLife)}, renewed by the nodes in time`;
+  const old = [...all.values()].filter((node2) => node2.issuer && node2.issuer !== cluster2.issuer);
+  const issued = old.length > 0 ? `${count(old.length, "node")} with a certificate of an older root` : "";
+  return [
+    h("h2", { id: "security" }, "Certificates and keys"),
+    facts(
+      ["Root certificate", end && `valid until ${day(end)}, ${span(end - app.now)} from now`],
+      ["Replacement of the root", cluster2.rotating ? state("busy", "in progress") : ""],
+      ["Nodes' certificates", app.feed.ours ? life : `${life}; stock engines do not tell when each ends`],
+      ["The first of them to end", first && `${day(first[1].end)}, of ${all.get(first[0])?.name}`],
+      ["Older certificates", issued],
+      ["Managers after a restart", cluster2.locked ? "need the unlock key" : "start without a key"],
+      ["Swarm", h("code", null, cluster2.id)]
+    )
+  ];
+}
+async function read3(app) {
+  readAt2 = app.now;
+  const found = await app.api.get("/swarmd/certificates").catch(() => ({}));
+  const known3 = /* @__PURE__ */ new Map();
+  for (const [id, pem] of Object.entries(found)) {
+    const own = validity(String(pem));
+    if (own) known3.set(id, own);
+  }
+  app.swarm.certificates = known3;
+  app.refresh();
+}
+function follow2(app) {
+  followUsage(app);
+  const pause = Math.max(MINUTE, Math.min(60 * MINUTE, (app.swarm.cluster?.certificateLife ?? 0) / 20));
+  if (app.feed.ours && app.now - readAt2 > pause) void read3(app);
+}
+var CLUSTER = { title: "Cluster", show: show2, follow: follow2 };
+
+// src/drains.ts
+var PAUSE_MILLISECONDS2 = 1500;
+var STATES = {
+  waiting: ["idle", "waits its turn"],
+  moving: ["busy", "moving"],
+  blocked: ["warn", "blocked"],
+  stopping: ["busy", "stopping"],
+  last: ["idle", "goes last"]
+};
+var poll2 = new Poll(({ swarm }, response) => {
+  const found = items(response ?? {}, "Drains").map((json) => drain(json, swarm.drains));
+  swarm.drains = new Map(found.map((one2) => [one2.node, one2]));
+  return PAUSE_MILLISECONDS2;
+});
+function followDrains(app) {
+  const { swarm } = app;
+  const nodes2 = [...swarm.nodes.values()].filter(
+    (node2) => node2.draining || node2.availability === "drain" && !swarm.tasksOn(node2.id).every(hasEnded)
+  );
+  if (nodes2.length > 0) {
+    poll2.follow(app, nodes2.map(({ id }) => id).join(), () => app.api.get("/swarmd/drains"));
+  } else if (swarm.drains.size > 0) {
+    swarm.drains = /* @__PURE__ */ new Map();
+    app.refresh();
+  }
+}
+function drainMeter({ most, left }) {
+  return h("div.progress", null, meter("Drain", most - left, most, `${count(left, "task")} left`));
+}
+function drainSection(app, found, name) {
+  const { deadline, timedOut, tasks: tasks2 } = found;
+  const columns2 = [
+    { title: "Task", cell: (task2) => link(`#/services/${task2.service}`, task2.name) },
+    { title: "Drain", cell: (task2) => state(...STATES[task2.state] ?? ["idle", task2.state]) }
+  ];
+  if (tasks2.some((task2) => task2.reason)) columns2.push({ title: "Why", class: "text", cell: (task2) => task2.reason });
+  return h(
+    "div.drain",
+    { key: "drain" },
+    drainMeter(found),
+    timedOut ? h("p.problem", null, "Its time limit has passed.") : deadline > 0 && h("p.quiet", null, `Its time limit is in ${span(deadline - app.now)}.`),
+    table(`Drain of ${name}`, columns2, tasks2, (task2) => task2.id)
+  );
+}
+
 // src/history.ts
+var history_exports = {};
+__export(history_exports, {
+  differences: () => differences,
+  eventText: () => eventText,
+  moments: () => moments
+});
 var MOMENTS_MAX = 20;
 var UPDATES = {
   updating: "an update started",
@@ -1688,6 +1940,7 @@ var OWED_MAX = 30 * SECOND;
 var PAST_SECONDS = 24 * 3600;
 var LOOKS = 6;
 var GONE = "The page's server does not answer. Has it ended?";
+var isUnknownPath = (error) => error instanceof Refused && [400, 404, 405, 501].includes(error.status);
 var sleep = (duration2) => new Promise((done) => setTimeout(done, duration2));
 var visible = () => new Promise((done) => {
   if (!document.hidden) done();
@@ -1704,7 +1957,7 @@ async function repeat(least, signal, read6) {
 }
 var arrivals = new BroadcastChannel("arrivals");
 async function hidden(signal) {
-  const asked = new Promise((done) => {
+  const asked2 = new Promise((done) => {
     arrivals.addEventListener("message", () => document.hidden && done(), { signal });
   });
   const long = async () => {
@@ -1712,7 +1965,7 @@ async function hidden(signal) {
       await sleep(10 * SECOND);
     }
   };
-  await Promise.race([asked, long()]);
+  await Promise.race([asked2, long()]);
 }
 var Feed = class {
   constructor(api, swarm, changed2) {
@@ -1786,7 +2039,7 @@ var Feed = class {
     try {
       return await this.api.open("/swarmd/tasks/changes", { events, list: "1" }, signal);
     } catch (error) {
-      if (error instanceof Refused && [400, 404, 405, 501].includes(error.status)) return null;
+      if (isUnknownPath(error)) return null;
       throw error;
     }
   }
@@ -1796,7 +2049,8 @@ var Feed = class {
       this.api.list("/nodes", {}, signal),
       this.api.list("/services", {}, signal),
       this.api.list("/networks", { filters: { scope: ["swarm"] } }, signal),
-      this.#readCluster(signal)
+      this.#readCluster(signal),
+      this.#readUser(signal)
     ]);
     this.swarm.listNodes(nodes2.map(node));
     this.swarm.listServices(services2.map(service));
@@ -1804,17 +2058,23 @@ var Feed = class {
     this.swarm.listTasks(tasks2);
   }
   async #readCluster(signal) {
-    const [info, cluster2] = await Promise.all([
-      this.api.get("/info", {}, signal),
-      this.api.get("/swarm", {}, signal)
-    ]);
+    const info = await this.api.get("/info", {}, signal);
     this.#skew = time2(info, "SystemTime") - Date.now();
     const own = sub(info, "Swarm");
     const error = text(own, "Error");
-    const warnings = Array.isArray(own["Warnings"]) ? own["Warnings"].map(String) : [];
+    const warnings = strings(own, "Warnings");
     this.swarm.self = text(own, "NodeID");
     this.swarm.warnings = error ? [error, ...warnings] : warnings;
-    this.swarm.cluster = cluster(cluster2);
+    const cluster2 = cluster(sub(own, "Cluster"));
+    if (cluster2.id) this.swarm.cluster = cluster2;
+  }
+  async #readUser(signal) {
+    try {
+      this.swarm.user = this.ours ? user(await this.api.get("/swarmd/whoami", {}, signal)) : null;
+    } catch (error) {
+      if (!isUnknownPath(error)) throw error;
+      this.swarm.user = null;
+    }
   }
   async #followStream(stream, begun) {
     for await (const line of stream) {
@@ -1828,7 +2088,7 @@ var Feed = class {
     while (!signal.aborted) {
       this.swarm.heard = Date.now();
       await sleep(5 * SECOND);
-      await this.api.get("/swarm", { tokens: "false" }, signal);
+      await this.api.get(`/nodes/${this.swarm.self}`, {}, signal);
     }
   }
   #takeTask(change3) {
@@ -1920,8 +2180,8 @@ var Feed = class {
       const begun = performance.now();
       const found = await this.api.list("/tasks", { filters: { service: ids } }, signal);
       rested = Math.max(rested, begun) + SHARE * (performance.now() - begun);
-      const asked = new Set(ids);
-      this.swarm.listTasks(found.map(task), (task2) => asked.has(task2.service));
+      const asked2 = new Set(ids);
+      this.swarm.listTasks(found.map(task), (task2) => asked2.has(task2.service));
       this.changed();
     }
   }
@@ -1981,16 +2241,19 @@ var problem2 = "";
 var copied = "";
 var before = null;
 var tokens = [];
-var readAt2 = -1;
+var readAt3 = -1;
+var permanentTokens = {};
+var permanentVersion = -1;
 function show3(app) {
   const { changes } = app.api.session;
+  if (!isAdmin(app)) return [h("h1", null, "Join a node"), empty("Only admins can add nodes", "Ask one for the command.")];
   return [
     h("h1", null, "Join a node"),
     h("p", null, "A machine with Docker or swarmd becomes a node when you run one command on it."),
     !changes ? readOnly(app) : app.feed.ours ? limited(app) : permanent(app),
     arrivals2(app),
     app.feed.ours && openTokens(app),
-    app.feed.ours && hasPermanent(app) && h("details", { key: "permanent" }, h("summary", null, "Permanent tokens"), permanent(app))
+    app.feed.ours && hasPermanent() && h("details", { key: "permanent" }, h("summary", null, "Permanent tokens"), permanent(app))
   ];
 }
 function readOnly(app) {
@@ -2034,10 +2297,9 @@ function command(app, program, token) {
     h("button", { type: "button", onclick: copy }, copied === line ? "Copied" : "Copy")
   );
 }
-var hasPermanent = (app) => app.swarm.cluster?.workerToken.startsWith("SWMTKN-") ?? false;
+var hasPermanent = () => text(permanentTokens, "Worker").startsWith("SWMTKN-");
 function permanent(app) {
-  const { cluster: cluster2 } = app.swarm;
-  const tokens2 = { worker: cluster2?.workerToken ?? "", manager: cluster2?.managerToken ?? "" };
+  const tokens2 = { worker: text(permanentTokens, "Worker"), manager: text(permanentTokens, "Manager") };
   const sections = Object.entries(tokens2).map(([role2, token]) => [
     h(
       "section",
@@ -2113,7 +2375,7 @@ async function create2(app) {
     const [name = "", ...value] = pair.split("=");
     return [name, value.join("=")];
   });
-  const asked = {
+  const asked2 = {
     Role: form.role,
     TTL: Number(form.seconds) * SECOND2,
     Uses: Number(form.uses),
@@ -2123,15 +2385,15 @@ async function create2(app) {
   };
   problem2 = "";
   try {
-    const answer = await app.api.post("/swarmd/tokens", asked);
+    const answer = await app.api.post("/swarmd/tokens", asked2);
     const warnings = answer["Warnings"];
     before = new Set(app.swarm.nodes.keys());
-    readAt2 = -1;
-    const who = asked.Uses === 1 ? `the new ${form.role}` : `up to ${asked.Uses} new ${form.role}s`;
+    readAt3 = -1;
+    const who = asked2.Uses === 1 ? `the new ${form.role}` : `up to ${asked2.Uses} new ${form.role}s`;
     made = {
       id: text(answer, "ID"),
       token: text(answer, "Token"),
-      where: `on ${who} within ${span(asked.TTL / 1e6)}`,
+      where: `on ${who} within ${span(asked2.TTL / 1e6)}`,
       warnings: Array.isArray(warnings) ? warnings.map(String) : []
     };
   } catch (error) {
@@ -2186,13 +2448,13 @@ function revoke(app, token) {
     } catch (error) {
       problem2 = error instanceof Error ? error.message : String(error);
     }
-    readAt2 = -1;
+    readAt3 = -1;
     app.refresh();
   };
   return h("button", { type: "button", "aria-label": `Revoke ${id}`, onclick: remove }, "Revoke");
 }
 async function read5(app) {
-  readAt2 = app.swarm.nodes.size;
+  readAt3 = app.swarm.nodes.size;
   try {
     tokens = items(await app.api.get("/swarmd/tokens"), "Tokens");
     app.refresh();
@@ -2200,9 +2462,20 @@ async function read5(app) {
     tokens = [];
   }
 }
+async function readPermanent(app, version2) {
+  permanentVersion = version2;
+  try {
+    permanentTokens = sub(await app.api.get("/swarm"), "JoinTokens");
+    app.refresh();
+  } catch {
+    permanentVersion = -1;
+  }
+}
 function follow3(app) {
   before ??= new Set(app.swarm.nodes.keys());
-  if (app.feed.ours && readAt2 !== app.swarm.nodes.size) void read5(app);
+  const version2 = app.swarm.cluster?.version ?? 0;
+  if (mayAdminister(app) && app.feed.line === "live" && permanentVersion !== version2) void readPermanent(app, version2);
+  if (app.feed.ours && isAdmin(app) && readAt3 !== app.swarm.nodes.size) void read5(app);
 }
 var JOIN = { title: "Join a node", show: show3, follow: follow3 };
 
@@ -2301,7 +2574,7 @@ function options(network2) {
   return words2.filter(Boolean).join(", ");
 }
 function detail(app, network2, use) {
-  const { services: known2, nodes: nodes2 } = app.swarm;
+  const { services: known3, nodes: nodes2 } = app.swarm;
   const address = (task2) => task2.addresses.filter(([id]) => id === network2.id).map(([, text2]) => text2.split("/")[0]).join(", ");
   const tasks2 = [...use.tasks].sort((a, b) => number2(address(a)) - number2(address(b)));
   const rest = tasks2.length - ROWS_MAX2;
@@ -2309,7 +2582,7 @@ function detail(app, network2, use) {
     { title: "Address", cell: (task2) => h("code", null, address(task2)) },
     {
       title: "Task",
-      cell: (task2) => task2.service ? taskName(task2, known2.get(task2.service), nodes2.get(task2.node)) : "container of docker run"
+      cell: (task2) => task2.service ? taskName(task2, known3.get(task2.service), nodes2.get(task2.node)) : "container of docker run"
     },
     { title: "Node", cell: (task2) => nodes2.get(task2.node)?.name ?? "none yet" },
     { title: "State", class: "wide", cell: (task2) => state(taskTone(task2), task2.state) }
@@ -2324,6 +2597,79 @@ function detail(app, network2, use) {
   );
 }
 var NETWORKS = { title: "Networks", show: show4 };
+
+// src/schedules.ts
+var PAUSE_MILLISECONDS3 = 15e3;
+var TONES = { running: "busy", complete: "good", failed: "bad" };
+var TRIGGERS = { schedule: "the schedule", manual: "a request", update: "an update" };
+var OVERLAPS = {
+  skip: "the next one is skipped",
+  replace: "the next one replaces it",
+  allow: "the next one starts too"
+};
+var poll3 = new Poll(({ swarm }, response) => {
+  const found = items(response ?? {}, "Schedules").map(schedule);
+  swarm.schedules = new Map(found.map((one2) => [one2.service, one2]));
+  return found.some(({ runs }) => runs[0]?.result === "running") ? 2e3 : PAUSE_MILLISECONDS3;
+});
+function followSchedules(app) {
+  const jobs = [...app.swarm.services.values()].filter((service2) => service2.scheduled);
+  if (jobs.length === 0) return;
+  poll3.follow(app, jobs.map(({ id, version: version2 }) => `${id} ${version2}`).join(), () => app.api.get("/swarmd/schedules"));
+}
+var runState = ({ result }) => state(TONES[result] ?? "idle", result);
+function scheduleState({ runs: [last3], error }) {
+  if (error) return state("bad", "invalid schedule");
+  if (!last3) return state("idle", "no run yet");
+  return state(TONES[last3.result] ?? "idle", last3.result === "running" ? "running" : `last run ${last3.result}`);
+}
+function nextRun({ next }, now) {
+  if (next === 0) return "never";
+  return next - now < 1e3 ? "now" : `in ${span(next - now)}`;
+}
+var when = ({ expression, zone }) => [h("code.short", null, expression), " ", h("span.quiet", null, zone)];
+function runSigns({ runs }, now) {
+  if (runs.length === 0) return "none yet";
+  const oldestFirst = [...runs].reverse();
+  const sign = (run) => h("span.state", { key: String(run.iteration), class: TONES[run.result] ?? "idle", title: `${clock(run.started, now)}: ${run.result}` });
+  return h("span.short", { role: "img", "aria-label": oldestFirst.map(({ result }) => result).join(", ") }, oldestFirst.map(sign));
+}
+function scheduleList(app, services2) {
+  const rows = services2.flatMap((service2) => {
+    const own = app.swarm.scheduleOf(service2);
+    return own ? [{ ...own, name: service2.name }] : [];
+  });
+  const columns2 = [
+    { title: "Job", cell: (row2) => link(`#/services/${row2.service}`, row2.name) },
+    { title: "Schedule", class: "wide", cell: when },
+    { title: "Next run", cell: (row2) => nextRun(row2, app.now) },
+    { title: "Last run", class: "wide", cell: (row2) => ago(row2.runs[0]?.started ?? 0, app.now) || "\u2013" },
+    { title: "Runs", cell: (row2) => runSigns(row2, app.now) }
+  ];
+  return rows.length > 0 && h("section", { key: "schedules" }, h("h2", null, "Schedules"), table("Schedules", columns2, rows, (row2) => row2.service));
+}
+function scheduleSection(app, own) {
+  const { now } = app;
+  const columns2 = [
+    { title: "Started", class: "short", cell: (run) => clock(run.started, now) },
+    { title: "Result", cell: (run) => [runState(run), run.error && h("p.quiet.text", null, run.error)] },
+    { title: "Took", class: "short", cell: (run) => span((run.ended || now) - run.started) },
+    { title: "Started by", class: "wide", cell: (run) => TRIGGERS[run.trigger] ?? run.trigger }
+  ];
+  return h(
+    "section",
+    { key: "schedule", "aria-labelledby": "schedule" },
+    h("h2", { id: "schedule" }, "Schedule"),
+    own.error && h("p.problem", null, own.error),
+    facts(
+      ["Runs at", when(own)],
+      ["Next run", own.next ? `${clock(own.next, now)}, ${nextRun(own, now)}` : ""],
+      ["While a run goes on", OVERLAPS[own.overlap] ?? own.overlap],
+      ["Last skipped", own.skipped ? `${clock(own.skipped, now)}: ${own.skipReason}` : ""]
+    ),
+    own.runs.length > 0 && table("Last runs", columns2, own.runs, (run) => String(run.iteration))
+  );
+}
 
 // src/actions.ts
 var actions_exports = {};
@@ -2456,15 +2802,25 @@ async function rollBack(app, service2) {
   const query = { rollback: "previous", registryAuthFrom: "previous-spec" };
   await update2(app, `/services/${service2.id}`, `${service2.name} returns to its previous settings.`, (spec) => spec, query);
 }
+async function runNow(app, { id, name }) {
+  if (!await ask2(`Start a run of ${name} now?`, "Run")) return;
+  try {
+    await app.api.post(`/swarmd/services/${id}/run`, {});
+    app.tell(`A run of ${name} has started.`);
+  } catch (error) {
+    app.tell(`Not started: ${error instanceof Error ? error.message : String(error)}`);
+  }
+}
 var button = (text2, onclick) => {
   return h("button", { key: text2, type: "button", onclick }, text2);
 };
 function serviceActions(app, service2) {
-  if (!app.api.session.changes) return null;
+  if (!mayChange(app, service2)) return null;
   return h(
     "div.buttons",
     null,
     service2.mode === "replicated" && scaling(app, service2),
+    service2.scheduled && button("Run now", () => runNow(app, service2)),
     service2.image && button("Change image", () => changeImage(app, service2)),
     !service2.mode.endsWith("job") && button("Restart tasks", () => restart(app, service2)),
     service2.previous && button("Roll back", () => rollBack(app, service2))
@@ -2491,16 +2847,29 @@ async function removeNode(app, node2) {
     app.tell(`Not removed: ${error instanceof Error ? error.message : String(error)}`);
   }
 }
+async function drainGradually(app, node2) {
+  try {
+    await app.api.post(`/swarmd/nodes/${node2.id}/drain`, {});
+    app.tell(`${node2.name} is being drained, a few tasks at a time.`);
+  } catch (error) {
+    if (error instanceof Refused && [404, 409].includes(error.status)) {
+      const question = `The leader cannot move tasks one by one. Stop all tasks of ${node2.name} at once, and start them elsewhere?`;
+      return Boolean(await ask2(question, "Drain"));
+    }
+    app.tell(`Not drained: ${error instanceof Error ? error.message : String(error)}`);
+  }
+  return false;
+}
 function nodeActions(app, node2) {
   const isDown = node2.state === "down";
-  if (!app.api.session.changes) {
+  if (!mayAdminister(app)) {
     return isDown && h("p", null, "If it will not return: ", h("code", null, removal(app.swarm, node2, app.feed.ours)));
   }
   const set2 = (done, change3) => () => update2(app, `/nodes/${node2.id}`, done, (spec) => ({ ...spec, ...change3 }));
-  const drain = async () => {
-    if (await ask2(`Move all tasks of services away from ${node2.name}?`, "Drain")) {
-      await set2(`${node2.name} is drained.`, { Availability: "drain" })();
-    }
+  const drain2 = async () => {
+    if (!await ask2(`Move all tasks of services away from ${node2.name}?`, "Drain")) return;
+    if (app.feed.ours && !await drainGradually(app, node2)) return;
+    await set2(`${node2.name} is drained.`, { Availability: "drain" })();
   };
   const turn = (role2, done) => async () => {
     const reachability = role2 === "manager" ? "reachable" : "";
@@ -2513,8 +2882,8 @@ function nodeActions(app, node2) {
     "div.buttons",
     null,
     // Without a container engine it has no tasks, and gets none.
-    isActive && !lacksEngine(node2) && button("Drain", drain),
-    !isActive && node2.engine && button("Activate", set2(`${node2.name} takes tasks again.`, { Availability: "active" })),
+    isActive && !lacksEngine(node2) && button("Drain", drain2),
+    !isActive && node2.engine && button(node2.draining ? "Cancel the drain" : "Activate", set2(`${node2.name} takes tasks again.`, { Availability: "active" })),
     node2.manager && !isLast && button("Demote to worker", turn("worker", `${node2.name} becomes a worker.`)),
     !node2.manager && node2.state === "ready" && button("Promote to manager", turn("manager", `${node2.name} becomes a manager.`)),
     isDown && !node2.manager && button("Remove", () => removeNode(app, node2)),
@@ -2524,6 +2893,50 @@ function nodeActions(app, node2) {
 function prospect(nodes2, changed2) {
   const after = quorum([...nodes2].map((node2) => node2.id === changed2.id ? changed2 : node2));
   return `The swarm then has ${count(after.managers, "manager")}, of which ${Math.max(0, after.spare) || "none"} may fail.`;
+}
+
+// src/authors.ts
+var ACTIONS = {
+  "service-create": "created it",
+  "service-update": "changed it",
+  "service-run": "started a run",
+  "service-rebalance": "rebalanced it"
+};
+var AGAIN_MILLISECONDS = 2e3;
+var PAUSE_MILLISECONDS4 = 3e5;
+var asked = { service: "", version: 0, reads: 0 };
+var known = null;
+var poll4 = new Poll((_, response) => {
+  if (response) known = { service: asked.service, response };
+  asked.reads += 1;
+  return asked.reads === 1 ? AGAIN_MILLISECONDS : PAUSE_MILLISECONDS4;
+});
+function followAuthors(app, { id, version: version2 }) {
+  poll4.follow(app, `${id} ${version2}`, () => {
+    if (asked.service !== id || asked.version !== version2) asked = { service: id, version: version2, reads: 0 };
+    return app.api.get(`/swarmd/services/${id}/audit`);
+  });
+}
+function authorsSection(app, service2) {
+  if (known?.service !== service2.id) return null;
+  const entries2 = [...items(known.response, "Entries")].reverse();
+  const line = (entry2) => {
+    const [at, action, detail3] = [time2(entry2, "Time"), text(entry2, "Action"), text(entry2, "Detail")];
+    const words2 = detail3 === "rollback" ? "rolled it back" : `${ACTIONS[action] ?? action}${detail3 && ` (${detail3})`}`;
+    return h(
+      "li",
+      null,
+      h("time", { datetime: new Date(at).toISOString() }, clock(at, app.now)),
+      h("span", null, h("strong", null, h("bdi", null, text(entry2, "User"))), ` ${words2}`)
+    );
+  };
+  return h(
+    "section",
+    { key: "authors", "aria-labelledby": "authors" },
+    h("h2", { id: "authors" }, "Who changed it"),
+    entries2.length > 0 ? h("ol.moments", null, entries2.map(line)) : h("p.quiet", null, "The audit log names nobody. It lacks changes that were made through a stock manager."),
+    strings(known.response, "Warnings").map((warning) => h("p.quiet", null, warning))
+  );
 }
 
 // src/logs.ts
@@ -2658,8 +3071,8 @@ function overview(app) {
   const input = { type: "search", name: "search", value: search2, oninput: typed, autocomplete: "off" };
   const words2 = search2.toLowerCase().split(/\s+/);
   const rows = byName(swarm.services).filter((service2) => {
-    const known2 = `${service2.name} ${stackOf(service2.spec)} ${image(service2.image)}`.toLowerCase();
-    return words2.every((word) => known2.includes(word));
+    const known3 = `${service2.name} ${stackOf(service2.spec)} ${image(service2.image)}`.toLowerCase();
+    return words2.every((word) => known3.includes(word));
   });
   const groups = Map.groupBy(rows, (service2) => stackOf(service2.spec));
   const stacks = [...groups].sort(([a], [b]) => Number(!a) - Number(!b) || a.localeCompare(b));
@@ -2680,10 +3093,15 @@ function overview(app) {
         !isAlone && h("h2", null, h("bdi", null, title)),
         table(isAlone ? "Services" : title, columns2, services2, (service2) => service2.id)
       );
-    })
+    }),
+    scheduleList(app, rows)
   ];
 }
 function running(app, service2) {
+  if (service2.scheduled) {
+    const schedule2 = app.swarm.scheduleOf(service2);
+    return schedule2 ? scheduleState(schedule2) : state("idle", "scheduled");
+  }
   const tasks2 = app.swarm.tasksOf(service2.id);
   const { running: number3, wanted } = progress(service2, tasks2);
   return state(toneOf(service2, number3, wanted), progressText(service2, tasks2));
@@ -2722,9 +3140,12 @@ function one(app, service2) {
   ];
 }
 function details(app, service2) {
+  const schedule2 = app.swarm.scheduleOf(service2);
   return [
+    schedule2 && scheduleSection(app, schedule2),
     updateSection(app, service2),
     tasks(app, service2),
+    authorsSection(app, service2),
     h(
       "section",
       { key: "settings", "aria-labelledby": "settings" },
@@ -2744,13 +3165,13 @@ function details(app, service2) {
 }
 function updateSection(app, service2) {
   const { previous } = service2;
-  if (!service2.update && !previous) return null;
+  if ((!service2.update || service2.scheduled) && !previous) return null;
   const completed = service2.update?.completed ?? 0;
-  const update3 = completed > 0 && service2.updated - completed > 2e3 ? null : service2.update;
+  const update3 = service2.scheduled || completed > 0 && service2.updated - completed > 2e3 ? null : service2.update;
   const changes = previous ? differences(previous, service2.spec, app.swarm.networkName) : [];
   const [tone, words2] = UPDATES2[update3?.state ?? ""] ?? ["idle", "changed"];
   const { running: done, wanted } = updated(service2, app.swarm.tasksOf(service2.id));
-  const time3 = update3?.completed || update3?.started || service2.updated;
+  const time3 = update3?.completed || update3?.started || service2.scheduled && completed || service2.updated;
   return h(
     "section.update",
     { key: "update", "aria-labelledby": "update" },
@@ -2763,20 +3184,24 @@ function updateSection(app, service2) {
 }
 function tasks(app, service2) {
   const { swarm } = app;
-  const shown2 = swarm.tasksOf(service2.id).filter((task2) => isWanted(task2) || !hasEnded(task2));
+  const isCurrent = (task2) => isWanted(task2) && (!service2.scheduled || task2.iteration === service2.iteration);
+  const shown2 = swarm.tasksOf(service2.id).filter((task2) => isCurrent(task2) || !hasEnded(task2));
   const columns2 = [
     { title: "Task", cell: (task2) => taskPlace(task2, service2, swarm.nodes.get(task2.node)) },
     { title: "State", cell: (task2) => state(taskTone(task2), task2.state) },
     { title: "Node", class: "short", cell: (task2) => nodeOf(app, task2) },
     { title: "Since", class: "short", cell: (task2) => ago(task2.since, app.now) },
+    ...usageColumns(swarm, shown2, (task2) => task2),
     { title: "Image", class: "wide text", cell: (task2) => h("code", null, image(task2.image)) }
   ];
+  const used = usageText(swarm, shown2);
   const isTroubled = troubles(swarm, app.now).some((trouble) => trouble.service === service2);
   return h(
     "section",
     { key: "tasks", "aria-labelledby": "tasks" },
     h("h2", { id: "tasks" }, "Tasks"),
-    shown2.length > 0 ? table(`Tasks of ${service2.name}`, columns2, shown2, (task2) => task2.id) : h("p", null, service2.replicas === 0 ? "The service is scaled to 0." : "It has no tasks."),
+    used && h("p.quiet", { key: "used" }, used),
+    shown2.length > 0 ? table(`Tasks of ${service2.name}`, columns2, shown2, (task2) => task2.id) : h("p", null, service2.replicas === 0 && !service2.scheduled ? "The service is scaled to 0." : "It has no tasks."),
     isTroubled && h("p", null, link(`#/why/${service2.id}`, "Why do some not run?"))
   );
 }
@@ -2795,8 +3220,8 @@ function history2(app, service2) {
   );
 }
 function happened({ key, time: time3, bad, text: text2 }, now) {
-  const when = h("time", { datetime: new Date(time3).toISOString() }, clock(time3, now));
-  return h("li", { key, class: bad ? "bad" : "" }, when, h("span", null, sentence(text2)));
+  const when2 = h("time", { datetime: new Date(time3).toISOString() }, clock(time3, now));
+  return h("li", { key, class: bad ? "bad" : "" }, when2, h("span", null, sentence(text2)));
 }
 function logView(app, service2) {
   const typed = (event) => {
@@ -2859,6 +3284,10 @@ function nameNetworks(app, service2) {
 function follow4(app) {
   const shown2 = app.swarm.services.get(app.path[0] ?? "");
   if (shown2) nameNetworks(app, shown2);
+  if (shown2 && app.path[1] !== "log") {
+    followUsage(app, shown2.id);
+    followAuthors(app, shown2);
+  }
   const isOpen2 = app.path[1] === "log" && !(document.hidden && app.feed.line !== "live");
   const service2 = isOpen2 ? app.swarm.services.get(app.path[0] ?? "") : void 0;
   if (log2 && log2.service === service2?.id) return;
@@ -2883,12 +3312,12 @@ __export(topology_exports, {
 // src/flight.ts
 var DURATION = 700;
 var TOGETHER_MAX = 40;
-var known = null;
+var known2 = null;
 function flights(swarm) {
-  const before2 = known;
-  known = new Map([...swarm.nodes.keys()].map((node2) => [node2, swarm.tasksOn(node2)]));
+  const before2 = known2;
+  known2 = new Map([...swarm.nodes.keys()].map((node2) => [node2, swarm.tasksOn(node2)]));
   if (!before2 || matchMedia("(prefers-reduced-motion: reduce)").matches) return;
-  const arrived = [...known].flatMap(([node2, tasks2]) => {
+  const arrived = [...known2].flatMap(([node2, tasks2]) => {
     if (tasks2 === before2.get(node2)) return [];
     const old = new Set(before2.get(node2)?.map((task2) => task2.id));
     return tasks2.filter((task2) => !old.has(task2.id));
@@ -2899,7 +3328,7 @@ function flights(swarm) {
   }
 }
 function land() {
-  known = null;
+  known2 = null;
 }
 function predecessor(task2, swarm) {
   if (task2.slot === 0) return void 0;
@@ -2982,6 +3411,7 @@ function reveal() {
   if (current.top < box.top || current.bottom > box.bottom) legend2.scrollTop += current.top - box.top;
 }
 function follow5(app) {
+  followUsage(app);
   const picked = app.path[0] ?? "";
   if (picked && picked !== seen) reveal();
   seen = picked;
@@ -3024,7 +3454,8 @@ function counts(app, service2) {
   return `${running2}/${wanted}`;
 }
 function column(app, node2, looks, picked) {
-  const stamp = `${app.swarm.revisionOf(node2.id)} ${picked}`;
+  const [used, drain2] = [app.swarm.usage.get(node2.id), app.swarm.drains.get(node2.id)];
+  const stamp = [app.swarm.revisionOf(node2.id), picked, used?.cpus, used?.memory, drain2?.left, drain2?.most].join();
   const before2 = kept.get(node2.id);
   if (before2?.stamp === stamp) return before2.column;
   const tasks2 = app.swarm.tasksOn(node2.id);
@@ -3040,13 +3471,15 @@ function column(app, node2, looks, picked) {
       h("a", { href, "aria-current": current && "true" }, h("bdi", null, node2.name)),
       node2.leader ? h("span.tag", null, "leader") : node2.manager && h("span.tag", null, "manager")
     ),
-    isOpen(node2) ? room(node2, tasks2) : h("p", null, nodeState(node2)),
+    isOpen(node2) ? room(node2, tasks2, used) : h("p", null, nodeState(node2)),
+    drain2 && drainMeter(drain2),
     blocks(app, visibleTasks(tasks2), looks, picked)
   );
   kept.set(node2.id, { stamp, column: made2 });
   return made2;
 }
-function room(node2, tasks2) {
+function room(node2, tasks2, used) {
+  if (used) return h("div.room", null, usageMeters(capacity(node2, tasks2), used));
   const { cpus: have, cpusReserved, memory, memoryReserved } = capacity(node2, tasks2);
   const free = `${cpus(have - cpusReserved)} unreserved`;
   return h(
@@ -3109,19 +3542,25 @@ function detail2(app, picked) {
     other,
     { title: "Slot", class: "number wide", cell: (task2) => task2.slot || "\u2013" },
     { title: "State", cell: (task2) => state(taskTone(task2), task2.state) },
-    { title: "Since", class: "short", cell: (task2) => ago(task2.since, app.now) }
+    { title: "Since", class: "short", cell: (task2) => ago(task2.since, app.now) },
+    ...usageColumns(swarm, tasks2, (task2) => task2)
   ];
   if (tasks2.some((task2) => task2.error)) {
     columns2.push({ title: "Message", class: "wide text", cell: (task2) => task2.error });
   }
   const title = node2 ? node2.name : service2?.name ?? "";
+  const drain2 = swarm.drains.get(picked);
+  const silence3 = swarm.usageErrors.get(picked);
+  const used = silence3 ? `Its use is not known: ${silence3}` : usageText(swarm, tasks2);
   return h(
     "section.detail",
     { "aria-labelledby": "picked" },
     h("h2", { id: "picked" }, node2 ? "Node " : "Service ", h("bdi", null, title)),
     h("a.close", { href: "#/topology" }, "Close"),
     node2 && h("p.quiet", null, describe(node2)),
+    used && h("p.quiet", { key: "used" }, used),
     node2 && nodeActions(app, node2),
+    drain2 && drainSection(app, drain2, title),
     service2 && h("p", null, link(`#/services/${service2.id}`, "Updates and log")),
     table(`Tasks of ${title}`, columns2, tasks2, (task2) => task2.id)
   );
@@ -3294,6 +3733,7 @@ var Page = class {
     main.addEventListener("keydown", (event) => {
       if (event.key === "Escape") main.querySelector(".detail .close")?.click();
     });
+    document.addEventListener("visibilitychange", () => this.refresh());
     window.setInterval(() => this.refresh(), CLOCK);
     window.setTimeout(() => this.refresh(), PAUSE_MAX);
     return this.#feed.run().finally(() => this.#isOver = true);
@@ -3334,7 +3774,7 @@ var Page = class {
     patch(main, loaded ? view.show(app) : this.#waiting());
     document.documentElement.dataset["live"] = { live: "yes", connecting: "no", lost: "lost" }[this.#feed.line];
     main.dataset["view"] = name;
-    if (loaded) view.follow?.(app);
+    if (loaded) for (const follow7 of [view.follow, followDrains, followSchedules]) follow7?.(app);
     if (loaded && (!this.#view || this.#address !== location.hash)) this.#arrived(name);
     const ended = performance.now();
     const owed = Math.max(this.#rests, begun - SAVED_MAX) + (1 + REST) * (ended - begun);
@@ -3370,14 +3810,20 @@ var Page = class {
   }
   #header(loaded) {
     const { line } = this.#feed;
-    const { lost, heard } = this.#swarm;
+    const { lost, heard, user: user2 } = this.#swarm;
     const words2 = { connecting: "connecting", live: "live", lost: heard ? `as of ${clock(heard, Date.now())}` : "not connected" };
     const tone = line === "live" ? "good" : line === "lost" ? "bad" : "busy";
     return [
       BRAND,
       // In its place, so that the page does not jump when the connection is lost.
       loaded && (line === "lost" ? h("span.problem", null, lost) : h("span.where", null, this.session.daemon)),
-      h("span.right", null, !this.session.changes && h("span.tag", null, "read-only"), state(tone, words2[line]))
+      h(
+        "span.right",
+        null,
+        user2 && h("span.user", null, h("span.unseen", null, "Signed in as "), h("bdi", null, user2.name), " ", h("span.quiet", null, roleText(user2))),
+        !this.session.changes && h("span.tag", null, "read-only"),
+        state(tone, words2[line])
+      )
     ];
   }
 };
@@ -3389,7 +3835,8 @@ function tell(text2) {
 }
 function navigation(current, app) {
   const urgent = notices(app.swarm, app.now, app.feed.ours).filter((notice) => notice.level !== "note").length;
-  const links = Object.entries(VIEWS).map(([name, view]) => {
+  const offered = Object.entries(VIEWS).filter(([name]) => name !== "join" || isAdmin(app));
+  const links = offered.map(([name, view]) => {
     const badge = name === "cluster" && urgent > 0;
     return h(
       "li",

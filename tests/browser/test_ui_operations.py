@@ -1,0 +1,134 @@
+"""Real use, schedules, drains and roles, on the page that a daemon with containers serves."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from tests.harness.lab.browser import Browser, faults_of, require_browser, show, views_of
+from tests.harness.lab.engines import require_engine
+from tests.harness.lab.overlay import Lab
+from tests.harness.lab.swarmds import Swarmd
+
+pytestmark = [pytest.mark.engine, pytest.mark.timeout(240)]
+
+PORT = 8443  # on a host of its own
+# Milliseconds until a change must be on the page. Generous, for a busy machine.
+SOON = 45_000
+
+
+@dataclass(frozen=True)
+class Scene:
+    """A swarm of one node with the service shop_web, and a browser."""
+
+    lab: Lab
+    manager: Swarmd
+    browser: Browser
+
+    def sign_in(self, name: str, *rights: str) -> Page:
+        """Create a user, and open the page with the user's certificate."""
+        folder, address = self.manager.root / name, f"https://{self.manager.ip}:{PORT}"
+        self.manager.ctl("user", "create", name, "--role", *rights, "--out", str(folder))
+        files = {"origin": address, "certPath": folder / "cert.pem", "keyPath": folder / "key.pem"}
+        return self.browser.open(address, ignore_https_errors=True, client_certificates=[files])
+
+    def view_of(self, service: str) -> str:
+        """Return the address of a service's view."""
+        return f"services/{self.lab.get(f'/services/{service}')['ID']}"
+
+
+@pytest.fixture(scope="module")
+def scene() -> Iterator[Scene]:
+    require_engine()
+    require_browser()
+    with Lab() as lab:
+        args = ("--ui-listen", f"0.0.0.0:{PORT}", "--ui-allow-changes", "--network-service=none")
+        manager = lab.node("m", args=args)
+        stack = ("--label", "com.docker.stack.namespace=shop")
+        lab.service("shop_web", *stack, "--reserve-memory", "64M", "--reserve-cpu", "0.25")
+        with Browser(lab.lan.host("workstation")) as browser:
+            yield Scene(lab, manager, browser)
+
+
+@pytest.fixture(scope="module")
+def page(scene: Scene) -> Page:
+    """Return the page of an admin."""
+    return scene.sign_in("ada", "admin")
+
+
+def test_real_use_is_beside_the_reservations(scene: Scene, page: Page) -> None:
+    scene.lab.wait_running("shop_web")
+    used = re.compile(r"CPUs \(0.25 reserved\) and [\d.]+ [KM]iB of memory \(64 MiB reserved\)")
+    expect(show(page, scene.view_of("shop_web"))).to_contain_text(used, timeout=SOON)
+    for view in ("cluster", "topology"):
+        memory = show(page, view).locator(".usage", has_text="Memory")
+        expect(memory).to_contain_text(re.compile(r"[MG]iB used.*64 MiB reserved"), timeout=SOON)
+
+
+def test_a_scheduled_job_shows_its_runs(scene: Scene, page: Page) -> None:
+    schedule = ("--mode", "replicated-job", "--label", "swarmd.schedule=@yearly")
+    scene.lab.service("dump", *schedule, "--restart-condition", "none", script="exit 3")
+    view = show(page, scene.view_of("dump"))
+    expect(view).to_contain_text("no run yet", timeout=SOON)
+    page.get_by_role("button", name="Run now").click()
+    page.get_by_role("dialog").get_by_role("button", name="Run").click()
+    runs = view.get_by_role("table", name="Last runs")
+    expect(runs).to_contain_text(re.compile(r"failed.*exit \(3\).*a request"), timeout=SOON)
+    assert not list(faults_of(page, scene.view_of("dump")))
+    listed = show(page, "services").get_by_role("table", name="Schedules")
+    expect(listed.get_by_role("img")).to_have_accessible_name("failed")
+    expect(show(page, "cluster")).to_contain_text("The last run of dump failed.")
+    scene.manager.ctl("service", "rm", "dump")
+
+
+def test_a_drain_names_what_blocks_it_and_is_cancelled(scene: Scene, page: Page) -> None:
+    [task] = scene.lab.wait_running("shop_web")
+    picked = show(page, f"topology/{task['NodeID']}").locator(".detail")
+    picked.get_by_role("button", name="Drain").click()
+    page.get_by_role("dialog").get_by_role("button", name="Drain").click()
+    left = picked.get_by_role("table", name="Drain of m")
+    expect(left).to_contain_text(re.compile(r"shop_web\.1blocked.+"), timeout=SOON)
+    expect(page.locator(".column.current")).to_contain_text("drainingDrain1 task left")
+    expect(show(page, "cluster")).to_contain_text("shop_web.1 cannot move.")
+    show(page, f"topology/{task['NodeID']}")
+    picked.get_by_role("button", name="Cancel the drain").click()
+    expect(left).to_have_count(0, timeout=SOON)
+    assert scene.lab.wait_running("shop_web")[0]["ID"] == task["ID"]
+
+
+@pytest.mark.parametrize(
+    ("name", "rights", "shown", "may_change"),
+    [
+        ("vera", ("viewer",), "viewer", False),
+        ("dora", ("deployer", "--stack", "shop"), "deployer of shop", True),
+    ],
+)
+def test_the_page_offers_only_what_the_role_may_do(
+    scene: Scene, name: str, rights: tuple[str, ...], shown: str, may_change: bool
+) -> None:
+    scene.lab.service(f"shop_{name}", "--replicas", "0")  # named like the stack's, but not of it
+    page = scene.sign_in(name, *rights)
+    expect(page.locator("header .user")).to_have_text(f"Signed in as {name} {shown}")
+    assert "join" not in views_of(page)
+    expect(show(page, "join")).to_contain_text("Only admins can add nodes")
+    expect(show(page, "audit")).to_contain_text("Only admins read the audit log")
+    node = scene.lab.get("/info")["Swarm"]["NodeID"]
+    for view, text in ((f"topology/{node}", "Node m"), (scene.view_of(f"shop_{name}"), "uid=0")):
+        expect(show(page, view)).to_contain_text(text, timeout=SOON)
+        expect(page.locator("main button")).to_have_count(0)
+    own = show(page, scene.view_of("shop_web"))
+    expect(own.locator("h1")).to_have_text("shop_web")
+    expect(own.get_by_role("button", name="Scale")).to_have_count(int(may_change))
+    if may_change:
+        own.get_by_role("button", name="Restart tasks").click()
+        page.get_by_role("dialog").get_by_role("button", name="Restart").click()
+        expect(
+            own.get_by_role("region", name="Who changed it").locator("li").first
+        ).to_contain_text(f"{name} changed it", timeout=SOON)
+    entries = scene.lab.get(f"/swarmd/audit?user={name}")["Entries"]
+    assert [entry["Action"] for entry in entries] == ["service-update"] * may_change  # no 403
+    page.context.close()
