@@ -24,7 +24,7 @@ def _family(name: str, text: str, *labels: str) -> GaugeMetricFamily:
 
 
 def node_metrics(view: View) -> Iterator[GaugeMetricFamily]:
-    """Yield state, tasks and resources of each node. Host names are not unique, so ids are added."""
+    """Yield state, tasks and resources of each node. Ids tell equal host names apart."""
     own = ("node", "node_id")
     ready = _family("node_ready", "1 if a node is ready", *own, "role", "availability")
     tasks = _family("node_tasks", "Tasks on a node that have not ended", *own)

@@ -1,4 +1,4 @@
-"""Scheduled backups over several of their times, with autolock, and with a writer that is killed."""
+"""Scheduled backups over several of their times, with autolock and a killed writer."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 
 from swarmd.base.clock import Clock
 from swarmd.base.errors import SwarmError
-from swarmd.cluster.audit import OK
+from swarmd.cluster.audit import FAILED, OK
 from swarmd.cluster.ca.unlock import format_unlock_key
 from swarmd.daemon.backups import policy
 from swarmd.daemon.backups.policy import Status
@@ -170,7 +170,7 @@ class BackupScheduler(Collector):
         if result.error:
             log.error("%s", policy.warning(self._stored, overdue=False, locked=False))
         detail = f"scheduled: {path if result.size else result.error}"
-        manager.audit.note("backup-create", detail, result=OK if result.size else "failed")
+        manager.audit.note("backup-create", detail, result=OK if result.size else FAILED)
         try:
             data = msgspec.json.encode(self._stored)
             await asyncio.to_thread(write_atomically, self._path, data, 0o600)
