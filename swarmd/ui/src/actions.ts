@@ -5,8 +5,9 @@ import type { App } from "./app.js";
 import { type Child, type Described, h, patch } from "./dom.js";
 import { lacksEngine, quorum, removal } from "./facts.js";
 import { differences } from "./history.js";
-import { type Json, type Node, type Service, sub, text } from "./objects.js";
+import { type Json, type Node, type Service, strings, sub, text } from "./objects.js";
 import { changeList } from "./parts.js";
+import { sentence } from "./reasons.js";
 import { mayAdminister, mayChange } from "./rights.js";
 import { count, image } from "./words.js";
 
@@ -218,8 +219,8 @@ async function removeNode(app: App, node: Node): Promise<void> {
 /** Start swarmd's drain. Resolves to whether the user wants docker's instead, because the leader has no other. */
 async function drainGradually(app: App, node: Node): Promise<boolean> {
   try {
-    await app.api.post(`/swarmd/nodes/${node.id}/drain`, {});
-    app.tell(`${node.name} is being drained, a few tasks at a time.`);
+    const warnings = strings(await app.api.post(`/swarmd/nodes/${node.id}/drain`, {}), "Warnings");
+    app.tell([`${node.name} is being drained, a few tasks at a time.`, ...warnings.slice(0, 3).map(sentence)].join(" "));
   } catch (error) {
     if (error instanceof Refused && [404, 409].includes(error.status)) {
       const question = `The leader cannot move tasks one by one. Stop all tasks of ${node.name} at once, and start them elsewhere?`;

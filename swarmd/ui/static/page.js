@@ -2849,8 +2849,8 @@ async function removeNode(app, node2) {
 }
 async function drainGradually(app, node2) {
   try {
-    await app.api.post(`/swarmd/nodes/${node2.id}/drain`, {});
-    app.tell(`${node2.name} is being drained, a few tasks at a time.`);
+    const warnings = strings(await app.api.post(`/swarmd/nodes/${node2.id}/drain`, {}), "Warnings");
+    app.tell([`${node2.name} is being drained, a few tasks at a time.`, ...warnings.slice(0, 3).map(sentence)].join(" "));
   } catch (error) {
     if (error instanceof Refused && [404, 409].includes(error.status)) {
       const question = `The leader cannot move tasks one by one. Stop all tasks of ${node2.name} at once, and start them elsewhere?`;
