@@ -17,6 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.registry import Collector
 
 from swarmd import api
+from swarmd.base.clock import SystemClock
 from swarmd.base.errors import SwarmError
 from swarmd.base.metrics import registry
 from swarmd.cluster.ca import chains
@@ -25,7 +26,7 @@ from swarmd.cluster.model.states import is_wanted
 from swarmd.cluster.model.statuses import live_node_ids, service_status
 from swarmd.cluster.store import Store, View
 from swarmd.cluster.store.kinds import number
-from swarmd.daemon.objectmetrics import node_metrics, service_metrics
+from swarmd.daemon.objectmetrics import drain_metrics, node_metrics, service_metrics, user_metrics
 from swarmd.gossip.metrics import GossipMetrics
 from swarmd.manager.manager import Manager
 from swarmd.node.swarm import LocalNodeState, SwarmNode
@@ -151,6 +152,8 @@ def _of_manager(manager: Manager | None) -> Iterator[Metric]:
     yield waiting(view)
     yield from node_metrics(view)
     yield from service_metrics(view)
+    yield from drain_metrics(view, SystemClock().now())
+    yield from user_metrics(view)
 
 
 def replicas(view: View) -> GaugeMetricFamily:

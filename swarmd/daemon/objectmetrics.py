@@ -1,4 +1,4 @@
-"""Prometheus metrics of single nodes and services, computed from a manager's store.
+"""Prometheus metrics of single nodes, services and users, computed from a manager's store.
 
 Every manager exports them; docs/guide/monitoring.md says how queries count them once.
 """
@@ -12,6 +12,8 @@ from prometheus_client.core import GaugeMetricFamily
 from swarmd import api
 from swarmd.base.labels import NAMESPACE_LABEL
 from swarmd.base.timestamps import seconds
+from swarmd.cluster.access import users
+from swarmd.cluster.controllers.drain import Step, drains
 from swarmd.cluster.model.states import has_ended
 from swarmd.cluster.store import View
 
@@ -45,6 +47,26 @@ def node_metrics(view: View) -> Iterator[GaugeMetricFamily]:
             cpus.add_metric([*names, count], sum(part.nano_cpus for part in parts) / 1e9)
             memory.add_metric([*names, count], sum(part.memory_bytes for part in parts))
     yield from (ready, tasks, cpus, memory)
+
+
+def drain_metrics(view: View, now: float) -> Iterator[GaugeMetricFamily]:
+    """Yield the tasks that are left on each node that is being drained, by how far they are."""
+    left = _family("drain_tasks", "Tasks that a drain is not done with", "node", "node_id", "state")
+    for drain in drains(view, now):
+        names = (drain.node.description.hostname or drain.node.id, drain.node.id)
+        for step in Step:
+            left.add_metric([*names, step.value], sum(one.step is step for one in drain.tasks))
+    yield left
+
+
+def user_metrics(view: View) -> Iterator[GaugeMetricFamily]:
+    """Yield when each user's certificate ends. Unlike those of nodes, none is renewed by itself."""
+    expiry = _family("user_expiry_timestamp_seconds", "The end of a user's certificate", "user")
+    for resource in view.by(api.Resource, "kind", users.EXTENSION):
+        user = users.decode(resource.payload)
+        if user is not None and resource.annotations.name == users.resource_name(user.name):
+            expiry.add_metric([user.name], user.expires)
+    yield expiry
 
 
 def service_metrics(view: View) -> Iterator[GaugeMetricFamily]:

@@ -80,6 +80,8 @@ def test_a_daemon_exports_every_metric_of_rules_and_dashboard() -> None:
     assert len({name for name, _ in SELECTOR.findall(used)}) > 30
     with Lab() as lab:
         node = lab.node("m", args=(f"--metrics-addr=0.0.0.0:{PORT}",))
+        node.ctl("user", "create", "ann", "--role", "viewer", "--out", str(node.root / "ann"))
+        lab.service("web", "--reserve-memory", "64M")
         lab.service("nowhere", "--constraint", "node.hostname==none")
         schedule = ("--mode", "replicated-job", "--label", "swarmd.schedule=@yearly")
         lab.service("dump", *schedule, "--restart-condition", "none", script="exit 3")
@@ -98,12 +100,17 @@ def test_a_daemon_exports_every_metric_of_rules_and_dashboard() -> None:
             return value("swarmd_schedule_last_run_failed") == value("swarmd_network_up") == 1
 
         wait_until("the job has failed and the network service runs", has_failed, 90, pause=0.3)
+        lab.wait_running("web")
+        node.ctl("node", "drain", "--detach", "m")
+        assert has_failed()
     assert missing(used, samples) == set()
     assert missing('swarmd_nothing swarmd_managers{count="none"}', samples) == {
         "swarmd_nothing{}",
         'swarmd_managers{count="none"}',
     }
-    assert value("swarmd_node_ready", node="m", role="manager", availability="active") == 1
+    assert value("swarmd_node_ready", node="m", role="manager", availability="pause") == 1
+    assert value("swarmd_node_memory_bytes", count="reserved") == 64 << 20
+    assert value("swarmd_drain_tasks", node="m", state="blocked") == 1
     assert value("swarmd_manager_has_leader") == value("swarmd_network_expected") == 1
     assert value("swarmd_managers", count="quorum") == 1
     assert value("swarmd_local_state", state="active") == 1

@@ -76,6 +76,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.role }} {{ $labels.node }} is down."
+      - alert: SwarmDrainBlocked
+        expr: max by (job, node) (swarmd_drain_tasks{state="blocked"} and on (job, instance) swarmd_manager_has_leader == 1) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Tasks cannot leave {{ $labels.node }}, which is being drained."
       # Jobs are left out: theirs are not meant to keep running.
       - record: job_service_count:swarmd_service_replicas:max
         expr: |
@@ -155,6 +161,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has not renewed its certificate, which ends soon."
+      - alert: SwarmUserCertificateExpiring
+        expr: max by (job, user) (swarmd_user_expiry_timestamp_seconds) - time() < 7 * 86400 > 0
+        labels: {severity: info}
+        annotations:
+          summary: "The certificate of the user {{ $labels.user }} ends within a week: run swarmctl user renew."
       - alert: SwarmRootCertificateExpiring
         expr: max by (job) (swarmd_certificate_expiry_timestamp_seconds{certificate="root"}) - time() < 90 * 86400
         labels: {severity: warning}
