@@ -26,7 +26,13 @@ from swarmd.cluster.model.states import is_wanted
 from swarmd.cluster.model.statuses import live_node_ids, service_status
 from swarmd.cluster.store import Store, View
 from swarmd.cluster.store.kinds import number
-from swarmd.daemon.objectmetrics import drain_metrics, node_metrics, service_metrics, user_metrics
+from swarmd.daemon.objectmetrics import (
+    drain_metrics,
+    node_metrics,
+    schedule_metrics,
+    service_metrics,
+    user_metrics,
+)
 from swarmd.gossip.metrics import GossipMetrics
 from swarmd.manager.manager import Manager
 from swarmd.node.swarm import LocalNodeState, SwarmNode
@@ -152,6 +158,7 @@ def _of_manager(manager: Manager | None) -> Iterator[Metric]:
     yield waiting(view)
     yield from node_metrics(view)
     yield from service_metrics(view)
+    yield from schedule_metrics(view)
     yield from drain_metrics(view, SystemClock().now())
     yield from user_metrics(view)
 

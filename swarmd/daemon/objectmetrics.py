@@ -11,9 +11,11 @@ from prometheus_client.core import GaugeMetricFamily
 
 from swarmd import api
 from swarmd.base.labels import NAMESPACE_LABEL
+from swarmd.base.schedule import schedule_of
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.access import users
 from swarmd.cluster.controllers.drain import Step, drains
+from swarmd.cluster.model import schedules
 from swarmd.cluster.model.states import has_ended
 from swarmd.cluster.store import View
 
@@ -87,3 +89,37 @@ def service_metrics(view: View) -> Iterator[GaugeMetricFamily]:
         times = (seconds(task.status.timestamp) for task in tasks if task.status.state in _FAILED)
         failure.add_metric([name], max(times, default=0))
     yield from (info, paused, failure)
+
+
+def schedule_metrics(view: View) -> Iterator[GaugeMetricFamily]:
+    """Yield the results and next time of each scheduled job. An invalid schedule is a failure."""
+    failed = _family("schedule_last_run_failed", "1 if the last finished run failed", "service")
+    success = _family(
+        "schedule_last_success_timestamp_seconds",
+        "When the last good run ended; 0 if none of the recorded runs was good",
+        "service",
+    )
+    due = _family(
+        "schedule_next_run_timestamp_seconds", "The first time that has not had its turn", "service"
+    )
+    for service in view.all(api.Service):
+        if not schedules.is_scheduled(service.spec):
+            continue
+        name = [service.spec.annotations.name]
+        history = schedules.decode(view.named(api.Resource, schedules.history_name(service.id)))
+        finished = [r for r in history.runs if r.result in (schedules.COMPLETE, schedules.FAILED)]
+        good = (run.ended_at or 0 for run in finished if run.result == schedules.COMPLETE)
+        success.add_metric(name, max(good, default=0))
+        try:
+            schedule = schedule_of(service.spec.annotations.labels)
+        except ValueError:  # a stock leader stores any label
+            schedule = None
+        has_failed = bool(finished) and finished[0].result == schedules.FAILED
+        failed.add_metric(name, has_failed or schedule is None)
+        if schedule is not None:
+            cron = schedule.cron
+            # The history's cursor may be that of an earlier schedule.
+            is_current = history.schedule == f"{cron.expression} {cron.zone}"
+            since = history.cursor if is_current else seconds(service.meta.updated_at)
+            due.add_metric(name, history.next_time(cron, since))
+    yield from (failed, success, due)

@@ -436,7 +436,7 @@ def test_a_task_that_waited_flies_from_the_former_node_of_its_slot(page: Page, o
     script = """([nodes, service, steps]) => {
       const { objects: read, model: { Swarm }, topology: { TOPOLOGY }, dom: { patch } } = modules;
       const [main, swarm] = [document.querySelector("main"), new Swarm()];
-      const app = { swarm, path: [], now: Date.now() };
+      const app = { feed: {}, swarm, path: [], now: Date.now() };
       swarm.listNodes(nodes.map(read.node));
       swarm.listServices([read.service(service)]);
       const found = steps.map((task) => {
