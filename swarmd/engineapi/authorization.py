@@ -33,7 +33,7 @@ REASONS_MAX, REASON_LENGTH_MAX = 10, 400
 _KINDS: dict[str, ObjectKind[Any]] = {
     kind.noun.capitalize(): kind for kind in (SERVICE, SECRET, CONFIG, NETWORK)
 }
-_READS = ("Control/Get", "Control/List")
+_READS = ("Control/Get", "Control/List", "TaskControl/GetStats")
 _ROLLBACK = api.UpdateConfig.FailureAction.ROLLBACK
 
 
