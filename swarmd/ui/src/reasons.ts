@@ -41,7 +41,9 @@ const EXITS: Readonly<Record<number, string>> = {
 export function troubles(swarm: Swarm, now: number): Trouble[] {
   const found: Trouble[] = [];
   for (const service of byName(swarm.services)) {
-    const tasks = swarm.tasksOf(service.id);
+    const own = swarm.tasksOf(service.id);
+    // The failures of an earlier run are not those of the present one.
+    const tasks = service.scheduled ? own.filter((task) => task.iteration === service.iteration) : own;
     if (tasks.length > 0 && tasks.every(isRunning)) continue;
     const all = slots(tasks);
     const cases = [...all.flatMap((slot) => examine(slot, service, now)), ...givenUp(all, service)];

@@ -151,12 +151,15 @@ function details(app: App, service: Service): Child {
         ...stackSettings(service.spec, app.swarm.networkName),
         ...taskSettings(service.spec, app.swarm.networkName),
         ["Created", ago(service.created, app.now)],
-        ["Changed", ago(service.updated, app.now)],
+        ["Changed", ago(changedAt(service), app.now)],
       ),
     ),
     history(app, service),
   ];
 }
+
+/** Return when the settings of a service changed last. Each run updates a scheduled job, too. */
+const changedAt = (service: Service): number => (service.scheduled && service.update?.completed) || service.updated;
 
 function updateSection(app: App, service: Service): Child {
   const { previous } = service;
@@ -167,8 +170,7 @@ function updateSection(app: App, service: Service): Child {
   const changes = previous ? differences(previous, service.spec, app.swarm.networkName) : [];
   const [tone, words] = UPDATES[update?.state ?? ""] ?? ["idle", "changed"];
   const { running: done, wanted } = updated(service, app.swarm.tasksOf(service.id));
-  // Each run changes a scheduled job, too.
-  const time = update?.completed || update?.started || (service.scheduled && completed) || service.updated;
+  const time = update?.completed || update?.started || changedAt(service);
   return h(
     "section.update",
     { key: "update", "aria-labelledby": "update" },

@@ -11,7 +11,7 @@ import { drainMeter, drainSection } from "./drains.js";
 import { capacity, codes, isOpen, isWanted, progress, visibleTasks } from "./facts.js";
 import { flights, land } from "./flight.js";
 import { byName } from "./model.js";
-import type { Node, Service, Task, Usage } from "./objects.js";
+import type { Node, Service, Task } from "./objects.js";
 import { type Column, link, meter, nodeState, state, table, taskName, taskTone } from "./parts.js";
 import { followUsage, usageColumns, usageMeters, usageText } from "./usage.js";
 import { ago, bytes, count, cpus } from "./words.js";
@@ -137,13 +137,16 @@ function legend(app: App, services: readonly Service[], looks: Looks, picked: st
 }
 
 function counts(app: App, service: Service): string {
+  if (service.scheduled) return "scheduled";
   const { running, wanted } = progress(service, app.swarm.tasksOf(service.id));
   return `${running}/${wanted}`;
 }
 
 function column(app: App, node: Node, looks: Looks, picked: string): Described {
   const [used, drain] = [app.swarm.usage.get(node.id), app.swarm.drains.get(node.id)];
-  const stamp = [app.swarm.revisionOf(node.id), picked, used?.cpus, used?.memory, drain?.left, drain?.most].join();
+  // Beside nodes that report their use, a solid bar must not stand for reservations.
+  const isMeasured = app.swarm.usage.size > 0;
+  const stamp = [app.swarm.revisionOf(node.id), picked, isMeasured, used?.cpus, used?.memory, drain?.left, drain?.most].join();
   const before = kept.get(node.id);
   if (before?.stamp === stamp) return before.column;
   const tasks = app.swarm.tasksOn(node.id);
@@ -160,7 +163,7 @@ function column(app: App, node: Node, looks: Looks, picked: string): Described {
       h("a", { href, "aria-current": current && "true" }, h("bdi", null, node.name)),
       node.leader ? h("span.tag", null, "leader") : node.manager && h("span.tag", null, "manager"),
     ),
-    isOpen(node) ? room(node, tasks, used) : h("p", null, nodeState(node)),
+    !isOpen(node) ? h("p", null, nodeState(node)) : isMeasured ? h("div.room", null, usageMeters(capacity(node, tasks), used)) : room(node, tasks),
     drain && drainMeter(drain),
     blocks(app, visibleTasks(tasks), looks, picked),
   );
@@ -168,8 +171,7 @@ function column(app: App, node: Node, looks: Looks, picked: string): Described {
   return made;
 }
 
-function room(node: Node, tasks: readonly Task[], used: Usage | undefined): Child {
-  if (used) return h("div.room", null, usageMeters(capacity(node, tasks), used));
+function room(node: Node, tasks: readonly Task[]): Child {
   const { cpus: have, cpusReserved, memory, memoryReserved } = capacity(node, tasks);
   const free = `${cpus(have - cpusReserved)} unreserved`;
   return h(

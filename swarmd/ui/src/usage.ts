@@ -7,7 +7,7 @@ import type { Swarm } from "./model.js";
 import { type Json, type Task, type Usage, items, text, usage } from "./objects.js";
 import { type Column, meter } from "./parts.js";
 import { Poll } from "./poll.js";
-import { bytes, cpus } from "./words.js";
+import { bytes, count, cpus } from "./words.js";
 
 const PAUSE_MILLISECONDS = 5000;
 const TASK_MILLISECONDS = 5; // more for each task in the response, so that a large swarm is asked less often
@@ -47,14 +47,16 @@ export function totalUsage(swarm: Swarm, objects: readonly { readonly id: string
 }
 
 /** Show processors and memory, each with a bar for its use and a hatched one for its reservations. */
-export function usageMeters(capacity: Capacity, used: Usage): Child {
+export function usageMeters(capacity: Capacity, used: Usage | undefined): Child {
   return RESOURCES.map(({ name, title, words }) => {
     const [whole, reserved] = [capacity[name], capacity[`${name}Reserved`]];
+    const size = name === "cpus" ? count(Number(words(whole)), "CPU") : words(whole);
     return h(
       "div.usage",
       { key: name },
-      meter(title, used[name], whole, `${words(used[name])} used`),
-      meter(`of ${words(whole)}`, reserved, whole, `${words(reserved)} reserved`),
+      name === "memory" && h("span.unseen", null, title),
+      meter(size, used?.[name] ?? 0, whole, used ? `${words(used[name])} used` : "use unknown"),
+      meter("", reserved, whole, `${words(reserved)} reserved`),
     );
   });
 }
@@ -89,6 +91,6 @@ export function usageText(swarm: Swarm, tasks: readonly Task[]): string {
     const reserved = known.reduce((sum, task) => sum + task[name], 0);
     return `${words(used[name])} ${name === "cpus" ? "CPUs" : "of memory"} (${reserved ? words(reserved) : "none"} reserved)`;
   });
-  const part = known.length < running.length ? ` by the ${known.length} of ${running.length} tasks that report it` : "";
-  return `In use${part}: ${processors} and ${memory}.`;
+  const part = known.length < running.length ? `The ${known.length} of ${running.length} tasks that report it` : "Its tasks";
+  return `${part} use ${processors} and ${memory}.`;
 }

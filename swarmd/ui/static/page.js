@@ -605,7 +605,8 @@ var EXITS = {
 function troubles(swarm, now) {
   const found = [];
   for (const service2 of byName(swarm.services)) {
-    const tasks2 = swarm.tasksOf(service2.id);
+    const own = swarm.tasksOf(service2.id);
+    const tasks2 = service2.scheduled ? own.filter((task2) => task2.iteration === service2.iteration) : own;
     if (tasks2.length > 0 && tasks2.every(isRunning)) continue;
     const all = slots(tasks2);
     const cases = [...all.flatMap((slot) => examine(slot, service2, now)), ...givenUp(all, service2)];
@@ -1637,11 +1638,13 @@ function totalUsage(swarm, objects) {
 function usageMeters(capacity2, used) {
   return RESOURCES.map(({ name, title, words: words2 }) => {
     const [whole, reserved] = [capacity2[name], capacity2[`${name}Reserved`]];
+    const size = name === "cpus" ? count(Number(words2(whole)), "CPU") : words2(whole);
     return h(
       "div.usage",
       { key: name },
-      meter(title, used[name], whole, `${words2(used[name])} used`),
-      meter(`of ${words2(whole)}`, reserved, whole, `${words2(reserved)} reserved`)
+      name === "memory" && h("span.unseen", null, title),
+      meter(size, used?.[name] ?? 0, whole, used ? `${words2(used[name])} used` : "use unknown"),
+      meter("", reserved, whole, `${words2(reserved)} reserved`)
     );
   });
 }
@@ -1668,8 +1671,8 @@ function usageText(swarm, tasks2) {
     const reserved = known3.reduce((sum, task2) => sum + task2[name], 0);
     return `${words2(used[name])} ${name === "cpus" ? "CPUs" : "of memory"} (${reserved ? words2(reserved) : "none"} reserved)`;
   });
-  const part = known3.length < running2.length ? ` by the ${known3.length} of ${running2.length} tasks that report it` : "";
-  return `In use${part}: ${processors} and ${memory}.`;
+  const part = known3.length < running2.length ? `The ${known3.length} of ${running2.length} tasks that report it` : "Its tasks";
+  return `${part} use ${processors} and ${memory}.`;
 }
 
 // src/cluster.ts
@@ -3157,12 +3160,13 @@ function details(app, service2) {
         ...stackSettings(service2.spec, app.swarm.networkName),
         ...taskSettings(service2.spec, app.swarm.networkName),
         ["Created", ago(service2.created, app.now)],
-        ["Changed", ago(service2.updated, app.now)]
+        ["Changed", ago(changedAt(service2), app.now)]
       )
     ),
     history2(app, service2)
   ];
 }
+var changedAt = (service2) => service2.scheduled && service2.update?.completed || service2.updated;
 function updateSection(app, service2) {
   const { previous } = service2;
   if ((!service2.update || service2.scheduled) && !previous) return null;
@@ -3171,7 +3175,7 @@ function updateSection(app, service2) {
   const changes = previous ? differences(previous, service2.spec, app.swarm.networkName) : [];
   const [tone, words2] = UPDATES2[update3?.state ?? ""] ?? ["idle", "changed"];
   const { running: done, wanted } = updated(service2, app.swarm.tasksOf(service2.id));
-  const time3 = update3?.completed || update3?.started || service2.scheduled && completed || service2.updated;
+  const time3 = update3?.completed || update3?.started || changedAt(service2);
   return h(
     "section.update",
     { key: "update", "aria-labelledby": "update" },
@@ -3450,12 +3454,14 @@ function legend(app, services2, looks, picked) {
   );
 }
 function counts(app, service2) {
+  if (service2.scheduled) return "scheduled";
   const { running: running2, wanted } = progress(service2, app.swarm.tasksOf(service2.id));
   return `${running2}/${wanted}`;
 }
 function column(app, node2, looks, picked) {
   const [used, drain2] = [app.swarm.usage.get(node2.id), app.swarm.drains.get(node2.id)];
-  const stamp = [app.swarm.revisionOf(node2.id), picked, used?.cpus, used?.memory, drain2?.left, drain2?.most].join();
+  const isMeasured = app.swarm.usage.size > 0;
+  const stamp = [app.swarm.revisionOf(node2.id), picked, isMeasured, used?.cpus, used?.memory, drain2?.left, drain2?.most].join();
   const before2 = kept.get(node2.id);
   if (before2?.stamp === stamp) return before2.column;
   const tasks2 = app.swarm.tasksOn(node2.id);
@@ -3471,15 +3477,14 @@ function column(app, node2, looks, picked) {
       h("a", { href, "aria-current": current && "true" }, h("bdi", null, node2.name)),
       node2.leader ? h("span.tag", null, "leader") : node2.manager && h("span.tag", null, "manager")
     ),
-    isOpen(node2) ? room(node2, tasks2, used) : h("p", null, nodeState(node2)),
+    !isOpen(node2) ? h("p", null, nodeState(node2)) : isMeasured ? h("div.room", null, usageMeters(capacity(node2, tasks2), used)) : room(node2, tasks2),
     drain2 && drainMeter(drain2),
     blocks(app, visibleTasks(tasks2), looks, picked)
   );
   kept.set(node2.id, { stamp, column: made2 });
   return made2;
 }
-function room(node2, tasks2, used) {
-  if (used) return h("div.room", null, usageMeters(capacity(node2, tasks2), used));
+function room(node2, tasks2) {
   const { cpus: have, cpusReserved, memory, memoryReserved } = capacity(node2, tasks2);
   const free = `${cpus(have - cpusReserved)} unreserved`;
   return h(
