@@ -230,12 +230,15 @@ class RestrictedClient:
         if not isinstance(stored, api.Service):
             facts, old = await self._facts(spec), stored.spec.annotations
             self._refuse(policy.check_payload(self._principal, spec, facts, old))
-        elif request.rollback == api.UpdateServiceRequest.Rollback.NONE:
-            await self.check_service(spec, stored.spec)
-            if spec.update.failure_action == _ROLLBACK and spec != stored.spec:
-                await self.check_service(stored.spec, stored.spec, "after an automatic rollback ")
-        elif stored.HasField("previous_spec"):  # managers do not store the spec of this request
-            await self.check_service(stored.previous_spec, stored.spec, "after the rollback ")
+            return
+        prefix = ""
+        if request.rollback != api.UpdateServiceRequest.Rollback.NONE:
+            if not stored.HasField("previous_spec"):
+                return  # the manager says so, and never stores the spec of such a request
+            spec, prefix = stored.previous_spec, "after the rollback "
+        await self.check_service(spec, stored.spec, prefix)
+        if _ROLLBACK in (spec.update.failure_action, spec.rollback.failure_action):
+            await self.check_service(stored.spec, stored.spec, "after an automatic rollback ")
 
     async def check_service(
         self, spec: api.ServiceSpec, stored: api.ServiceSpec | None, prefix: str = ""

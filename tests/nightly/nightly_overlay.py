@@ -1,6 +1,6 @@
 """Networks on swarmd nodes under load and failures, with other leaders, engines and programs.
 
-Needs podman, traefik (conda-forge) and docker-compose besides what the other engine tests need.
+Also needs podman, docker-compose, and traefik and promtool (conda-forge).
 """
 
 from __future__ import annotations
@@ -154,7 +154,10 @@ def test_stack_files_and_the_mesh_with_podman(lab: Lab) -> None:
         wait_until("no copy is left", lambda listing=listing: ".swarmd-" not in listing(), 60)
 
 
-def test_traefik_routes_to_another_node_and_follows_scaling(lab: Lab) -> None:
+@pytest.mark.parametrize("limit", [(), ("--label=swarmd.socket=viewer",)], ids=["admin", "viewer"])
+def test_traefik_routes_to_another_node_and_follows_scaling(
+    lab: Lab, limit: tuple[str, ...]
+) -> None:
     require_engine("traefik")
     pair(lab)
     labels = ("traefik.enable=true", "traefik.http.routers.web.rule=Host(`shop`)")
@@ -162,6 +165,7 @@ def test_traefik_routes_to_another_node_and_follows_scaling(lab: Lab) -> None:
     lab.service("web", "--network=back", *(f"--label={one}" for one in (*labels, port)), on="w")
     lab.service(
         "traefik",
+        *limit,
         *("--network=back", "--publish=80:80", "--cap-drop=ALL", "--cap-add=NET_BIND_SERVICE"),
         "--mount=type=bind,src=/var/run/docker.sock,dst=/var/run/docker.sock,readonly",
         f"--mount=type=bind,src={shutil.which('traefik')},dst=/bin/traefik",
@@ -180,6 +184,42 @@ def test_traefik_routes_to_another_node_and_follows_scaling(lab: Lab) -> None:
     lab.manager.docker("service", "scale", "--detach", "web=2")
     all_respond(client, address, 80, 2, "shop")
     assert lab.wait_running("traefik")[0]["ID"] == proxy["ID"]
+
+
+def test_limited_socket_serves_prometheus_and_stays_off_stock_nodes(
+    lab: Lab, tmp_path: Path
+) -> None:
+    require_engine("promtool")
+    lab.start_engines("m", "s")
+    lab.node("m", manager=True).docker("network", "create", "-d=overlay", "back")
+    lab.stock("s")
+    mount = "--mount=type=bind,src=/var/run/docker.sock,dst=/run/docker.sock"
+    options = ("--label=swarmd.socket=viewer", mount, "--publish=8080:80", "--network=back")
+    lab.service("prom", "--mode=global", *options)
+    lab.service("astray", *options[:2], on="s")
+    [task] = lab.wait_running("prom")
+    assert len(lab.tasks("prom")) == 1
+    assert "constraints" in wait_until("it waits", lambda: lab.error_of("astray", "pending"), 60)
+    host = f"unix:///proc/{task['Status']['ContainerStatus']['PID']}/root/run/docker.sock"
+    found = [{"host": host, "role": role} for role in ("nodes", "services", "tasks")]
+    config = tmp_path / "prometheus.yml"
+    job = {"job_name": "swarm", "dockerswarm_sd_configs": found}
+    config.write_text(json.dumps({"scrape_configs": [job]}))
+    command = ["promtool", "check", "service-discovery", "--timeout=5s", str(config), "swarm"]
+    targets = lab.manager.run(command).stdout
+    assert task["ID"] in targets and '"__meta_dockerswarm_node_hostname": "s"' in targets
+    assert "__meta_dockerswarm_service_endpoint_port_publish_mode" in targets
+
+
+def test_stock_leader_keeps_the_limited_socket_off_stock_nodes(lab: Lab) -> None:
+    lab.start_engines("s", "m")
+    lab.stock("s")
+    mount = "--mount=type=bind,src=/var/run/docker.sock,dst=/run/docker.sock"
+    options = ("-d", "--no-resolve-image", "--label=swarmd.socket=viewer", mount, "--replicas=3")
+    node = lab.node("m", manager=True)
+    node.docker("service", "create", "--name=dash", *options, "busybox", "sleep", "999")
+    own = node.docker("info", "--format={{.Swarm.NodeID}}").stdout.strip()
+    assert {task["NodeID"] for task in lab.wait_running("dash", 3)} == {own}
 
 
 def test_compose_in_an_attachable_network(lab: Lab, tmp_path: Path) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Collection
 from ipaddress import ip_network
 
 from swarmd.base.errors import InvalidArgument
+from swarmd.base.labels import DOCKER_SOCKETS
 
 READ_ONLY_SUFFIX = ":ro"
 PRIVILEGES = (
@@ -57,7 +58,11 @@ def parse_grant(text: str) -> str:
     except ValueError:
         raise InvalidArgument(f"invalid grant {text!r}: expected {kind}:{expected}") from None
     if kind == "bind":
-        return bind_grant(name.removesuffix(READ_ONLY_SUFFIX), name.endswith(READ_ONLY_SUFFIX))
+        grant = bind_grant(name.removesuffix(READ_ONLY_SUFFIX), name.endswith(READ_ONLY_SUFFIX))
+        if grant in (bind_grant(path, True) for path in DOCKER_SOCKETS):
+            reason = "a socket that is mounted read-only takes all requests"
+            raise InvalidArgument(f"invalid grant {text!r}: {reason}: expected socket:viewer")
+        return grant
     return f"{kind}:{capability_name(name) if kind == 'capability' else name}"
 
 

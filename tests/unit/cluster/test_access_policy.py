@@ -75,6 +75,7 @@ def test_what_a_grant_covers(grant: str, right: str, expected: bool) -> None:
     [
         *("", "db", "secret:", "secret:*", "role:admin", "stack:b", "bind:srv", "bind:/a:rw"),
         *("bind:/{{.Service.Name}}", "port:90-80", "privilege:all", "socket:admin", "subnet:1/8"),
+        "bind:/var/run/docker.sock:ro",
     ],
 )
 def test_invalid_grant_says_what_is_expected(text: str) -> None:
