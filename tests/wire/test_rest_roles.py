@@ -242,6 +242,14 @@ async def test_each_role_reaches_its_routes_and_no_others(swarm: Swarm, role: Ro
                 assert asked == (len(swarm.engine.asked), len(swarm.admin.backend.asked))
 
 
+async def test_calls_behind_the_routes_for_viewers_are_allowed_too(swarm: Swarm) -> None:
+    viewer = await swarm.client(Role.VIEWER)
+    for path in sorted(set(FOR_VIEWERS) - {"/events", "/swarmd/tasks/changes"}):  # endless
+        target = path.replace("*", "a_web")
+        replies = [await client.call("GET", target) for client in (swarm.admin, viewer)]
+        assert replies[0].status == replies[1].status, (path, replies[1].body)
+
+
 @pytest.mark.parametrize("role", [Role.VIEWER, Role.DEPLOYER])
 async def test_nothing_passes_to_the_engine(swarm: Swarm, role: Role) -> None:
     client = await swarm.client(role)
