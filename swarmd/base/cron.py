@@ -44,9 +44,13 @@ class Cron(NamedTuple):
 
         Daylight saving time is treated as by Debian's cron. A fixed time of day that is skipped
         comes right after the gap, and one that is repeated comes only the first time. With `*` as
-        minute or hour, the times follow the clock as it is.
+        minute or hour, the times follow the clock as it is. Raises ValueError if there is no such
+        time within 50 years.
         """
-        return next(time for time in self._times(moment - 60) if time > moment)
+        for time in self._times(moment - 60):
+            if time > moment:
+                return time
+        raise ValueError(f"invalid schedule {self.expression!r}: no such time comes; {_EXAMPLE}")
 
     def _times(self, start: float) -> Iterator[float]:
         # From within a repeated hour, cronsim also returns times of its first pass.
@@ -67,13 +71,13 @@ def parse_cron(expression: str, zone: str = "UTC") -> Cron:
         if len(expression) > EXPRESSION_CHARACTERS_MAX:
             raise CronSimError("too long")
         times = CronSim(" ".join(fields), _ANY_DAY)
-        if next(times, None) is None:
-            raise CronSimError("no such day")
     except CronSimError as error:
         shown = expression[:EXPRESSION_CHARACTERS_MAX]
         raise ValueError(f"invalid schedule {shown!r}: {str(error).lower()}; {_EXAMPLE}") from None
     check_zone(zone)
-    return Cron(expression.strip(), zone, " ".join(fields[-5:]), tuple(sorted(times.seconds)))
+    cron = Cron(expression.strip(), zone, " ".join(fields[-5:]), tuple(sorted(times.seconds)))
+    cron.next_after(_ANY_DAY.timestamp())
+    return cron
 
 
 def check_zone(zone: str) -> None:

@@ -12,7 +12,9 @@ from swarmd import api
 from swarmd.base.errors import InvalidArgument
 from swarmd.base.labels import SCHEDULE_LABEL
 from swarmd.cluster.model import schedules
+from swarmd.cluster.orchestrator import Orchestrator
 from tests.harness.services import simswarm
+from tests.harness.services.planners import a_context, plan_twice, store_of
 from tests.harness.services.simservice import Watched, fail_over
 from tests.harness.services.simswarm import Behaviour, SimSwarm
 from tests.harness.virtual import run_virtual
@@ -230,3 +232,17 @@ def test_a_bad_schedule_is_refused(
         assert not swarm.store.view().all(api.Service)
 
     play(script)
+
+
+@MODES
+def test_a_run_waits_for_the_last_one_also_if_stopping_that_met_a_conflict(mode: str) -> None:
+    job, state = api.Service(id="job"), api.TaskState
+    getattr(job.spec, mode).SetInParent()
+    job.job_status.job_iteration.index = 1
+    old = api.Task(id="old", service_id="job", node_id="n", desired_state=state.COMPLETE)
+    old.status.state = state.RUNNING
+    new = api.Task(id="new", service_id="job", node_id="n", desired_state=state.READY)
+    new.job_iteration.index = 1
+    store = store_of(job, old, new, api.Node(id="n"))
+    [change] = plan_twice(Orchestrator(), store, "job", a_context()).changes
+    assert (change.object.id, change.object.desired_state) == ("old", state.REMOVE)

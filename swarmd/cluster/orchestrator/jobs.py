@@ -69,6 +69,12 @@ def reconcile_global(changes: ServiceChanges, tasks: Sequence[api.Task]) -> None
             changes.wake(changes.now + UNKNOWN_SECONDS)
 
 
+def is_held_up(changes: ServiceChanges, tasks_there: Sequence[api.Task]) -> bool:
+    """True while a task of an ended run in a slot or on a node has yet to be told to stop."""
+    _, former, _ = _iterations(changes, tasks_there)
+    return any(is_wanted(task) and not has_ended(task) for task in former)
+
+
 def _iterations(
     changes: ServiceChanges, tasks: Iterable[api.Task]
 ) -> tuple[list[api.Task], list[api.Task], bool]:

@@ -186,6 +186,8 @@ def _release(changes: ServiceChanges, task: api.Task) -> None:
     if _is_global_on_removed_node(changes, task):
         return
     there = changes.tasks_there(task)
+    if is_job(changes.service) and jobs.is_held_up(changes, there):
+        return
     if rollout.may_need_stop_first(task, there) or moves.must_wait(changes.service, task, there):
         return
     at = release_at(changes.service, task, there, changes.view, changes.now)
