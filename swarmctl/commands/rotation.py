@@ -17,11 +17,13 @@ from swarmctl.commands.service import converging
 from swarmctl.commands.service.schedule import is_scheduled
 from swarmctl.errors import ApiError, CliError
 from swarmctl.humanize import one_of
-from swarmctl.options import Options
+from swarmctl.options import Options, filter_query
 from swarmctl.output import echo, warn
 from swarmctl.versions import Json
 
 UPDATE_ATTEMPTS = 5
+# No update pauses if all tasks had the new version before it, so they could fail for ever.
+FAILURES_MAX = 3
 
 
 def rotate(client: Client, options: Options, kind: str, reference: str, data: bytes) -> None:
@@ -39,11 +41,11 @@ def rotate(client: Client, options: Options, kind: str, reference: str, data: by
         try:
             if _update(client, options, kind, service, old, newest):
                 rolling.append(_name(service))
-        except ApiError as error:
+        except CliError as error:
             errors[_name(service)] = error.message
     for name in () if options["detach"] else rolling:
         try:
-            converging.wait(client, name, options["quiet"])
+            converging.wait(client, name, options["quiet"], failures_max=FAILURES_MAX)
         except CliError as error:
             errors[name] = error.message
     base = versions.base_name(newest)
@@ -101,6 +103,7 @@ def _update(
             state = _state_of_rotation(kind, service, old, newest)
             if state != "paused":
                 return state == "updating"
+            _require_recovery(client, service)
         if "JobStatus" in service and not is_scheduled(service) and not options["run-jobs"]:
             warn(
                 f"job {_name(service)} keeps the old {kind}, since an update would run it: "
@@ -120,6 +123,18 @@ def _update(
         for warning in (response.json() or {}).get("Warnings") or ():
             warn(warning)
         return True
+
+
+def _require_recovery(client: Client, service: Json) -> None:
+    """Raise CliError unless the new tasks of a paused update run: it would only stop more."""
+    query = filter_query([("service", service["ID"]), ("_up-to-date", "true")])
+    tasks = client.get("/tasks", query).json() or []
+    wanted = [task for task in tasks if task["DesiredState"] in ("ready", "running")]
+    if any(task["Status"]["State"] != "running" for task in wanted):
+        raise CliError(
+            "its update is paused, and its new tasks still do not run: see "
+            f"`swarmctl task why {_name(service)}`"
+        )
 
 
 def _state_of_rotation(kind: str, service: Json, old: Sequence[Json], newest: Json) -> str:

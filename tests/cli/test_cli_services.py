@@ -490,3 +490,22 @@ def test_credentials_are_sent_and_never_shown(
     config.write_text(json.dumps({"auths": {"https://index.docker.io/v1/": {"auth": SECRET}}}))
     ran = run(*words)
     assert ran.exit == 1 and SECRET not in ran.err + ran.out
+
+
+@pytest.mark.usefixtures("clock")
+def test_a_rotation_does_not_wait_for_ever_for_tasks_that_keep_failing(
+    run: Run, daemon: FakeDaemon
+) -> None:
+    good, failed = with_one_ended(daemon, "Replicated", "failed")
+    good["ID"] = "t1"
+    starting = failed | {"DesiredState": "ready", "Status": {"State": "ready"}}
+    polls = [[good, failed | {"ID": f"t{n}"}, starting | {"ID": f"t{n + 1}"}] for n in range(2, 9)]
+    use = {"ConfigName": "site", "ConfigID": "c1", "File": {"Name": "site"}}
+    spec = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Configs": [use]}}}
+    daemon.on("GET", "/tasks", *polls)
+    daemon.on("GET", "/services", [{"ID": "web", "Version": {"Index": 1}, "Spec": spec}])
+    daemon.script["GET", "/configs"] = [Reply([{"ID": "c1", "Spec": {"Name": "site"}}])]
+    daemon.on("POST", "/configs/create", {"ID": "c2"}).on("POST", "/services/web/update", {})
+    ran = run("config", "rotate", "site", "-", stdin="new")
+    assert ran.exit == 1
+    assert "service web: its tasks keep failing: task t5: exit 4" in ran.err

@@ -223,6 +223,8 @@ def test_containers_run_by_the_clock_and_read_a_rotated_secret(swarmctl: Ctl) ->
         lab.wait_running("web")
         failed = swarmctl(node.socket, "secret", "rotate", "key", "-", stdin="bad", exit=1)
         assert "service web: service update paused" in failed.err
+        again = swarmctl(node.socket, "secret", "rotate", "key", "-", stdin="bad", exit=1)
+        assert "service web: its " in again.err
         assert lab.tasks("job") == []
         assert "non-zero exit (1)" in swarmctl(node.socket, "service", "run", "job", exit=1).err
         swarmctl(node.socket, "secret", "rotate", "key", "-", stdin="good two")

@@ -261,13 +261,17 @@ class _Job(_Lines):
         return done == len(self._nodes)
 
 
-def wait(client: Client, reference: str, quiet: bool, *, rollback: bool = False) -> None:
+def wait(
+    client: Client, reference: str, quiet: bool, *, rollback: bool = False, failures_max: int = 0
+) -> None:
     """Wait until the service runs as wanted. `rollback`: the user has asked for a rollback.
 
-    Raises `CliError` if the update was paused or undone, or if the restart policy has given up.
+    Raises `CliError` if the update was paused or undone, or if the restart policy has given up;
+    with `failures_max`, also once so many tasks have failed while no update is under way.
     """
     progress = ProgressLines(sys.stdout, quiet=quiet)
-    _follow(_Convergence(client, reference, progress, rollback), progress, reference)
+    watch = _Convergence(client, reference, progress, rollback, failures_max=failures_max)
+    _follow(watch, progress, reference)
 
 
 def wait_for_run(client: Client, reference: str, iteration: int, quiet: bool) -> None:
@@ -296,9 +300,12 @@ class _Convergence:
         progress: ProgressLines,
         rollback_wanted: bool,
         run: int | None = None,
+        failures_max: int = 0,
     ) -> None:
         """`run` is the iteration of a job that was started without an update."""
         self._run = run
+        self._failures_max = failures_max
+        self._failed: dict[str, bool] = {}  # by task id: whether it failed during the wait
         self._client, self._reference, self._progress = client, reference, progress
         self._rollback_wanted = rollback_wanted
         self._cause = ""  # of a rollback that the manager began
@@ -339,7 +346,18 @@ class _Convergence:
         if converged or updating:
             self._stalls.clear()
             return False
+        if self._failures_max:
+            self._count_failures(_of_this_run(service, tasks))
         return self._is_settled(service, _of_this_run(service, tasks), now)
+
+    def _count_failures(self, tasks: list[Task]) -> None:
+        for task in tasks:
+            if _state(task) not in ("failed", "rejected"):
+                self._failed[task["ID"]] = False
+            elif task["ID"] in self._failed:
+                self._failed[task["ID"]] = True
+                if sum(self._failed.values()) >= self._failures_max:
+                    raise CliError(f"its tasks keep failing: {_fate(task)}")
 
     def _poll_scheduled(self, service: Task, view: _Running | _Job) -> bool:
         """Follow the run of a scheduled job by its history. An update starts none."""
