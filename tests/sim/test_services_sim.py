@@ -97,12 +97,15 @@ PLANTED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
     ),
 }
 
+# Tried first, for a fault that few seeds show. If one no longer does, the test only takes longer.
+LIKELY_SEEDS = {"a failed task is restarted beside a sound one": (55,)}
+
 
 @pytest.mark.parametrize("fault", PLANTED)
 def test_a_planted_fault_is_found(fault: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*PLANTED[fault])
     with pytest.raises(Broken):
-        for seed in range(60):
+        for seed in (*LIKELY_SEEDS.get(fault, ()), *range(60)):
             run(seed)
 
 
