@@ -15,7 +15,7 @@ from pathlib import Path
 
 from playwright.sync_api import Page, expect
 
-from tests.harness.lab.browser import Browser, Colours, PageServer, show
+from tests.harness.lab.browser import Browser, Colours, UiServer, show
 from tests.harness.lab.lan import Host, Lan, wait_until
 from tests.harness.lab.rest import Rest
 from tests.harness.lab.swarmds import Swarmd
@@ -138,7 +138,7 @@ def main(folder: Path) -> None:
         workstation = lan.host("workstation")
         workstation.run(["sh", "-c", LINK, "sh", str(first.socket)])
         first.socket = SOCKET
-        with PageServer(workstation, first) as server, Browser(workstation) as browser:
+        with UiServer(workstation, first) as server, Browser(workstation) as browser:
             take(browser.open(server.address), web, folder)
 
 

@@ -1,7 +1,7 @@
 """A real browser on its own host, and `swarmctl ui`, which serves the web page that it opens.
 
     workstation = lan.host("workstation")
-    with Browser(workstation) as browser, PageServer(workstation, daemon) as server:
+    with Browser(workstation) as browser, UiServer(workstation, daemon) as server:
         page = browser.open(server.address)
 
 The browser is Debian's Chromium, or the program that SWARMD_CHROMIUM names. It runs in the host's
