@@ -15,6 +15,7 @@ from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Conflict, InvariantViolation, NotLeader, Unavailable
+from swarmd.cluster.model import schedules
 from swarmd.cluster.planning import (
     CHANGES_PER_PLAN_MAX,
     Create,
@@ -31,7 +32,7 @@ from swarmd.cluster.store import Action, Event, Store, Transaction, View, edit
 from swarmd.manager.leader.loops import control_loops
 from swarmd.manager.leader.reconciler import CLOCK_CHECK_SECONDS, Reconciler
 from tests.harness.manager.localstore import LocalCommitter
-from tests.harness.services.planners import StoreCommitter, store_of
+from tests.harness.services.planners import StoreCommitter, a_context, store_of
 from tests.harness.virtual import LoopClock, VirtualLoop, run_virtual
 
 
@@ -852,8 +853,22 @@ def test_loops_that_do_not_see_tasks_have_nothing_to_do_for_them(planner: Planne
     cluster.spec.annotations.name = "default"
     cluster.root_ca.root_rotation.SetInParent()
     task = api.Task(id="t", service_id="s", node_id="n", desired_state=api.TaskState.REMOVE)
-    view = store_of(cluster, task).view()
-    list(planner.all_keys(view))
+    # Some loops follow only the tasks of a job with a history, or of a service on a draining node.
+    extension = api.Extension(id="e", annotations=api.Annotations(name=schedules.EXTENSION))
+    history = api.Resource(id="h", kind=schedules.EXTENSION)
+    history.annotations.name = schedules.history_name("s")
+    service = api.Service(
+        id="s", spec=api.ServiceSpec(replicated=api.ReplicatedService(replicas=1))
+    )
+    service.spec.annotations.name = "web"
+    node = api.Node(id="d", spec=api.NodeSpec(availability=api.NodeSpec.Availability.DRAIN))
+    node.status.state = api.NodeStatus.State.READY
+    running = api.Task(id="r", service_id="s", slot=1, node_id="d")
+    running.desired_state = running.status.state = api.TaskState.RUNNING
+    view = store_of(cluster, task, extension, history, service, node, running).view()
+    for key in list(planner.all_keys(view)):
+        if planner.name == "mover":
+            planner.plan(view, key, a_context())
     events = [Event(Action.CREATE, task), Event(Action.UPDATE, task, api.Task(id="t"))]
     events.append(Event(Action.DELETE, task, task))
     found = [key for event in events for key in planner.keys_for(event, view)]
