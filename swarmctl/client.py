@@ -194,7 +194,8 @@ class Client:
     def upgrade(self, path: str, body: Any) -> tuple[socket.socket, bytes]:
         """Send a POST request that makes the connection a raw stream, on which the daemon begins.
 
-        Returns the socket, which `close` closes, and the first bytes of the stream.
+        Returns the socket, which `close` closes, and the first bytes of the stream. Raises
+        `ConnectError` if the daemon does not upgrade the connection.
         """
         target = f"/v{self.api_version}{path}"
         response = self._send("POST", target, body, {"Connection": "Upgrade", "Upgrade": "tcp"})

@@ -82,7 +82,10 @@ class UserFiles:
                 os.rmdir(directory)  # only if it is empty
 
     def finish(self, ca: str, certificate: str) -> None:
-        """Write the certificates, and move all files to their places."""
+        """Write the certificates, and move all files to their places.
+
+        Raises `CliError`, which says where the new files are.
+        """
         with _explained(f"write to {self.directory}"):
             self._stage("ca.pem", ca)
             self._stage("cert.pem", certificate)

@@ -94,7 +94,10 @@ class Authenticator:
 
     @web.middleware
     async def middleware(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Authenticate the client, and refuse requests that a web page made its browser send."""
+        """Authenticate the client, and refuse requests that a web page made its browser send.
+
+        Raises `ClientRejected`.
+        """
         client = await self.authenticate(request)
         try:
             OriginCheck(None).check(request)

@@ -26,7 +26,10 @@ LOOKUP_SECONDS_MAX = 3.0
 
 
 async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
-    """Return the digest and the platforms of an image."""
+    """Return the digest and the platforms of an image.
+
+    Raises `HTTPError` (404) if the lookup gives no result.
+    """
     try:
         found = await look_up(context, call.ident, call.request.headers.get(AUTH_HEADER, ""))
     except HTTPError:

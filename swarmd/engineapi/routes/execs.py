@@ -50,7 +50,10 @@ class _Control(msgspec.Struct, rename="pascal"):
 
 
 async def task_exec(context: Context, call: RestCall) -> web.StreamResponse:
-    """Start the command, and only then upgrade the connection. Until then errors are as usual."""
+    """Start the command, and only then upgrade the connection. Until then errors are as usual.
+
+    Raises `HTTPError`: 409 if the node cannot start the command, 501 under a stock leader.
+    """
     control = context.control()
     spec = await _spec(call)
     task = await find(control, TASK, call.ident)

@@ -54,7 +54,10 @@ _Availability = api.NodeSpec.Availability
 
 
 async def drain_node(context: Context, call: RestCall) -> web.StreamResponse:
-    """Begin to drain a node. If that is under way, only a given timeout changes it."""
+    """Begin to drain a node. If that is under way, only a given timeout changes it.
+
+    Raises `HTTPError` (400) for an invalid timeout.
+    """
     nanos = (await call.fields("swarmd.Drain")).maybe_number("Timeout")
     if nanos is not None and nanos < 0:
         raise bad_request("invalid timeout: give a duration such as 10m, or 0 for none")
@@ -257,7 +260,10 @@ async def list_rebalances(context: Context, call: RestCall) -> web.StreamRespons
 
 
 async def cancel_rebalance(context: Context, call: RestCall) -> web.StreamResponse:
-    """Cancel the rebalance of a service. Tasks that have not been told to stop yet stay."""
+    """Cancel the rebalance of a service. Tasks that have not been told to stop yet stay.
+
+    Raises `HTTPError` (404) if there is no rebalance.
+    """
     service = await find(context.control(), SERVICE, call.ident)
     call.subject = subject_of(service)
     context = acting_for(context, call, service)

@@ -72,7 +72,11 @@ async def list_schedules(context: Context, call: RestCall) -> web.StreamResponse
 
 
 async def run_service(context: Context, call: RestCall) -> web.StreamResponse:
-    """Start a run of a job, and return its iteration. With `force`, it replaces one in progress."""
+    """Start a run of a job, and return its iteration. With `force`, it replaces one in progress.
+
+    Raises `HTTPError`: 400 unless it is a job, 409 while a run is in progress, 503 under a stock
+    leader.
+    """
     force = call.checked_flag("force")
     service = await find(context.control(), SERVICE, call.ident)
     name, call.subject = service.spec.annotations.name, subject_of(service)

@@ -23,7 +23,7 @@ STOCK_LEADER = (
 async def stats(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the use of all nodes and tasks, or of those of each `?service=` and `?node=`.
 
-    See docs/reference/exec.md.
+    See docs/reference/exec.md. Raises `HTTPError` (501) under a stock leader.
     """
     control, request = context.control(), api.GetStatsRequest()
     for name in call.query.getall("service", ()):

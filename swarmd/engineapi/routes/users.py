@@ -42,7 +42,10 @@ async def whoami(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def create(context: Context, call: RestCall) -> web.StreamResponse:
-    """Create a user, and sign its certificate for the key in the request's CSR."""
+    """Create a user, and sign its certificate for the key in the request's CSR.
+
+    Raises `HTTPError` (409) if the name is taken.
+    """
     fields = await call.fields("swarmd.User")
     user = user_of(fields.text("Name"), fields)
     call.subject = Subject("user", name=user.name)

@@ -305,7 +305,10 @@ class EngineExecutor:
             yield message
 
     async def exec(self, task: api.Task, spec: api.ExecSpec) -> Process:
-        """Return a command for the task's running container, not started yet."""
+        """Return a command for the task's running container, not started yet.
+
+        Raises `TaskFailed` if the container does not run.
+        """
         info = await self._inspect(task) if task.spec.HasField("container") else None
         with translated():
             if info is None or container_of(info).phase is not Phase.RUNNING:

@@ -74,7 +74,7 @@ class EngineProcess:
         self._is_stderr, self._frame_bytes_left = False, 0
 
     async def start(self) -> None:
-        """Start the command."""
+        """Start the command. Raises `Unreachable` if the engine does not respond."""
         spec = self._spec
         options: dict[str, Any] = {"Tty": self._has_terminal}
         if spec.terminal.rows and spec.terminal.columns:  # ignored before API 1.42
