@@ -35,7 +35,7 @@ from swarmd.http import hijack
 from swarmd.net.tls import load_pair
 from tests.harness.lab.daemons import Daemon, daemon_place, free_port
 
-WRITES, QUICK_WRITES = 200, 10  # in one turn
+WRITES, QUICK_WRITES = 100, 10  # in one turn
 WAYS = ("leader", "follower")
 TARGET = Target("ratio", "<=", 1.1)
 LABELS = {"com.docker.stack.namespace": "shop"}

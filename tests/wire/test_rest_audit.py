@@ -308,6 +308,22 @@ async def test_exec_is_recorded_at_its_start_and_at_its_end(tmp_path: Path) -> N
         ]
 
 
+async def test_backup_is_recorded_while_its_client_does_not_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def backup() -> bytes:
+        return bytes(16 << 20)
+
+    async with audited(tmp_path) as rest:
+        monkeypatch.setattr(rest.backend, "backup", backup, raising=False)
+        reader, writer = await asyncio.open_unix_connection(rest.path)
+        writer.write(b"POST /swarmd/backup HTTP/1.1\r\nHost: a\r\n\r\n")
+        await reader.readuntil(b"\r\n\r\n")
+        assert await told(rest) == ["backup-create ok backup"]
+        writer.transport.abort()
+        assert (await until_told(rest, 2))[1] == "backup-create-end interrupted backup after 0s"
+
+
 async def test_build_that_fails_in_its_stream_has_a_second_entry(tmp_path: Path) -> None:
     async with audited(tmp_path) as rest:
         await rest.call("POST", f"/build?t=app&buildargs={SECRET}")
