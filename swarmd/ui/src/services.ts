@@ -103,9 +103,9 @@ function toneOf(service: Service, number: number, wanted: number): Tone {
   return number > 0 ? "warn" : "bad";
 }
 
-function updateState(app: App, { update }: Service): Child {
+function updateState(app: App, { update, scheduled, previous }: Service): Child {
   const [tone, words] = UPDATES[update?.state ?? ""] ?? [];
-  if (!update || !tone) return "–";
+  if (!update || !tone || (scheduled && !previous)) return "–";
   if (update.state !== "completed") return state(tone, words ?? "");
   return h("span.quiet", null, ago(update.completed, app.now));
 }

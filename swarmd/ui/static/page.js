@@ -3115,9 +3115,9 @@ function toneOf(service2, number3, wanted) {
   if (isUpdating(service2)) return "busy";
   return number3 > 0 ? "warn" : "bad";
 }
-function updateState(app, { update: update3 }) {
+function updateState(app, { update: update3, scheduled, previous }) {
   const [tone, words2] = UPDATES2[update3?.state ?? ""] ?? [];
-  if (!update3 || !tone) return "\u2013";
+  if (!update3 || !tone || scheduled && !previous) return "\u2013";
   if (update3.state !== "completed") return state(tone, words2 ?? "");
   return h("span.quiet", null, ago(update3.completed, app.now));
 }
