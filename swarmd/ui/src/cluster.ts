@@ -47,7 +47,8 @@ function figures(app: App): Child {
 function resources({ swarm }: App, open: readonly Node[]): Child {
   const reporting = open.filter(({ id }) => swarm.usage.has(id));
   const used = totalUsage(swarm, reporting);
-  if (used) {
+  // The figures of a few nodes say less than the reservations of all.
+  if (used && 2 * reporting.length >= open.length) {
     const part = reporting.length < open.length ? ` on the ${reporting.length} of ${open.length} nodes that report use` : "";
     return [h("h2", null, `Used and reserved${part}`), h("div.pair", null, usageMeters(totalCapacity(swarm, reporting), used))];
   }

@@ -2,9 +2,10 @@
 
 import type { App } from "./app.js";
 import { type Child, type Described, h } from "./dom.js";
-import { type Run, type Schedule, type Service, items, schedule } from "./objects.js";
+import { type Run, type Schedule, type Service, items, schedule, strings } from "./objects.js";
 import { type Column, type Tone, facts, link, state, table } from "./parts.js";
 import { Poll } from "./poll.js";
+import { sentence } from "./reasons.js";
 import { ago, clock, span } from "./words.js";
 
 const PAUSE_MILLISECONDS = 15_000;
@@ -16,9 +17,13 @@ const OVERLAPS: Readonly<Record<string, string>> = {
   allow: "the next one starts too",
 };
 
+/** Why no job runs at its time, such as a stock leader. */
+let warnings: readonly string[] = [];
+
 const poll = new Poll(({ swarm }, response) => {
   const found = items(response ?? {}, "Schedules").map(schedule);
   swarm.schedules = new Map(found.map((one) => [one.service, one]));
+  warnings = strings(response ?? {}, "Warnings");
   // The end of a run is no event, and is stored a moment after that of its tasks.
   return found.some(({ runs }) => runs[0]?.result === "running") ? 2000 : PAUSE_MILLISECONDS;
 });
@@ -87,6 +92,7 @@ export function scheduleSection(app: App, own: Schedule): Child {
     "section",
     { key: "schedule", "aria-labelledby": "schedule" },
     h("h2", { id: "schedule" }, "Schedule"),
+    warnings.map((warning) => h("p.problem", null, sentence(warning))),
     own.error && h("p.problem", null, own.error),
     facts(
       ["Runs at", when(own)],

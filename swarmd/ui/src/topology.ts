@@ -52,6 +52,8 @@ function show(app: App): Child {
   const services = byName(swarm.services);
   const looks = looksOf(services);
   const nodes = byName(swarm.nodes).sort((a, b) => rank(a) - rank(b));
+  // Beside nodes that show their use, a solid bar must not stand for reservations.
+  const isMeasured = nodes.some((node) => isOpen(node) && swarm.usage.has(node.id));
   const waiting = swarm.tasksOn("").filter(isWanted);
   return [
     h("h1", null, "Topology"),
@@ -63,7 +65,7 @@ function show(app: App): Child {
         onclick: (event: Event) => pick(app, event.target as HTMLElement),
       },
       waiting.length > 0 && waitingColumn(app, waiting, looks, picked),
-      nodes.slice(0, columns).map((node) => column(app, node, looks, picked)),
+      nodes.slice(0, columns).map((node) => column(app, node, looks, picked, isMeasured)),
     ),
     detail(app, picked),
   ];
@@ -142,10 +144,8 @@ function counts(app: App, service: Service): string {
   return `${running}/${wanted}`;
 }
 
-function column(app: App, node: Node, looks: Looks, picked: string): Described {
+function column(app: App, node: Node, looks: Looks, picked: string, isMeasured: boolean): Described {
   const [used, drain] = [app.swarm.usage.get(node.id), app.swarm.drains.get(node.id)];
-  // Beside nodes that report their use, a solid bar must not stand for reservations.
-  const isMeasured = app.swarm.usage.size > 0;
   const stamp = [app.swarm.revisionOf(node.id), picked, isMeasured, used?.cpus, used?.memory, drain?.left, drain?.most].join();
   const before = kept.get(node.id);
   if (before?.stamp === stamp) return before.column;

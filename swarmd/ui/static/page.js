@@ -1560,8 +1560,8 @@ async function read2(app) {
     const problems = answer["Problems"];
     const changed2 = Array.isArray(problems) && problems.length > 0;
     if (changed2) problem = `The audit log was changed: ${problems.join(", ")}`;
-    const warnings = answer["Warnings"];
-    refusal = Array.isArray(warnings) ? warnings.join("; ") : "";
+    const warnings2 = answer["Warnings"];
+    refusal = Array.isArray(warnings2) ? warnings2.join("; ") : "";
   } catch (error) {
     refusal = error instanceof Error ? error.message : String(error);
   }
@@ -1708,7 +1708,7 @@ function figures(app) {
 function resources2({ swarm }, open) {
   const reporting = open.filter(({ id }) => swarm.usage.has(id));
   const used = totalUsage(swarm, reporting);
-  if (used) {
+  if (used && 2 * reporting.length >= open.length) {
     const part = reporting.length < open.length ? ` on the ${reporting.length} of ${open.length} nodes that report use` : "";
     return [h("h2", null, `Used and reserved${part}`), h("div.pair", null, usageMeters(totalCapacity(swarm, reporting), used))];
   }
@@ -2065,9 +2065,9 @@ var Feed = class {
     this.#skew = time2(info, "SystemTime") - Date.now();
     const own = sub(info, "Swarm");
     const error = text(own, "Error");
-    const warnings = strings(own, "Warnings");
+    const warnings2 = strings(own, "Warnings");
     this.swarm.self = text(own, "NodeID");
-    this.swarm.warnings = error ? [error, ...warnings] : warnings;
+    this.swarm.warnings = error ? [error, ...warnings2] : warnings2;
     const cluster2 = cluster(sub(own, "Cluster"));
     if (cluster2.id) this.swarm.cluster = cluster2;
   }
@@ -2389,7 +2389,7 @@ async function create2(app) {
   problem2 = "";
   try {
     const answer = await app.api.post("/swarmd/tokens", asked2);
-    const warnings = answer["Warnings"];
+    const warnings2 = answer["Warnings"];
     before = new Set(app.swarm.nodes.keys());
     readAt3 = -1;
     const who = asked2.Uses === 1 ? `the new ${form.role}` : `up to ${asked2.Uses} new ${form.role}s`;
@@ -2397,7 +2397,7 @@ async function create2(app) {
       id: text(answer, "ID"),
       token: text(answer, "Token"),
       where: `on ${who} within ${span(asked2.TTL / 1e6)}`,
-      warnings: Array.isArray(warnings) ? warnings.map(String) : []
+      warnings: Array.isArray(warnings2) ? warnings2.map(String) : []
     };
   } catch (error) {
     problem2 = error instanceof Error ? error.message : String(error);
@@ -2610,9 +2610,11 @@ var OVERLAPS = {
   replace: "the next one replaces it",
   allow: "the next one starts too"
 };
+var warnings = [];
 var poll3 = new Poll(({ swarm }, response) => {
   const found = items(response ?? {}, "Schedules").map(schedule);
   swarm.schedules = new Map(found.map((one2) => [one2.service, one2]));
+  warnings = strings(response ?? {}, "Warnings");
   return found.some(({ runs }) => runs[0]?.result === "running") ? 2e3 : PAUSE_MILLISECONDS3;
 });
 function followSchedules(app) {
@@ -2663,6 +2665,7 @@ function scheduleSection(app, own) {
     "section",
     { key: "schedule", "aria-labelledby": "schedule" },
     h("h2", { id: "schedule" }, "Schedule"),
+    warnings.map((warning) => h("p.problem", null, sentence(warning))),
     own.error && h("p.problem", null, own.error),
     facts(
       ["Runs at", when(own)],
@@ -2852,8 +2855,8 @@ async function removeNode(app, node2) {
 }
 async function drainGradually(app, node2) {
   try {
-    const warnings = strings(await app.api.post(`/swarmd/nodes/${node2.id}/drain`, {}), "Warnings");
-    app.tell([`${node2.name} is being drained, a few tasks at a time.`, ...warnings.slice(0, 3).map(sentence)].join(" "));
+    const warnings2 = strings(await app.api.post(`/swarmd/nodes/${node2.id}/drain`, {}), "Warnings");
+    app.tell([`${node2.name} is being drained, a few tasks at a time.`, ...warnings2.slice(0, 3).map(sentence)].join(" "));
   } catch (error) {
     if (error instanceof Refused && [404, 409].includes(error.status)) {
       const question = `The leader cannot move tasks one by one. Stop all tasks of ${node2.name} at once, and start them elsewhere?`;
@@ -3382,6 +3385,7 @@ function show6(app) {
   const services2 = byName(swarm.services);
   const looks = looksOf(services2);
   const nodes2 = byName(swarm.nodes).sort((a, b) => rank2(a) - rank2(b));
+  const isMeasured = nodes2.some((node2) => isOpen(node2) && swarm.usage.has(node2.id));
   const waiting = swarm.tasksOn("").filter(isWanted);
   return [
     h("h1", null, "Topology"),
@@ -3393,7 +3397,7 @@ function show6(app) {
         onclick: (event) => pick(app, event.target)
       },
       waiting.length > 0 && waitingColumn(app, waiting, looks, picked),
-      nodes2.slice(0, columns).map((node2) => column(app, node2, looks, picked))
+      nodes2.slice(0, columns).map((node2) => column(app, node2, looks, picked, isMeasured))
     ),
     detail2(app, picked)
   ];
@@ -3458,9 +3462,8 @@ function counts(app, service2) {
   const { running: running2, wanted } = progress(service2, app.swarm.tasksOf(service2.id));
   return `${running2}/${wanted}`;
 }
-function column(app, node2, looks, picked) {
+function column(app, node2, looks, picked, isMeasured) {
   const [used, drain2] = [app.swarm.usage.get(node2.id), app.swarm.drains.get(node2.id)];
-  const isMeasured = app.swarm.usage.size > 0;
   const stamp = [app.swarm.revisionOf(node2.id), picked, isMeasured, used?.cpus, used?.memory, drain2?.left, drain2?.most].join();
   const before2 = kept.get(node2.id);
   if (before2?.stamp === stamp) return before2.column;
