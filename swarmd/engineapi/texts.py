@@ -114,6 +114,8 @@ NEEDS_SWARMD_LEADER = (
     "drains without a gap",
     "rebalancing",
     "scheduled jobs",
+    "task exec",
+    "stats",
 )
 FEATURES_PAUSED = "a stock manager leads (node {}). Until a swarmd manager does, these rest: {}"
 # Shown as the token, so that a command with it fails with "invalid join token".
