@@ -27,7 +27,7 @@ from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
 from tests.harness.manager.controlapi import ControlHarness, a_cluster, an_ingress
 from tests.harness.services.layouts import a_node, tasks_on
-from tests.wire.rest_kit import MANAGER, WORKER, FakeBackend, Reply, Rest, serving
+from tests.wire.rest_kit import MANAGER, WORKER, FakeBackend, FakeControl, Reply, Rest, serving
 
 Json = dict[str, Any]
 DATA = base64.b64encode(b"hunter2").decode()
@@ -278,6 +278,14 @@ async def test_responses_have_no_token_secret_or_data_of_others(swarm: Swarm, ro
     assert own == (DATA if role is Role.DEPLOYER else None)
     assert "SWMTKN" in json.dumps(await swarm.admin.get("/swarm")), "the stored ones are intact"
     assert (await swarm.admin.get("/configs/b_conf"))["Spec"]["Data"] == DATA
+
+
+@pytest.mark.parametrize("role", [Role.VIEWER, Role.DEPLOYER])
+async def test_every_role_gets_the_stats(swarm: Swarm, role: Role) -> None:
+    client, leader = await swarm.client(role), FakeControl()
+    leader.responses["TaskControl/GetStats"] = api.GetStatsResponse(nodes=[{"node_id": "n"}])
+    swarm.admin.backend.client = leader
+    assert [node["ID"] for node in (await client.get("/swarmd/stats"))["Nodes"]] == ["n"]
 
 
 async def test_a_deployer_rebalances_only_its_own_services(swarm: Swarm) -> None:
