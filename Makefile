@@ -132,6 +132,7 @@ bench: setup ## Measure one and three managers against stock engines, alternatel
 	$(BIN)/python -m bench.services
 	$(BIN)/python -m bench.quorum
 	$(BIN)/python -m bench.stalls
+	$(BIN)/python -m bench.exec
 	$(BIN)/python -m bench.access
 
 proto: setup ## Generate swarmd/api from proto/
