@@ -5,6 +5,7 @@ The leader m and the follower f have no engine. w runs swarmd beside one, s is a
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import json
 import os
@@ -12,13 +13,17 @@ import shlex
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import aclosing, contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from swarmd import api
+from swarmd.base.errors import NotFound, PermissionDenied
+from swarmd.rpc.client import GrpcClient, dial
+from swarmd.rpc.tls import Credentials
 from tests.harness.lab.engines import require_engine, wait_until
 from tests.harness.lab.overlay import PROGRAMS, Lab
 from tests.harness.lab.swarmds import Swarmd
@@ -29,9 +34,10 @@ IDLE = "exec sleep 9999"
 PIPES: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
 
 
-def add_managers(lab: Lab) -> None:
+def add_managers(lab: Lab, *args: str) -> None:
     for name in "mf":
-        lab.enter_swarm(lab.enter_context(Swarmd(name, lan=lab.lan)), manager=True)
+        daemon = Swarmd(name, lan=lab.lan, args=("--engine", "none", *args))
+        lab.enter_swarm(lab.enter_context(daemon), manager=True)
 
 
 @pytest.fixture(scope="module")
@@ -137,9 +143,8 @@ def test_signals_pass_input_that_the_command_does_not_read(lab: Lab) -> None:
     [
         (("-u", "7"), "sleep 1234 & echo up; wait"),
         (("-t",), "echo up; exec sleep 1234"),
-        ((), "trap '' HUP PIPE; sleep 1234 & echo up; yes; wait"),
     ],
-    ids=["children", "terminal", "stubborn and blocked"],
+    ids=["children", "terminal"],
 )
 def test_a_client_that_vanishes_leaves_nothing(
     lab: Lab, options: tuple[str, ...], script: str
@@ -227,6 +232,85 @@ def test_stats_show_what_a_task_really_uses(lab: Lab) -> None:
     assert [line.split()[:2] for line in out.splitlines()[:2]] == [["NODE", "TASKS"], ["w", "1"]]
     assert "busy.1" in out and "web.1" not in out
     lab.manager.docker("service", "rm", "busy")
+
+
+async def dial_as(node: Swarmd, addr: str) -> GrpcClient:
+    """Connect with the certificate of a node, as one who has broken into it."""
+    names = ("swarm-root-ca.crt", "swarm-node.crt", "swarm-node.key")
+    roots, cert, key = (
+        (node.state_dir / "swarm/certificates" / name).read_bytes() for name in names
+    )
+    key = b"\n".join(line for line in key.splitlines() if line and b":" not in line)  # no headers
+    return await dial(addr, Credentials(roots, cert, key), timeout=30)
+
+
+async def stream_of(*messages: Any) -> AsyncIterator[Any]:
+    for message in messages:
+        yield message
+
+
+def test_a_worker_has_no_part_in_the_commands_and_stats_of_another(lab: Lab) -> None:
+    [task] = lab.wait_running("web")
+    spec = api.ExecSpec(task_id=task["ID"], command=["echo", "honest"])
+    follower, victim = lab.nodes["f"], lab.nodes["w"]
+
+    async def attack_exec(worker: GrpcClient, manager: GrpcClient) -> None:
+        with pytest.raises(PermissionDenied):
+            await anext(worker.server_stream("TaskControl/Exec", spec))
+        victim.process.send_signal(signal.SIGSTOP)  # so the attacker is first, and knows the id
+        try:
+            outputs = manager.server_stream("TaskControl/Exec", spec)
+            id = (await anext(outputs)).exec_id
+            with pytest.raises(NotFound):
+                accept = api.AcceptExecRequest(exec_id=id)
+                await anext(worker.server_stream("AgentBroker/AcceptExec", accept))
+            with pytest.raises(NotFound):
+                forged = stream_of(api.ExecOutput(exec_id=id), api.ExecOutput(stdout=b"forged"))
+                await worker.client_stream("AgentBroker/PublishExecOutput", forged)
+            with pytest.raises(PermissionDenied):
+                typed = stream_of(api.ExecInput(exec_id=id), api.ExecInput(signal="KILL"))
+                await worker.client_stream("TaskControl/SendExecInput", typed)
+        finally:
+            victim.process.send_signal(signal.SIGCONT)
+        assert b"".join([one.stdout async for one in outputs]) == b"honest\n"
+
+    async def attack_stats(worker: GrpcClient, manager: GrpcClient, own_id: str) -> None:
+        request = api.GetStatsRequest(node_ids=[own_id])
+        with pytest.raises(PermissionDenied):
+            await worker.unary("TaskControl/GetStats", request)
+
+        async def ask() -> api.NodeStats:
+            while (found := (await manager.unary("TaskControl/GetStats", request)).nodes[0]).error:
+                pass  # the attacker does not listen yet
+            return found
+
+        listen = worker.server_stream("AgentBroker/ListenRequests", api.ListenRequestsRequest())
+        async with aclosing(listen), asyncio.TaskGroup() as tasks:
+            asking = tasks.create_task(ask())
+            assert (await anext(listen)).stats
+            report = api.ReportStatsRequest(tasks={task["ID"]: api.Usage(memory_bytes=666)})
+            with pytest.raises(PermissionDenied):
+                await worker.unary("AgentBroker/ReportStats", report)
+            await worker.unary("AgentBroker/ReportStats", api.ReportStatsRequest())
+        assert not asking.result().tasks
+
+    async def attack(own_id: str) -> None:
+        worker = await dial_as(attacker, f"{follower.ip}:2377")
+        manager = await dial_as(follower, f"{lab.manager.ip}:2377")
+        try:
+            async with asyncio.timeout(60):
+                await attack_exec(worker, manager)
+                await attack_stats(worker, manager, own_id)
+        finally:
+            await worker.close()
+            await manager.close()
+
+    attacker = lab.enter_context(Swarmd("x", lan=lab.lan))
+    lab.enter_swarm(attacker, manager=False)
+    own_id = lab.get("/nodes/x")["ID"]
+    attacker.stop()
+    with lab.lan.host("x").inside():
+        asyncio.run(attack(own_id))
 
 
 def test_stats_name_a_stock_node(lab: Lab) -> None:

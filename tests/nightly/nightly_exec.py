@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import signal
+import subprocess
+import sys
 import time
 from collections.abc import Iterator, Sequence
 
@@ -77,17 +79,32 @@ def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
         yield made
 
 
+def test_a_command_that_ignores_the_hangup_is_killed(lab: Lab) -> None:
+    with started(
+        lab, "web", "sh", "-c", "trap '' HUP PIPE; sleep 1234 & echo up; yes; wait"
+    ) as one:
+        assert one.stdout is not None and one.stdout.readline() == b"up\n"
+        assert runs(lab, "sleep 1234")
+    wait_until("the command is gone", lambda: not runs(lab, "sleep 1234"))
+
+
 def test_a_reader_that_pauses_gets_the_end_of_the_output(lab: Lab) -> None:
     """A Docker Engine drops what is unread two seconds after the command has exited."""
-    script = "head -c 30000000 /dev/zero; : >/tmp/done"
+    script = "while printf %4096s; do echo $$ $((n+=4096)) >>/tmp/written; done"
+    seen: list[str] = []
+
+    def is_blocked() -> bool:
+        seen.append(lab.inside("w", "web", "tail -n1 /tmp/written").stdout)
+        return bool(seen[-1]) and seen[-3:] == seen[-1:] * 3
+
     with started(lab, "web", "sh", "-c", script) as process:
         assert process.stdout is not None
-        size = len(process.stdout.read(1))
-        while lab.inside("w", "web", "rm /tmp/done").returncode:
-            size += len(process.stdout.read(500_000))
+        wait_until("all buffers are full", is_blocked, 90, pause=1)
+        pid, written = seen[-1].split()
+        lab.inside("w", "web", f"kill -9 {pid}")
         time.sleep(6)
-        size += len(process.stdout.read())
-        assert (size, process.wait(60)) == (30_000_000, 0)
+        assert len(process.stdout.read()) >= int(written)
+        assert process.wait(60) == 128 + signal.SIGKILL
 
 
 def test_without_a_shell_a_signal_is_delivered_or_the_user_is_told(lab: Lab) -> None:
@@ -128,6 +145,39 @@ def test_a_command_is_hung_up_on_when_a_daemon_on_its_way_goes() -> None:
                 "exec works again", lambda: not run(lab, "task", "exec", "web", "true")[0], 90
             )
             assert "Traceback" not in lab.nodes[name].log
+
+
+def test_users_on_tcp_keep_to_their_roles_and_are_missed_when_their_host_falls_silent() -> None:
+    require_engine(*PROGRAMS)
+    with Lab() as lab:
+        add_managers(lab, "-H", "tcp://0.0.0.0:2376")
+        lab.node("w")
+        lab.service("web", "--label=com.docker.stack.namespace=shop", on="w", script=IDLE)
+        lab.wait_running("web")
+        laptop, env = lab.lan.host("laptop"), lab.manager.environment()
+
+        def user(name: str, *options: str) -> list[str]:
+            folder = lab.manager.root / name
+            assert run(lab, "user", "create", name, *options, "--out", str(folder), via="m")[0] == 0
+            host = f"DOCKER_HOST=tcp://{lab.nodes['f'].ip}:2376"
+            tls = ("DOCKER_TLS_VERIFY=1", f"DOCKER_CERT_PATH={folder}")
+            return ["env", host, *tls, sys.executable, "-m", "swarmctl"]
+
+        owner = user("owner", "--role=deployer", "--stack=shop")
+        for other in (user("v", "--role=viewer"), user("d", "--role=deployer", "--stack=blog")):
+            assert "web.1" in laptop.run([*other, "stats", "--no-stream"], env=env).stdout
+            done = laptop.run([*other, "task", "exec", "web", "mkdir", "/in"], env=env, check=False)
+            assert done.returncode == 1 and "task-exec" in done.stderr, done.stderr
+        assert lab.inside("w", "web", "ls /in").returncode
+        command = [*owner, "task", "exec", "web", "sh", "-c", "echo up; exec sleep 1234"]
+        with laptop.popen(command, env=env, stdout=subprocess.PIPE) as process:
+            try:
+                assert process.stdout is not None and process.stdout.readline() == b"up\n"
+                assert runs(lab, "sleep 1234")
+                laptop.unplug()
+                wait_until("the command is gone", lambda: not runs(lab, "sleep 1234"), 100, pause=2)
+            finally:
+                process.kill()
 
 
 def test_under_a_stock_leader_the_errors_say_what_to_do() -> None:
