@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import AsyncIterator
 
 from swarmd import api
-from swarmd.base.aio import Tasks
+from swarmd.base.aio import Tasks, until
 from swarmd.base.errors import InvalidArgument, NotFound, SwarmError
 from swarmd.rpc.peer import RpcClient
 from swarmd.worker.agent.session import opened
@@ -25,9 +25,11 @@ log = logging.getLogger(__name__)
 STDIN_WINDOW_BYTES = 1 << 20
 OUTPUT_BYTES_MAX = 128 << 10
 MESSAGE_OVERHEAD_BYTES = 256
-# A Docker Engine drops the output that is unread two seconds after the command has exited. So that
-# is read at once, whatever the client does. It fits into a few pipes and buffers.
+# A Docker Engine drops the output that is unread two seconds after the command has exited, and
+# 20.10 finishes no other exec in that container until the rest is read. So it is read whatever the
+# client does. It fits into a few pipes and buffers.
 LAST_OUTPUT_BYTES_MAX = 8 << 20
+EXIT_CHECK_SECONDS = 0.4
 
 
 async def serve_exec(client: RpcClient, worker: Worker, exec_id: str) -> None:
@@ -115,8 +117,8 @@ class _Command:
             async with Tasks() as tasks:
                 tasks.spawn(self._write_stdin(process), "exec-stdin")
                 tasks.spawn(self._control(process), "exec-control")
-                tasks.spawn(self._watch_exit(process), "exec-exit")
                 while (output := await process.read()) is not None:
+                    await self._wait_for_space(process)
                     await self._send(output)
             await self._send(api.ExecOutput(exit_code=await process.wait()))
         except SwarmError as error:
@@ -148,10 +150,12 @@ class _Command:
                 text = f"SIG{message.signal} was not delivered: {error.message}"
                 await self._send(api.ExecOutput(signal_error=text))
 
-    async def _watch_exit(self, process: Process) -> None:
-        await process.wait_exited()
-        self._output_bytes_max = LAST_OUTPUT_BYTES_MAX
-        self._has_space.set()
+    async def _wait_for_space(self, process: Process) -> None:
+        while self._output_bytes >= self._output_bytes_max:
+            self._has_space.clear()
+            if not await until(self._has_space, EXIT_CHECK_SECONDS):
+                is_running = await process.is_running()
+                self._output_bytes_max = OUTPUT_BYTES_MAX if is_running else LAST_OUTPUT_BYTES_MAX
 
     async def close(self) -> None:
         if self._process is not None:

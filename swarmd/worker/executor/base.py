@@ -109,8 +109,8 @@ class Process(Protocol):
         """Send a signal, named without SIG. Raises `SwarmError` with the reason if it cannot."""
         ...
 
-    async def wait_exited(self) -> None:
-        """Return when the command has exited, even with output unread; never if that is unknown."""
+    async def is_running(self) -> bool:
+        """False if the command has exited, even with output unread, or if that is not known."""
         ...
 
     async def wait(self) -> int:

@@ -32,6 +32,7 @@ CHUNK_BYTES = 64 << 10
 # From SIGHUP to SIGKILL, for a command whose client has gone.
 HANGUP_GRACE_SECONDS = 3.0
 SIGNAL_TIMEOUT_SECONDS = 10.0
+INSPECT_TIMEOUT_SECONDS = 0.75
 POLL_FIRST_SECONDS, POLL_MAX_SECONDS = 0.005, 0.25
 # What a terminal would send to all processes of a job. Other signals go to the command alone.
 GROUP_SIGNALS = ("HUP", "INT", "QUIT", "TERM", "KILL")
@@ -177,23 +178,13 @@ class EngineProcess:
         self._path = ""
         return code
 
-    async def wait_exited(self) -> None:
-        """Return when the command has exited, even with output unread; never if that is unknown."""
-        loop, exited = asyncio.get_running_loop(), asyncio.Event()
-        with suppress(SwarmError, OSError), self._translated():
-            if not (pid := await self._pid()):
-                return
-            try:
-                descriptor = os.pidfd_open(pid)
-            except ProcessLookupError:
-                return
-            loop.add_reader(descriptor, exited.set)
-            try:
-                await exited.wait()
-            finally:
-                loop.remove_reader(descriptor)
-                os.close(descriptor)
-        await exited.wait()
+    async def is_running(self) -> bool:
+        """False if the command has exited, even with output unread, or if that is not known."""
+        # An engine may hold the exec's lock while it waits for the output to be read.
+        with suppress(SwarmError, TimeoutError), self._translated():
+            async with asyncio.timeout(INSPECT_TIMEOUT_SECONDS):
+                return bool(await self._pid())
+        return False
 
     async def signal(self, name: str) -> None:
         """Send a signal of `SIGNALS`, unless the command has ended. Raises `SwarmError`."""

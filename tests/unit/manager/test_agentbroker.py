@@ -50,7 +50,7 @@ class Process:
         self.prints = spec.command[0] == "yes"
         self.printed = 0
         self.signals: list[str] = []
-        self.closed = False
+        self.running, self.closed = True, False
 
     async def start(self) -> None: ...
 
@@ -67,8 +67,8 @@ class Process:
     async def signal(self, name: str) -> None:
         self.signals.append(name)
 
-    async def wait_exited(self) -> None:
-        await asyncio.Event().wait()
+    async def is_running(self) -> bool:
+        return self.running
 
     async def close(self) -> None:
         self.closed = True
@@ -259,7 +259,11 @@ async def test_a_client_that_does_not_read_stops_the_output_but_not_signals(worl
         assert process.signals == ["INT"]
         for _ in range(100):
             await anext(outputs)
+        await asyncio.sleep(600)
         assert process.printed > stopped_at
+        stopped_at, process.running = process.printed, False
+        await asyncio.sleep(1)
+        assert 4 << 20 < process.printed - stopped_at < 9 << 20, "an engine would drop the rest"
     await asyncio.sleep(1)
     assert process.closed
 
