@@ -40,7 +40,9 @@ class ImageReference(NamedTuple):
     @property
     def name(self) -> str:
         """The name as people write it: without the default registry and its `library/`."""
-        if self.domain != HUB:
+        first, slash, _ = self.path.partition("/")
+        # Without `docker.io/`, the path `evil.example/x` would name another registry.
+        if self.domain != HUB or (slash and is_host(first)):
             return f"{self.domain}/{self.path}"
         short = self.path.removeprefix(_OFFICIAL)
         return self.path if "/" in short else short

@@ -645,9 +645,15 @@ async def test_update_cannot_replace_a_spec_that_was_not_checked(swarm: Swarm) -
 @pytest.mark.parametrize("query", ["", "&registryAuthFrom=previous-spec"])
 async def test_stored_credentials_stay_with_their_registry(swarm: Swarm, query: str) -> None:
     deployer = await swarm.deployer()
-    for image, kept in (("corp.test/web:2", "c2VjcmV0"), ("evil.test/web", "")):
+    for stored, image, kept in (
+        ("corp.test/web", "corp.test/web:2", "c2VjcmV0"),
+        ("corp.test/web", "evil.test/web", ""),
+        ("corp/web", "docker.io/corp/web:2", "c2VjcmV0"),
+        ("corp/web", "docker.io/evil.test/web", ""),
+        ("corp/web", "index.docker.io/localhost/web", ""),
+    ):
         for _ in range(2):
-            spec = service("a_web", container={"Image": "corp.test/web"})
+            spec = service("a_web", container={"Image": stored})
             await swarm.update(swarm.admin, spec, X_Registry_Auth="c2VjcmV0")
         reply = await swarm.update(deployer, service("a_web", container={"Image": image}), query)
         assert reply.status == 200

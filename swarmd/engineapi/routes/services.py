@@ -240,7 +240,12 @@ def _carry_auth(call: RestCall, spec: api.ServiceSpec, service: api.Service) -> 
 
 def _registry(spec: api.ServiceSpec) -> str | None:
     reference = images.parse(spec.task.container.image)
-    return None if reference is None else reference.domain
+    if reference is None:
+        return None
+    # A stock node shortens `docker.io/evil.example/x`, and then pulls from evil.example.
+    first = reference.path.partition("/")[0]
+    is_ambiguous = reference.domain == images.HUB and images.is_host(first)
+    return f"{reference.domain}/{first}" if is_ambiguous else reference.domain
 
 
 def _rollback(text: str) -> api.UpdateServiceRequest.Rollback:
