@@ -124,5 +124,5 @@ def _wrong(value: object, wanted: str) -> ValueError:
 def _found(pattern: str, value: str) -> bool:
     try:
         return re.search(pattern, value) is not None
-    except re.error:
+    except (re.error, OverflowError):
         return False

@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 from aiohttp import web
@@ -286,6 +287,24 @@ async def test_every_role_gets_the_stats(swarm: Swarm, role: Role) -> None:
     leader.responses["TaskControl/GetStats"] = api.GetStatsResponse(nodes=[{"node_id": "n"}])
     swarm.admin.backend.client = leader
     assert [node["ID"] for node in (await client.get("/swarmd/stats"))["Nodes"]] == ["n"]
+
+
+@pytest.mark.parametrize(
+    ("filters", "status"),
+    [
+        ({"name": ["^a_.*t$", "proxy|b_net"]}, 200),
+        ({"id": ["(.*)!"]}, 400),
+        ({"id": [".*.*!"]}, 400),
+        ({"name": [".?"], "id": [".+"]}, 400),
+        ({"name": ["a{99999999999999999999}"]}, 400),
+    ],
+)
+async def test_only_admins_filter_by_patterns_that_can_take_long(
+    swarm: Swarm, filters: Json, status: int
+) -> None:
+    path = f"/networks?filters={quote(json.dumps(filters))}"
+    assert (await (await swarm.client(Role.VIEWER)).call("GET", path)).status == status
+    assert (await swarm.admin.call("GET", path)).status == 200
 
 
 async def test_a_deployer_rebalances_only_its_own_services(swarm: Swarm) -> None:
