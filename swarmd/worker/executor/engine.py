@@ -191,6 +191,10 @@ class EngineExecutor:
         body = create_request(task, spec, mounts)
         add_privileges(body["HostConfig"], granted(task, self._allowed_privileges))
         self._give_api_socket(task, body)
+        with translated():
+            # Podman would take the value of `NAME`, or all values for `*`, from its own environment.
+            if any("=" not in entry for entry in spec.env) and await self._is_podman():
+                body["Env"] = [entry for entry in body["Env"] if "=" in entry]
         creates_sources = any(mount.bind_options.createmountpoint for mount in spec.mounts)
         if creates_sources and await self._api_version() < (1, 42):
             body["HostConfig"] = with_legacy_binds(body["HostConfig"])

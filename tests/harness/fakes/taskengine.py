@@ -22,6 +22,7 @@ class TaskEngine(FakeEngine):
     """Whether containers keep running when told to stop."""
     log: bytes = b""
     start_error: str = ""
+    is_podman: bool = False
     past_events: list[dict[str, Any]] = field(default_factory=list)
     """What the engine remembers; a real one forgets it when it restarts."""
     pulling: asyncio.Event | None = None
@@ -64,6 +65,8 @@ class TaskEngine(FakeEngine):
     async def _object(self, request: web.BaseRequest, path: str, body: bytes) -> web.StreamResponse:
         self.queries.append(dict(request.query))
         self.headers.append(dict(request.headers))
+        if path == "/_ping" and self.is_podman:
+            return web.Response(headers={"Libpod-API-Version": "4.3.1"})
         if path == "/containers/json":
             [(by, [wanted])] = json.loads(request.query["filters"]).items()
             name, _, value = wanted.partition("=")

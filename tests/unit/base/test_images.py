@@ -18,7 +18,12 @@ DIGEST = f"sha256:{HEX}"
         ("box:1", ("docker.io", "library/box", "1", ""), "box", "box:1"),
         ("docker.io/library/box:1", ("docker.io", "library/box", "1", ""), "box", "box:1"),
         ("index.docker.io/box", ("docker.io", "library/box", "", ""), "box", "box:latest"),
-        ("docker.io/a.b/c", ("docker.io", "a.b/c", "", ""), "docker.io/a.b/c", "docker.io/a.b/c:latest"),
+        (
+            "docker.io/a.b/c",
+            ("docker.io", "a.b/c", "", ""),
+            "docker.io/a.b/c",
+            "docker.io/a.b/c:latest",
+        ),
         ("docker.io/me/box", ("docker.io", "me/box", "", ""), "me/box", "me/box:latest"),
         ("library/a/b", ("docker.io", "library/a/b", "", ""), "library/a/b", "library/a/b:latest"),
         ("host:5/box", ("host:5", "box", "", ""), "host:5/box", "host:5/box:latest"),

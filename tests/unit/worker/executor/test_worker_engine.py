@@ -196,6 +196,16 @@ async def test_what_the_engine_refuses_ends_the_task(tmp_path: Path) -> None:
         assert status.container.exit_code == 127
 
 
+@pytest.mark.parametrize("is_podman", [True, False])
+async def test_podman_is_not_asked_for_its_own_environment(tmp_path: Path, is_podman: bool) -> None:
+    async with a_place(tmp_path) as place:
+        place.engine.is_podman = is_podman
+        env = ["A=1", "B=", "*", "HTTP_PROXY"]
+        place.assign(a_task(env=env))
+        await place.reaches(S.RUNNING)
+        assert place.engine.container(NAME)["Config"]["Env"] == (env[:2] if is_podman else env)
+
+
 async def test_tasks_this_node_cannot_run_are_rejected(tmp_path: Path) -> None:
     async with a_place(tmp_path) as place:
         task = a_task()
