@@ -11,7 +11,7 @@ from typing import Literal
 
 from swarmd import api
 from swarmd.base.errors import InvalidArgument
-from swarmd.base.labels import CLIENT_ADDRESS_LABEL
+from swarmd.base.labels import CLIENT_ADDRESS_LABEL, NAMESPACE_LABEL
 from swarmd.cluster.model.names import task_name
 from swarmd.cluster.model.networks import is_ingress, is_overlay
 from swarmd.worker.network import protocol
@@ -80,13 +80,20 @@ def node_attachment(attachment: api.NetworkAttachment) -> NodeAttachment:
 
 
 def task_attachment(
-    attachment: api.NetworkAttachment, virtual_ips: Iterable[api.Endpoint.VirtualIP] = ()
+    attachment: api.NetworkAttachment,
+    virtual_ips: Iterable[api.Endpoint.VirtualIP] = (),
+    stack: str = "",
 ) -> Attachment:
-    """Return a task's address in an overlay network, with its service's virtual IP there."""
+    """Return a task's address in an overlay network, with its service's virtual IP there.
+
+    `stack` is that of the task; "" if it is in none.
+    """
     network = attachment.network
     virtual_ip = _ipv4(one.addr for one in virtual_ips if one.network_id == network.id)
+    owner = network.spec.annotations.labels.get(NAMESPACE_LABEL, "")
+    rank = 0 if owner == stack else 2 if owner else 1
     return Attachment(
-        network_of(network), _address(attachment), tuple(attachment.aliases), virtual_ip
+        network_of(network), _address(attachment), tuple(attachment.aliases), virtual_ip, rank=rank
     )
 
 
@@ -100,11 +107,13 @@ def task_config(
     overlays = [one for one in task.networks if is_overlay(one.network)]
     started = task.status.state >= api.TaskState.STARTING
     label = task.service_annotations.labels.get(CLIENT_ADDRESS_LABEL, "")
+    stack = task.service_annotations.labels.get(NAMESPACE_LABEL, "")
+    virtual_ips = task.endpoint.virtual_ips
     return TaskConfig(
         id=task.id,
         state=state,
         container_name=task_name(task),
-        attachments=tuple(task_attachment(one, task.endpoint.virtual_ips) for one in overlays),
+        attachments=tuple(task_attachment(one, virtual_ips, stack) for one in overlays),
         service_id=task.service_id,
         service_name=task.service_annotations.name,
         task_aliases=tuple(filter(None, (container_id[:SHORT_ID_LENGTH], spec.hostname))),

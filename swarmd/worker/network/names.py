@@ -96,7 +96,8 @@ class Forward(Struct, frozen=True):
 
 def scope_of(task: TaskConfig) -> NameScope:
     """Return a task's scope. With only internal networks, no query of it leaves them."""
-    networks = [one.network for one in task.attachments if not one.network.ingress]
+    ranked = sorted(task.attachments, key=lambda one: one.rank)
+    networks = [one.network for one in ranked if not one.network.ingress]
     subnets = tuple(subnet.cidr for network in networks for subnet in network.subnets)
     has_egress = any(not one.network.internal for one in task.attachments)
     upstreams = []

@@ -138,6 +138,9 @@ class Attachment(Struct, frozen=True):
     aliases: tuple[str, ...] = ()  # further names of the service in this network
     virtual_ip: IPv4Address | None = None  # None for dnsrr and for containers without a service
     mac: Mac | None = None  # only if the user chose one
+    # Names are looked up in the networks with the lowest rank first: 0 for those of the task's own
+    # stack, 1 for those of no stack, 2 for those of another. So no other stack can hide a name.
+    rank: int = 0
 
     def __post_init__(self) -> None:
         _require_inside(self.network, self.address)
@@ -173,7 +176,7 @@ class TaskConfig(Struct, frozen=True):
     id: Id
     state: TaskState
     container_name: str
-    # In the order in which names are looked up.
+    # Within one rank, in the order in which names are looked up.
     attachments: Annotated[tuple[Attachment, ...], Meta(min_length=1)]
     service_id: str = ""
     service_name: str = ""

@@ -11,12 +11,13 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import InvalidArgument, SwarmError, Unavailable
-from swarmd.base.labels import CLIENT_ADDRESS_LABEL
+from swarmd.base.labels import CLIENT_ADDRESS_LABEL, NAMESPACE_LABEL
 from swarmd.worker.executor import Container, Health, Phase, TaskFailed
 from swarmd.worker.executor.endpoints import DRAIN_SECONDS, Endpoints
 from swarmd.worker.executor.networks import LocalEndpoint, with_networks
 from swarmd.worker.executor.overlay import MTU_OPTION, VNI_OPTION, network_of, task_config
 from swarmd.worker.executor.tasknetworks import TaskNetworks
+from swarmd.worker.network.names import scope_of
 from swarmd.worker.network.protocol import TaskConfig, TaskResult, TaskState
 from tests.harness.virtual import run_virtual
 
@@ -65,6 +66,22 @@ class FakeService:
 
     def states(self) -> list[TaskState]:
         return [task.state for task in self.held.values()]
+
+
+@pytest.mark.parametrize(
+    ("stack", "order"),
+    [("shop", ["shop", "", "other"]), ("", ["", "other", "shop"]), ("x", ["", "other", "shop"])],
+)
+def test_names_are_looked_up_in_the_own_stack_first(stack: str, order: list[str]) -> None:
+    task = a_task()
+    task.service_annotations.labels[NAMESPACE_LABEL] = stack
+    model = task.networks.pop()
+    for owner in ("other", "", "shop"):
+        task.networks.append(model)
+        annotations = task.networks[-1].network.spec.annotations
+        annotations.name = annotations.labels[NAMESPACE_LABEL] = owner
+    scope = scope_of(task_config(task, SPEC, TaskState.SERVING))
+    assert [name for _, name in scope.networks] == order
 
 
 def test_only_the_ipv4_part_of_a_network_is_passed_on() -> None:
