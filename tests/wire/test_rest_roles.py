@@ -476,6 +476,20 @@ async def test_short_name_may_be_an_alias_unless_it_is_anothers(swarm: Swarm) ->
         assert (await swarm.create(deployer, "service", spec)).status == status
 
 
+@pytest.mark.parametrize("name", ["b_web", "tasks.b_web", "acme.example"])
+@pytest.mark.parametrize("is_alias", [True, False])
+async def test_names_of_others_need_a_grant_in_an_own_network_that_others_are_in(
+    swarm: Swarm, name: str, is_alias: bool
+) -> None:
+    deployer = await swarm.deployer()
+    parts = attached("a_net", Aliases=["db", "my_db", "a_db.x", *[name] * is_alias])
+    spec = service("a_web", **parts, **inside(Hostname="" if is_alias else name))
+    assert (await swarm.update(deployer, spec)).status == 200
+    await swarm.update(swarm.admin, service("traefik", **attached("a_net")))
+    check_refused(await swarm.update(deployer, spec), f"alias:{name}")
+    assert (await swarm.update(await swarm.deployer(f"alias:{name}"), spec)).status == 200
+
+
 async def test_old_api_versions_get_the_same_checks(swarm: Swarm) -> None:
     deployer = await swarm.deployer()
     spec = service(Networks=[{"Target": "b_net"}])

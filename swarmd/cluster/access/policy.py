@@ -158,6 +158,12 @@ def names_may_collide(principal: Principal, spec: Spec, objects: Mapping[str, Us
         networks = (each for each in objects.values() if isinstance(each, api.Network))
         if not all(owns(principal, each.spec.annotations) for each in networks):
             return True
+        own = tuple(f"{stack}_" for stack in principal.stacks)
+        for attachment in _attachments(spec):
+            called = [name for name in _dns_names(attachment, spec) if _is_qualified(name)]
+            if not all(name.startswith(own) for name in called):
+                return True
+            names += called
     return any(name.count("_") > 1 for name in names)
 
 
@@ -176,7 +182,7 @@ def check_service(
         check.dependencies(),
         check.files(container),
         *(check.mount(mount, spec) for mount in container.mounts),
-        *(check.attachment(each, spec) for each in (*spec.task.networks, *spec.networks)),
+        *(check.attachment(each, spec) for each in _attachments(spec)),
         _ports(spec.endpoint, facts.ports),
         _privilege_labels(container.labels),
         _privileges(container),
@@ -228,6 +234,9 @@ class _Check:
         self._stack = stack_of(annotations)
         others = {stack_of(each.annotations) for each in facts.services} | facts.stacks
         self._other_stacks = sorted(others - {"", *principal.stacks})
+        foreign = [each for each in facts.services if not owns(principal, each.annotations)]
+        self._names_of_others = {each.annotations.name.lower() for each in foreign}
+        self._networks_of_others = {one.target for each in foreign for one in _attachments(each)}
 
     def lacking(self, *needs: Iterable[Need]) -> list[Need]:
         grants = self._principal.grants
@@ -343,23 +352,45 @@ class _Check:
         for key in attachment.driver_attachment_opts:
             yield Need(f"network-option:{key}", f"it sets the network option {key}")
         network = self._facts.objects.get(attachment.target)
-        if network is not None and not owns(self._principal, network.spec.annotations):
-            # All of these are names in the DNS of others. `docker stack deploy` adds the short one.
-            short = spec.annotations.name.removeprefix(f"{self._stack}_")
-            hostname = _expanded(spec.task.container.hostname, spec)
-            for name in filter(None, (*attachment.aliases, hostname)):
-                if not self._is_free_in_dns(name, needs_prefix=name not in (short, hostname)):
-                    where = network.spec.annotations.name
-                    yield Need(f"alias:{name}", f"it is called {name} in the network {where}")
+        if network is None:
+            return
+        # All of these are names in the DNS of others. `docker stack deploy` adds the short one.
+        names, is_own = (
+            _dns_names(attachment, spec),
+            owns(self._principal, network.spec.annotations),
+        )
+        if is_own:  # an admin may have put a proxy into it
+            is_shared = attachment.target in self._networks_of_others
+            names = [name for name in names if is_shared and _is_qualified(name)]
+        short = spec.annotations.name.removeprefix(f"{self._stack}_")
+        hostname = _expanded(spec.task.container.hostname, spec)
+        for name in names:
+            if not self._is_free_in_dns(
+                name, needs_prefix=not is_own and name not in (short, hostname)
+            ):
+                where = network.spec.annotations.name
+                yield Need(f"alias:{name}", f"it is called {name} in the network {where}")
 
     def _is_free_in_dns(self, name: str, *, needs_prefix: bool) -> bool:
-        services = (each.annotations for each in self._facts.services)
-        others = {each.name.lower() for each in services if not owns(self._principal, each)}
-        if "{{" in name or name.lower().partition(".")[0] in others:
+        if "{{" in name or name.lower().partition(".")[0] in self._names_of_others:
             return False
         if self._stack_by_name(name):
             return not any(self.name("alias", name, ADMIN))
         return not (needs_prefix or "." in name or self._claiming(name))
+
+
+def _attachments(spec: api.ServiceSpec) -> list[api.NetworkAttachmentConfig]:
+    return [*spec.task.networks, *spec.networks]
+
+
+def _dns_names(attachment: api.NetworkAttachmentConfig, spec: api.ServiceSpec) -> list[str]:
+    hostname = _expanded(spec.task.container.hostname, spec)
+    return list(filter(None, (*attachment.aliases, hostname)))
+
+
+def _is_qualified(name: str) -> bool:
+    """Whether `name` may be a domain, or the full name of a stack's service."""
+    return "." in name or "_" in name or "{{" in name
 
 
 def _grant_for(used: Usable) -> str:
