@@ -244,6 +244,7 @@ class RestrictedClient:
         self, spec: api.ServiceSpec, stored: api.ServiceSpec | None, prefix: str = ""
     ) -> None:
         """Raise `Forbidden` unless the client may replace `stored` by `spec`, or create it."""
+        policy.check_size(spec)
         facts = await self._facts(spec, stored)
         self._refuse(policy.check_service(self._principal, spec, facts, stored), prefix)
 

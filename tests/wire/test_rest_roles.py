@@ -490,6 +490,23 @@ async def test_names_of_others_need_a_grant_in_an_own_network_that_others_are_in
     assert (await swarm.update(await swarm.deployer(f"alias:{name}"), spec)).status == 200
 
 
+@pytest.mark.parametrize(
+    "spec",
+    [
+        service("a_" + "x" * 62, **mounting("/{{.Service.Name}}", "bind")),
+        service(**attached("b_net"), **inside(Hostname="x" * 1025)),
+        service(**attached("b_net", Aliases=["x"] * 1000)),
+        service(**inside(Mounts=[{"Type": "bind", "Source": "/"}] * 1001)),
+        service(task={"Placement": {"Constraints": ["node.id!=x"] * 1001}}),
+    ],
+    ids=["name", "host name", "aliases", "mounts", "constraints"],
+)
+async def test_huge_specs_are_refused_before_the_policy_reads_them(
+    swarm: Swarm, spec: Json
+) -> None:
+    assert (await swarm.create(await swarm.deployer(), "service", spec)).status == 400
+
+
 async def test_old_api_versions_get_the_same_checks(swarm: Swarm) -> None:
     deployer = await swarm.deployer()
     spec = service(Networks=[{"Target": "b_net"}])

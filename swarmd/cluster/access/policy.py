@@ -19,6 +19,7 @@ from msgspec import Struct
 
 from swarmd import api
 from swarmd.base import labels
+from swarmd.base.errors import InvalidArgument
 from swarmd.base.labels import NAMESPACE_LABEL, VERSION_OF_LABEL
 from swarmd.cluster.access.fields import admin_fields
 from swarmd.cluster.access.grants import bind_grant, capability_name, is_granted
@@ -32,6 +33,9 @@ ADMIN = "role:admin"
 # Docker's API, the managers' port, gossip and VXLAN.
 SWARM_PORTS = frozenset((2375, 2376, 2377, 4789, 7946))
 UNPRIVILEGED_PORT_MIN = 1024
+# Of a service that is checked: characters of its name and host name, and the entries of its lists
+# together. The manager's own limits come only after the check.
+NAME_LENGTH_MAX, HOSTNAME_LENGTH_MAX, ENTRIES_MAX = 63, 1024, 1000
 
 _RESERVED_LABELS = ("swarmd.", "com.docker.swarm.")
 _SERVICE_LABELS = frozenset(
@@ -148,6 +152,23 @@ def check_owner(principal: Principal, kind: str, annotations: api.Annotations) -
         return [Need(f"stack:{stack}", f"{kind} {annotations.name} is in the stack {stack}")]
     reason = f"{kind} {annotations.name} is in no stack: it has no label {NAMESPACE_LABEL}"
     return [Need(ADMIN, reason)]
+
+
+def check_size(spec: api.ServiceSpec) -> None:
+    """Raise `InvalidArgument` for a spec whose other checks would take much time or memory."""
+    container, attachments = spec.task.container, _attachments(spec)
+    placement = spec.task.placement
+    lists = (container.mounts, attachments, placement.constraints, placement.platforms)
+    entries = sum(map(len, lists)) + sum(len(each.aliases) for each in attachments)
+    if len(spec.annotations.name) > NAME_LENGTH_MAX:
+        raise InvalidArgument(f"name must be {NAME_LENGTH_MAX} characters or fewer")
+    if len(container.hostname) > HOSTNAME_LENGTH_MAX:
+        raise InvalidArgument(f"the host name must be {HOSTNAME_LENGTH_MAX} characters or fewer")
+    if entries > ENTRIES_MAX:
+        raise InvalidArgument(
+            f"only admins may give a service more than {ENTRIES_MAX} mounts, networks, aliases, "
+            "constraints and platforms"
+        )
 
 
 def names_may_collide(principal: Principal, spec: Spec, objects: Mapping[str, Usable]) -> bool:
