@@ -183,11 +183,14 @@ class RestrictedClient:
             raise Forbidden(self._call, [Need(right, prefix + reason) for right, reason in needs])
 
     def _redact(self, response: Any) -> None:
-        for found in _clusters_and_configs(response):
+        for found in _confidential(response):
             if isinstance(found, api.Cluster):
                 tokens = found.root_ca.join_tokens
                 tokens.worker = tokens.manager = TOKENS_FOR_ADMINS
                 found.spec.ca_config.ClearField("external_cas")  # URLs may contain passwords
+            elif isinstance(found, api.Secret):
+                if found.spec.driver.options:
+                    found.spec.driver.ClearField("options")
             elif not policy.may_use(self._principal, found):
                 found.spec.ClearField("data")
 
@@ -301,7 +304,7 @@ def _references(spec: api.ServiceSpec) -> dict[tuple[ObjectKind[Any], str], None
     )
 
 
-def _clusters_and_configs(response: Message) -> Sequence[api.Cluster | api.Config]:
+def _confidential(response: Message) -> Sequence[api.Cluster | api.Config | api.Secret]:
     match response:
         case api.ListClustersResponse():
             return response.clusters
@@ -311,4 +314,8 @@ def _clusters_and_configs(response: Message) -> Sequence[api.Cluster | api.Confi
             return response.configs
         case api.GetConfigResponse():
             return [response.config]
+        case api.ListSecretsResponse():
+            return response.secrets
+        case api.GetSecretResponse():
+            return [response.secret]
     return ()

@@ -270,7 +270,17 @@ async def test_nothing_passes_to_the_engine(swarm: Swarm, role: Role) -> None:
 @pytest.mark.parametrize("role", [Role.VIEWER, Role.DEPLOYER])
 async def test_responses_have_no_token_secret_or_data_of_others(swarm: Swarm, role: Role) -> None:
     client = await swarm.client(role)
-    paths = ["/swarm", "/info", "/secrets", "/secrets/a_key", "/configs/b_conf", "/services"]
+    stored = {"annotations": {"name": "vault"}, "driver": {"name": "x", "options": {"t": DATA}}}
+    swarm.harness.add(api.Secret(id="v" * 25, spec=stored))
+    paths = [
+        "/swarm",
+        "/info",
+        f"/secrets/{'v' * 25}",
+        "/secrets",
+        "/secrets/a_key",
+        "/configs/b_conf",
+        "/services",
+    ]
     paths += [f"/configs/{swarm.ids['b_conf']}", '/configs?filters={"name":["b"]}']
     for path in paths:
         text = json.dumps(await client.get(path))
