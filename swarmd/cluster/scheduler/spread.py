@@ -19,13 +19,15 @@ Rank: TypeAlias = tuple[int, int, bool, int, Joined]
 Ranker: TypeAlias = Callable[[NodeInfo], Rank]
 
 _PREFIXES = ("node.labels.", "engine.labels.")
+# Each level is a recursive call, and a plan that fails places no task of any service.
+LEVELS_MAX = 32
 
 
 def levels_of(placement: api.Placement) -> list[str]:
     """The node labels over which a service's tasks are spread, from its placement preferences.
 
     Preferences that name no label are ignored, as in stock swarms. The case of `node.labels.` does
-    not matter, but that of the label does.
+    not matter, but that of the label does. Only the first `LEVELS_MAX` count.
     """
     found = []
     for preference in placement.preferences:
@@ -33,7 +35,7 @@ def levels_of(placement: api.Placement) -> list[str]:
         for prefix in _PREFIXES:
             if descriptor.lower().startswith(prefix) and len(descriptor) > len(prefix):
                 found.append(prefix + descriptor[len(prefix) :])
-    return found
+    return found[:LEVELS_MAX]
 
 
 class Spread:
