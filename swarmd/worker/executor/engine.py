@@ -192,7 +192,7 @@ class EngineExecutor:
         add_privileges(body["HostConfig"], granted(task, self._allowed_privileges))
         self._give_api_socket(task, body)
         with translated():
-            # Podman would take the value of `NAME`, or all values for `*`, from its own environment.
+            # Podman would fill in `NAME`, and for `*` everything, from its own environment.
             if any("=" not in entry for entry in spec.env) and await self._is_podman():
                 body["Env"] = [entry for entry in body["Env"] if "=" in entry]
         creates_sources = any(mount.bind_options.createmountpoint for mount in spec.mounts)
