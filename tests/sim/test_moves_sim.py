@@ -203,6 +203,30 @@ def test_a_task_with_nowhere_to_go_is_named_and_stays_until_the_timeout(
     simulate(script)
 
 
+@pytest.mark.parametrize(
+    ("why", "stops"), [("pinned", True), ("paused", True), ("never healthy", True), ("0", False)]
+)
+def test_a_plain_drain_has_the_default_timeout(why: str, stops: bool) -> None:
+    async def script(world: World) -> None:
+        spec = spec_of(3)
+        if why in ("pinned", "0"):
+            pinned(spec)
+        web = await world.create(spec)
+        world.rules.append({"fail": "broken"} if why == "paused" else {"health": 10**6})
+        if why == "paused":
+            await web.change(lambda spec: setattr(spec.task.container, "image", "app:2"))
+            await asyncio.sleep(10)
+        await set_availability(world.swarm, "n0", "drain")
+        if why == "0":
+            await start_drain(world.swarm, "n0")
+        await asyncio.sleep(moves.DRAIN_TIMEOUT_SECONDS - 5)
+        assert web.fewest == 3
+        await asyncio.sleep(10)
+        assert ("n0" not in world.spread()) == stops
+
+    simulate(script)
+
+
 def test_a_blocked_task_moves_when_another_service_makes_room() -> None:
     async def script(world: World) -> None:
         specs = [spec_of(1), spec_of(2, name="other")]

@@ -3,20 +3,26 @@
 `node drain` pauses a node and stores the deadline in its label. When only tasks of global services
 are left, the node gets the availability DRAIN, which stops them. On a node that is given this
 availability directly, the orchestrator replaces most tasks at once. It leaves those of start-first
-services to this module, which marks them all.
+services to this module, which marks them all, and stops those that are left at the default timeout.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from enum import StrEnum
 
 from msgspec import Struct
 
 from swarmd import api
+from swarmd.base.timestamps import seconds
 from swarmd.cluster.controllers.moving import Move, MovePlan, ServiceMoves, is_live
-from swarmd.cluster.model.moves import Cause, Mark, drain_deadline, is_draining
+from swarmd.cluster.model.moves import (
+    DRAIN_TIMEOUT_SECONDS,
+    Cause,
+    Mark,
+    drain_deadline,
+    is_draining,
+)
 from swarmd.cluster.orchestrator.tasks import is_down, is_job, is_start_first
 from swarmd.cluster.planning import PlanContext
 from swarmd.cluster.scheduler.successors import uses_node
@@ -65,8 +71,12 @@ def draining_nodes(view: View) -> list[api.Node]:
 
 
 def _deadline(node: api.Node) -> float:
+    """Without `node drain`, the time counts from the node's last change.
+
+    A label would tell it exactly, but would change the spec that a stock client has just written.
+    """
     deadline = drain_deadline(node)
-    return math.inf if deadline is None else deadline
+    return seconds(node.meta.updated_at) + DRAIN_TIMEOUT_SECONDS if deadline is None else deadline
 
 
 def advance(plan: MovePlan, node: api.Node) -> DrainProgress:
@@ -103,11 +113,11 @@ def _step(
     at_once = node.spec.availability == _DRAIN
     if service.service.spec.HasField("global"):
         return (Step.STOPPING, "") if at_once else (Step.LAST, "global services go last")
+    if is_job(service.service) and not (timed_out and drain_deadline(node) is not None):
+        return Step.BLOCKED, "a job's task stays until it has completed"
     if timed_out:
         plan.mark(task, Mark(Cause.TIMEOUT))
         return Step.STOPPING, "the drain has timed out"
-    if is_job(service.service):
-        return Step.BLOCKED, "a job's task stays until it has completed"
     runs = task.status.state == api.TaskState.RUNNING
     if at_once and not (runs and is_start_first(service.service)):
         return Step.STOPPING, ""

@@ -28,6 +28,8 @@ REPLACES_KEY = "swarmd.replaces"
 EXTENSION = "swarmd.rebalance"
 EXTENSION_TEXT = "Rebalances of services by swarmd. Stock managers keep them, but move no task."
 NO_DEADLINE = "no-timeout"
+# The timeout of a drain for which none was given.
+DRAIN_TIMEOUT_SECONDS = 3600.0
 # For how long a node must be back before `swarmd.rebalance=auto` moves tasks to it.
 AUTO_AFTER_SECONDS = 300.0
 

@@ -26,7 +26,7 @@ from swarmd.cluster.controllers.drain import DrainProgress, Step
 from swarmd.cluster.controllers.moving import is_live, task_name
 from swarmd.cluster.controllers.rebalance import Preview, local_data
 from swarmd.cluster.model import moves
-from swarmd.cluster.model.moves import Rebalance, RebalanceState
+from swarmd.cluster.model.moves import DRAIN_TIMEOUT_SECONDS, Rebalance, RebalanceState
 from swarmd.engineapi.authorization import acting_for
 from swarmd.engineapi.call import RestCall, subject_of
 from swarmd.engineapi.context import Context
@@ -36,7 +36,6 @@ from swarmd.engineapi.lookups import NODE, SERVICE, find
 from swarmd.engineapi.routes import Table
 from swarmd.gocompat.durations import SECOND
 
-DRAIN_TIMEOUT_SECONDS = 3600.0
 # Rebalances are stored so many at a time, so that the leader plans them together.
 WRITES_AT_ONCE = 64
 NAMES_AUDITED_MAX = 10
