@@ -176,7 +176,9 @@ def drain(client: Client, reference: str, timeout: int | None, detach: bool, qui
 @click.option("--detach", "-d", is_flag=True, help="Exit at once; the rebalance goes on.")
 @click.option("--dry-run", is_flag=True, help="Only show which tasks would move.")
 @click.option(
-    "--force", is_flag=True, help="Also move tasks with local volumes; their data stays behind."
+    "--force",
+    is_flag=True,
+    help="Also move tasks with local volumes (their data stays behind) or without restarts.",
 )
 @click.option("--quiet", "-q", is_flag=True, help="Suppress progress output.")
 @click.argument(

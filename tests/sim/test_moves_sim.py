@@ -274,6 +274,25 @@ def test_a_replacement_that_never_gets_healthy_holds_the_drain(
     simulate(script)
 
 
+@pytest.mark.parametrize("condition", ["NONE", "ON_FAILURE"])
+@pytest.mark.parametrize(
+    ("order", "starts", "node"), [("STOP_FIRST", 2, "drain"), ("START_FIRST", 1, "pause*")]
+)
+def test_a_replacement_that_completes_is_neither_repeated_nor_awaited(
+    order: str, starts: int, node: str, condition: str
+) -> None:
+    async def script(world: World) -> None:
+        spec = spec_of(6, order)
+        spec.task.restart.condition = getattr(api.RestartPolicy.RestartCondition, condition)
+        web = await world.create(spec)
+        world.rules.append({"run": 1, "exit": 0})
+        await start_drain(world.swarm, "n0")
+        await asyncio.sleep(100)
+        assert (len(web.starts), world.availability("n0")) == (starts, node)
+
+    simulate(script)
+
+
 def test_a_service_that_keeps_failing_anyway_does_not_hold_the_drain() -> None:
     async def script(world: World) -> None:
         world.rules.append({"run": 1, "exit": 1})
@@ -492,6 +511,19 @@ def test_tasks_with_local_volumes_stay_unless_forced(force: bool, moved: int) ->
         spec.task.container.mounts.add(type="VOLUME", source="data", target="/data")
         [web] = await crowded(world, spec)
         assert ("local volume data" in world.planned(force=force)[0].skipped) == (not force)
+        await start_rebalance(world.swarm, force=force)
+        await asyncio.sleep(30)
+        assert (len(web.starts), world.rebalances()[0].state) == (moved, "completed")
+
+    simulate(script)
+
+
+@pytest.mark.parametrize(("force", "moved"), [(False, 0), (True, 2)])
+def test_a_task_that_is_to_run_once_stays_unless_forced(force: bool, moved: int) -> None:
+    async def script(world: World) -> None:
+        spec = spec_of(6, "STOP_FIRST")
+        spec.task.restart.condition = api.RestartPolicy.RestartCondition.NONE
+        [web] = await crowded(world, spec)
         await start_rebalance(world.swarm, force=force)
         await asyncio.sleep(30)
         assert (len(web.starts), world.rebalances()[0].state) == (moved, "completed")

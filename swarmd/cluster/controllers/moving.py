@@ -19,7 +19,7 @@ from swarmd.cluster.model.moves import Cause, Mark, mark_of, set_mark
 from swarmd.cluster.model.states import has_ended, is_wanted, reported_at, takes_tasks
 from swarmd.cluster.orchestrator import rollout
 from swarmd.cluster.orchestrator.moves import replacements
-from swarmd.cluster.orchestrator.tasks import is_start_first
+from swarmd.cluster.orchestrator.tasks import created_at, is_start_first
 from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Change, PlanContext, Update
 from swarmd.cluster.scheduler.filters import Filter, explanation, filters_for, first_failing_filter
 from swarmd.cluster.scheduler.nodes import Occupancy
@@ -174,9 +174,17 @@ class ServiceMoves:
         self._plan.wake(at)
         return at <= self._plan.now
 
+    def has_completed(self, slot: int) -> bool:
+        """True if the last task of a slot has exited with 0, and is not restarted."""
+        tasks = self.slots[slot]
+        last = max(tasks, key=created_at)
+        return last.status.state == _State.COMPLETE and not any(map(is_wanted, tasks))
+
     def is_over(self, move: Move) -> bool:
         """True if the old task of a move has given way, and the update delay has passed, too."""
         slot, now = move.old.slot, self._plan.now
+        if self.has_completed(slot):
+            return True
         if is_live(move.old) or not self.is_healthy(slot):
             return False
         at = min(map(reported_at, self.live[slot])) + self.config.delay

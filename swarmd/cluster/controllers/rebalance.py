@@ -27,6 +27,7 @@ STALL_SECONDS = 900.0
 _NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs")
 
 _Mount = api.Mount.Type
+_NEVER = api.RestartPolicy.RestartCondition.NONE
 
 
 class PlannedMove(Struct, frozen=True):
@@ -110,7 +111,12 @@ def advance(plan: MovePlan, rebalances: Sequence[tuple[api.Resource, Rebalance]]
 def _why_skipped(service: ServiceMoves, force: bool) -> str:
     if not service.service.spec.HasField("replicated"):
         return "only replicated services can be rebalanced"
-    data = "" if force else local_data(service.service.spec.task)
+    if force:
+        return ""
+    spec = service.service.spec.task
+    if spec.HasField("restart") and spec.restart.condition == _NEVER:
+        return "its restart condition is none, but a move runs a task anew; use --force to allow it"
+    data = local_data(spec)
     return data and f"its tasks would leave {data} behind; use --force to move them anyway"
 
 

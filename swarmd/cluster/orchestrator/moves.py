@@ -16,6 +16,7 @@ from swarmd.cluster.model.moves import Cause, Mark, Origin, mark_of, origin_of, 
 from swarmd.cluster.model.states import NO_ADDRESS, has_ended, is_wanted, reported_at
 from swarmd.cluster.orchestrator import attempts, rollout
 from swarmd.cluster.orchestrator.changes import ServiceChanges
+from swarmd.cluster.orchestrator.restart import should_restart
 from swarmd.cluster.orchestrator.rollout import TasksBySlot
 from swarmd.cluster.orchestrator.tasks import created_at, is_start_first
 from swarmd.cluster.scheduler.volumes import cluster_mounts
@@ -78,9 +79,13 @@ def _replace(changes: ServiceChanges, old: api.Task) -> None:
         return
     if not rollout.is_clean(changes, old):
         return
-    if failed := replacements(old, mark, changes.tasks_there(old)):
+    there = changes.tasks_there(old)
+    if failed := replacements(old, mark, there):
         if mark.cause is Cause.REBALANCE:
             return  # it has one attempt
+        exited = failed[-1].status.state in (_State.COMPLETE, _State.FAILED)
+        if exited and not should_restart(changes.service, failed[-1], there):
+            return  # its command is not meant to be repeated
         pause = min(RETRY_SECONDS * 2 ** min(len(failed) - 1, 10), RETRY_SECONDS_MAX)
         at = reported_at(failed[-1]) + pause
         if changes.now < at <= changes.now + pause:  # it would be later if the clock was set back
