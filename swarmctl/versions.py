@@ -70,6 +70,11 @@ def next_version(spec: Json, stored: Sequence[Json]) -> Json:
     return spec | {"Name": new, "Labels": {**spec.get("Labels", {}), VERSION_OF_LABEL: name}}
 
 
+def name_prefix(name: str) -> str:
+    """Return how the names of all versions of `name` begin. A long one is cut for the number."""
+    return name[: NAME_CHARS_MAX - len(".v999999")]
+
+
 def has_content(client: Client, kind: str, stored: Json, spec: Json) -> bool:
     """Whether a stored secret or config has the data, driver and templating of `spec`.
 
@@ -135,7 +140,8 @@ def remove_unused(client: Client, kind: str, old_versions: Sequence[Json]) -> li
         try:
             client.delete(f"/{kind}s/{each['ID']}")
         except ApiError as error:
-            warn(f"failed to remove {kind} {each['Spec']['Name']}: {error.message}")
+            if error.code != 404:  # the leader removes them, too
+                warn(f"failed to remove {kind} {each['Spec']['Name']}: {error.message}")
         else:
             warn(f"Removed {kind} {each['Spec']['Name']}, which no rollback needs any more")
     return [each for each in old_versions if each not in gone]

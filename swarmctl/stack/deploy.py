@@ -173,7 +173,11 @@ def _write(client: Client, step: Step, headers: dict[str, str] | None) -> Json:
         return client.post(f"/{step.kind}s/create", step.spec, headers=headers).json() or {}
     path, old = path_of(step.kind, step.old["ID"]), step.old
     if step.action == "remove":
-        client.delete(path)
+        try:
+            client.delete(path)
+        except ApiError as error:
+            if error.code != 404:  # the leader removes old versions, too
+                raise
         return {}
     attempts = 1
     while True:

@@ -10,8 +10,8 @@ the same plan, and replanning on the result soon gives an empty one.
 
 The changes of a plan are independent of each other. If an object was changed since the plan was
 made, its change is left out, the others are made, and the key is planned again. The same happens if
-the condition of an `Update` is no longer true. Changes that make sense only together are wrapped in
-`Together`.
+the condition of an `Update` or `Delete` is no longer true. Changes that make sense only together
+are wrapped in `Together`.
 """
 
 from __future__ import annotations
@@ -59,12 +59,19 @@ class Update(Struct, frozen=True):
 class Delete(Struct, frozen=True):
     """A change of the store: remove an object.
 
-    It is only removed if it still has the version that the planner has read.
+    It is only removed if it still has the version that the planner has read. `provided` is as for
+    an `Update`.
     """
 
     kind: type[Object]
     id: str
     version: int
+    provided: Callable[[View], bool] | None = None
+
+    def __eq__(self, other: Any) -> bool:
+        """Ignore `provided`: each plan makes new functions."""
+        own = self.kind, self.id, self.version
+        return isinstance(other, Delete) and own == (other.kind, other.id, other.version)
 
 
 class Together(Struct, frozen=True):
@@ -231,7 +238,9 @@ def make(changes: Iterable[Change], tx: Transaction) -> None:
                 if provided is not None and not provided(tx):
                     raise Conflict
                 tx.update(obj)
-            case Delete(kind, id, version):
+            case Delete(kind, id, version, provided):
+                if provided is not None and not provided(tx):
+                    raise Conflict
                 held = tx.get(kind, id)
                 if held is not None and held.meta.version.index != version:
                     raise Conflict

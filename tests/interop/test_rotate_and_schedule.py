@@ -104,6 +104,16 @@ def test_an_interrupted_rotation_is_completed(manager: Daemon, ctl: Ctl, kind: s
         assert uses(manager, kind, name, "PreviousSpec") == {"db": "db"}
 
 
+def test_the_longest_name_stands_for_its_versions(manager: Daemon, ctl: Ctl) -> None:
+    name = "x" * 64
+    ctl("secret", "create", name, "-", stdin="one")
+    ctl("secret", "rotate", name, "-", stdin="two")
+    ctl(*IDLE, "--name=web", f"--secret={name}", "x")
+    assert uses(manager, "secret", "web") == {name: f"{name[:61]}.v2"}
+    ctl("service", "update", "-d", f"--secret-rm={name}", "web")
+    assert uses(manager, "secret", "web") == {}
+
+
 def test_a_rotation_runs_no_job_unasked(manager: Daemon, ctl: Ctl) -> None:
     ctl("secret", "create", "db", "-", stdin="one")
     ctl(*IDLE, "--name=once", "--mode=replicated-job", "--secret=db", "x")

@@ -39,7 +39,7 @@ def resolved(client: Client, kind: str, references: Sequence[Spec]) -> list[Spec
         if target is not None and target in targets:
             raise CliError(f"duplicate {kind} target for {reference[name]} not allowed")
         targets.add(target)
-    wanted = [("name", reference[name]) for reference in references]
+    wanted = [("name", versions.name_prefix(reference[name])) for reference in references]
     listed = client.get(f"/{kind}s", filter_query(wanted)).json() or []
     found = []
     for reference in references:
@@ -55,7 +55,8 @@ def names_in_use(client: Client, kind: str, container: Spec, names: Sequence[str
     found = set(names)
     for use in container.get(f"{kind.title()}s") or ():
         used = use[f"{kind.title()}Name"]
-        if used.rpartition(".v")[0] in names:
+        stem = versions.name_prefix(used.rpartition(".v")[0])
+        if stem in map(versions.name_prefix, names):
             stored = client.get(path_of(kind, use[f"{kind.title()}ID"])).json()
             if versions.base_name(stored) in names:
                 found.add(used)

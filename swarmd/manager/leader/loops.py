@@ -14,6 +14,7 @@ from swarmd.cluster.controllers.removal import AbsentNodes
 from swarmd.cluster.controllers.rolemanager import RoleManager
 from swarmd.cluster.controllers.rotation import Blacklist, RootRotation
 from swarmd.cluster.controllers.signer import Signer
+from swarmd.cluster.controllers.versions import VersionReaper
 from swarmd.cluster.model.quorum import Member
 from swarmd.cluster.orchestrator.enforcer import ConstraintEnforcer
 from swarmd.cluster.orchestrator.planner import Orchestrator
@@ -43,4 +44,5 @@ def control_loops(members: Callable[[], Sequence[Member]]) -> list[Planner]:
         TaskReaper(),
         Mover(),
         AutoRebalancer(),
+        VersionReaper(),
     ]
