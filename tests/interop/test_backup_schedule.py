@@ -64,8 +64,10 @@ def test_backups_are_made_reported_and_restored(place: Path) -> None:
         assert [entry["Result"] for entry in made] == ["failed", "ok"]
         assert str(file) in made[1]["Detail"]
 
+        daemon.restart()
+        assert daemon.swarm()["Backups"]["Next"].endswith("-01-01T00:00:00Z")
         config.write_text(without_key)
-        daemon.process.send_signal(signal.SIGHUP)
+        daemon.restart()  # like a reload, it tries changed settings at once
         wait_until("it fails again", lambda: "the last good one is of 20" in warnings())
         succeeded = metric("last_success_timestamp_seconds")
         daemon.restart()

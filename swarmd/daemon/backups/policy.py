@@ -30,6 +30,7 @@ class Status(Struct, frozen=True):
     succeeded: float = 0  # when the last attempt ended that wrote a good file
     file: str = ""
     size: int = 0  # of that file, in bytes
+    settings: str = ""  # of the last attempt, so that a change during a restart is noticed
 
 
 def series_name(cluster_id: str, node_id: str) -> str:

@@ -66,7 +66,7 @@ class BackupScheduler(Collector):
         self._path = state_dir / "backup-status.json"
         self._stored = _load(self._path)
         # Whether a backup is wanted now, whatever the schedule says.
-        self._is_requested = bool(self._stored.error)
+        self._is_requested = bool(self._stored.error) or self._stored.settings != _text(options)
         # Since when this node is a manager with a schedule, as far as this process knows.
         self._waiting_since = clock.now()
 
@@ -163,7 +163,7 @@ class BackupScheduler(Collector):
             log.exception("the scheduled backup failed")
             result = Result(error=f"{type(error).__name__}; see the daemon's log")
         now = self._clock.now()
-        self._stored = replace(status, attempted=now, error=result.error)
+        self._stored = replace(status, attempted=now, error=result.error, settings=_text(options))
         if result.size:
             self._stored = replace(self._stored, succeeded=now, file=path, size=result.size)
             log.info("backup written to %s and verified", path)
@@ -194,6 +194,13 @@ async def _passphrase(options: BackupOptions, manager: Manager) -> str:
     if cluster is None or not (key := unlock_key_of(cluster).key):
         raise SwarmError(NO_PASSPHRASE)
     return format_unlock_key(key)
+
+
+def _text(options: BackupOptions | None) -> str:
+    if options is None:
+        return ""
+    schedule = options.schedule
+    return f"{schedule.expression} {schedule.zone} {options.keep} {options.passphrase_file}"
 
 
 def _load(path: Path) -> Status:
