@@ -84,8 +84,10 @@ def check_zone(zone: str) -> None:
     """Raise ValueError, with the most similar name, unless `zone` is an IANA time zone."""
     if zone == "UTC" or zone in _zones():
         return
-    spellings = {name.rpartition("/")[2].lower(): name for name in _zones()}
-    spellings |= {name.lower(): name for name in _zones()}
+    # Only places: the abbreviation that is most similar to CEST is EST, six hours away.
+    places = [name for name in _zones() if "/" in name and not name.startswith("Etc/")]
+    spellings = {name.rpartition("/")[2].lower(): name for name in places}
+    spellings |= {name.lower(): name for name in (*places, "UTC")}
     similar = difflib.get_close_matches(zone[:64].lower(), spellings, n=1, cutoff=0.8)
     example = spellings[similar[0]] if similar else "Europe/Berlin"
     raise ValueError(f'unknown time zone {zone[:64]!r}: expected a name such as "{example}"')

@@ -5,6 +5,7 @@ Clients and the daemon both use this module, which therefore imports nothing of 
 
 from __future__ import annotations
 
+import difflib
 import re
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -21,7 +22,12 @@ NOT_A_JOB = (
     "only a job can have a schedule: create the service with `--mode replicated-job` or "
     "`--mode global-job`, or in a stack file with `mode: replicated-job` below `deploy`"
 )
+MISPLACED = (
+    f"{SCHEDULE_LABEL} would only label the containers: give it with `--label`, or in a stack file "
+    "below `deploy.labels`"
+)
 
+_WORDS = ("schedule", "cron", "timezone", "overlap", "catch-up")
 _DURATION = re.compile(r"0|(?=.)(?:(\d{1,6})h)?(?:(\d{1,6})m)?(?:(\d{1,6})s)?", re.ASCII)
 
 
@@ -43,7 +49,7 @@ def schedule_of(labels: Mapping[str, str]) -> Schedule | None:
     Raises ValueError, with a text that shows a right value, also for a misspelled label.
     """
     for name in sorted(labels):
-        if name.startswith(SCHEDULE_LABEL) and name not in LABELS:
+        if name not in LABELS and _is_misspelled(name):
             raise ValueError(f"unknown label {name[:64]!r}: expected one of {', '.join(LABELS)}")
     zone, overlap = labels.get(TIMEZONE_LABEL, "UTC"), labels.get(OVERLAP_LABEL, SKIP)
     check_zone(zone)
@@ -57,3 +63,13 @@ def schedule_of(labels: Mapping[str, str]) -> Schedule | None:
         return None
     cron = parse_cron(labels[SCHEDULE_LABEL], zone)
     return Schedule(cron, overlap, hours * 3600 + minutes * 60 + seconds)
+
+
+def _is_misspelled(name: str) -> bool:
+    """Whether a label of swarmd looks like one of `LABELS`."""
+    owner, _, rest = name[:64].lower().partition(".")
+    if owner != "swarmd":
+        return False
+    words = rest, re.split(r"[-._]", rest)[0]
+    is_close = any(difflib.get_close_matches(word, _WORDS, cutoff=0.8) for word in words)
+    return is_close or rest.startswith("schedule")

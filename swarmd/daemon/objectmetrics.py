@@ -94,6 +94,7 @@ def service_metrics(view: View) -> Iterator[GaugeMetricFamily]:
 def schedule_metrics(view: View) -> Iterator[GaugeMetricFamily]:
     """Yield the results and next time of each scheduled job. An invalid schedule is a failure."""
     failed = _family("schedule_last_run_failed", "1 if the last finished run failed", "service")
+    overrun = _family("schedule_overrun", "1 while a run has outlasted the next time", "service")
     success = _family(
         "schedule_last_success_timestamp_seconds",
         "When the last good run ended; 0 if none of the recorded runs was good",
@@ -107,6 +108,7 @@ def schedule_metrics(view: View) -> Iterator[GaugeMetricFamily]:
             continue
         name = [service.spec.annotations.name]
         history = schedules.decode(view.named(api.Resource, schedules.history_name(service.id)))
+        overrun.add_metric(name, history.is_overrun)
         finished = [r for r in history.runs if r.result in (schedules.COMPLETE, schedules.FAILED)]
         good = (run.ended_at or 0 for run in finished if run.result == schedules.COMPLETE)
         success.add_metric(name, max(good, default=0))
@@ -122,4 +124,4 @@ def schedule_metrics(view: View) -> Iterator[GaugeMetricFamily]:
             is_current = history.schedule == f"{cron.expression} {cron.zone}"
             since = history.cursor if is_current else seconds(service.meta.updated_at)
             due.add_metric(name, history.next_time(cron, since))
-    yield from (failed, success, due)
+    yield from (failed, overrun, success, due)

@@ -210,10 +210,10 @@ def test_schedules_and_runs_are_shown(manager: Daemon, ctl: Ctl) -> None:
     assert "running (started by hand)" in ctl("service", "inspect", "--pretty", "job").out
     shown = manager.get("/services/job")
     assert manager.get("/swarmd/schedules") == {"Schedules": [shown["Schedule"]], "Warnings": []}
-    ctl("service", "update", "--schedule=", "job")
+    ctl("service", "update", "--schedule=", "--max-concurrent=2", "job")
     shown = manager.get("/services/job")
     assert (shown["Spec"]["Labels"], shown["JobStatus"]["JobIteration"]) == ({}, {"Index": 2})
-    assert shown["Spec"]["Mode"] == {"ReplicatedJob": {"MaxConcurrent": 3, "TotalCompletions": 3}}
+    assert shown["Spec"]["Mode"] == {"ReplicatedJob": {"MaxConcurrent": 2, "TotalCompletions": 3}}
     assert "NEXT RUN" not in ctl("service", "ls").out
 
 

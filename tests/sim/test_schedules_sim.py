@@ -12,9 +12,10 @@ from swarmd import api
 from swarmd.base.errors import InvalidArgument
 from swarmd.base.labels import SCHEDULE_LABEL
 from swarmd.cluster.model import schedules
-from swarmd.cluster.orchestrator import Orchestrator
+from swarmd.cluster.orchestrator import Orchestrator, TaskReaper
+from swarmd.daemon.objectmetrics import schedule_metrics
 from tests.harness.services import simswarm
-from tests.harness.services.planners import a_context, plan_twice, store_of
+from tests.harness.services.planners import a_context, plan_twice, settle, store_of
 from tests.harness.services.simservice import Watched, fail_over
 from tests.harness.services.simswarm import Behaviour, SimSwarm
 from tests.harness.virtual import run_virtual
@@ -216,6 +217,8 @@ def test_a_job_that_gets_a_schedule_finishes_its_run(mode: str) -> None:
         ("replicated_job", "0 25 * * *", {}, "0 3 * * *"),
         ("replicated_job", "", {}, "0 3 * * *"),
         ("global_job", "@daily", {"timezone": "Berlin"}, "Europe/Berlin"),
+        ("global_job", "@daily", {"timezone": "CEST"}, "Europe/Berlin"),  # not EST
+        ("global_job", "@daily", {"timezone": "utc"}, '"UTC"'),
         ("global_job", "@daily", {"zone": "UTC"}, "swarmd.schedule-timezone"),
         ("global_job", "@daily", {"overlap": "yes"}, "skip, replace or allow"),
         ("global_job", "@daily", {"catch_up": "5"}, "1h30m"),
@@ -232,6 +235,70 @@ def test_a_bad_schedule_is_refused(
         assert not swarm.store.view().all(api.Service)
 
     play(script)
+
+
+@pytest.mark.parametrize(
+    ("of_container", "label", "shown"),
+    [
+        (True, SCHEDULE_LABEL, "deploy.labels"),
+        (False, "swarmd.shedule", "swarmd.schedule,"),
+        (False, "Swarmd.Schedule", "swarmd.schedule,"),
+        (False, "swarmd.cron", "swarmd.schedule,"),
+        (False, "swarmd.timezone", "swarmd.schedule-timezone"),
+        (False, "swarmd.shedule-overlap", "swarmd.schedule-overlap"),
+    ],
+)
+def test_a_label_that_would_be_ignored_is_refused(
+    of_container: bool, label: str, shown: str
+) -> None:
+    """Else the job would run at once, and never again."""
+    spec = api.ServiceSpec(global_job=api.GlobalJob())
+    spec.annotations.labels.update({"swarmd.socket": "viewer", "other.schedule": "x"})
+    schedules.check_schedule(spec)
+    (spec.task.container if of_container else spec.annotations).labels[label] = "@daily"
+    with pytest.raises(InvalidArgument, match=shown):
+        schedules.check_schedule(spec)
+
+
+@MODES
+def test_overlapping_runs_keep_their_results_beyond_the_task_history(mode: str) -> None:
+    job, cluster = api.Service(id="job"), api.Cluster(id="c")
+    getattr(job.spec, mode).SetInParent()
+    job.spec.annotations.name, cluster.spec.annotations.name = "job", "default"
+    job.spec.annotations.labels[SCHEDULE_LABEL] = "@hourly"
+    cluster.spec.orchestration.task_history_retention_limit = 1
+    job.job_status.job_iteration.index = 3
+    kind = api.Extension(id="e", annotations=api.Annotations(name=schedules.EXTENSION))
+    runs = tuple(schedules.Run(iteration, "schedule", 0) for iteration in (3, 2))
+    stored = api.Resource(id="h", kind=schedules.EXTENSION)
+    stored.annotations.name = schedules.history_name("job")
+    stored.payload.CopyFrom(schedules.encode(schedules.History(runs=runs)))
+    tasks = [api.Task(id=f"t{number}", service_id="job", node_id="n") for number in range(4)]
+    for number, task in enumerate(tasks):
+        task.job_iteration.index = number
+        task.desired_state = task.status.state = api.TaskState.COMPLETE
+    store = store_of(cluster, api.Node(id="n"), job, kind, stored, *tasks)
+    settle(TaskReaper(), store, 0)
+    assert {task.id for task in store.view().all(api.Task)} == {"t2", "t3"}
+
+
+@pytest.mark.parametrize(("overlap", "overrun"), [("skip", 1), ("replace", 1), ("allow", 0)])
+def test_a_metric_shows_a_run_that_outlasts_the_next_time(overlap: str, overrun: int) -> None:
+    async def script(swarm: SimSwarm) -> None:
+        def value() -> float:
+            samples = (s for family in schedule_metrics(swarm.store.view()) for s in family.samples)
+            return next(s.value for s in samples if s.name == "swarmd_schedule_overrun")
+
+        job = await create(swarm, "replicated_job", overlap=overlap)
+        await until(swarm, 19)
+        assert value() == 0
+        await until(swarm, 21)
+        assert value() == overrun
+        await job.change(lambda spec: spec.annotations.labels.update({SCHEDULE_LABEL: "@yearly"}))
+        await until(swarm, 40)
+        assert value() == 0
+
+    play(script, run=15 * MINUTE)
 
 
 @MODES

@@ -126,6 +126,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last run of {{ $labels.service }} failed."
+      - alert: SwarmScheduledJobOverrun
+        expr: max by (job, service) (swarmd_schedule_overrun and on (job, instance) swarmd_manager_has_leader == 1) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "A run of {{ $labels.service }} has not ended before the next was due."
       - alert: SwarmScheduledJobLate
         expr: |
           time() - max by (job, service) (

@@ -268,6 +268,9 @@ def _networks(options: Options, service: Spec, resolve: Resolve) -> None:
 
 
 def _mode(options: Options, service: Spec) -> None:
+    # docker takes this flag, and ignores it.
+    if "max-concurrent" in options.changed and "ReplicatedJob" in service.get("Mode", {}):
+        service["Mode"]["ReplicatedJob"]["MaxConcurrent"] = options["max-concurrent"]
     if "replicas" not in options.changed:
         return
     if "Replicated" not in service.get("Mode", {}):

@@ -16,7 +16,16 @@ from swarmd.base.schedule import ALLOW, REPLACE, SKIP, Schedule, schedule_of
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.model import schedules
 from swarmd.cluster.model.jobs import job_size, next_nodes, next_slots
-from swarmd.cluster.model.schedules import COMPLETE, FAILED, REPLACED, RUNNING, History, Run
+from swarmd.cluster.model.schedules import (
+    COMPLETE,
+    FAILED,
+    MISSED,
+    REPLACED,
+    RUNNING,
+    STILL_RUNNING,
+    History,
+    Run,
+)
 from swarmd.cluster.model.states import has_ended, is_wanted, reported_at
 from swarmd.cluster.planning import (
     Change,
@@ -40,8 +49,6 @@ ON_TIME_SECONDS = 10
 REQUEST_SECONDS_MAX = 60.0
 # A run in progress is looked at so often, since its end can also depend on nodes.
 CHECK_SECONDS = 30.0
-STILL_RUNNING = "the last run was still in progress"
-MISSED = "no swarmd manager was leading, or the clock was set forward"
 
 _State = api.TaskState
 

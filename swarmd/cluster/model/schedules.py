@@ -14,12 +14,15 @@ from swarmd import api
 from swarmd.base.cron import Cron
 from swarmd.base.errors import InvalidArgument
 from swarmd.base.labels import SCHEDULE_LABEL
-from swarmd.base.schedule import NOT_A_JOB, schedule_of
+from swarmd.base.schedule import MISPLACED, NOT_A_JOB, schedule_of
 from swarmd.base.timestamps import timestamp
 
 EXTENSION = "swarmd.schedule"
 """The kind of these resources, and a name that the health service of such a leader knows."""
 RUNNING, COMPLETE, FAILED, REPLACED = "running", "complete", "failed", "replaced"
+# Why a time had no run.
+STILL_RUNNING = "the last run was still in progress"
+MISSED = "no swarmd manager was leading, or the clock was set forward"
 FORCE_LABEL = "force"  # of a request: it replaces a run in progress
 _COMPLETED = api.UpdateStatus.UpdateState.COMPLETED
 _Condition = api.RestartPolicy.RestartCondition
@@ -53,6 +56,16 @@ class History(Struct, frozen=True):
     def running(self) -> list[Run]:
         """The runs in progress."""
         return [run for run in self.runs if run.result == RUNNING]
+
+    @property
+    def is_overrun(self) -> bool:
+        """Whether a run in progress has made a time be skipped, or has replaced one at its time."""
+        if not self.running:
+            return False
+        newest, *before = self.runs
+        if newest.trigger == "schedule" and before and before[0].result == REPLACED:
+            return True
+        return self.skip_reason == STILL_RUNNING and (self.skipped_at or 0) > newest.started_at
 
     def next_time(self, cron: Cron, after: float) -> float:
         """Return the first time of `cron` later than `after` that has not had its turn."""
@@ -112,13 +125,15 @@ def _is_job(spec: api.ServiceSpec) -> bool:
 
 
 def check_schedule(spec: api.ServiceSpec) -> None:
-    """Raise `InvalidArgument` for an invalid schedule, or one of a service that is not a job."""
+    """Raise `InvalidArgument` for a schedule that is invalid, misplaced, or not that of a job."""
     try:
         schedule = schedule_of(spec.annotations.labels)
     except ValueError as error:
         raise InvalidArgument(str(error)) from None
     if schedule is not None and not _is_job(spec):
         raise InvalidArgument(NOT_A_JOB)
+    if schedule is None and SCHEDULE_LABEL in spec.task.container.labels:
+        raise InvalidArgument(MISPLACED)
 
 
 def keep_waiting(service: api.Service, now: float) -> None:

@@ -13,6 +13,7 @@ from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.global_ import by_node
 from swarmd.cluster.orchestrator.restart import fill
 from swarmd.cluster.orchestrator.tasks import is_lost
+from swarmd.cluster.store import View
 
 # Seconds between two checks of a running global job for nodes that the leader has not heard from.
 UNKNOWN_SECONDS = 1.0
@@ -75,6 +76,12 @@ def is_held_up(changes: ServiceChanges, tasks_there: Sequence[api.Task]) -> bool
     return any(is_wanted(task) and not has_ended(task) for task in former)
 
 
+def running_iterations(view: View, service_id: str) -> set[int]:
+    """Return the iterations of those runs in a job's history that are in progress."""
+    stored = view.named(api.Resource, schedules.history_name(service_id))
+    return {run.iteration for run in schedules.decode(stored).running}
+
+
 def _iterations(
     changes: ServiceChanges, tasks: Iterable[api.Task]
 ) -> tuple[list[api.Task], list[api.Task], bool]:
@@ -87,8 +94,7 @@ def _iterations(
     number = service.job_status.job_iteration.index
     running = {number}
     if schedules.is_waiting_job(service):
-        stored = changes.view.named(api.Resource, schedules.history_name(service.id))
-        running = {run.iteration for run in schedules.decode(stored).running}
+        running = running_iterations(changes.view, service.id)
     present: list[api.Task] = []
     former: list[api.Task] = []
     for task in tasks:

@@ -10,6 +10,7 @@ from swarmd import api
 from swarmd.cluster.model.moves import is_evicted, mark_of
 from swarmd.cluster.model.states import has_ended, is_wanted
 from swarmd.cluster.orchestrator import attempts
+from swarmd.cluster.orchestrator.jobs import running_iterations
 from swarmd.cluster.orchestrator.tasks import created_at, is_global, is_job
 from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Delete, Key, Plan, PlanContext, Planner
 from swarmd.cluster.store import Action, Event, View
@@ -62,7 +63,8 @@ class TaskReaper(Planner):
         service = view.get(api.Service, key) if key else None
         found = [task for task in tasks if _may_go(task)]
         if service is not None and (limit := _history_max(service, view.cluster())) >= 0:
-            found += _surplus(service, tasks, limit)
+            runs = running_iterations(view, key) if is_job(service) else set()
+            found += _surplus(service, tasks, limit, runs)
         if service is not None and is_job(service) and is_global(service):
             found += (t for t in tasks if has_ended(t) and view.get(api.Node, t.node_id) is None)
         gone = {task.id: task for task in found}
@@ -97,15 +99,20 @@ def _history_max(service: api.Service, cluster: api.Cluster | None) -> int:
     return restarts + 1
 
 
-def _surplus(service: api.Service, tasks: Iterable[api.Task], limit: int) -> list[api.Task]:
+def _surplus(
+    service: api.Service, tasks: Iterable[api.Task], limit: int, runs: set[int]
+) -> list[api.Task]:
     """Return the oldest ended tasks of each slot or node that has more than `limit` tasks.
 
-    The newest task of a slot or node is never among them.
+    The newest task of a slot or node is never among them. Each of a job's earlier `runs` that is
+    still in progress counts by itself, since its result follows from its tasks.
     """
-    slots: dict[int | str, list[api.Task]] = defaultdict(list)
+    earlier = runs - {service.job_status.job_iteration.index}
+    slots: dict[tuple[int | str, int | None], list[api.Task]] = defaultdict(list)
     slot_of = attrgetter("node_id" if is_global(service) else "slot")
     for task in tasks:
-        slots[slot_of(task)].append(task)
+        run = task.job_iteration.index if earlier else None
+        slots[slot_of(task), run if run in earlier else None].append(task)
     found: list[api.Task] = []
     for held in slots.values():
         if len(held) > max(limit, 1):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from operator import methodcaller
 from typing import Any
 
 import pytest
@@ -30,7 +31,7 @@ def add(store: Store, *objects: Any) -> Store:
     committer = StoreCommitter(store)
     committer.version += 2 * len(store.view().all(api.Secret) or store.view().all(api.Config))
     for each in objects:
-        committer.now(lambda tx, each=each: tx.create(each))  # type: ignore[misc]
+        committer.now(methodcaller("create", each))
     return store
 
 
