@@ -218,7 +218,7 @@ def join_token(client: Client, role: str, quiet: bool, rotate: bool) -> None:
             "the permanent join tokens of this swarm are turned off: "
             f"use 'swarmctl token create --role {role}'"
         )
-    if swarm["JoinTokens"][role.capitalize()] == TOKENS_FOR_ADMINS:
+    if swarm.get("JoinTokens", {}).get(role.capitalize()) == TOKENS_FOR_ADMINS:
         raise CliError("permission denied: join tokens need the role admin")
     if rotate:
         update_swarm(client, swarm, (role,))
