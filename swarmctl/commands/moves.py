@@ -5,6 +5,7 @@ Both only ask the managers and watch, so the work goes on if the command is inte
 
 from __future__ import annotations
 
+import math
 import signal
 import sys
 import time
@@ -76,25 +77,35 @@ def _wait(is_done: Callable[[], bool], goes_on: str) -> None:
 class _DrainWatch:
     """Follows the drain of one node."""
 
-    def __init__(self, client: Client, node_id: str, name: str, progress: _Progress) -> None:
+    def __init__(
+        self, client: Client, node_id: str, name: str, progress: _Progress, deadline: float
+    ) -> None:
+        """`deadline` is a time of `time.monotonic`, or infinity."""
         self.unfinished: list[Json] = []
         """The tasks that had not moved when the drain was last seen before its timeout."""
         self.timed_out = False
         self._client, self._node_id, self._name, self._progress = client, node_id, name, progress
         self._seen: dict[str, str] = {}  # by task name, its last state
+        self._deadline = deadline
 
     def is_done(self) -> bool:
         """Show the progress, and return whether the node is empty. Raises if it was cancelled."""
+        # In this order: if the node still has its label, the list knows the drain's deadline.
+        listed = self._client.get("/swarmd/drains").json()
         node = self._client.get(node_path(self._node_id)).json()
         labelled = DRAIN_LABEL in (node["Spec"].get("Labels") or {})
         if not labelled and node["Spec"]["Availability"] != "drain":
             now = node["Spec"]["Availability"]
             raise CliError(f"the drain of node {self._name} was cancelled: it is now {now}")
-        listed = self._client.get("/swarmd/drains").json()
         self._progress.warn(listed["Warnings"])
         drain = next((each for each in listed["Drains"] if each["NodeID"] == self._node_id), None)
         if drain is not None:
             self._show(drain["Tasks"])
+        if not labelled:
+            # Only global services are left. The timeout may have struck between two polls.
+            self.timed_out |= time.monotonic() >= self._deadline
+            self._deadline = math.inf
+        elif drain is not None:
             self.timed_out = drain["TimedOut"]
             if not self.timed_out:
                 steps = ("waiting", "moving", "blocked")
@@ -155,16 +166,14 @@ def drain(client: Client, reference: str, timeout: int | None, detach: bool, qui
     if detach:
         echo(reference)
         return
-    watch = _DrainWatch(client, reply["NodeID"], reference, progress)
+    deadline = math.inf if reply["TimeLeft"] is None else began + reply["TimeLeft"] / SECOND
+    watch = _DrainWatch(client, reply["NodeID"], reference, progress, deadline)
     _wait(
         watch.is_done,
         f"The drain goes on. `swarmctl node drain {reference}` shows its progress, and "
         f"`swarmctl node update --availability active {reference}` cancels it.",
     )
-    left = reply["TimeLeft"]
-    # The node may have been emptied between two polls.
-    is_late = watch.timed_out or (left is not None and time.monotonic() - began >= left / SECOND)
-    if watch.unfinished and is_late:
+    if watch.unfinished and watch.timed_out:
         lines = (f"  {task['Name']}: {task['Reason']}" for task in watch.unfinished)
         head = f"node {reference} is drained, but at the timeout these tasks had not been replaced:"
         raise CliError("\n".join((head, *map(printable, lines))))

@@ -61,16 +61,21 @@ def test_drain_outlasts_an_election_and_returns_when_no_task_is_left(
     assert sum("/tasks" in asked for asked in daemon.asked()) == 2
 
 
-def test_drain_fails_and_names_what_the_timeout_has_stopped(run: Run, daemon: FakeDaemon) -> None:
+@pytest.mark.parametrize("global_task", [[], [drains("stopping")]])
+def test_drain_fails_and_names_what_the_timeout_has_stopped(
+    run: Run, daemon: FakeDaemon, global_task: list[Any]
+) -> None:
     draining(daemon, 1, node("pause", "swarmd.drain"), node("drain")).on("GET", "/tasks", [])
-    daemon.on("GET", "/swarmd/drains", drains("blocked", "no suitable node"), drains())
+    daemon.on(
+        "GET", "/swarmd/drains", drains("blocked", "no suitable node"), *global_task, drains()
+    )
     ran = run("node", "drain", "--timeout", "1ns", "w1")
     assert (ran.exit, daemon.bodies()) == (1, [{"Timeout": 1}])
     assert "web.1: no suitable node" in ran.err
 
 
 def test_drain_fails_when_it_is_cancelled(run: Run, daemon: FakeDaemon) -> None:
-    draining(daemon, HOUR, node("active"))
+    draining(daemon, HOUR, node("active")).on("GET", "/swarmd/drains", drains())
     ran = run("node", "drain", "w1")
     assert ran.exit == 1 and "was cancelled" in ran.err
 
