@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Sequence
 
@@ -139,6 +140,7 @@ def main(args: Sequence[str] | None = None) -> int:
 
     The codes are docker's: 125 for an invalid option, 1 for wrong arguments or an unknown command.
     """
+    _open_standard_streams()
     try:
         return int(cli.main(args, PROGRAM, standalone_mode=False) or 0)
     except NoArgsIsHelpError as error:
@@ -160,6 +162,13 @@ def main(args: Sequence[str] | None = None) -> int:
         if 'use "docker swarm ' in error.message.lower() and sys.stderr.isatty():
             warn(DOCKER_HINT)
         return error.status
+
+
+def _open_standard_streams() -> None:
+    """Give each closed one /dev/null. Else the connection to the daemon would get its number."""
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:
+            setattr(sys, name, os.fdopen(os.open(os.devnull, os.O_RDWR), mode))
 
 
 def _is_about_option(error: click.UsageError) -> bool:
