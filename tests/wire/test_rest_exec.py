@@ -19,6 +19,7 @@ from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.errors import FailedPrecondition, SwarmError, Unavailable, Unimplemented
 from swarmd.engineapi import APIServer, EngineAPI, TcpListen
+from swarmd.rpc.peer import ClosedLocally, Disconnected
 from tests.wire.rest_kit import HOST, FakeBackend, FakeControl, serving
 from tests.wire.test_rest_tls import self_signed
 
@@ -137,6 +138,21 @@ async def test_a_bad_frame_ends_the_command(tmp_path: Path, sent: bytes, text: b
         await leader.ended.wait()
 
 
+@pytest.mark.parametrize("kind", [ClosedLocally, Disconnected])
+async def test_the_loss_of_the_leader_is_named(tmp_path: Path, kind: type[SwarmError]) -> None:
+    class Lost(Cat):
+        async def server_stream(self, method: str, request: Any) -> AsyncIterator[api.ExecOutput]:
+            yield api.ExecOutput(exec_id="e1")
+            yield api.ExecOutput(window=WINDOW_BYTES)
+            raise kind("grpc: the client connection is closing")
+
+    async with (
+        serving(tmp_path, FakeBackend(client=Lost())) as rest,
+        upgraded(rest.path) as (reader, _),
+    ):
+        assert b"connection to the leader" in await reader.readuntil(b'"}')
+
+
 async def test_a_client_that_goes_without_reading_ends_the_command(tmp_path: Path) -> None:
     leader = Cat()
     async with (
@@ -171,7 +187,7 @@ async def test_swarmctl_sends_and_receives_at_once_over_tls(tmp_path: Path) -> N
     assert (process.returncode, echoed == data) == (9, True)
 
 
-@pytest.mark.parametrize("closed", ["<&-", "</dev/null >&-"])
+@pytest.mark.parametrize("closed", ["<&-", "</etc/passwd >&-"])
 async def test_a_closed_standard_stream_is_not_taken_for_the_connection(
     tmp_path: Path, closed: str
 ) -> None:

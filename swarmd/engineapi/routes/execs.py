@@ -25,7 +25,7 @@ from swarmd.engineapi.errors import HTTPError, bad_request, plain
 from swarmd.engineapi.lookups import TASK, find
 from swarmd.engineapi.routes import Table
 from swarmd.http.hijack import Handler, Hijacked, RawInput, when_lost
-from swarmd.rpc.peer import RpcClient
+from swarmd.rpc.peer import ClosedLocally, Disconnected, RpcClient
 from swarmd.rpc.streams import as_generator
 
 STDIN, STDOUT, STDERR, CONTROL = range(4)
@@ -39,6 +39,7 @@ STOCK_LEADER = (
     "exec needs a leader that runs this version of swarmd, and the leader is a stock manager or "
     "older"
 )
+LEADER_LOST = "the connection to the leader of the swarm was lost, which ends the command"
 _FRAME = struct.Struct(">BxxxI")
 _UPGRADED = b"HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n"
 _Cells = Annotated[int, msgspec.Meta(ge=0, le=0xFFFF)]
@@ -146,6 +147,8 @@ class _Stream:
             try:
                 async for output in outputs:
                     await self._write(output)
+            except (ClosedLocally, Disconnected):
+                await self._write(api.ExecOutput(error=LEADER_LOST))
             except SwarmError as error:
                 await self._write(api.ExecOutput(error=error.message))
             while not await until(self._gone, LINGER_SECONDS):
