@@ -187,15 +187,17 @@ async def test_swarmctl_sends_and_receives_at_once_over_tls(tmp_path: Path) -> N
     assert (process.returncode, echoed == data) == (9, True)
 
 
-@pytest.mark.parametrize("closed", ["<&-", "</etc/passwd >&-"])
+@pytest.mark.parametrize("closed", ["<&-", "<input >&-"])
 async def test_a_closed_standard_stream_is_not_taken_for_the_connection(
     tmp_path: Path, closed: str
 ) -> None:
+    (tmp_path / "input").write_bytes(b"x" * 3 * WINDOW_BYTES)  # so that output comes before its end
     async with asyncio.timeout(60), serving(tmp_path, FakeBackend(client=Cat())) as rest:
         process = await asyncio.create_subprocess_exec(
             *("sh", "-c", f'exec "$@" {closed}', "sh", sys.executable, "-m", "swarmctl"),
             *("-H", f"unix://{rest.path}", "task", "exec", "-i", "t1", "cat"),
             stderr=asyncio.subprocess.PIPE,
+            cwd=tmp_path,
         )
         _, error = await process.communicate()
     assert (process.returncode, error) == (9, b"")
