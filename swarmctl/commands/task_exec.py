@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shlex
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from ipaddress import ip_address
@@ -51,15 +50,13 @@ def task_exec(client: Client, options: Options, reference: str, command: Sequenc
         raise CliError("no command given: try `swarmctl task exec -it web sh`")
     if options["tty"] and options["interactive"] and not os.isatty(STDIN):
         raise CliError("the input device is not a TTY")
-    # If standard input is closed, its number goes to the next socket.
-    stdin = options["interactive"] and sys.stdin is not None
     task, size = _find_task(client, reference), terminal_size() if options["tty"] else None
     body = {
         "Cmd": command,
         "Env": _environment(options["env"]),
         "User": options["user"],
         "WorkingDir": options["workdir"],
-        "AttachStdin": stdin,
+        "AttachStdin": options["interactive"],
         "Tty": options["tty"],
         "ConsoleSize": size,
     }
@@ -76,7 +73,7 @@ def task_exec(client: Client, options: Options, reference: str, command: Sequenc
             raise
         raise CliError(text + _ssh_hint(client, task, options, command)) from None
     try:
-        code = ExecStream(connection, received, stdin).run(size)
+        code = ExecStream(connection, received, options["interactive"]).run(size)
     except BrokenPipeError:
         raise
     except OSError as error:
