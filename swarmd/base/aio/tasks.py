@@ -26,6 +26,7 @@ class Tasks:
         self._group = asyncio.TaskGroup()
         self._children: dict[asyncio.Task[Any], None] = {}  # in the order of their start
         self._cancels = 0
+        self._is_ending = False
 
     async def __aenter__(self) -> Self:
         self._cancels = _cancels()
@@ -38,6 +39,7 @@ class Tasks:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> bool | None:
+        self._is_ending = True
         self.cancel()
         try:
             await self._group.__aexit__(kind, error, trace)
@@ -48,11 +50,24 @@ class Tasks:
         return None
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
-        """Start `work` as a task of this group. If it raises an exception, the whole group ends."""
+        """Start `work` as a task of this group. If it raises an exception, the whole group ends.
+
+        Once the group is ending, `work` does not start and the task is cancelled like the others.
+        So a callback or a request may call this at any time after the block has begun.
+        """
+        if self._is_ending:
+            task = asyncio.create_task(work, name=name)
+            task.cancel()
+            return task
         task = self._group.create_task(work, name=name)
         self._children[task] = None
-        task.add_done_callback(self._children.pop)
+        task.add_done_callback(self._on_done)
         return task
+
+    def _on_done(self, task: asyncio.Task[Any]) -> None:
+        del self._children[task]
+        if not task.cancelled() and task.exception() is not None:
+            self._is_ending = True
 
     def cancel(self) -> None:
         """Cancel all tasks of the group, in the order they were started."""

@@ -136,6 +136,34 @@ async def test_leaving_tasks_ends_children_and_failures_come_out() -> None:
     assert caught.group_contains(NotFound)
 
 
+@pytest.mark.parametrize("cause", ["return", "error", "child's error"])
+async def test_tasks_that_are_ending_start_nothing(cause: str) -> None:
+    late: list[asyncio.Task[None]] = []
+
+    async def fails() -> None:
+        raise NotFound("x")
+
+    async def spawns_on_its_way_out() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            late.append(tasks.spawn(fails(), "late"))
+
+    try:
+        async with Tasks() as tasks:
+            tasks.spawn(spawns_on_its_way_out(), "child")
+            await asyncio.sleep(0)
+            if cause == "error":
+                await fails()
+            elif cause == "child's error":
+                tasks.spawn(fails(), "fails")
+                await asyncio.Event().wait()
+    except* NotFound:
+        assert cause != "return"
+    await asyncio.wait(late)
+    assert late[0].cancelled()
+
+
 async def test_executor_runs_in_order() -> None:
     executor = SerialExecutor("test")
     order: list[int] = []

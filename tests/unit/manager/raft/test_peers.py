@@ -748,6 +748,27 @@ def test_an_unreachable_member_is_sought_where_it_calls_from(up: set[str], diall
     with_peers(net, work)
 
 
+def test_a_message_or_a_new_member_during_the_shutdown_starts_nothing() -> None:
+    net, node = Net("b:1", "c:1"), OwnNode()
+    net.far["b:1"].up = False
+
+    async def main() -> None:
+        peers, ready = Peers(net.dial, SeededEntropy(1), lambda peer: None), asyncio.Event()
+        running = asyncio.create_task(peers.run(ready, node))
+        await ready.wait()
+        node.set(2, "b:1")
+        await asyncio.sleep(1)
+        running.cancel()
+        await asyncio.sleep(0)
+        assert not running.done()  # it waits for its connection to end
+        peers.received_from(node.membership.all()[0], "c:50123")
+        node.set(3, "c:1")
+        await asyncio.sleep(10)
+        assert running.cancelled() and not net.far["c:1"].dials
+
+    run_virtual(main())
+
+
 def test_a_removed_manager_is_told_once_a_peer_says_so() -> None:
     net = Net("b:1")
 
