@@ -156,7 +156,7 @@ class EngineAPI:
             self.auditor.install(application)
         for table in _TABLES:
             for (method, path), route in table.items():
-                pattern = path.replace("*", "{id:[^/]+}")
+                pattern = path.replace("{id}", "{id:[^/]+}")  # aiohttp's own excludes braces
                 add_versioned_route(application, method, pattern, partial(self._call, route))
         return application
 

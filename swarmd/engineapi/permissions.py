@@ -5,7 +5,6 @@ A request that no row names is for admins. That includes all that is passed to t
 
 from __future__ import annotations
 
-import re
 from enum import Enum
 from typing import Any
 
@@ -47,7 +46,7 @@ def _admin(action: str, *, audited: bool = True) -> Rule:
     return Rule(Permission.ADMIN, action, audited)
 
 
-# By method and path, as in the routes' own tables.
+# By method and path, as aiohttp's router shows it: without the pattern of `{id}`.
 RULES: dict[tuple[str, str], Rule] = {
     ("GET", "/_ping"): _read("ping"),
     ("HEAD", "/_ping"): _read("ping"),
@@ -69,15 +68,15 @@ RULES: dict[tuple[str, str], Rule] = {
     # Join tokens that expire
     ("POST", "/swarmd/tokens"): _admin("token-create"),
     ("GET", "/swarmd/tokens"): _admin("token-list"),
-    ("GET", "/swarmd/tokens/*"): _admin("token-inspect"),
-    ("DELETE", "/swarmd/tokens/*"): _admin("token-revoke"),
+    ("GET", "/swarmd/tokens/{id}"): _admin("token-inspect"),
+    ("DELETE", "/swarmd/tokens/{id}"): _admin("token-revoke"),
     # Users
     ("POST", "/swarmd/users"): _admin("user-create"),
     ("GET", "/swarmd/users"): _admin("user-list", audited=False),
-    ("GET", "/swarmd/users/*"): _admin("user-inspect", audited=False),
-    ("POST", "/swarmd/users/*/update"): _admin("user-update"),
-    ("POST", "/swarmd/users/*/renew"): _admin("user-renew"),
-    ("DELETE", "/swarmd/users/*"): _admin("user-revoke"),
+    ("GET", "/swarmd/users/{id}"): _admin("user-inspect", audited=False),
+    ("POST", "/swarmd/users/{id}/update"): _admin("user-update"),
+    ("POST", "/swarmd/users/{id}/renew"): _admin("user-renew"),
+    ("DELETE", "/swarmd/users/{id}"): _admin("user-revoke"),
     ("DELETE", "/swarmd/user-ca"): _admin("user-revoke-all"),
     # Backups
     ("POST", "/swarmd/backup"): _admin("backup-create"),
@@ -86,71 +85,67 @@ RULES: dict[tuple[str, str], Rule] = {
     ("GET", "/swarmd/backup/recovery"): _read("quorum-inspect"),
     # Nodes
     ("GET", "/nodes"): _read("node-list"),
-    ("GET", "/nodes/*"): _read("node-inspect"),
-    ("POST", "/nodes/*/update"): _admin("node-update"),
-    ("DELETE", "/nodes/*"): _admin("node-remove"),
+    ("GET", "/nodes/{id}"): _read("node-inspect"),
+    ("POST", "/nodes/{id}/update"): _admin("node-update"),
+    ("DELETE", "/nodes/{id}"): _admin("node-remove"),
     ("GET", "/swarmd/certificates"): _read("certificate-list"),
     # Services
     ("GET", "/services"): _read("service-list"),
-    ("GET", "/services/*"): _read("service-inspect"),
-    ("GET", "/swarmd/services/*/audit"): _read("service-audit"),
-    ("GET", "/services/*/logs"): _read("service-logs"),
+    ("GET", "/services/{id}"): _read("service-inspect"),
+    ("GET", "/swarmd/services/{id}/audit"): _read("service-audit"),
+    ("GET", "/services/{id}/logs"): _read("service-logs"),
     ("POST", "/services/create"): _deploy("service-create"),
-    ("POST", "/services/*/update"): _deploy("service-update", SERVICE),
-    ("DELETE", "/services/*"): _deploy("service-remove", SERVICE),
+    ("POST", "/services/{id}/update"): _deploy("service-update", SERVICE),
+    ("DELETE", "/services/{id}"): _deploy("service-remove", SERVICE),
     ("GET", "/swarmd/schedules"): _read("schedule-list"),
-    ("POST", "/swarmd/services/*/run"): _deploy("service-run", SERVICE),
-    ("GET", "/distribution/{id:.+}/json"): _deploy("image-lookup", audited=False),
+    ("POST", "/swarmd/services/{id}/run"): _deploy("service-run", SERVICE),
+    ("GET", "/distribution/{id}/json"): _deploy("image-lookup", audited=False),
     # Drains and rebalances. The route that starts rebalances checks the stack of each service.
-    ("POST", "/swarmd/nodes/*/drain"): _admin("node-drain"),
+    ("POST", "/swarmd/nodes/{id}/drain"): _admin("node-drain"),
     ("GET", "/swarmd/drains"): _read("drain-list"),
     ("POST", "/swarmd/rebalances"): _deploy("service-rebalance"),
     ("GET", "/swarmd/rebalances"): _read("rebalance-list"),
-    ("DELETE", "/swarmd/services/*/rebalance"): _deploy("rebalance-cancel", SERVICE),
+    ("DELETE", "/swarmd/services/{id}/rebalance"): _deploy("rebalance-cancel", SERVICE),
     # Tasks
     ("GET", "/tasks"): _read("task-list"),
-    ("GET", "/tasks/*"): _read("task-inspect"),
-    ("GET", "/tasks/*/logs"): _read("task-logs"),
-    ("GET", "/tasks/*/why"): _read("task-explain"),
+    ("GET", "/tasks/{id}"): _read("task-inspect"),
+    ("GET", "/tasks/{id}/logs"): _read("task-logs"),
+    ("GET", "/tasks/{id}/why"): _read("task-explain"),
     ("GET", "/swarmd/tasks/changes"): _read("task-watch"),
-    ("POST", "/swarmd/tasks/*/exec"): _deploy("task-exec", TASK),
+    ("POST", "/swarmd/tasks/{id}/exec"): _deploy("task-exec", TASK),
     ("GET", "/swarmd/stats"): _read("stats"),
     # Secrets and configs
     ("GET", "/secrets"): _read("secret-list"),
-    ("GET", "/secrets/*"): _read("secret-inspect"),
+    ("GET", "/secrets/{id}"): _read("secret-inspect"),
     ("POST", "/secrets/create"): _deploy("secret-create"),
-    ("POST", "/secrets/*/update"): _deploy("secret-update", SECRET),
-    ("DELETE", "/secrets/*"): _deploy("secret-remove", SECRET),
+    ("POST", "/secrets/{id}/update"): _deploy("secret-update", SECRET),
+    ("DELETE", "/secrets/{id}"): _deploy("secret-remove", SECRET),
     ("GET", "/configs"): _read("config-list"),
-    ("GET", "/configs/*"): _read("config-inspect"),
+    ("GET", "/configs/{id}"): _read("config-inspect"),
     ("POST", "/configs/create"): _deploy("config-create"),
-    ("POST", "/configs/*/update"): _deploy("config-update", CONFIG),
-    ("DELETE", "/configs/*"): _deploy("config-remove", CONFIG),
+    ("POST", "/configs/{id}/update"): _deploy("config-update", CONFIG),
+    ("DELETE", "/configs/{id}"): _deploy("config-remove", CONFIG),
     # Networks
     ("GET", "/networks"): _read("network-list"),
     ("GET", "/networks/"): _read("network-list"),
-    ("GET", "/networks/*"): _read("network-inspect"),
+    ("GET", "/networks/{id}"): _read("network-inspect"),
     ("POST", "/networks/create"): _deploy("network-create"),
-    ("DELETE", "/networks/*"): _deploy("network-remove", NETWORK),
+    ("DELETE", "/networks/{id}"): _deploy("network-remove", NETWORK),
     ("POST", "/networks/prune"): _admin("network-prune"),
     ("GET", "/swarmd/gossip"): _read("gossip-list"),
     ("GET", "/swarmd/network/check"): _admin("network-check", audited=False),
     # The engine's containers
     ("GET", "/containers/json"): _admin("container-list", audited=False),
-    ("GET", "/containers/*/json"): _admin("container-inspect", audited=False),
+    ("GET", "/containers/{id}/json"): _admin("container-inspect", audited=False),
     ("POST", "/containers/create"): _admin("container-create"),
-    ("POST", "/containers/*/start"): _admin("container-start"),
-    ("POST", "/containers/*/restart"): _admin("container-restart"),
-    ("POST", "/networks/*/connect"): _admin("network-connect"),
-    ("POST", "/networks/*/disconnect"): _admin("network-disconnect"),
+    ("POST", "/containers/{id}/start"): _admin("container-start"),
+    ("POST", "/containers/{id}/restart"): _admin("container-restart"),
+    ("POST", "/networks/{id}/connect"): _admin("network-connect"),
+    ("POST", "/networks/{id}/disconnect"): _admin("network-disconnect"),
 }
 
 _ENGINE_READ = _admin("engine-read", audited=False)
 _ENGINE_CHANGE = _admin("engine-change")
-# By the path as aiohttp's router shows it.
-_BY_ROUTE = {
-    (method, re.sub(r"\*|\{id:.*\}", "{id}", path)): rule for (method, path), rule in RULES.items()
-}
 
 
 def rule_of(request: web.Request) -> Rule:
@@ -161,4 +156,4 @@ def rule_of(request: web.Request) -> Rule:
     resource = request.match_info.route.resource
     path = "" if resource is None else resource.canonical.removeprefix("/v{version}")
     unnamed = _ENGINE_READ if request.method in ("GET", "HEAD", "OPTIONS") else _ENGINE_CHANGE
-    return _BY_ROUTE.get((request.method, path), unnamed)
+    return RULES.get((request.method, path), unnamed)

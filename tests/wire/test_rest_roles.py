@@ -193,11 +193,11 @@ def check_refused(reply: Reply, right: str) -> None:
 
 # All that is open to others than admins. A new row of that kind must be added here on purpose.
 FOR_VIEWERS = """
-/_ping /version /info /events /swarm /nodes /nodes/* /services /services/* /services/*/logs /tasks
-/tasks/* /tasks/*/logs /tasks/*/why /secrets /secrets/* /configs /configs/* /networks /networks/
-/networks/* /swarmd/whoami /swarmd/address /swarmd/backup/recovery /swarmd/certificates
-/swarmd/gossip /swarmd/tasks/changes /swarmd/drains /swarmd/schedules /swarmd/stats
-/swarmd/services/*/audit /swarmd/rebalances
+/_ping /version /info /events /swarm /nodes /nodes/{id} /services /services/{id} /services/{id}/logs
+/tasks /tasks/{id} /tasks/{id}/logs /tasks/{id}/why /secrets /secrets/{id} /configs /configs/{id}
+/networks /networks/ /networks/{id} /swarmd/whoami /swarmd/address /swarmd/backup/recovery
+/swarmd/certificates /swarmd/gossip /swarmd/tasks/changes /swarmd/drains /swarmd/schedules
+/swarmd/stats /swarmd/services/{id}/audit /swarmd/rebalances
 """.split()  # noqa: SIM905
 FOR_DEPLOYERS = """
 service-create service-update service-remove secret-create secret-update secret-remove
@@ -234,7 +234,7 @@ async def test_each_role_reaches_its_routes_and_no_others(swarm: Swarm, role: Ro
         assert (rule.action in FOR_DEPLOYERS) == (rule.permission is Permission.DEPLOY), path
         allowed = {Role.VIEWER: is_read, Role.DEPLOYER: is_read or rule.action in FOR_DEPLOYERS}
         for version in ("", "/v1.24"):
-            target = version + path.replace("{id:.+}", "x").replace("*", "x") + "?until=x"
+            target = version + path.replace("{id}", "x") + "?until=x"
             asked = len(swarm.engine.asked), len(swarm.admin.backend.asked)
             reply = await client.call(method, target)
             assert (reply.status != 403) == allowed.get(role, True), (method, target, reply.body)
@@ -246,7 +246,7 @@ async def test_each_role_reaches_its_routes_and_no_others(swarm: Swarm, role: Ro
 async def test_calls_behind_the_routes_for_viewers_are_allowed_too(swarm: Swarm) -> None:
     viewer = await swarm.client(Role.VIEWER)
     for path in sorted(set(FOR_VIEWERS) - {"/events", "/swarmd/tasks/changes"}):  # endless
-        target = path.replace("*", "a_web")
+        target = path.replace("{id}", "a_web")
         replies = [await client.call("GET", target) for client in (swarm.admin, viewer)]
         assert replies[0].status == replies[1].status, (path, replies[1].body)
 

@@ -1,7 +1,7 @@
 """Routes: one module per noun, each with a `ROUTES` table of (method, shape) -> handler.
 
-A shape is a path for aiohttp's router, without the API version. ``*`` stands for one segment, which
-the handler finds in `RestCall.ident`.
+A shape is a path for aiohttp's router, without the API version. `{id}` stands for one segment,
+which the handler finds in `RestCall.ident`.
 """
 
 from __future__ import annotations

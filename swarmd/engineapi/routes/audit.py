@@ -144,5 +144,5 @@ def _positions(cursor: str) -> dict[str, int]:
 
 ROUTES: Table = {
     ("GET", "/swarmd/audit"): entries,
-    ("GET", "/swarmd/services/*/audit"): service_changes,
+    ("GET", "/swarmd/services/{id}/audit"): service_changes,
 }

@@ -170,10 +170,10 @@ async def connect(
 
 ROUTES: Table = {
     ("GET", "/containers/json"): list_containers,
-    ("GET", "/containers/*/json"): _in_swarm(inspect),
+    ("GET", "/containers/{id}/json"): _in_swarm(inspect),
     ("POST", "/containers/create"): _in_swarm(create),
-    ("POST", "/containers/*/start"): _in_swarm(start),
-    ("POST", "/containers/*/restart"): _in_swarm(start),
-    ("POST", "/networks/*/connect"): _in_swarm(connect),
-    ("POST", "/networks/*/disconnect"): _in_swarm(connect),
+    ("POST", "/containers/{id}/start"): _in_swarm(start),
+    ("POST", "/containers/{id}/restart"): _in_swarm(start),
+    ("POST", "/networks/{id}/connect"): _in_swarm(connect),
+    ("POST", "/networks/{id}/disconnect"): _in_swarm(connect),
 }

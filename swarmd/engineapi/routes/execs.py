@@ -226,4 +226,4 @@ _CONTROL_KEYS: dict[Any, str] = {
     "exit_code": "ExitCode",
     "error": "Error",
 }
-ROUTES: Table = {("POST", "/swarmd/tasks/*/exec"): task_exec}
+ROUTES: Table = {("POST", "/swarmd/tasks/{id}/exec"): task_exec}

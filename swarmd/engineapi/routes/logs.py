@@ -268,6 +268,6 @@ def log_line(message: api.LogMessage, *, details: bool, timestamps: bool) -> byt
 
 
 ROUTES: Table = {
-    ("GET", "/services/*/logs"): service_logs,
-    ("GET", "/tasks/*/logs"): task_logs,
+    ("GET", "/services/{id}/logs"): service_logs,
+    ("GET", "/tasks/{id}/logs"): task_logs,
 }

@@ -286,9 +286,9 @@ async def _warnings(context: Context, at_work: bool) -> list[str]:
 
 
 ROUTES: Table = {
-    ("POST", "/swarmd/nodes/*/drain"): drain_node,
+    ("POST", "/swarmd/nodes/{id}/drain"): drain_node,
     ("GET", "/swarmd/drains"): list_drains,
     ("POST", "/swarmd/rebalances"): rebalance,
     ("GET", "/swarmd/rebalances"): list_rebalances,
-    ("DELETE", "/swarmd/services/*/rebalance"): cancel_rebalance,
+    ("DELETE", "/swarmd/services/{id}/rebalance"): cancel_rebalance,
 }

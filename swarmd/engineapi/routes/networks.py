@@ -372,8 +372,8 @@ async def _prune_cluster(context: Context, filters: Filters, until: int | None) 
 ROUTES: Table = {
     ("GET", "/networks"): list_networks,
     ("GET", "/networks/"): list_networks,
-    ("GET", "/networks/*"): inspect,
+    ("GET", "/networks/{id}"): inspect,
     ("POST", "/networks/create"): create,
     ("POST", "/networks/prune"): prune,
-    ("DELETE", "/networks/*"): remove,
+    ("DELETE", "/networks/{id}"): remove,
 }

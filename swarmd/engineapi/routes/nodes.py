@@ -87,8 +87,8 @@ async def _update(
 
 ROUTES: Table = {
     ("GET", "/nodes"): list_nodes,
-    ("GET", "/nodes/*"): get_node,
+    ("GET", "/nodes/{id}"): get_node,
     ("GET", "/swarmd/certificates"): certificates,
-    ("DELETE", "/nodes/*"): remove_node,
-    ("POST", "/nodes/*/update"): update_node,
+    ("DELETE", "/nodes/{id}"): remove_node,
+    ("POST", "/nodes/{id}/update"): update_node,
 }

@@ -132,5 +132,5 @@ async def _resources(context: Context, *names: str) -> Sequence[api.Resource]:
 
 ROUTES: Table = {
     ("GET", "/swarmd/schedules"): list_schedules,
-    ("POST", "/swarmd/services/*/run"): run_service,
+    ("POST", "/swarmd/services/{id}/run"): run_service,
 }

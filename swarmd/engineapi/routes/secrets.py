@@ -41,10 +41,10 @@ class _StoredRoutes(Struct, frozen=True):
         root = f"/{self.kind.noun}s"
         routes: Table = {
             ("GET", root): self._list,
-            ("GET", f"{root}/*"): self._get,
+            ("GET", f"{root}/{{id}}"): self._get,
             ("POST", f"{root}/create"): self._create,
-            ("POST", f"{root}/*/update"): self._update,
-            ("DELETE", f"{root}/*"): self._remove,
+            ("POST", f"{root}/{{id}}/update"): self._update,
+            ("DELETE", f"{root}/{{id}}"): self._remove,
         }
         return {shape: self._guarded(*shape, route) for shape, route in routes.items()}
 

@@ -312,11 +312,11 @@ async def explain_task(context: Context, call: RestCall) -> web.StreamResponse:
 
 ROUTES: Table = {
     ("GET", "/services"): list_services,
-    ("GET", "/services/*"): get_service,
+    ("GET", "/services/{id}"): get_service,
     ("POST", "/services/create"): create_service,
-    ("POST", "/services/*/update"): update_service,
-    ("DELETE", "/services/*"): remove_service,
+    ("POST", "/services/{id}/update"): update_service,
+    ("DELETE", "/services/{id}"): remove_service,
     ("GET", "/tasks"): list_tasks,
-    ("GET", "/tasks/*"): get_task,
-    ("GET", "/tasks/*/why"): explain_task,
+    ("GET", "/tasks/{id}"): get_task,
+    ("GET", "/tasks/{id}/why"): explain_task,
 }

@@ -141,6 +141,6 @@ async def _warnings(context: Context) -> list[str]:
 ROUTES: Table = {
     ("POST", "/swarmd/tokens"): create,
     ("GET", "/swarmd/tokens"): listing,
-    ("GET", "/swarmd/tokens/*"): inspect,
-    ("DELETE", "/swarmd/tokens/*"): revoke,
+    ("GET", "/swarmd/tokens/{id}"): inspect,
+    ("DELETE", "/swarmd/tokens/{id}"): revoke,
 }

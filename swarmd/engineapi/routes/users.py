@@ -200,9 +200,9 @@ ROUTES: Table = {
     ("GET", "/swarmd/whoami"): whoami,
     ("POST", "/swarmd/users"): create,
     ("GET", "/swarmd/users"): listing,
-    ("GET", "/swarmd/users/*"): inspect,
-    ("POST", "/swarmd/users/*/update"): update,
-    ("POST", "/swarmd/users/*/renew"): renew,
-    ("DELETE", "/swarmd/users/*"): revoke,
+    ("GET", "/swarmd/users/{id}"): inspect,
+    ("POST", "/swarmd/users/{id}/update"): update,
+    ("POST", "/swarmd/users/{id}/renew"): renew,
+    ("DELETE", "/swarmd/users/{id}"): revoke,
     ("DELETE", "/swarmd/user-ca"): reset,
 }

@@ -25,17 +25,17 @@ async def rule_at(method: str, path: str) -> Rule:
 
 def test_each_route_has_a_row_and_each_row_a_route() -> None:
     routes = {
-        (route.method, route.resource.canonical.removeprefix("/v{version}").replace("{id}", "*"))
+        (route.method, route.resource.canonical.removeprefix("/v{version}"))
         for route in application().router.routes()
         if route.resource is not None
     }
-    assert routes == {(method, path.replace("{id:.+}", "*")) for method, path in RULES}
+    assert routes == set(RULES)
 
 
 @pytest.mark.parametrize("prefix", ["", "/v1.41"])
 async def test_request_gets_the_row_of_its_route(prefix: str) -> None:
     for (method, path), rule in RULES.items():
-        concrete = path.replace("{id:.+}", "a/b").replace("*", "x")
+        concrete = path.replace("{id}", "a/b" if "distribution" in path else "x")
         assert await rule_at(method, prefix + concrete) is rule, path
 
 
