@@ -70,7 +70,8 @@ async def authorize(context: Context, call: RestCall) -> Context:
     if principal.role is Role.ADMIN:
         return context
     if rule.permission is Permission.ADMIN:
-        require_admin(call, f"{call.request.method} {call.path} is for admins")
+        # At these words `docker inspect NAME` goes on from containers to services, tasks and nodes.
+        require_admin(call, f"{call.request.method} {call.path} is not supported for this role")
     if not call.request.raw_path.startswith("/") or "#" in call.request.raw_path:
         require_admin(call, "the engine could read this target as another path")
     if rule.permission is Permission.DEPLOY and principal.role is not Role.DEPLOYER:

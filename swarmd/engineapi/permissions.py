@@ -100,6 +100,7 @@ RULES: dict[tuple[str, str], Rule] = {
     ("GET", "/swarmd/schedules"): _read("schedule-list"),
     ("POST", "/swarmd/services/{id}/run"): _deploy("service-run", SERVICE),
     ("GET", "/distribution/{id}/json"): _deploy("image-lookup", audited=False),
+    ("POST", "/auth"): _deploy("registry-login"),
     # Drains and rebalances. The route that starts rebalances checks the stack of each service.
     ("POST", "/swarmd/nodes/{id}/drain"): _admin("node-drain"),
     ("GET", "/swarmd/drains"): _read("drain-list"),

@@ -89,6 +89,10 @@ def test_deployer_deploys_updates_and_removes_its_stack(ci: Pipeline) -> None:
     assert "shop" in ci.docker("stack", "ls")
     assert "shop_web" in ci.docker("stack", "services", "shop")
     assert "shop_web.1" in ci.docker("stack", "ps", "shop")
+    task = ci.docker("service", "ps", "-q", "shop_web").split()[0]
+    assert ci.docker("inspect", "--format={{.Spec.Name}}", "shop_web") == "shop_web\n"
+    assert ci.docker("inspect", "--format={{.Slot}}", task) == "1\n"
+    assert "login failed" in ci.docker("login", "-ua", "-pb", "127.0.0.1:1", check=False)
     shell = ci.desk.ctl("--context", "ci", "task", "exec", "shop_web", "cat", "/run/secrets/key")
     assert shell.stdout == "x"
 

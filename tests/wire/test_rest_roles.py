@@ -100,6 +100,10 @@ class Engine:
         if request.path.endswith(("/_ping", "/info", "/version")):
             body = {"HttpProxy": f"http://user:{DATA}@proxy"}
             return web.json_response(body, headers={"Api-Version": "1.56"})
+        if request.path.endswith("/auth"):
+            if (await request.read()) == b'{"password": "right"}':
+                return web.json_response({"Status": "Login Succeeded"})
+            return web.json_response({"message": f"the address says {DATA}"}, status=500)
         return web.json_response([], status=200 if request.path.endswith("/networks") else 404)
 
 
@@ -202,7 +206,7 @@ FOR_VIEWERS = """
 FOR_DEPLOYERS = """
 service-create service-update service-remove secret-create secret-update secret-remove
 config-create config-update config-remove network-create network-remove image-lookup
-service-run service-rebalance rebalance-cancel task-exec
+service-run service-rebalance rebalance-cancel task-exec registry-login
 """.split()  # noqa: SIM905
 NOT_IN_THE_TABLE = [
     ("GET", "/images/json"),
@@ -339,6 +343,15 @@ async def test_failed_image_lookup_says_nothing_about_the_address(swarm: Swarm) 
     reply = await (await swarm.deployer()).call("GET", "/distribution/127.0.0.1:1/x/json")
     text = "image 127.0.0.1:1/x could not be looked up in its registry"
     assert (reply.status, reply.message) == (404, text)
+
+
+async def test_deployer_logs_in_at_a_registry_but_learns_no_cause(swarm: Swarm) -> None:
+    deployer = await swarm.deployer()
+    reply = await deployer.call("POST", "/auth", b'{"password": "right"}')
+    assert (reply.status, json.loads(reply.body)) == (200, {"Status": "Login Succeeded"})
+    reply = await deployer.call("POST", "/auth", b"{}")
+    assert reply.status == 400 and DATA not in reply.message
+    assert DATA in (await swarm.admin.call("POST", "/auth", b"{}")).message
 
 
 # Specs of services

@@ -1,6 +1,7 @@
 """GET /distribution/NAME/json: the digest and platforms behind an image's tag.
 
 Clients ask for it before they create or update a service, so that all nodes run the same image.
+POST /auth is here too: `docker login` has the daemon check the credentials for that.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.errors import HTTPError, bad_request, not_found, unavailable
 from swarmd.engineapi.routes import Table
+from swarmd.engineapi.routes.engine import pass_on
 from swarmd.http.errors import Unreachable
 
 AUTH_HEADER = "X-Registry-Auth"
@@ -38,6 +40,21 @@ async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
         # The error quotes whatever listens at the address, which only this host may reach.
         raise not_found(f"image {call.ident} could not be looked up in its registry") from None
     return call.replies.json(found)
+
+
+async def login(context: Context, call: RestCall) -> web.StreamResponse:
+    """Have the engine try credentials at a registry. It stores nothing.
+
+    As with a look-up, only admins learn why it failed; others get a 400 `HTTPError`.
+    """
+    if call.principal.role is Role.ADMIN or context.engine is None:
+        return await pass_on(context, call)
+    body = await call.body()
+    try:
+        response = await context.engine.call("POST", "/auth", body, "application/json")
+        return call.replies.json(context.engine.decode(*response))
+    except HTTPError:
+        raise bad_request("login failed: check the registry, the name and the password") from None
 
 
 async def look_up(context: Context, image: str, auth: str) -> Any:
@@ -81,5 +98,7 @@ async def pinned(context: Context, image: str, auth: str) -> str:
         raise unavailable("the response contains no digest") from None
 
 
-# The name of an image may contain slashes.
-ROUTES: Table = {("GET", "/distribution/{id:.+}/json"): inspect}
+ROUTES: Table = {
+    ("GET", "/distribution/{id:.+}/json"): inspect,  # the name of an image may contain slashes
+    ("POST", "/auth"): login,
+}
