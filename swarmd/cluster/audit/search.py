@@ -115,6 +115,8 @@ def _is_about(record: Record, text: str) -> bool:
         or (len(text) >= ID_PREFIX_MIN and record.object_id.startswith(text))
         # The tasks and containers of the service `web` are called `web.1.ID`.
         or (record.kind in ("task", "container") and name.startswith(f"{text}."))
+        # The objects of the stack `shop` are called `shop_web`; `shop_web_db` is no part of that.
+        or ("_" not in text and name.startswith(f"{text}_"))
     )
 
 

@@ -182,6 +182,14 @@ def test_service_name_finds_its_tasks_too() -> None:
     assert [one.object_name for one in merge([NodeLogs("", "", [found])])] == ["web", "web.1.x"]
 
 
+def test_stack_name_finds_its_objects() -> None:
+    names = ["shop_web", "shop_web_db", "shopping_web"]
+    entries = [Entry(1.0, "x", kind="service", object_name=name) for name in names]
+    for text, expected in (("shop", names[:2]), ("shop_web", names[:1])):
+        found = log_of("requests", *entries, query=api.AuditQuery(objects=[text], limit=9))
+        assert [one.object_name for one in merge([NodeLogs("", "", [found])])] == expected
+
+
 def test_line_of_an_earlier_version_is_read_and_written_as_before() -> None:
     body = (
         b'{"Number":1,"Time":"1970-01-01T00:01:30.5Z","Action":"node-join","Result":"ok",'
