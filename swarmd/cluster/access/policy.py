@@ -453,7 +453,7 @@ def _volume_driver(driver: api.Driver) -> Iterator[Need]:
     if name == "local" and device and options == {"type": "none", "o": "bind"}:
         yield _host_path(device, read_only=False)
     elif name != "local" or driver.options:
-        yield Need(f"volume-driver:{name}", f"it has the volume driver {name} mount something")
+        yield Need(f"volume-driver:{name}", f"it uses the volume driver {name} or its options")
 
 
 def _ports(endpoint: api.EndpointSpec, reserved: frozenset[int]) -> Iterator[Need]:
