@@ -19,6 +19,7 @@ from aiohttp.typedefs import Handler
 
 from swarmd.base.errors import SwarmError
 from swarmd.base.logs import mask
+from swarmd.base.ratelimit import TokenBucket
 from swarmd.cluster.access.principal import Principal, Role
 from swarmd.cluster.audit import FAILED, INTERRUPTED, OK, REFUSED, Entry
 from swarmd.engineapi.authentication import ClientRejected
@@ -34,6 +35,10 @@ from swarmd.http.relay import RelayedResponse
 
 # For finding an object's name and id. Without them the entry has what was typed.
 LOOKUP_TIMEOUT_SECONDS = 2.0
+# Changes and execs that one deployer may ask for at once; after these, one per `CHANGE_SECONDS`. So
+# it takes days, not minutes, to push an entry out of the log.
+CHANGES_BURST = 5000
+CHANGE_SECONDS = 5.0
 LOG_FULL = (
     "this request cannot be recorded, because the manager's audit log cannot be written: "
     "use another manager, or ask an admin to free disk space"
@@ -98,6 +103,7 @@ class Auditor:
     def __init__(self, context: Context, sink: RequestSink) -> None:
         self._context = context
         self._sink = sink
+        self._changes = TokenBucket(CHANGES_BURST, 1 / CHANGE_SECONDS)
 
     def install(self, application: web.Application) -> None:
         """Enclose all middlewares but the first, which sends errors, and the last, which routes."""
@@ -147,16 +153,20 @@ class Auditor:
     async def _before_route(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Prepare the entry of a request that is authenticated.
 
-        Raises a 503 `HTTPError` if the entry would be lost. Admins go on: they must free the disk.
+        Raises an `HTTPError` for a deployer's change: 503 if the entry would be lost, 429 after too
+        many. Admins go on: they must free the disk.
         """
         pending = request[_PENDING_KEY]
         if pending.audited:
-            is_change = request.method not in _READS
-            role = _client(request).role
-            if is_change and self._sink.is_full and role is Role.DEPLOYER:
-                raise unavailable(LOG_FULL)
+            client = _client(request)
+            if client.role is Role.DEPLOYER and request.method not in _READS:
+                if self._sink.is_full:
+                    raise unavailable(LOG_FULL)
+                if not self._changes.take(self._context.clock.monotonic(), client.name):
+                    text = f"too many changes by {client.name}: wait {CHANGE_SECONDS:g} seconds"
+                    raise HTTPError(429, text)
             # Only admins will reach the engine.
-            if role is Role.ADMIN and pending.engine is not None and pending.engine.lookup:
+            if client.role is Role.ADMIN and pending.engine is not None and pending.engine.lookup:
                 await self._look_up(notes_of(request), pending.engine)
         return await handler(request)
 
@@ -249,7 +259,7 @@ class Auditor:
 
     def _add(self, pending: _Pending, entry: Entry) -> None:
         request = pending.request
-        if 400 <= entry.status < 500 or _client(request).role is Role.VIEWER:
+        if pending.rejected or 400 <= entry.status < 500 or _client(request).role is Role.VIEWER:
             self._sink.add_refusal(entry)
         elif request.method in _READS and pending.engine is None:
             self._sink.add_read(entry)

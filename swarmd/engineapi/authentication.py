@@ -20,7 +20,7 @@ from swarmd.base.errors import SwarmError
 from swarmd.cluster.access import authority, users
 from swarmd.cluster.access.principal import Principal, Role
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
-from swarmd.engineapi.errors import HTTPError, unavailable
+from swarmd.engineapi.errors import HTTPError
 from swarmd.engineapi.usersessions import UserSessions
 from swarmd.http import hijack
 from swarmd.http.origin import OriginCheck, is_local
@@ -47,8 +47,10 @@ class CertificateRoles(Struct, frozen=True):
 class ClientRejected(HTTPError):
     """A client has a trusted certificate, but is refused. `reason` is a word or two, for logs."""
 
-    def __init__(self, name: str, address: str, reason: str, message: str) -> None:
-        super().__init__(403, message)
+    def __init__(
+        self, name: str, address: str, reason: str, message: str, status: int = 403
+    ) -> None:
+        super().__init__(status, message)
         self.name = name
         self.address = address
         self.reason = reason
@@ -110,7 +112,7 @@ class Authenticator:
         """Return the client, and record it for `principal_of`.
 
         A user's connection is closed from now on when the user is revoked, changed or expires.
-        Raises `ClientRejected`, or a 503 `HTTPError` if no leader confirms a user.
+        Raises `ClientRejected`, with status 503 if no leader confirms a user.
         """
         connection, transport = request.protocol, request.transport
         assert isinstance(connection, hijack.Handler)
@@ -153,10 +155,9 @@ class Authenticator:
         try:
             user = await self._sessions.lookup(name, shown.fingerprint)
         except SwarmError as error:
-            raise unavailable(
-                f"this node cannot confirm user {name}, so only its unix socket works for now: "
-                f"{error.message}"
-            ) from error
+            text = f"this node cannot confirm user {name}, so only its unix socket works for now"
+            message = f"{text}: {error.message}"
+            raise ClientRejected(name, address, "not confirmed", message, 503) from error
         state = users.state(user, shown.fingerprint, self._clock.now())
         if user is None or state != users.VALID:
             raise ClientRejected(name, address, state, _INVALID_USER[state].format(name))

@@ -256,6 +256,19 @@ async def test_refusal_names_the_object_and_the_missing_right(
         assert await told(rest, "user=eve") == ([expected] if expected else [])
 
 
+async def test_user_whom_no_leader_confirms_is_named(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(usersessions, "LEASE_SECONDS", 0.0)
+    async with a_swarm(tmp_path) as swarm:
+        manager = await swarm.manager()
+        connection = await manager.connect(await manager.user("ann"))
+        manager.backend.client.is_cut_off = True
+        assert (await connection.send("DELETE /services/web"))[0] == 503
+        [entry] = (await manager.call("GET", "/swarmd/audit?user=ann"))[1]["Entries"]
+    assert (entry["Action"], entry["Address"]) == ("service-remove", "127.0.0.1")
+
+
 async def test_users_and_their_refusals_on_both_listeners_are_recorded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -445,6 +458,29 @@ async def test_full_disk_stops_deployers_only_when_entries_would_be_lost(
     async with audited(tmp_path) as rest:
         gaps = [line for line in await told(rest) if line.startswith("log-gap")]
         assert gaps == ["log-gap ok 1 requests were not recorded: the log could not be written"]
+
+
+async def test_deployer_cannot_push_its_entries_out_of_the_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("swarmd.engineapi.audit.CHANGES_BURST", 2)
+    async with (
+        audited(tmp_path) as rest,
+        as_user(rest, "dana", Role.DEPLOYER) as dana,
+        as_user(rest, "dave", Role.DEPLOYER) as dave,
+    ):
+
+        async def statuses(*clients: Rest) -> list[int]:
+            spec = {**SPEC, "Name": "shop_web", "Labels": SHOP}
+            return [(await one.call("POST", "/services/create", spec)).status for one in clients]
+
+        assert await statuses(dana, dana, dana, dave) == [201, 201, 429, 201]
+        assert await statuses(rest, rest, rest) == [201, 201, 201]
+        assert (await dana.call("GET", "/services")).status == 200
+        logs = sorted(one["Log"] for one in await entries(rest, "user=dana"))
+        assert logs == ["refusals", "requests", "requests"]
+        rest.clock.advance(5)
+        assert await statuses(dana, dana) == [201, 429]
 
 
 async def test_bad_queries_are_refused_and_a_worker_says_what_it_shows(tmp_path: Path) -> None:
