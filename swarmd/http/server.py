@@ -85,6 +85,10 @@ async def _respond(handle: RequestHandler, request: web.BaseRequest) -> web.Stre
             response.force_close()
         else:
             response = await handle(request)
+    except ConnectionError:
+        if request.transport is not None and not request.transport.is_closing():
+            raise
+        return web.Response(status=400)  # the client has gone: aiohttp would log a traceback
     finally:
         connection.request = None
         connection.release()

@@ -256,6 +256,19 @@ async def test_refusal_names_the_object_and_the_missing_right(
         assert await told(rest, "user=eve") == ([expected] if expected else [])
 
 
+async def test_client_that_leaves_within_its_body_has_an_entry_but_no_traceback(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with audited(tmp_path) as rest:
+        reader, writer = await asyncio.open_unix_connection(rest.path)
+        head = "POST /secrets/create HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\n"
+        writer.write(f"{head}Content-Length: 9\r\n\r\n".encode())
+        await reader.readline()
+        writer.transport.abort()
+        assert await until_told(rest, 1) == ["secret-create interrupted secret"]
+    assert "Traceback" not in caplog.text
+
+
 async def test_user_whom_no_leader_confirms_is_named(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
