@@ -11,18 +11,22 @@ from msgspec import Struct
 from multidict import CIMultiDict
 
 from swarmd import api
+from swarmd.cluster.access.principal import Role
 from swarmd.cluster.model.names import task_name
 from swarmd.engineapi.authentication import principal_of
 from swarmd.engineapi.convert.fields import Fields, fields_of
 from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.engineapi.filters import parse_filters
-from swarmd.engineapi.jsonbody import decode_json, media_type
+from swarmd.engineapi.jsonbody import decode_json, has_more_values, media_type
 from swarmd.gocompat.jsontext import encode
 from swarmd.gocompat.strconv import UINT64_MAX, parse_bool, parse_int
 from swarmd.http.filters import Filters
 
 # Maximum body of a request about the cluster. Configs contain up to 1,000 KiB, sent as base64.
 BODY_BYTES_MAX = 4 << 20
+# Maximum JSON values in the body of a client that is no admin. While they are converted and checked
+# the daemon does nothing else, and a body of the maximum size can hold a million.
+BODY_VALUES_MAX = 10_000
 # API version of engine 23.0, the first that checks Content-Type and data after the JSON value.
 # Scripts for older versions (`curl -d`) do not send the JSON type, so it is not required from them.
 STRICT_SINCE = (1, 42)
@@ -205,7 +209,7 @@ class RestCall:
     async def body_json(self) -> Any:
         """Return the decoded request body. Old clients need not declare it as JSON.
 
-        Raises `HTTPError` (400) for a wrong Content-Type.
+        Raises `HTTPError` (400) for a wrong Content-Type, invalid JSON, or too many values.
         """
         content_type = self.request.headers.get("Content-Type", "")
         body = await self.body()
@@ -218,7 +222,10 @@ class RestCall:
                 raise bad_request(
                     f"unsupported Content-Type header ({content_type}): must be 'application/json'"
                 )
-        return decode_json(body, strict=strict)
+        value = decode_json(body, strict=strict)
+        if self.principal.role is not Role.ADMIN and has_more_values(value, BODY_VALUES_MAX):
+            raise bad_request(f"only admins may send more than {BODY_VALUES_MAX} JSON values")
+        return value
 
     def old_json_check(self) -> None:
         """Check the Content-Type as engine 20.10 does.

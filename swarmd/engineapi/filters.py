@@ -89,19 +89,6 @@ def stored_filters(filters: Filters, keys: frozenset[str]) -> dict[str, Any]:
     }
 
 
-def check_cheap_patterns(filters: Filters) -> None:
-    """Raise a 400 `HTTPError` unless the patterns of `NetworkFilter` take little time to match.
-
-    Unlike Go's, Python's regular expressions can take exponential time, and nothing stops them.
-    """
-    text = "".join((*filters.get("name"), *filters.get("id")))
-    if any(each in text for each in "([{") or sum(map(text.count, "*+?")) > 1:
-        raise bad_request(
-            "only admins may filter networks by such a regular expression: use no brackets, and "
-            "at most one of * + ?"
-        )
-
-
 class NetworkFilter:
     """Selects the cluster networks that GET /networks shows.
 

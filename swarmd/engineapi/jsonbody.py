@@ -32,6 +32,17 @@ def decode_json(body: bytes, *, strict: bool) -> Any:
         raise bad_request(f"{begin}{_body_error(error)}") from None
 
 
+def has_more_values(value: Any, values_max: int) -> bool:
+    """Whether decoded JSON consists of more than `values_max` values. Looks at no more of them."""
+    values = [value]
+    for each in values:
+        if isinstance(each, dict | list):
+            if len(values) + len(each) > values_max:
+                return True
+            values += each.values() if isinstance(each, dict) else each
+    return False
+
+
 def _body_error(error: json.JSONDecodeError) -> str:
     text = decoding_error(error)
     if text == TRUNCATED:

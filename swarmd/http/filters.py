@@ -7,20 +7,21 @@ did. Values of one key are OR, keys are AND.
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from swarmd.gocompat.jsontext import decode, decoding_error, kind_of
+from swarmd.gocompat.regexp import matcher
 from swarmd.http.errors import bad_request
 
 
 class Filters:
     """The content of a `filters` parameter: for each key its values, in the order given."""
 
-    __slots__ = ("_values",)
+    __slots__ = ("_matchers", "_values")
 
     def __init__(self, values: Mapping[str, Iterable[str]] | None = None) -> None:
         self._values = {key: list(dict.fromkeys(items)) for key, items in (values or {}).items()}
+        self._matchers: dict[str, Callable[[str], bool]] = {}
 
     @classmethod
     def parse(cls, text: str) -> Filters:
@@ -75,7 +76,9 @@ class Filters:
         values = self.get(key)
         if not values or value in values:
             return True
-        return any(_found(pattern, value) for pattern in values)
+        if key not in self._matchers:
+            self._matchers[key] = matcher(values)
+        return self._matchers[key](value)
 
     def has_labels(self, key: str, labels: Mapping[str, str]) -> bool:
         """True if `labels` has every ``name`` or ``name=value`` that the filter `key` asks for."""
@@ -119,10 +122,3 @@ def _read_values(items: object) -> list[str]:
 
 def _wrong(value: object, wanted: str) -> ValueError:
     return ValueError(f"json: cannot unmarshal {kind_of(value)} into Go value of type {wanted}")
-
-
-def _found(pattern: str, value: str) -> bool:
-    try:
-        return re.search(pattern, value) is not None
-    except (re.error, OverflowError):
-        return False

@@ -304,21 +304,33 @@ async def test_every_role_gets_the_stats(swarm: Swarm, role: Role) -> None:
 
 
 @pytest.mark.parametrize(
-    ("filters", "status"),
+    ("filters", "names"),
     [
-        ({"name": ["^a_.*t$", "proxy|b_net"]}, 200),
-        ({"id": ["(.*)!"]}, 400),
-        ({"id": [".*.*!"]}, 400),
-        ({"name": [".?"], "id": [".+"]}, 400),
-        ({"name": ["a{99999999999999999999}"]}, 400),
+        ({"name": ["^a_.*t$", "proxy|b_net"]}, {"a_net", "b_net", "proxy"}),
+        ({"name": [r"^[[:lower:]]{5}\z"]}, {"proxy"}),  # Go's syntax, which Python's `re` lacks
+        ({"id": ["(.*.*.*)*!"]}, set()),  # would take hours with backtracking
+        ({"name": ["(", "a{99999999999999999999}", "^b_"]}, {"b_net"}),
+        ({"name": [r"\pL{1000}"]}, set()),
     ],
 )
-async def test_only_admins_filter_by_patterns_that_can_take_long(
-    swarm: Swarm, filters: Json, status: int
+async def test_a_viewer_filters_networks_by_any_pattern(
+    swarm: Swarm, filters: Json, names: set[str]
 ) -> None:
-    path = f"/networks?filters={quote(json.dumps(filters))}"
-    assert (await (await swarm.client(Role.VIEWER)).call("GET", path)).status == status
-    assert (await swarm.admin.call("GET", path)).status == 200
+    viewer = await swarm.client(Role.VIEWER)
+    found = await viewer.get(f"/networks?filters={quote(json.dumps(filters))}")
+    assert {network["Name"] for network in found} == names
+
+
+@pytest.mark.parametrize(
+    "container", [{"Mounts": [{}] * 100_000}, {"Labels": dict.fromkeys(range(10_000), "")}]
+)
+async def test_a_deployers_huge_spec_is_refused_before_it_is_converted(
+    swarm: Swarm, container: Json
+) -> None:
+    deployer = await swarm.deployer()
+    reply = await deployer.call("POST", "/services/create", service(container=container))
+    text = "only admins may send more than 10000 JSON values"
+    assert (reply.status, reply.message) == (400, text)
 
 
 async def test_a_deployer_rebalances_only_its_own_services(swarm: Swarm) -> None:

@@ -7,18 +7,17 @@ only.
 from __future__ import annotations
 
 import re
-import warnings
 from collections.abc import Iterable
 
 from msgspec import Struct
 
 from swarmd.classic.scheduler.errors import BadExpression
+from swarmd.gocompat.regexp import matcher
 
 OPERATORS = ("==", "!=")
 _KEY = re.compile(r"[a-z_][a-z0-9\-_.]+", re.I | re.A)
 _VALUE = re.compile(r"[=!/]?(~)?[a-z0-9:\-_\s.*/()?+\[\]\\^$|]+", re.I | re.A)
-# Longest value of an expression. It is matched only against labels and names; a longer pattern
-# could take very long to match.
+# Longest value of an expression. It is matched only against labels and names.
 VALUE_CHARACTERS_MAX = 1024
 
 
@@ -65,12 +64,5 @@ def _any_match(value: str, candidates: Iterable[str]) -> bool:
     if len(value) > 1 and value.startswith("/") and value.endswith("/"):
         pattern = value[1:-1]
     else:
-        pattern = "^" + value.replace("*", ".*") + r"\Z"
-    try:
-        with warnings.catch_warnings():
-            # Silence Python's FutureWarning about nested sets in a pattern; users cannot act on it.
-            warnings.simplefilter("ignore", FutureWarning)
-            compiled = re.compile(pattern)
-    except (re.error, OverflowError):
-        return False
-    return any(compiled.search(candidate) for candidate in candidates)
+        pattern = "^" + value.replace("*", ".*") + "$"
+    return any(map(matcher([pattern]), candidates))

@@ -17,7 +17,6 @@ from aiohttp import web
 from swarmd import api
 from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.base.timestamps import nanoseconds
-from swarmd.cluster.access.principal import Role
 from swarmd.cluster.model.networks import is_ingress, is_predefined, original_of
 from swarmd.engineapi import texts
 from swarmd.engineapi.authorization import require_admin
@@ -39,7 +38,7 @@ from swarmd.engineapi.errors import (
     not_found,
     unavailable,
 )
-from swarmd.engineapi.filters import NETWORK_PRUNE_KEYS, NetworkFilter, check_cheap_patterns
+from swarmd.engineapi.filters import NETWORK_PRUNE_KEYS, NetworkFilter
 from swarmd.engineapi.localnetworks import (
     as_original,
     balancer_endpoint,
@@ -65,10 +64,7 @@ _IN_USE = re.compile(r"network [0-9A-Za-z]+ is in use")
 
 async def list_networks(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the cluster's networks, if a manager responds, and the engine's other networks."""
-    filters = call.filters()
-    if call.principal.role is not Role.ADMIN:
-        check_cheap_patterns(filters)
-    wanted = NetworkFilter(filters)
+    wanted = NetworkFilter(call.filters())
     networks = {one.network.id: one.network for one in _attachments(context)}
     networks |= {network.id: network for network in await _cluster_networks(context)}
     out = [
