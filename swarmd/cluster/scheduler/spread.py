@@ -19,7 +19,7 @@ Rank: TypeAlias = tuple[int, int, bool, int, Joined]
 Ranker: TypeAlias = Callable[[NodeInfo], Rank]
 
 _PREFIXES = ("node.labels.", "engine.labels.")
-# Each level is a recursive call, and a plan that fails places no task of any service.
+# Each level is a recursive call. The control API refuses more, but a stock manager stores them.
 LEVELS_MAX = 32
 
 

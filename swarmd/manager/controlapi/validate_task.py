@@ -14,6 +14,7 @@ from swarmd import api
 from swarmd.base import images
 from swarmd.base.errors import InvalidArgument, Unimplemented
 from swarmd.cluster.model import constraints
+from swarmd.cluster.scheduler.spread import LEVELS_MAX
 from swarmd.gocompat.strconv import quote
 from swarmd.gocompat.template.values import number_text
 from swarmd.manager.controlapi.durations import MILLISECOND, nanoseconds
@@ -39,6 +40,8 @@ def check_task_spec(spec: api.TaskSpec) -> None:
         _check_not_negative(spec.restart, "delay", "TaskSpec: restart-delay")
         _check_not_negative(spec.restart, "window", "TaskSpec: restart-window")
     constraints.parse(spec.placement.constraints)
+    if len(spec.placement.preferences) > LEVELS_MAX:
+        raise InvalidArgument(f"TaskSpec: at most {LEVELS_MAX} placement preferences are allowed")
     if spec.HasField("container"):
         _check_secret_refs(spec.container.secrets)
         _check_config_refs(spec.container)

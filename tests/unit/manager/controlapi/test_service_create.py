@@ -98,6 +98,11 @@ BAD: list[tuple[dict[str, Any], str, str]] = [
     (task(placement={"constraints": ["node.role=="]}), UNKNOWN, "value '' is invalid"),
     (task(placement={"constraints": [" .. == x"]}), UNKNOWN, "key '..' is invalid"),
     (task(placement={"constraints": ["a.b == x,y"]}), UNKNOWN, "value 'x,y' is invalid"),
+    (
+        task(placement={"preferences": [{"spread": {"spread_descriptor": "node.labels.a"}}] * 33}),
+        INVALID,
+        "TaskSpec: at most 32 placement preferences are allowed",
+    ),
     (container(image=""), INVALID, "ContainerSpec: image reference must be provided"),
     (
         container(mounts=[{"target": "/a"}, {"target": "/b"}, {"target": "/a"}]),
@@ -309,6 +314,7 @@ GOOD: list[dict[str, Any]] = [
     task(resources={"reservations": {"generic": [{"named_resource_spec": {"kind": "gpu"}}]}}),
     task(restart={"delay": Duration(), "window": Duration(seconds=5)}),
     task(placement={"constraints": ["node.role == manager", "Engine.labels.x!=a b"]}),
+    task(placement={"preferences": [{"spread": {"spread_descriptor": "node.labels.a"}}] * 32}),
     task(networks=[{"target": "not known yet"}]),
     container(healthcheck={"interval": Duration(nanos=1_000_000), "timeout": Duration()}),
     container(env=["A={{.Service.Name}}-{{.Task.Slot}}", "B", 'C={{join "-" "a" "b"}}']),
