@@ -99,7 +99,7 @@ class LineSorter:
         self._stored = 0  # lines in the file
 
     def add(self, message: api.LogMessage, text: bytes) -> None:
-        """Add `text` with the time of `message`. Call `make_room` afterwards if `is_full`.
+        """Add `text` with the time of `message`. Call `spill` afterwards if `is_full`.
 
         The lines of one stream of a task keep their order, also if its clock was set back.
         """
@@ -116,7 +116,7 @@ class LineSorter:
         """True if the lines in memory have reached their limit."""
         return self._bytes >= MEMORY_MAX_BYTES
 
-    def make_room(self) -> None:
+    def spill(self) -> None:
         """Drop lines beyond the tail, or move lines to the file.
 
         Raises `OSError` if the file cannot take them. No line is lost then.

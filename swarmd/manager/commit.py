@@ -334,7 +334,7 @@ def _run(batch: _Batch, call: _Call) -> None:
         call.result = call.change(tx)
         encoded = list(map(encode_action, tx.actions[begun:]))
         size = sum(map(len, encoded))
-        _make_room(batch, begun, size)
+        _split_if_full(batch, begun, size)
     except Exception as error:
         tx.rollback(before)
         call.result, call.error = None, error
@@ -343,7 +343,7 @@ def _run(batch: _Batch, call: _Call) -> None:
         batch.size += size
 
 
-def _make_room(batch: _Batch, begun: int, size: int) -> None:
+def _split_if_full(batch: _Batch, begun: int, size: int) -> None:
     """If a change does not fit into the batch's first log entry, put it into a second one.
 
     `begun`: index of the change's first action in the transaction; `size`: the change in bytes.

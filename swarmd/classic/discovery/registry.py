@@ -95,7 +95,7 @@ class TokenRegistry:
         with self._change(durable=True) as db:
             self._forget(db, now)
             (count,) = db.execute("SELECT count(*) FROM clusters").fetchone()
-            if count >= self.limits.clusters_max and not self._make_room(db, now, network):
+            if count >= self.limits.clusters_max and not self._evict_one(db, now, network):
                 raise ResourceExhausted(f"no more than {self.limits.clusters_max} clusters")
             # Set the last use so far back that the cluster is deleted after `unused_seconds_max`.
             spare = max(0.0, self.limits.idle_seconds_max - self.limits.unused_seconds_max)
@@ -103,7 +103,7 @@ class TokenRegistry:
             db.execute("INSERT INTO creators VALUES (?, ?)", (_digest(token), network))
         return token
 
-    def _make_room(self, db: sqlite3.Connection, now: float, network: str) -> bool:
+    def _evict_one(self, db: sqlite3.Connection, now: float, network: str) -> bool:
         """Delete a cluster, so that one of `network` fits; False if none may be deleted.
 
         It is the least recently used one, unless that is new or still in use. Then the network with

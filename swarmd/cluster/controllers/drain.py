@@ -129,7 +129,7 @@ def _step(
         return Step.WAITING, "it is taking over from another task, or giving way to one"
     if node.status.state != api.NodeStatus.State.READY:
         return Step.WAITING, "the node is not connected"
-    if reason := service.why_no_room(task):
+    if reason := service.why_none_fits(task):
         return Step.BLOCKED, reason
     if runs and not at_once and not service.may_begin(task.slot):
         reason, failing = service.awaited(task.slot)

@@ -27,7 +27,7 @@ from swarmd.cluster.scheduler.volumes import Volumes
 from swarmd.cluster.store import View, edit
 
 # Seconds between two looks for room, which the end of any task may free.
-ROOM_SECONDS = 2.0
+RECHECK_SECONDS = 2.0
 
 _State = api.TaskState
 _FAILED = (_State.COMPLETE, _State.FAILED, _State.REJECTED)
@@ -146,7 +146,7 @@ class ServiceMoves:
         """By the id of the marked task."""
         self._plan = plan
         self._view = plan.view
-        self._no_room: dict[str, str] = {}
+        self._reasons: dict[str, str] = {}
         marked = []
         for task in plan.view.by(api.Task, "service", service.id):
             self.slots[task.slot].append(task)
@@ -205,7 +205,7 @@ class ServiceMoves:
             return node is None or not takes_tasks(node)
         if self._plan.awaits_nodes:
             return False
-        return bool(new.status.err and self.why_no_room(move.old, move.mark.target))
+        return bool(new.status.err and self.why_none_fits(move.old, move.mark.target))
 
     def why_stays(self, task: api.Task) -> str:
         """Return why the state of its service's update forbids moving a task; "" if it does not.
@@ -221,21 +221,21 @@ class ServiceMoves:
             return "an update of the service is paused: finish it or roll it back"
         return "it has an earlier spec than its service: update the service"
 
-    def why_no_room(self, task: api.Task, target: str = "") -> str:
+    def why_none_fits(self, task: api.Task, target: str = "") -> str:
         """Return why no node, or not `target`, can take a replacement of `task`; "" if one can."""
-        if target not in self._no_room:
+        if target not in self._reasons:
             without = "" if is_start_first(self.service) else task.id
             filters = filters_for(task, Volumes(self._view, without))
             rejections: Counter[Filter] = Counter()
             for info in self._plan.occupancy.all():
                 if target in ("", info.node.id):
                     if (rejection := first_failing_filter(filters, info)) is None:
-                        self._no_room[target] = ""
+                        self._reasons[target] = ""
                         return ""
                     rejections[rejection] += 1
-            self._no_room[target] = f"no suitable node ({explanation(rejections.items())})"
-            self._plan.wake(self._plan.now + ROOM_SECONDS)
-        return self._no_room[target]
+            self._reasons[target] = f"no suitable node ({explanation(rejections.items())})"
+            self._plan.wake(self._plan.now + RECHECK_SECONDS)
+        return self._reasons[target]
 
     @cached_property
     def busy(self) -> set[int]:

@@ -33,7 +33,7 @@ from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import still_stopping
 from swarmd.cluster.orchestrator.tasks import created_at, is_global
 from swarmd.cluster.scheduler.dependencies import waiting_reason
-from swarmd.cluster.scheduler.successors import fits_instead_of, needs_room, uses_node
+from swarmd.cluster.scheduler.successors import fits_instead_of, needs_capacity, uses_node
 from swarmd.cluster.store import View
 
 SlotOrNode: TypeAlias = int | str  # a slot, or a node id
@@ -181,7 +181,9 @@ def _end_overlap(
         older = (task for task in tasks if created_at(task) < created_at(kept))
         if any(map(_runs, older)) and not has_proved_itself(changes, kept, config):
             return tasks
-    elif not _needs_room_of(kept, tasks) or (kept.status.state == _State.NEW and address_is_due()):
+    elif not _needs_capacity_of(kept, tasks) or (
+        kept.status.state == _State.NEW and address_is_due()
+    ):
         return tasks
     elif changes.service.update_status.state in PAUSED:
         changes.desire([kept], _State.SHUTDOWN)  # the new spec has failed elsewhere
@@ -190,7 +192,7 @@ def _end_overlap(
     return [kept]
 
 
-def _needs_room_of(task: api.Task, tasks_there: Sequence[api.Task]) -> bool:
+def _needs_capacity_of(task: api.Task, tasks_there: Sequence[api.Task]) -> bool:
     """True if the scheduler or the allocator says that `task` lacks what its predecessor has."""
     if not is_unplaced(task):
         return False
@@ -238,7 +240,7 @@ def may_need_stop_first(task: api.Task, tasks_there: Sequence[api.Task]) -> bool
 
     It is not started until it has: it may have to wait for the end of the other one after all.
     """
-    if task.status.state >= _State.ASSIGNED or not needs_room(task):
+    if task.status.state >= _State.ASSIGNED or not needs_capacity(task):
         return False
     return any(uses_node(other) and is_wanted(other) for other in tasks_there)
 
@@ -322,10 +324,10 @@ def _is_inherited(changes: ServiceChanges, task: api.Task) -> bool:
     starts = task.status.state < _State.RUNNING and is_wanted(task)
     if not starts or changes.is_of_present_spec(task) or not is_clean(changes, task):
         return False
-    return not is_unplaced(task) or _is_making_room(changes, task)
+    return not is_unplaced(task) or _predecessor_is_stopping(changes, task)
 
 
-def _is_making_room(changes: ServiceChanges, task: api.Task) -> bool:
+def _predecessor_is_stopping(changes: ServiceChanges, task: api.Task) -> bool:
     """True if a predecessor of `task` still stops, on a node that can take another task."""
     old = (other for other in changes.tasks_there(task) if not is_wanted(other))
     return any(uses_node(other) and not changes.lost[other.node_id] for other in old)
@@ -338,7 +340,7 @@ def _capacity(changes: ServiceChanges, slots: TasksBySlot) -> int:
     """
     if not is_taken_over(changes):
         return sum(
-            any(map(uses_node, tasks)) or _is_making_room(changes, tasks[0])
+            any(map(uses_node, tasks)) or _predecessor_is_stopping(changes, tasks[0])
             for tasks in slots.values()
         )
     count = 0

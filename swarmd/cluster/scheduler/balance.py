@@ -28,7 +28,7 @@ from swarmd.cluster.store import View
 # One service's moves can make room for another's, so nodes are levelled several times.
 LEVELLING_PASSES_MAX = 5
 # The filters whose result depends on the tasks of a node.
-_ROOM = frozenset({"resources", "ports", "replicas", "volumes"})
+_CAPACITY_FILTERS = frozenset({"resources", "ports", "replicas", "volumes"})
 
 # A node's place in the order of one round, and last its index in `_Balancer.nodes`.
 _Pick: TypeAlias = tuple[bool, int, int, int]
@@ -93,7 +93,11 @@ class _Balancer:
         """Return the nodes that could run `task` if they were empty, as an ordered set."""
         key = demands_of(task)._replace(reservations=b"", ports=(), max_replicas=None)
         if key not in self._suitable:
-            filters = [each for each in filters_for(task, self.volumes) if each.name not in _ROOM]
+            filters = [
+                each
+                for each in filters_for(task, self.volumes)
+                if each.name not in _CAPACITY_FILTERS
+            ]
             self._suitable[key] = {
                 at: None
                 for at, info in enumerate(self.nodes)
@@ -112,7 +116,7 @@ class _Service:
         self._nodes = nodes = balancer.suitable(placement.example)
         self._targets = None if placement.targets is None else frozenset(placement.targets)
         filters = filters_for(placement.example, balancer.volumes)
-        self._room = [each for each in filters if each.name in _ROOM]
+        self._capacity_filters = [each for each in filters if each.name in _CAPACITY_FILTERS]
         self._reserved: defaultdict[int, list[str]] = defaultdict(list)
         index = balancer.index
         self._fixed = Counter(at for id in placement.fixed if (at := index.get(id, -1)) in nodes)
@@ -131,7 +135,7 @@ class _Service:
         for at in self._nodes:
             counted = self._balancer.nodes[at].by_service.get(self._example.service_id, 0)
             self._balancer.load[at] += self._has[at] - counted
-            for number in range(counted, self._has[at] if self._room else 0):
+            for number in range(counted, self._has[at] if self._capacity_filters else 0):
                 self._occupy(self._balancer.nodes[at], f"coming {number}")
 
     def is_surely_spread(self) -> bool:
@@ -189,7 +193,7 @@ class _Service:
             for nth in count():
                 picks, nodes = sorted(ranked(nodes, nth)), []
                 for pick in picks:
-                    if self._has_room(pick[-1], nth):
+                    if self._reserve(pick[-1], nth):
                         nodes.append(pick[-1])
                         yield pick
                 if not nodes:
@@ -202,14 +206,14 @@ class _Service:
         while picks := sorted(pick for each in branches for pick in islice(each, 1)):
             yield from picks
 
-    def _has_room(self, at: int, nth: int) -> bool:
+    def _reserve(self, at: int, nth: int) -> bool:
         """Whether a node can have more than `nth` tasks of the service. The room is reserved."""
         info = self._balancer.nodes[at]
         if self._targets is not None and info.node.id not in self._targets:
             return nth < self._has[at]
-        if not self._room or nth < self._has[at] + len(self._reserved[at]):
+        if not self._capacity_filters or nth < self._has[at] + len(self._reserved[at]):
             return True
-        if first_failing_filter(self._room, info) is not None:
+        if first_failing_filter(self._capacity_filters, info) is not None:
             return False
         self._reserved[at].append(self._occupy(info, str(nth)))
         return True

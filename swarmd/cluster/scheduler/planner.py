@@ -109,7 +109,7 @@ class Scheduler(Planner):
         if self._awaited and obj.service_annotations.name.lower() in self._awaited:
             return [KEY]
         before = old if isinstance(old, api.Task) else None
-        return [KEY] if _asks_for_a_look(event, obj, before) else []
+        return [KEY] if _needs_plan(event, obj, before) else []
 
     def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Assign waiting tasks: first those that already have a node, then the others in groups.
@@ -150,7 +150,7 @@ class Scheduler(Planner):
         return self._occupancy
 
 
-def _asks_for_a_look(event: Event, task: api.Task, old: api.Task | None) -> bool:
+def _needs_plan(event: Event, task: api.Task, old: api.Task | None) -> bool:
     state = task.status.state
     if event.action is Action.DELETE:
         return bool(task.node_id)
@@ -232,7 +232,7 @@ class _Work:
     def confirm(self, task: api.Task) -> None:
         """Assign a task to the node that it already names, or write why it cannot run there."""
         info = self._occupancy.nodes.get(task.node_id)
-        if info is None or not self._has_room():
+        if info is None or not self._can_add_change():
             return
         rejection = first_failing_filter(filters_for(task, self._volumes), info)
         if rejection is None:
@@ -248,7 +248,7 @@ class _Work:
         service = self._view.get(api.Service, service_id)
         if service_id and service is None:
             return  # the tasks will be removed, too
-        if not self._has_room():
+        if not self._can_add_change():
             return
         group = [task for task in group if not self._assign_to_target(task)]
         if group and service is not None and service.HasField("update_status"):
@@ -296,7 +296,7 @@ class _Work:
             self._explain([task], NO_NODE)
         elif (rejection := first_failing_filter(filters, info)) is not None:
             self._explain([task], _no_node(filters, Counter([rejection])))
-        elif self._has_room():
+        elif self._can_add_change():
             self._assign_one(task, info, ASSIGNED)
         return True
 
@@ -337,7 +337,7 @@ class _Work:
         # While another task is stopping, it is too early to say that there is no room beside one.
         settled = not any(self._is_stopping(task) for task in tasks)
         spread = self._spread_over(list(nodes.values()), group[0], discount, filters)
-        while waiting and self._has_room() and (info := spread.pick()) is not None:
+        while waiting and self._can_add_change() and (info := spread.pick()) is not None:
             own = by_node[info.node.id]
             while own and own[-1][0].id not in waiting:
                 own.pop()
@@ -413,7 +413,7 @@ class _Work:
             self._order = Order(self._occupancy.nodes.values())
         at, tasks = 0, list(reversed(group))
         while tasks and (info := self._order.get(at)) is not None:
-            if not self._has_room():
+            if not self._can_add_change():
                 return []
             self.checks += 1
             unfit = info.by_service[service_id] or info.failures(version, self._now)
@@ -449,7 +449,7 @@ class _Work:
         # A task that takes a volume can make other nodes unfit, too.
         check_again = bool(cluster_mounts(group[0]))
         for at, task in enumerate(group):
-            if not self._has_room():
+            if not self._can_add_change():
                 return []
             info = spread.pick()
             while check_again and info is not None and self._note_filled(filters, info):
@@ -485,7 +485,7 @@ class _Work:
         """
         message = WAITS_FOR_PREDECESSOR if for_predecessor else PENDING
         for task in tasks:
-            if not self._has_room():
+            if not self._can_add_change():
                 return
             if not is_wanted(task):
                 self._write(edit(task), _State.SHUTDOWN, task.status.message, "")
@@ -508,7 +508,7 @@ class _Work:
         provided = None if node is None else partial(_is_as_before, node, volumes)
         self.changes.append(Update(draft, provided))
 
-    def _has_room(self) -> bool:
+    def _can_add_change(self) -> bool:
         return len(self.changes) < CHANGES_PER_PLAN_MAX
 
 

@@ -60,7 +60,7 @@ def fits_instead_of(view: View, task: api.Task, other: api.Task) -> bool:
     return first_failing_filter(filters_for(task, Volumes(view, without=other.id)), info) is None
 
 
-def needs_room(task: api.Task) -> bool:
+def needs_capacity(task: api.Task) -> bool:
     """True if other tasks can keep this one from a node. Its ports need not be allocated yet."""
     host = api.PortConfig.PublishMode.HOST
     ports = any(port.publish_mode == host for port in task.endpoint.spec.ports)

@@ -211,7 +211,7 @@ class _LogWriter:
             self._sorter.add(message, text)
             try:
                 if self._sorter.is_full:
-                    self._sorter.make_room()
+                    self._sorter.spill()
             except OSError as error:
                 await self._send_sorted()
                 self._errors.append(

@@ -54,7 +54,7 @@ def attachment_task(
     return task
 
 
-def make_room(tx: Transaction, node_id: str) -> None:
+def evict_ended_attachment(tx: Transaction, node_id: str) -> None:
     """If a node has the maximum number of attachments, delete one that has ended.
 
     Raises ResourceExhausted if none has.
@@ -94,7 +94,7 @@ class ResourceAllocator:
 
         def change(tx: Transaction) -> None:
             network = find_network(tx, request.config.target)
-            make_room(tx, peer.node_id)
+            evict_ended_attachment(tx, peer.node_id)
             now = self._clock.now()
             tx.create(attachment_task(task_id, peer.node_id, network.id, request, now))
 
