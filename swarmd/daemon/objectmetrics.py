@@ -16,11 +16,12 @@ from swarmd.base.timestamps import seconds
 from swarmd.cluster.access import users
 from swarmd.cluster.controllers.drain import Step, drains
 from swarmd.cluster.model import schedules
+from swarmd.cluster.model.names import node_name
 from swarmd.cluster.model.states import has_ended
+from swarmd.cluster.orchestrator.rollout import PAUSED
 from swarmd.cluster.store import View
 
 _FAILED = (api.TaskState.FAILED, api.TaskState.REJECTED)
-_PAUSED = (api.UpdateStatus.UpdateState.PAUSED, api.UpdateStatus.UpdateState.ROLLBACK_PAUSED)
 
 
 def _family(name: str, text: str, *labels: str) -> GaugeMetricFamily:
@@ -35,7 +36,7 @@ def node_metrics(view: View) -> Iterator[GaugeMetricFamily]:
     cpus = _family("node_cpus", "Processors of a node", *own, "count")
     memory = _family("node_memory_bytes", "Memory of a node", *own, "count")
     for node in view.all(api.Node):
-        names = (node.description.hostname or node.id, node.id)
+        names = (node_name(node), node.id)
         role = "manager" if node.role == api.NodeRole.MANAGER else "worker"
         # A later release of Docker may store values that have no name here.
         availabilities = {number: name for name, number in api.NodeSpec.Availability.items()}
@@ -55,7 +56,7 @@ def drain_metrics(view: View, now: float) -> Iterator[GaugeMetricFamily]:
     """Yield the tasks that are left on each node that is being drained, by how far they are."""
     left = _family("drain_tasks", "Tasks that a drain is not done with", "node", "node_id", "state")
     for drain in drains(view, now):
-        names = (drain.node.description.hostname or drain.node.id, drain.node.id)
+        names = (node_name(drain.node), drain.node.id)
         for step in Step:
             left.add_metric([*names, step.value], sum(one.step is step for one in drain.tasks))
     yield left
@@ -84,7 +85,7 @@ def service_metrics(view: View) -> Iterator[GaugeMetricFamily]:
         name, labels = service.spec.annotations.name, service.spec.annotations.labels
         mode = (service.spec.WhichOneof("mode") or "").replace("_", "-")
         info.add_metric([name, labels.get(NAMESPACE_LABEL, ""), mode], 1)
-        paused.add_metric([name], service.update_status.state in _PAUSED)
+        paused.add_metric([name], service.update_status.state in PAUSED)
         tasks = view.by(api.Task, "service", service.id)
         times = (seconds(task.status.timestamp) for task in tasks if task.status.state in _FAILED)
         failure.add_metric([name], max(times, default=0))
@@ -119,9 +120,6 @@ def schedule_metrics(view: View) -> Iterator[GaugeMetricFamily]:
         has_failed = bool(finished) and finished[0].result == schedules.FAILED
         failed.add_metric(name, has_failed or schedule is None)
         if schedule is not None:
-            cron = schedule.cron
-            # The history's cursor may be that of an earlier schedule.
-            is_current = history.schedule == f"{cron.expression} {cron.zone}"
-            since = history.cursor if is_current else seconds(service.meta.updated_at)
-            due.add_metric(name, history.next_time(cron, since))
+            history = history.for_schedule(schedule.cron, service)
+            due.add_metric(name, history.next_time(schedule.cron, history.cursor))
     yield from (failed, overrun, success, due)

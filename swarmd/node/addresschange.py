@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from swarmd import api
 from swarmd.base.aio import changes
 from swarmd.base.errors import FailedPrecondition, SwarmError
+from swarmd.cluster.model.names import node_name
 from swarmd.manager.manager import Manager
 
 log = logging.getLogger(__name__)
@@ -39,9 +40,7 @@ def left_behind(manager: Manager, node_id: str) -> list[str]:
     nodes = manager.store.view().all(api.Node)
     ready = api.NodeStatus.State.READY
     return sorted(
-        node.description.hostname or node.id
-        for node in nodes
-        if node.id != node_id and node.status.state != ready
+        node_name(node) for node in nodes if node.id != node_id and node.status.state != ready
     )
 
 

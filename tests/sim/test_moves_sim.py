@@ -11,8 +11,8 @@ import pytest
 
 from swarmd import api
 from swarmd.cluster.controllers import drain, moving, rebalance
-from swarmd.cluster.controllers.moving import task_name
 from swarmd.cluster.model import moves
+from swarmd.cluster.model.names import slot_name
 from swarmd.cluster.orchestrator import changes
 from swarmd.cluster.orchestrator import moves as replacing
 from swarmd.cluster.store import Batch, Transaction, edit
@@ -71,7 +71,7 @@ class World:
     def left(self) -> dict[str, tuple[str, str]]:
         """Return step and reason of each task that a drain waits for."""
         found = drain.drains(self.swarm.store.view(), self.swarm.clock.now())
-        return {task_name(t.task): (t.step, t.reason) for each in found for t in each.tasks}
+        return {slot_name(t.task): (t.step, t.reason) for each in found for t in each.tasks}
 
     def availability(self, id: str) -> str:
         """Return the availability of a node, with a `*` while it has the label of a drain."""

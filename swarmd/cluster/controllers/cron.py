@@ -134,10 +134,7 @@ class _Job:
             self.history = replace(self.history, schedule="")
             return None
         cron = self._schedule.cron
-        if self.history.schedule != (name := f"{cron.expression} {cron.zone}"):
-            # Times before a schedule was set are not made up for.
-            since = seconds(self.service.meta.updated_at)
-            self.history = replace(self.history, schedule=name, cursor=since)
+        self.history = self.history.for_schedule(cron, self.service)
         if self.history.cursor > self._now:
             self.history = replace(self.history, cursor=self._now)
         due = self.history.next_time(cron, self.history.cursor)

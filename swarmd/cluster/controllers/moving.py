@@ -16,6 +16,7 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.cluster.model.freshness import is_up_to_date
 from swarmd.cluster.model.moves import Cause, Mark, mark_of, set_mark
+from swarmd.cluster.model.names import node_name
 from swarmd.cluster.model.states import has_ended, is_wanted, reported_at, takes_tasks
 from swarmd.cluster.orchestrator import rollout
 from swarmd.cluster.orchestrator.moves import replacements
@@ -62,15 +63,10 @@ def last_failure(tasks: Sequence[api.Task]) -> str:
     return (max(failed, key=reported_at).status.err or "it exited") if failed else ""
 
 
-def task_name(task: api.Task) -> str:
-    """Return the name that `service ps` shows: `web.1`, or with a node id for a global service."""
-    return f"{task.service_annotations.name}.{task.slot or task.node_id}"
-
-
 def hostname(view: View, node_id: str) -> str:
     """Return the host name of a node, or else its id."""
     node = view.get(api.Node, node_id)
-    return (node.description.hostname if node is not None else "") or node_id
+    return node_id if node is None else node_name(node)
 
 
 class MovePlan:

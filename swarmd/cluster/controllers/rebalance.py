@@ -13,9 +13,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.cluster.controllers.moving import MovePlan, ServiceMoves, hostname, is_live, task_name
+from swarmd.cluster.controllers.moving import MovePlan, ServiceMoves, hostname, is_live
 from swarmd.cluster.model import moves
 from swarmd.cluster.model.moves import Cause, Mark, Rebalance, RebalanceState
+from swarmd.cluster.model.names import slot_name
 from swarmd.cluster.planning import Delete, PlanContext, Update
 from swarmd.cluster.scheduler.balance import Placement, Relocation, plan_moves
 from swarmd.cluster.scheduler.successors import uses_node
@@ -145,7 +146,7 @@ def _observed(plan: MovePlan, service: ServiceMoves, request: Rebalance) -> Reba
             continue
         if move.failure:
             where = hostname(plan.view, move.mark.target)
-            message = f"the replacement of {task_name(move.old)} failed on {where}: {move.failure}"
+            message = f"the replacement of {slot_name(move.old)} failed on {where}: {move.failure}"
             return replace(request, state=RebalanceState.FAILED, message=message)
         if move.new is not None and not is_live(move.old) and service.is_healthy(move.old.slot):
             moved.add(move.old.slot)
@@ -162,7 +163,7 @@ def _observed(plan: MovePlan, service: ServiceMoves, request: Rebalance) -> Reba
 
 def _awaited(service: ServiceMoves) -> str:
     for move in service.moves.values():
-        return f"{task_name(move.old)}: {service.progress(move.new)}"
+        return f"{slot_name(move.old)}: {service.progress(move.new)}"
     return _why_held(service) or service.awaited()[0]
 
 

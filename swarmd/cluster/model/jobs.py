@@ -26,6 +26,11 @@ class JobSize(NamedTuple):
     total: int
 
 
+def has_job_mode(spec: api.ServiceSpec) -> bool:
+    """True for the two modes of jobs, whose tasks run to completion."""
+    return spec.WhichOneof("mode") in ("replicated_job", "global_job")
+
+
 def job_size(spec: api.ServiceSpec) -> JobSize:
     """Return the size of a replicated job, also after `store_size`; zeros for other services."""
     if not spec.HasField("replicated_job"):

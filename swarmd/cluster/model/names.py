@@ -1,4 +1,4 @@
-"""Names that are not stored, because they are fixed or derived: of roles, tasks and runtimes."""
+"""Names that are fixed or derived, not stored: of roles, tasks, nodes and runtimes."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from swarmd import api
 
 DEFAULT_CLUSTER = "default"
 # Roles as node certificates name them. Managers' certificates are made out for `MANAGER_ROLE`
-# and `CA_ROLE` too, which clients verify (wire/docs/reference/protocol.md#tls).
+# and `CA_ROLE` too, which clients verify (docs/reference/protocol.md#tls).
 MANAGER_ROLE = "swarm-manager"
 WORKER_ROLE = "swarm-worker"
 CA_ROLE = "swarm-ca"
@@ -16,10 +16,17 @@ MANAGER_KEYS = "swarm-manager"
 
 def task_name(task: api.Task) -> str:
     """Return the name of a task: its own, else `<service>.<slot or node id>.<task id>`."""
-    if task.annotations.name:
-        return task.annotations.name
-    slot = str(task.slot) if task.slot else task.node_id
-    return f"{task.service_annotations.name}.{slot}.{task.id}"
+    return task.annotations.name or f"{slot_name(task)}.{task.id}"
+
+
+def slot_name(task: api.Task) -> str:
+    """Return the name that `service ps` shows: `web.1`, or with a node id for a global service."""
+    return f"{task.service_annotations.name}.{task.slot or task.node_id}"
+
+
+def node_name(node: api.Node) -> str:
+    """Return what messages call a node: its host name, or its id until it has reported one."""
+    return node.description.hostname or node.id
 
 
 def runtime(spec: api.TaskSpec) -> str:

@@ -9,13 +9,15 @@ from __future__ import annotations
 import msgspec
 from google.protobuf.any_pb2 import Any as Payload
 from msgspec import Struct
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.cron import Cron
 from swarmd.base.errors import InvalidArgument
 from swarmd.base.labels import SCHEDULE_LABEL
 from swarmd.base.schedule import MISPLACED, NOT_A_JOB, schedule_of
-from swarmd.base.timestamps import timestamp
+from swarmd.base.timestamps import seconds, timestamp
+from swarmd.cluster.model.jobs import has_job_mode
 
 EXTENSION = "swarmd.schedule"
 """The kind of these resources, and a name that the health service of such a leader knows."""
@@ -67,6 +69,16 @@ class History(Struct, frozen=True):
             return True
         return self.skip_reason == STILL_RUNNING and (self.skipped_at or 0) > newest.started_at
 
+    def for_schedule(self, cron: Cron, service: api.Service) -> History:
+        """Return this history with a cursor for `cron`, the present schedule of `service`.
+
+        That of a new schedule is the service's last change: earlier times are not made up for.
+        """
+        name = f"{cron.expression} {cron.zone}"
+        if self.schedule == name:
+            return self
+        return replace(self, schedule=name, cursor=seconds(service.meta.updated_at))
+
     def next_time(self, cron: Cron, after: float) -> float:
         """Return the first time of `cron` later than `after` that has not had its turn."""
         time = cron.next_after(after)
@@ -108,7 +120,7 @@ def decode(resource: api.Resource | None) -> History:
 
 def is_scheduled(spec: api.ServiceSpec) -> bool:
     """True for a job with a schedule, even an invalid one that a stock leader has stored."""
-    return SCHEDULE_LABEL in spec.annotations.labels and _is_job(spec)
+    return SCHEDULE_LABEL in spec.annotations.labels and has_job_mode(spec)
 
 
 def is_waiting_job(service: api.Service) -> bool:
@@ -116,12 +128,8 @@ def is_waiting_job(service: api.Service) -> bool:
 
     It has a schedule, or its last update removed one: that starts no run either.
     """
-    waits = service.update_status.state == _COMPLETED and _is_job(service.spec)
+    waits = service.update_status.state == _COMPLETED and has_job_mode(service.spec)
     return waits or is_scheduled(service.spec)
-
-
-def _is_job(spec: api.ServiceSpec) -> bool:
-    return spec.WhichOneof("mode") in ("replicated_job", "global_job")
 
 
 def check_schedule(spec: api.ServiceSpec) -> None:
@@ -130,7 +138,7 @@ def check_schedule(spec: api.ServiceSpec) -> None:
         schedule = schedule_of(spec.annotations.labels)
     except ValueError as error:
         raise InvalidArgument(str(error)) from None
-    if schedule is not None and not _is_job(spec):
+    if schedule is not None and not has_job_mode(spec):
         raise InvalidArgument(NOT_A_JOB)
     if schedule is None and SCHEDULE_LABEL in spec.task.container.labels:
         raise InvalidArgument(MISPLACED)

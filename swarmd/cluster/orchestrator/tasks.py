@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from swarmd import api
 from swarmd.base.timestamps import seconds, timestamp
+from swarmd.cluster.model.jobs import has_job_mode
 from swarmd.cluster.store import View
 
 CREATED = "created"
@@ -13,7 +14,7 @@ _State = api.TaskState
 
 def is_job(service: api.Service) -> bool:
     """True for services whose tasks run to completion."""
-    return service.spec.WhichOneof("mode") in ("replicated_job", "global_job")
+    return has_job_mode(service.spec)
 
 
 def is_global(service: api.Service) -> bool:

@@ -10,6 +10,7 @@ from swarmd import api
 from swarmd.base.labels import ALLOW_FLAG, not_allowed
 from swarmd.cluster.model import constraints
 from swarmd.cluster.model.extensions import permissions
+from swarmd.cluster.model.names import slot_name
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, is_stopping, swarmd_version
 from swarmd.cluster.scheduler.filters import (
     Filter,
@@ -110,8 +111,7 @@ def _plugins(task: api.Task, info: NodeInfo) -> str:
 
 def _ports(task: api.Task, info: NodeInfo) -> str:
     return ", ".join(
-        f"{number}/{api.PortConfig.Protocol.Name(protocol).lower()} by "
-        f"{holder.service_annotations.name}.{holder.slot or holder.node_id}"
+        f"{number}/{api.PortConfig.Protocol.Name(protocol).lower()} by {slot_name(holder)}"
         for protocol, number in host_ports(task)
         for holder in info.holders((protocol, number))
     )

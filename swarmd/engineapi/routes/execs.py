@@ -18,8 +18,7 @@ from aiohttp import web
 from swarmd import api
 from swarmd.base.aio import Tasks, until
 from swarmd.base.errors import InvalidArgument, SwarmError, Unavailable, Unimplemented
-from swarmd.cluster.model.names import task_name
-from swarmd.engineapi.call import RestCall, Subject, encode_item
+from swarmd.engineapi.call import RestCall, encode_item, subject_of
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.errors import HTTPError, bad_request, plain
 from swarmd.engineapi.lookups import TASK, find
@@ -58,7 +57,7 @@ async def task_exec(context: Context, call: RestCall) -> web.StreamResponse:
     control = context.control()
     spec = await _spec(call)
     task = await find(control, TASK, call.ident)
-    call.subject = Subject("task", task.id, task_name(task))
+    call.subject = subject_of(task)
     spec.task_id = task.id
     async with aclosing(as_generator(control.server_stream("TaskControl/Exec", spec))) as outputs:
         try:

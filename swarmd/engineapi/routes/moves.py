@@ -23,10 +23,11 @@ from swarmd.base.timestamps import timestamp
 from swarmd.cluster.access.policy import owns
 from swarmd.cluster.access.principal import Role
 from swarmd.cluster.controllers.drain import DrainProgress, Step
-from swarmd.cluster.controllers.moving import is_live, task_name
+from swarmd.cluster.controllers.moving import is_live
 from swarmd.cluster.controllers.rebalance import Preview, local_data
 from swarmd.cluster.model import moves
 from swarmd.cluster.model.moves import DRAIN_TIMEOUT_SECONDS, Rebalance, RebalanceState
+from swarmd.cluster.model.names import node_name, slot_name
 from swarmd.engineapi.authorization import acting_for
 from swarmd.engineapi.call import RestCall, subject_of
 from swarmd.engineapi.context import Context
@@ -82,7 +83,7 @@ async def _data_left_behind(context: Context, node: api.Node) -> list[str]:
     request = api.ListTasksRequest(filters=api.ListTasksRequest.Filters(node_ids=[node.id]))
     tasks = (await context.ask("Control/ListTasks", request)).tasks
     return sorted(
-        f"{task_name(task)} has {data}, whose data does not move with it"
+        f"{slot_name(task)} has {data}, whose data does not move with it"
         for task in tasks
         if task.slot and is_live(task) and (data := local_data(task.spec))
     )
@@ -108,7 +109,7 @@ def _drain_json(drain: DrainProgress) -> dict[str, Any]:
         "Tasks": [
             {
                 "ID": each.task.id,
-                "Name": task_name(each.task),
+                "Name": slot_name(each.task),
                 "ServiceID": each.task.service_id,
                 "State": each.step.value,
                 "Reason": each.reason,
@@ -129,7 +130,7 @@ def blocked_drains(context: Context) -> list[str]:
             more = f" and {len(blocked) - 1} more" if len(blocked) > 1 else ""
             name, first = drain.node.description.hostname, blocked[0]
             found.append(
-                f"WARNING: node {name} is being drained, but {task_name(first.task)}{more} cannot "
+                f"WARNING: node {name} is being drained, but {slot_name(first.task)}{more} cannot "
                 f"move: {first.reason}. `swarmctl node drain --timeout 1s {name}` ends the wait"
             )
     return found
@@ -170,7 +171,7 @@ async def _absent_nodes(context: Context) -> list[str]:
             why = f"it is {api.NodeStatus.State.Name(node.status.state).lower()}"
         else:
             continue
-        found.append(f"node {node.description.hostname or node.id} gets no tasks: {why}")
+        found.append(f"node {node_name(node)} gets no tasks: {why}")
     return sorted(found)
 
 
@@ -196,7 +197,7 @@ def _preview_json(preview: Preview) -> dict[str, Any]:
         "Name": preview.service.spec.annotations.name,
         "Skipped": preview.skipped,
         "Moves": [
-            {"TaskID": m.task.id, "Name": task_name(m.task), "From": m.source, "To": m.target}
+            {"TaskID": m.task.id, "Name": slot_name(m.task), "From": m.source, "To": m.target}
             for m in preview.moves
         ],
     }

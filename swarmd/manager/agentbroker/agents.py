@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from swarmd import api
 from swarmd.base.aio import Channel
 from swarmd.base.errors import SwarmError, Unavailable, Unimplemented
+from swarmd.cluster.model.names import node_name
 from swarmd.cluster.model.nodes import swarmd_version
 
 REQUESTS_WAITING_MAX = 256
@@ -93,23 +94,18 @@ class Agents:
         return self.by_node.get(node_id)
 
 
-def name_of(node: api.Node) -> str:
-    """Return what errors call a node."""
-    return node.description.hostname or node.id
-
-
 def why_unreachable(node: api.Node) -> SwarmError | None:
     """Return why a node cannot take requests, as far as its object tells; else None."""
     if node.status.state == api.NodeStatus.State.DOWN:
-        return Unavailable(f"node {name_of(node)} is down")
+        return Unavailable(f"node {node_name(node)} is down")
     if node.HasField("description") and not swarmd_version(node):
-        return Unimplemented(f"node {name_of(node)} runs a stock Docker Engine, not swarmd")
+        return Unimplemented(f"node {node_name(node)} runs a stock Docker Engine, not swarmd")
     return None
 
 
 def not_listening(node: api.Node) -> SwarmError:
     """Return the error for a swarmd node without a stream of requests."""
     return Unavailable(
-        f"node {name_of(node)} takes no requests now: it is reconnecting, runs an older swarmd, "
+        f"node {node_name(node)} takes no requests now: it is reconnecting, runs an older swarmd, "
         "or is connected to a stock manager"
     )

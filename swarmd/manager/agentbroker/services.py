@@ -15,8 +15,9 @@ from swarmd.base.errors import (
     PermissionDenied,
     Unavailable,
 )
+from swarmd.cluster.model.names import node_name, slot_name
 from swarmd.cluster.store import Action, Batch, Store, View
-from swarmd.manager.agentbroker.agents import Agents, name_of, not_listening, why_unreachable
+from swarmd.manager.agentbroker.agents import Agents, not_listening, why_unreachable
 from swarmd.manager.agentbroker.execs import Exec, Execs
 from swarmd.rpc.peer import Peer
 
@@ -45,7 +46,7 @@ class _LeaderState:
             ):
                 for one in self.execs.by_id.values():
                     if node.id in (one.node_id, one.caller_id):
-                        one.end(Unavailable(f"node {name_of(node)} is down"))
+                        one.end(Unavailable(f"node {node_name(node)} is down"))
 
     def close(self) -> None:
         for one in self.execs.by_id.values():
@@ -163,7 +164,7 @@ class TaskControl:
         if agent is None:
             raise not_listening(node)
         id, one = new_id(self._entropy), Exec(request, peer.node_id, node.id)
-        late = Unavailable(f"node {name_of(node)} did not start the command in time")
+        late = Unavailable(f"node {node_name(node)} did not start the command in time")
         with state.execs.running(id, one):
             agent.requests.put_nowait(api.AgentRequest(exec_id=id))
             yield api.ExecOutput(exec_id=id)
@@ -213,7 +214,7 @@ class TaskControl:
             if node.id not in agents:
                 stats.error = (why_unreachable(node) or not_listening(node)).message
             elif (report := await agents[node.id].stats()) is None:
-                stats.error = f"node {name_of(node)} did not report in time"
+                stats.error = f"node {node_name(node)} did not report in time"
             else:
                 _add_report(stats, report, store.view(), service_ids)
         return response
@@ -262,7 +263,7 @@ def _add_report(
             continue
         stats.tasks.add(
             task_id=task.id,
-            name=f"{task.service_annotations.name}.{task.slot or task.node_id}",
+            name=slot_name(task),
             service_id=task.service_id,
             usage=report.tasks[task_id],
             limits=_as_usage(task.spec.resources.limits),

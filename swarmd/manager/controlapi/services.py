@@ -7,7 +7,7 @@ from swarmd.base.errors import AlreadyExists, Conflict, FailedPrecondition
 from swarmd.base.timestamps import SECONDS_MIN, timestamp
 from swarmd.cluster.model import schedules
 from swarmd.cluster.model.freshness import keep_placement, missing_dependencies
-from swarmd.cluster.model.jobs import store_size
+from swarmd.cluster.model.jobs import has_job_mode, store_size
 from swarmd.cluster.model.statuses import live_node_ids, service_status
 from swarmd.cluster.store import Transaction, View, edit
 from swarmd.manager.controlapi import validate_service as validate
@@ -32,7 +32,7 @@ class ServiceCalls(ObjectCalls):
         wanted = api.Service(id=self.new_id(), spec=spec)
         wanted.spec_version.SetInParent()
         store_size(wanted.spec)
-        if validate.is_job(spec):
+        if has_job_mode(spec):
             wanted.job_status.job_iteration.SetInParent()
             wanted.job_status.last_execution.CopyFrom(timestamp(self.needs.clock.now()))
         if schedules.is_scheduled(spec):

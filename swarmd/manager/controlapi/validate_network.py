@@ -12,6 +12,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_add
 from swarmd import api
 from swarmd.base.errors import InvalidArgument, PermissionDenied, Unimplemented
 from swarmd.cluster.model.defaults import PREDEFINED_LABEL
+from swarmd.cluster.model.names import node_name
 from swarmd.manager.controlapi.validate_names import check_dns_name
 
 BUILT_IN_DRIVERS = frozenset(("bridge", "host", "ipvlan", "macvlan", "overlay"))
@@ -97,7 +98,7 @@ def check_hosts(spec: api.NetworkSpec, nodes: Iterable[api.Node]) -> None:
             if subnet and address and not subnet[0].is_unspecified and address in subnet[1]:
                 raise InvalidArgument(
                     f"ipam configuration: subnet {subnet[1]} contains {address}, the address of "
-                    f"node {node.description.hostname or node.id}"
+                    f"node {node_name(node)}"
                 )
 
 

@@ -12,7 +12,7 @@ from swarmd import api
 from swarmd.base import labels, limits
 from swarmd.base.errors import FailedPrecondition, InvalidArgument, Unimplemented
 from swarmd.cluster.model.extensions import dependencies
-from swarmd.cluster.model.jobs import job_size
+from swarmd.cluster.model.jobs import has_job_mode, job_size
 from swarmd.cluster.model.moves import parse_auto_rebalance
 from swarmd.cluster.model.networks import ingress_problem, is_ingress
 from swarmd.cluster.model.ports import port_conflict, port_key
@@ -30,11 +30,6 @@ _INGRESS = api.PortConfig.PublishMode.INGRESS
 _Port = tuple[int, int]  # protocol, published port
 
 
-def is_job(spec: api.ServiceSpec) -> bool:
-    """True for the two modes of jobs, whose tasks run to completion."""
-    return spec.WhichOneof("mode") in ("replicated_job", "global_job")
-
-
 def check_service_spec(spec: api.ServiceSpec) -> None:
     """Check everything in a spec that does not depend on other objects.
 
@@ -50,7 +45,7 @@ def check_service_spec(spec: api.ServiceSpec) -> None:
     _check_mode(spec)
     check_schedule(spec)
     if spec.HasField("update"):
-        if is_job(spec):
+        if has_job_mode(spec):
             raise InvalidArgument("Jobs may not have an update config")
         _check_update(spec.update)
     if spec.HasField("endpoint"):
