@@ -6,10 +6,9 @@ libraries would slow the start of every other command.
 
 from __future__ import annotations
 
-import contextlib
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import click
@@ -169,7 +168,7 @@ def restore(client: Client, options: Options, path: str) -> None:
     else:
         echo("All join tokens of the backup are replaced or revoked: see 'swarmctl join-token'.")
     warn("WARNING: nodes that were removed since the backup are members again.")
-    with contextlib.suppress(CliError):  # the restore has succeeded all the same
+    with suppress(CliError):  # the restore has succeeded all the same
         if names := [user["Name"] for user in client.get("/swarmd/users").json()]:
             listed = ", ".join(names)
             warn(f"WARNING: the backup's users are valid, even if revoked since: {listed}")

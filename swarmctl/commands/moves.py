@@ -133,9 +133,10 @@ class _DrainWatch:
 
 
 def _step_text(task: Json) -> str:
-    if task["State"] in ("waiting", "last"):
-        return "waiting" if task["State"] == "waiting" else f"waiting: {task['Reason']}"
-    return ": ".join(filter(None, (task["State"], task["Reason"])))
+    if task["State"] == "waiting":
+        return "waiting"  # its reason changes with each move of another task
+    state = "waiting" if task["State"] == "last" else task["State"]
+    return ": ".join(filter(None, (state, task["Reason"])))
 
 
 def _count(number: int, noun: str) -> str:

@@ -22,7 +22,7 @@ from swarmctl.commands.service.options import (
 from swarmctl.commands.service.spec import new_service
 from swarmctl.commands.service.spec_update import change_service
 from swarmctl.credentials import for_image
-from swarmctl.errors import ApiError, CliError, raise_all
+from swarmctl.errors import ApiError, CliError, only_swarmd, raise_all
 from swarmctl.humanize import one_of
 from swarmctl.options import Options, complete_from, pass_client, pass_options
 from swarmctl.output import echo, warn
@@ -255,12 +255,8 @@ def run(client: Client, options: Options, reference: str) -> None:
         ]
         raise CliError(f"no such service: {reference}; {one_of('job', reference, jobs)}") from None
     query = {"force": "true"} if options["force"] else {}
-    try:
+    with only_swarmd("start a run of a job"):
         started = client.post(f"/swarmd/services/{service['ID']}/run", None, query).json()
-    except ApiError as error:
-        if "page not found" not in error.message:
-            raise
-        raise CliError("this daemon is a stock engine: ask a manager that runs swarmd") from None
     echo(reference)
     if not options["detach"]:
         converging.wait_for_run(client, service["ID"], started["Iteration"], options["quiet"])
