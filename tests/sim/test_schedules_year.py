@@ -18,7 +18,7 @@ import pytest
 from swarmd import api
 from swarmd.base.labels import SCHEDULE_LABEL
 from swarmd.base.schedule import TIMEZONE_LABEL
-from swarmd.cluster.controllers.cron import Cron
+from swarmd.cluster.controllers.cron import CronController
 from swarmd.cluster.model import schedules
 from swarmd.cluster.orchestrator import Orchestrator
 from swarmd.cluster.planning import Delete, Plan, PlanContext, Update, make_possible
@@ -55,7 +55,7 @@ class Year:
         self._store.commit(tx, next(self._numbers))
 
     def plan(self, skew: float = 0.0) -> Plan:
-        return Cron().plan(self._store.view(), "job", self._context(skew))
+        return CronController().plan(self._store.view(), "job", self._context(skew))
 
     def _context(self, skew: float = 0.0) -> PlanContext:
         return PlanContext(self.now + skew, lambda: f"id{next(self._numbers)}")

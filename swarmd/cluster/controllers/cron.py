@@ -53,7 +53,7 @@ CHECK_SECONDS = 30.0
 _State = api.TaskState
 
 
-class Cron(Planner):
+class CronController(Planner):
     """Plans one job at a time: a key is a service id."""
 
     name = "cron"

@@ -112,11 +112,11 @@ def _remove_marks(plan: MovePlan, service: ServiceMoves, rebalanced: Set[str]) -
             futile = move.mark.cause is not Cause.TIMEOUT and service.is_futile(move)
             if futile or not is_asked_for:
                 plan.mark(move.old, None)
-        elif service.is_over(move) or not _is_watched(move, node):
+        elif service.is_over(move) or not _lasts_until_healthy(move, node):
             plan.mark(move.old, None)
 
 
-def _is_watched(move: Move, node: api.Node | None) -> bool:
+def _lasts_until_healthy(move: Move, node: api.Node | None) -> bool:
     """True if a move whose old task has given way lasts until its slot is healthy.
 
     `node drain` waits for that even if the first replacement fails.

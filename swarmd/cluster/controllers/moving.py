@@ -31,7 +31,7 @@ from swarmd.cluster.store import View, edit
 RECHECK_SECONDS = 2.0
 
 _State = api.TaskState
-_FAILED = (_State.COMPLETE, _State.FAILED, _State.REJECTED)
+_ENDED_BY_ITSELF = (_State.COMPLETE, _State.FAILED, _State.REJECTED)
 
 
 class Move(Struct, frozen=True):
@@ -59,7 +59,7 @@ def is_live(task: api.Task) -> bool:
 
 def last_failure(tasks: Sequence[api.Task]) -> str:
     """Return the error of the last of `tasks` that ended by itself; "" if none did."""
-    failed = [task for task in tasks if task.status.state in _FAILED]
+    failed = [task for task in tasks if task.status.state in _ENDED_BY_ITSELF]
     return (max(failed, key=reported_at).status.err or "it exited") if failed else ""
 
 

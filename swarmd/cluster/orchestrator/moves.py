@@ -65,7 +65,7 @@ def _step(changes: ServiceChanges, tasks: Sequence[api.Task]) -> Sequence[api.Ta
     for new in tasks:
         origin = origin_of(new)
         if origin is not None and (old := by_id.get(origin.task_id)) is not None:
-            gone = _loser(changes, old, new, origin.mark)
+            gone = _task_to_stop(changes, old, new, origin.mark)
             if gone is not None:
                 changes.desire([gone], _State.SHUTDOWN)
             return [task for task in tasks if task is not (gone or new)]
@@ -98,7 +98,9 @@ def _replace(changes: ServiceChanges, old: api.Task) -> None:
             new.annotations.indices.add(key=attempts.RECORD_KEY)  # a move is no restart
 
 
-def _loser(changes: ServiceChanges, old: api.Task, new: api.Task, mark: Mark) -> api.Task | None:
+def _task_to_stop(
+    changes: ServiceChanges, old: api.Task, new: api.Task, mark: Mark
+) -> api.Task | None:
     """Return which of a marked task and its replacement is to stop now; None if neither."""
     if has_ended(old) or changes.must_leave(old):
         return None  # it is stopped like any other such task, and `new` takes its place

@@ -2,7 +2,7 @@
 
 The scheduler gives equal numbers of a service's tasks to the branches of each placement preference
 and to the nodes within them, as far as they have room, and what is left over to the least busy
-nodes. So the tasks are dealt out again in that order, and wherever the order leaves a choice, a
+nodes. So the tasks are distributed again in that order, and wherever the order leaves a choice, a
 node that has a task already comes first. The moves are the difference.
 
 All services are first spread without regard to how busy the nodes are. Only then are leftover
@@ -63,11 +63,11 @@ def plan_moves(view: View, placements: Sequence[Placement]) -> list[list[Relocat
     services = [_Service(balancer, placement) for placement in placements]
     for service in services:
         if not service.is_surely_spread():
-            service.deal(level=False)
+            service.distribute(level=False)
     for number in range(LEVELLING_PASSES_MAX):
         # At first only nodes above the mean give up tasks: others would have to get some back.
         due = (service for service in services if service.may_level(above_mean=not number))
-        if not sum(service.deal(level=True) for service in due) and number:
+        if not sum(service.distribute(level=True) for service in due) and number:
             break
     return [service.moves() for service in services]
 
@@ -154,7 +154,7 @@ class _Service:
         most = max(load[at] for at in self._wanted)
         return most > min(loads) + 1 and (not above_mean or (most - 1) * len(loads) >= sum(loads))
 
-    def deal(self, *, level: bool) -> bool:
+    def distribute(self, *, level: bool) -> bool:
         """Choose the nodes of all tasks anew. Returns whether the result is kept.
 
         With `level`, a less busy node comes before one that has a task already, and the result is
@@ -234,11 +234,11 @@ class _Service:
         """Return the moves that lead from the tasks that the service has to those it should."""
         if self._wanted is self._has:
             return []
-        dealt: Counter[int] = Counter()
+        placed: Counter[int] = Counter()
         targets = []
         for at in self._order:
-            dealt[at] += 1
-            if dealt[at] > self._has[at]:
+            placed[at] += 1
+            if placed[at] > self._has[at]:
                 targets.append(self._balancer.nodes[at].node.id)
         surplus = [
             (nth - self._has[at], at, task)

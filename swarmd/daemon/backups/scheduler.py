@@ -66,7 +66,9 @@ class BackupScheduler(Collector):
         self._path = state_dir / "backup-status.json"
         self._stored = _load(self._path)
         # Whether a backup is wanted now, whatever the schedule says.
-        self._is_requested = bool(self._stored.error) or self._stored.settings != _text(options)
+        self._is_requested = bool(self._stored.error) or self._stored.settings != _settings_text(
+            options
+        )
         # Since when this node is a manager with a schedule, as far as this process knows.
         self._waiting_since = clock.now()
 
@@ -163,7 +165,9 @@ class BackupScheduler(Collector):
             log.exception("the scheduled backup failed")
             result = Result(error=f"{type(error).__name__}; see the daemon's log")
         now = self._clock.now()
-        self._stored = replace(status, attempted=now, error=result.error, settings=_text(options))
+        self._stored = replace(
+            status, attempted=now, error=result.error, settings=_settings_text(options)
+        )
         if result.size:
             self._stored = replace(self._stored, succeeded=now, file=path, size=result.size)
             log.info("backup written to %s and verified", path)
@@ -196,7 +200,7 @@ async def _passphrase(options: BackupOptions, manager: Manager) -> str:
     return format_unlock_key(key)
 
 
-def _text(options: BackupOptions | None) -> str:
+def _settings_text(options: BackupOptions | None) -> str:
     if options is None:
         return ""
     schedule = options.schedule

@@ -45,7 +45,7 @@ _CANNOT = (
     "the leader (node {}) is a stock manager or an older swarmd, which cannot {}. Nothing was "
     "changed. Let a swarmd manager lead, or use `{}`"
 )
-_RESTS = (
+_PAUSED_WARNING = (
     "the leader (node {}) is a stock manager or an older swarmd: no task moves until a swarmd "
     "manager leads"
 )
@@ -283,7 +283,7 @@ async def _require_mover(context: Context, what: str, instead: str) -> None:
 
 async def _warnings(context: Context, at_work: bool) -> list[str]:
     leader = await context.backend.leader_without(moves.EXTENSION) if at_work else ""
-    return [_RESTS.format(leader)] if leader else []
+    return [_PAUSED_WARNING.format(leader)] if leader else []
 
 
 ROUTES: Table = {

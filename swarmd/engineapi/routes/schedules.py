@@ -24,7 +24,7 @@ from swarmd.engineapi.routes import Table
 START_SECONDS_MAX = 15.0
 POLL_SECONDS = 0.05
 _STOCK_LEADER = "the leader, node {}, is a stock manager"
-_RESTS = f"{_STOCK_LEADER}: scheduled jobs do not run until a swarmd manager leads"
+_PAUSED_WARNING = f"{_STOCK_LEADER}: scheduled jobs do not run until a swarmd manager leads"
 
 
 async def schedules_of(context: Context, services: Sequence[api.Service]) -> dict[str, Json]:
@@ -59,7 +59,7 @@ async def prepare(context: Context, spec: api.ServiceSpec) -> list[str]:
             f"{_STOCK_LEADER.format(leader)}, and would run this global job at once, not at its "
             "time. Try again when a swarmd manager leads"
         )
-    return [_RESTS.format(leader)] if leader else []
+    return [_PAUSED_WARNING.format(leader)] if leader else []
 
 
 async def list_schedules(context: Context, call: RestCall) -> web.StreamResponse:
@@ -67,7 +67,7 @@ async def list_schedules(context: Context, call: RestCall) -> web.StreamResponse
     services = (await context.ask("Control/ListServices", api.ListServicesRequest())).services
     found = sorted((await schedules_of(context, services)).values(), key=lambda each: each["Name"])
     leader = await context.backend.leader_without(schedules.EXTENSION) if found else ""
-    warnings = [_RESTS.format(leader)] if leader else []
+    warnings = [_PAUSED_WARNING.format(leader)] if leader else []
     return call.replies.json({"Schedules": found, "Warnings": warnings})
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 
 from swarmd.cluster.allocator import Allocator
 from swarmd.cluster.controllers.autorebalance import AutoRebalancer
-from swarmd.cluster.controllers.cron import Cron
+from swarmd.cluster.controllers.cron import CronController
 from swarmd.cluster.controllers.keymanager import KeyManager
 from swarmd.cluster.controllers.mover import Mover
 from swarmd.cluster.controllers.orphans import Orphans
@@ -37,7 +37,7 @@ def control_loops(members: Callable[[], Sequence[Member]]) -> list[Planner]:
         Blacklist(),
         AbsentNodes(),
         Orphans(),
-        Cron(),
+        CronController(),
         Orchestrator(),
         Scheduler(),
         ConstraintEnforcer(),

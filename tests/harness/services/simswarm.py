@@ -19,7 +19,7 @@ from swarmd.base.entropy import Entropy, SeededEntropy
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.allocator import Allocator
 from swarmd.cluster.controllers.autorebalance import AutoRebalancer
-from swarmd.cluster.controllers.cron import Cron
+from swarmd.cluster.controllers.cron import CronController
 from swarmd.cluster.controllers.mover import Mover
 from swarmd.cluster.controllers.orphans import Orphans
 from swarmd.cluster.model.defaults import ingress_network
@@ -316,7 +316,7 @@ class SimSwarm:
         """Start the control loops, as a new leader does."""
         planners: list[Planner] = [
             Allocator(),
-            Cron(),
+            CronController(),
             Orchestrator(),
             Scheduler(),
             ConstraintEnforcer(),
