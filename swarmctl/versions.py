@@ -148,7 +148,10 @@ def remove_unused(client: Client, kind: str, old_versions: Sequence[Json]) -> li
 
 
 def remove_displaced(client: Client, service: Json) -> None:
-    """Remove the old versions that `service` kept only for a rollback, now that it was updated."""
+    """Remove the old versions that `service` kept only for a rollback, now that it was updated.
+
+    A swarmd leader would do so a little later. This is for the swarms that a stock manager leads.
+    """
     for kind in KINDS if "PreviousSpec" in service else ():
         before, after = (
             {use[f"{kind.title()}Name"] for use in references(kind, service[field])}

@@ -1,4 +1,4 @@
-"""The commands that change services: create, update, scale, rollback, rm."""
+"""The commands that change services: create, update, scale, rollback, run, rm."""
 
 from __future__ import annotations
 

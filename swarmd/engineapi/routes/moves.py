@@ -56,7 +56,7 @@ _Availability = api.NodeSpec.Availability
 async def drain_node(context: Context, call: RestCall) -> web.StreamResponse:
     """Begin to drain a node. If that is under way, only a given timeout changes it.
 
-    Raises `HTTPError` (400) for an invalid timeout.
+    Raises `HTTPError`: 400 for an invalid timeout, 409 under a leader that cannot move tasks.
     """
     nanos = (await call.fields("swarmd.Drain")).maybe_number("Timeout")
     if nanos is not None and nanos < 0:
@@ -137,7 +137,10 @@ def blocked_drains(context: Context) -> list[str]:
 
 
 async def rebalance(context: Context, call: RestCall) -> web.StreamResponse:
-    """Begin to rebalance some services, or all that the caller may change. Returns the plan."""
+    """Begin to rebalance some services, or all that the caller may change. Returns the plan.
+
+    Raises `HTTPError`: 400 unless each is replicated, 409 under a leader that cannot move tasks.
+    """
     fields = await call.fields("swarmd.Rebalance")
     force, dry_run, now = fields.flag("Force"), fields.flag("DryRun"), context.clock.now()
     services = await _chosen(context, call, fields.strings("Services") or ())

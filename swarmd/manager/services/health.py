@@ -3,7 +3,8 @@
 `Raft` is ready once this manager accepts Raft messages. The empty name stands for the server
 itself, which is ready if it responds. A manager that knows the name `swarmd.join-token` accepts
 join tokens with limits; stock managers refuse them. One that knows `swarmd.relay` forwards control
-calls, and one that knows `swarmd.rebalance` moves tasks for drains and rebalances.
+calls; with `swarmd.rebalance` it moves tasks for drains and rebalances, and with `swarmd.schedule`
+it starts the runs of jobs.
 
 See docs/reference/protocol.md#members.
 """

@@ -79,7 +79,7 @@ class _Command:
             self._stdin_ended |= not message.stdin
             self._has_stdin.set()
         elif kind in ("resize", "signal"):
-            self._pending[message.signal] = message
+            self._pending[message.signal] = message  # under "", the last size replaces earlier ones
             self._has_pending.set()
 
     async def output(self) -> AsyncIterator[api.ExecOutput]:

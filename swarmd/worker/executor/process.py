@@ -75,7 +75,7 @@ class EngineProcess:
         self._is_stderr, self._frame_bytes_left = False, 0
 
     async def start(self) -> None:
-        """Start the command. Raises `Unreachable` if the engine does not respond."""
+        """Start the command. Raises `TaskFailed`, or `Unavailable` without an engine."""
         spec = self._spec
         options: dict[str, Any] = {"Tty": self._has_terminal}
         if spec.terminal.rows and spec.terminal.columns:  # ignored before API 1.42
@@ -172,7 +172,7 @@ class EngineProcess:
                 await self._calls.post(f"{self._path}/resize", h=size.rows, w=size.columns)
 
     async def wait(self) -> int:
-        """Return the exit code. Call it after the end of the output."""
+        """Return the exit code. Call it after the end of the output. Raises `SwarmError`."""
         with self._translated():
             code = int((await self._poll(_has_ended))["ExitCode"])
         self._path = ""
