@@ -10,7 +10,9 @@ from typing import Any
 import pytest
 
 from swarmd import api
+from swarmd.base.clock import ManualClock
 from swarmd.cluster.model import moves
+from swarmd.manager.audit.requestlog import RequestLog
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
 from tests.harness.manager.controlapi import ControlHarness
@@ -34,6 +36,7 @@ async def a_manager(
         harness.add(each)
     client = InProcess([harness.control], Peer("m1", local=True), None)
     backend = FakeBackend(client=client, stock_leader=stock_leader, store=harness.store)
+    backend.requests = RequestLog(tmp_path / "audit", ManualClock())
     async with serving(tmp_path, backend) as rest:
         yield harness, rest
 
@@ -89,6 +92,24 @@ async def test_a_rebalance_is_stored_unless_it_is_a_dry_run(tmp_path: Path) -> N
         assert (stored["ServiceID"], stored["State"]) == ("web", "running")
         cancel = ("DELETE", "/v1.41/swarmd/services/web/rebalance")
         assert [(await rest.call(*cancel)).status for _ in range(2)] == [204, 404]
+
+
+@pytest.mark.parametrize(
+    ("body", "details"),
+    [
+        ({}, ["web"]),
+        ({"Force": True}, ["forced: db, web"]),
+        ({"Force": True, "Services": ["db"]}, ["forced: db"]),
+        ({"DryRun": True}, []),
+    ],
+)
+async def test_the_audit_log_names_the_rebalanced_services_and_force(
+    tmp_path: Path, body: Any, details: list[str]
+) -> None:
+    async with a_manager(tmp_path) as (_, rest):
+        await post(rest, "/swarmd/rebalances", body)
+        entries = (await rest.get("/swarmd/audit"))["Entries"]
+        assert [entry["Detail"] for entry in entries] == details
 
 
 @pytest.mark.parametrize(

@@ -39,7 +39,6 @@ from swarmd.gocompat.durations import SECOND
 
 # Rebalances are stored so many at a time, so that the leader plans them together.
 WRITES_AT_ONCE = 64
-NAMES_AUDITED_MAX = 10
 
 _CANNOT = (
     "the leader (node {}) is a stock manager or an older swarmd, which cannot {}. Nothing was "
@@ -146,22 +145,23 @@ async def rebalance(context: Context, call: RestCall) -> web.StreamResponse:
     services = await _chosen(context, call, fields.strings("Services") or ())
     if len(services) == 1:
         call.subject = subject_of(services[0])
-    names = ", ".join(each.spec.annotations.name for each in services[:NAMES_AUDITED_MAX])
-    more = ", ..." if len(services) > NAMES_AUDITED_MAX else ""
-    call.audit.detail = f"{'dry run: ' if dry_run else 'forced: ' if force else ''}{names}{more}"
+    call.audit.detail = _audit_detail(services, force)  # if the request fails
     unrestricted = acting_for(context, call, *services)
     if not dry_run:
         await _require_mover(context, "rebalance", "swarmctl service update --force SERVICE")
     previews = context.backend.rebalance_preview([each.id for each in services], now, force=force)
     call.audit.skipped = dry_run
-    if len(services) > 1:
-        moved = (each.service.spec.annotations.name for each in previews if each.moves)
-        call.audit.detail = " ".join(moved)
     if not dry_run:
-        ids = (each.service.id for each in previews if each.moves)
-        await _store(unrestricted, [Rebalance(id, now, force) for id in ids])
+        moved = [each.service for each in previews if each.moves]
+        call.audit.detail = _audit_detail(moved, force)
+        await _store(unrestricted, [Rebalance(each.id, now, force) for each in moved])
     shown = [_preview_json(each) for each in previews]
     return call.replies.json({"Services": shown, "Warnings": await _absent_nodes(context)})
+
+
+def _audit_detail(services: Sequence[api.Service], force: bool) -> str:
+    names = ", ".join(each.spec.annotations.name for each in services)
+    return f"forced: {names or 'nothing to move'}" if force else names
 
 
 async def _absent_nodes(context: Context) -> list[str]:
