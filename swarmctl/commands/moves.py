@@ -77,21 +77,18 @@ def _wait(is_done: Callable[[], bool], goes_on: str) -> None:
 class _DrainWatch:
     """Follows the drain of one node."""
 
-    def __init__(
-        self, client: Client, node_id: str, name: str, progress: _Progress, deadline: float
-    ) -> None:
-        """`deadline` is a time of `time.monotonic`, or infinity."""
+    def __init__(self, client: Client, node_id: str, name: str, progress: _Progress) -> None:
         self.unfinished: list[Json] = []
         """The tasks that had not moved when the drain was last seen before its timeout."""
         self.timed_out = False
         self._client, self._node_id, self._name, self._progress = client, node_id, name, progress
         self._seen: dict[str, str] = {}  # by task name, its last state
-        self._deadline = deadline
+        self._deadline = math.inf  # by `time.monotonic`; any client may change it
 
     def is_done(self) -> bool:
         """Show the progress, and return whether the node is empty. Raises if it was cancelled."""
         # In this order: if the node still has its label, the list knows the drain's deadline.
-        listed = self._client.get("/swarmd/drains").json()
+        asked_at, listed = time.monotonic(), self._client.get("/swarmd/drains").json()
         node = self._client.get(node_path(self._node_id)).json()
         labelled = DRAIN_LABEL in (node["Spec"].get("Labels") or {})
         if not labelled and node["Spec"]["Availability"] != "drain":
@@ -106,7 +103,8 @@ class _DrainWatch:
             self.timed_out |= time.monotonic() >= self._deadline
             self._deadline = math.inf
         elif drain is not None:
-            self.timed_out = drain["TimedOut"]
+            self.timed_out, left = drain["TimedOut"], drain["TimeLeft"]
+            self._deadline = math.inf if left is None else asked_at + left / SECOND
             if not self.timed_out:
                 steps = ("waiting", "moving", "blocked")
                 self.unfinished = [task for task in drain["Tasks"] if task["State"] in steps]
@@ -159,7 +157,6 @@ def drain(client: Client, reference: str, timeout: int | None, detach: bool, qui
     Making the node active again cancels the drain.
     """
     path = f"/swarmd{node_path(own_node(client, reference))}/drain"
-    began = time.monotonic()
     with only_swarmd("drain a node step by step"):
         reply = client.post(path, {"Timeout": timeout}).json()
     progress = _Progress(quiet=quiet)
@@ -167,8 +164,7 @@ def drain(client: Client, reference: str, timeout: int | None, detach: bool, qui
     if detach:
         echo(reference)
         return
-    deadline = math.inf if reply["TimeLeft"] is None else began + reply["TimeLeft"] / SECOND
-    watch = _DrainWatch(client, reply["NodeID"], reference, progress, deadline)
+    watch = _DrainWatch(client, reply["NodeID"], reference, progress)
     _wait(
         watch.is_done,
         f"The drain goes on. `swarmctl node drain {reference}` shows its progress, and "

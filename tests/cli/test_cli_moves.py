@@ -28,9 +28,9 @@ def node(availability: str, *labels: str) -> dict[str, Any]:
     return {"ID": "n", "Spec": spec, "Status": {"State": "ready"}}
 
 
-def drains(state: str = "", reason: str = "") -> dict[str, Any]:
+def drains(state: str = "", reason: str = "", time_left: int | None = HOUR) -> dict[str, Any]:
     tasks = [{"Name": "web.1", "State": state, "Reason": reason}]
-    drain = {"NodeID": "n", "Deadline": "soon", "TimedOut": False, "Tasks": tasks}
+    drain = {"NodeID": "n", "TimeLeft": time_left, "TimedOut": False, "Tasks": tasks}
     return {"Drains": [drain] if state else [], "Warnings": []}
 
 
@@ -66,12 +66,20 @@ def test_drain_fails_and_names_what_the_timeout_has_stopped(
     run: Run, daemon: FakeDaemon, global_task: list[Any]
 ) -> None:
     draining(daemon, 1, node("pause", "swarmd.drain"), node("drain")).on("GET", "/tasks", [])
-    daemon.on(
-        "GET", "/swarmd/drains", drains("blocked", "no suitable node"), *global_task, drains()
-    )
+    blocked = drains("blocked", "no suitable node", 1)
+    daemon.on("GET", "/swarmd/drains", blocked, *global_task, drains())
     ran = run("node", "drain", "--timeout", "1ns", "w1")
     assert (ran.exit, daemon.bodies()) == (1, [{"Timeout": 1}])
     assert "web.1: no suitable node" in ran.err
+
+
+@pytest.mark.parametrize(("first", "later", "status"), [(1, HOUR, 0), (1, None, 0), (HOUR, 1, 1)])
+def test_drain_follows_a_timeout_that_another_client_has_set(
+    run: Run, daemon: FakeDaemon, first: int, later: int | None, status: int
+) -> None:
+    draining(daemon, first, node("pause", "swarmd.drain"), node("drain")).on("GET", "/tasks", [])
+    daemon.on("GET", "/swarmd/drains", drains("moving", "soon", later), drains())
+    assert run("node", "drain", "w1").exit == status
 
 
 def test_drain_fails_when_it_is_cancelled(run: Run, daemon: FakeDaemon) -> None:

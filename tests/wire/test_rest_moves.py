@@ -61,7 +61,9 @@ async def test_a_drain_pauses_the_node_and_keeps_its_deadline(tmp_path: Path) ->
             {"swarmd.drain": drain["Deadline"]},
         )
         assert (drain["Hostname"], drain["Left"], drain["TimedOut"]) == ("n0", 6, False)
+        assert 5 * MINUTE <= drain["TimeLeft"] < 6 * MINUTE
         assert (await post(rest, "/swarmd/nodes/n0/drain", {"Timeout": 0}))["TimeLeft"] is None
+        assert (await rest.get("/swarmd/drains"))["Drains"][0]["TimeLeft"] is None
         warnings = (await post(rest, "/swarmd/rebalances", {}))["Warnings"]
         assert warnings == ["node n0 gets no tasks: its availability is pause"]
         assert (await post(rest, "/swarmd/nodes/n1/drain", {}))["TimeLeft"] == 60 * MINUTE

@@ -73,9 +73,12 @@ async def drain_node(context: Context, call: RestCall) -> web.StreamResponse:
         if node.spec.availability == _Availability.ACTIVE:
             request.spec.availability = _Availability.PAUSE
         await context.ask("Control/UpdateNode", request)
-    left = None if math.isinf(deadline) else max(0, round((deadline - now) * SECOND))
-    warnings = await _data_left_behind(context, node)
+    left, warnings = _nanos_left(deadline, now), await _data_left_behind(context, node)
     return call.replies.json({"NodeID": node.id, "TimeLeft": left, "Warnings": warnings})
+
+
+def _nanos_left(deadline: float, now: float) -> int | None:
+    return None if math.isinf(deadline) else max(0, round((deadline - now) * SECOND))
 
 
 async def _data_left_behind(context: Context, node: api.Node) -> list[str]:
@@ -91,16 +94,18 @@ async def _data_left_behind(context: Context, node: api.Node) -> list[str]:
 async def list_drains(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the nodes that are draining and not yet empty, from this manager's own state."""
     context.control()  # raises the usual error on a node that is no manager
-    found = [_drain_json(each) for each in context.backend.drains(context.clock.now())]
+    now = context.clock.now()
+    found = [_drain_json(each, now) for each in context.backend.drains(now)]
     return call.replies.json({"Drains": found, "Warnings": await _warnings(context, bool(found))})
 
 
-def _drain_json(drain: DrainProgress) -> dict[str, Any]:
+def _drain_json(drain: DrainProgress, now: float) -> dict[str, Any]:
     steps = Counter(each.step for each in drain.tasks)
     return {
         "NodeID": drain.node.id,
         "Hostname": drain.node.description.hostname,
         "Deadline": None if math.isinf(drain.deadline) else time_text(timestamp(drain.deadline)),
+        "TimeLeft": _nanos_left(drain.deadline, now),
         "TimedOut": drain.timed_out,
         "Left": len(drain.tasks),
         "Moving": steps[Step.MOVING],
