@@ -240,9 +240,10 @@ class Dispatcher:
             sequence = 1
             while True:
                 await self._gather(leader_state, told, listener, session_id)
-                if leader_state.table.is_crowded and (count := told.task_updates):
-                    await leader_state.wait_to_send(count)
+                if leader_state.table.is_crowded and told.task_updates:
+                    await leader_state.wait_to_send()
                     self._look(leader_state, told, listener, session_id)
+                    leader_state.note_sent(told.task_updates)
                 yield api.AssignmentsMessage(
                     type=api.AssignmentsMessage.INCREMENTAL,
                     applies_to=str(sequence),

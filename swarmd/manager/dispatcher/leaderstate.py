@@ -51,9 +51,9 @@ REPORTS_MAX = 10_000
 FLUSH_SECONDS = 0.1
 IDLE_SECONDS = 1.0
 RETRY_SECONDS = 1.0
-# How long other nodes wait in a crowded swarm for each new or changed task that one is sent. Its
-# reports take some 3 ms, and heartbeats need time, too.
-TASK_SECONDS = 0.004
+# How long other nodes wait in a crowded swarm for each new or changed task that one is sent. A
+# stock node makes five calls to report on it, of about 1 ms each, and heartbeats need time, too.
+TASK_SECONDS = 0.008
 TICK_SECONDS_MAX = 1.0
 TICK_SECONDS_MIN = 0.02
 
@@ -122,6 +122,7 @@ class LeaderState:
         self._marks: dict[str, tuple[api.NodeStatus.State, str]] = {}
         self._orphans: dict[str, None] = {}  # node ids
         self._sending = asyncio.Lock()
+        self._send_at = 0.0  # monotonic seconds; see `wait_to_send`
         self._pending = asyncio.Event()
         self._full = asyncio.Event()
 
@@ -312,14 +313,18 @@ class LeaderState:
             wait = TICK_SECONDS_MAX if deadline is None else deadline - now
             await asyncio.sleep(min(TICK_SECONDS_MAX, max(TICK_SECONDS_MIN, wait)))
 
-    async def wait_to_send(self, tasks: int) -> None:
-        """Return when a node of a crowded swarm may be sent that many new or changed tasks.
+    async def wait_to_send(self) -> None:
+        """Return when a node of a crowded swarm may be sent tasks. Call `note_sent` at once then.
 
         If thousands of nodes started tasks at once, their reports would delay the heartbeats so
         much that all sessions end.
         """
         async with self._sending:
-            await asyncio.sleep(0 if self.closed else tasks * TASK_SECONDS)
+            await asyncio.sleep(0 if self.closed else self._send_at - self._clock.monotonic())
+
+    def note_sent(self, tasks: int) -> None:
+        """Make the next node wait until the reports on so many new or changed tasks are handled."""
+        self._send_at = self._clock.monotonic() + tasks * TASK_SECONDS
 
     # Queues ------------------------------------------------------------------------
 

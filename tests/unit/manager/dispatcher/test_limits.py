@@ -301,25 +301,37 @@ def test_in_a_crowded_swarm_nodes_get_new_tasks_one_after_the_other(
     assert second - first == pytest.approx(50 * leaderstate.TASK_SECONDS if crowded else 0)
 
 
-def test_a_node_that_waits_for_new_tasks_is_told_their_newest_state(
+def test_a_node_that_waits_for_new_tasks_is_told_all_and_others_wait_for_all(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(sessions, "HEARTBEATS_PER_SECOND_MAX", 0.1)
 
     async def main() -> None:
-        world = World()
+        world, loop = World(), asyncio.get_running_loop()
+        world.put(a_node("c"))
+
+        async def follow(stream: AsyncIterator[api.AssignmentsMessage]) -> tuple[float, list[int]]:
+            changes = (await anext(stream)).changes
+            return loop.time(), [change.assignment.task.desired_state for change in changes]
+
         async with world.leading(), contextlib.AsyncExitStack() as stack:
-            session, message = await world.register("a")
-            stream = world.assignments("a", message.session_id)
-            stack.push_async_callback(session.aclose)
-            stack.push_async_callback(stream.aclose)
-            await anext(stream)
-            world.put(a_task("t", "a"))
-            loop = asyncio.get_running_loop()
-            stop = dispatcher.QUIET_SECONDS + leaderstate.TASK_SECONDS / 2
-            loop.call_later(stop, lambda: world.edit(api.Task, "t", _shut_down))
-            (change,) = (await anext(stream)).changes
-            assert change.assignment.task.desired_state == S.SHUTDOWN
+            told = {}
+            async with asyncio.TaskGroup() as group:
+                for node, count in ("a", 90), ("b", 1), ("c", 1):
+                    session, message = await world.register(node)
+                    stream = world.assignments(node, message.session_id)
+                    stack.push_async_callback(session.aclose)
+                    stack.push_async_callback(stream.aclose)
+                    await anext(stream)
+                    world.put(*(a_task(f"{node}{number}", node) for number in range(count)))
+                    told[node] = group.create_task(follow(stream))
+                    await asyncio.sleep(0.001)
+                await asyncio.sleep(dispatcher.QUIET_SECONDS + 45 * leaderstate.TASK_SECONDS)
+                world.edit(api.Task, "b0", _shut_down)
+                world.put(*(a_task(f"later{number}", "b") for number in range(29)))
+        (b_at, states), (c_at, _) = told["b"].result(), told["c"].result()
+        assert sorted(states) == [S.RUNNING] * 29 + [S.SHUTDOWN]
+        assert c_at - b_at == pytest.approx(30 * leaderstate.TASK_SECONDS)
 
     run_virtual(main())
 
