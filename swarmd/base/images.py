@@ -43,17 +43,26 @@ class ImageReference(NamedTuple):
         first, slash, _ = self.path.partition("/")
         # Without `docker.io/`, the path `evil.example/x` would name another registry.
         if self.domain != HUB or (slash and is_host(first)):
-            return f"{self.domain}/{self.path}"
+            return self.full_name
         short = self.path.removeprefix(_OFFICIAL)
         return self.path if "/" in short else short
+
+    @property
+    def full_name(self) -> str:
+        """The name with its registry, such as `docker.io/library/nginx`."""
+        return f"{self.domain}/{self.path}"
+
+    @property
+    def suffix(self) -> str:
+        """What follows the name: `[:tag][@digest]`."""
+        return (f":{self.tag}" if self.tag else "") + (f"@{self.digest}" if self.digest else "")
 
     def tagged(self) -> ImageReference:
         """Return the reference with the tag `latest` if it has neither tag nor digest."""
         return self if self.tag or self.digest else self._replace(tag="latest")
 
     def __str__(self) -> str:
-        tag = f":{self.tag}" if self.tag else ""
-        return f"{self.name}{tag}" + (f"@{self.digest}" if self.digest else "")
+        return self.name + self.suffix
 
 
 def parse(text: str) -> ImageReference | None:

@@ -38,6 +38,7 @@ from swarmd.worker.executor.networks import (
     overlay_endpoints,
 )
 from swarmd.worker.executor.overlay import SHORT_ID_LENGTH
+from swarmd.worker.executor.ownership import task_by_name
 
 log = logging.getLogger(__name__)
 
@@ -367,6 +368,7 @@ class ContainerAttacher:
     async def _find(self, key: str) -> Json | None:
         filters = {"label": [f"{ATTACHMENT_LABEL}={key}"]}
         found = await self._calls().get("/containers/json", all=True, filters=filters)
+        found = [one for one in found or () if not task_by_name(one)]  # an image can have the label
         # The oldest: the label is copied to containers made from a commit of it.
         return await self._inspect(found[-1]["Id"] if found else key)
 

@@ -73,6 +73,8 @@ STOP_SECONDS_MAX = 3600.0
 CREATE_GRACE_SECONDS = 10.0
 # How many past events a Docker Engine keeps.
 EVENTS_KEPT = 256
+# Settings of runc and crun, such as commands that systemd runs on the host.
+_RUNTIME_ANNOTATIONS = ("org.systemd.", "run.oci.")
 
 
 class EngineExecutor:
@@ -178,7 +180,9 @@ class EngineExecutor:
             )
             with translated():
                 files = with_host_owners(files, await self._calls().get("/info"))
-        failure = await self._pull(spec)
+        with translated():
+            is_podman = await self._is_podman()
+        failure = await self._pull(spec, is_podman=is_podman)
         self._records.put(task.id, ContainerRecord(task_name(task)))
         try:
             pairs = self._files.write(task.id, files)
@@ -191,10 +195,10 @@ class EngineExecutor:
         body = create_request(task, spec, mounts)
         add_privileges(body["HostConfig"], granted(task, self._allowed_privileges))
         self._give_api_socket(task, body)
-        with translated():
-            # Podman would fill in `NAME`, and for `*` everything, from its own environment.
-            if any("=" not in entry for entry in spec.env) and await self._is_podman():
-                body["Env"] = [entry for entry in body["Env"] if "=" in entry]
+        if is_podman:
+            # It would fill in `NAME`, and for `*` everything, from its own environment.
+            body["Env"] = [entry for entry in body["Env"] if "=" in entry]
+            body["Image"] = await self._podman_image(spec.image)
         creates_sources = any(mount.bind_options.createmountpoint for mount in spec.mounts)
         if creates_sources and await self._api_version() < (1, 42):
             body["HostConfig"] = with_legacy_binds(body["HostConfig"])
@@ -214,9 +218,12 @@ class EngineExecutor:
             raise
 
     async def start(self, task: api.Task) -> None:
-        """Start the container."""
+        """Start the container. Raises `TaskFailed` if its image would get more from the host."""
         if info := await self._inspect(task):
             with translated("starting container failed: "):
+                if await self._is_podman():
+                    path = f"/v4.0.0/libpod/images/{segment(info['Image'])}/json"
+                    _check_podman_image(await self._calls().get(path))
                 start = partial(self._calls().post, f"{_path(info)}/start")
                 await self._networks.start(task, await self._spec(task), info, start)
 
@@ -447,7 +454,7 @@ class EngineExecutor:
             found = await self._calls().get("/containers/json", all=True, filters={by: [value]})
             return [one for one in found or [] if isinstance(one, dict)]
 
-    async def _pull(self, spec: api.ContainerSpec) -> str:
+    async def _pull(self, spec: api.ContainerSpec, *, is_podman: bool) -> str:
         """Pull the newest version of the image in `spec`. Returns why that failed, or "".
 
         A failure matters only if the image is missing here: then the engine refuses to create the
@@ -460,12 +467,13 @@ class EngineExecutor:
         try:
             with translated():
                 calls = self._calls()
-                if image.digest and await self._has(calls, image):
+                name = image.full_name if is_podman else image.name
+                if image.digest and await self._has(calls, name + image.suffix):
                     return failure
                 auth = spec.pull_options.registry_auth
                 headers = {"X-Registry-Auth": auth} if auth else {}
                 target = calls.target(
-                    "/images/create", fromImage=image.name, tag=image.digest or image.tag
+                    "/images/create", fromImage=name, tag=image.digest or image.tag
                 )
                 async with aclosing(calls.lines("POST", target, headers)) as lines:
                     async for line in lines:
@@ -477,9 +485,24 @@ class EngineExecutor:
             log.info("pulling %s failed: %s", image, failure)
         return failure
 
-    async def _has(self, calls: JsonClient, image: images.ImageReference) -> bool:
+    async def _podman_image(self, text: str) -> str:
+        """Return a reference with its registry; `localhost` for an image that was only built here.
+
+        Podman takes a short name for any local image whose name ends so, and pulls from its
+        registry. Whoever may run a service could put such an image there.
+        """
+        image = images.pullable(text)
+        if image is None:
+            return text
+        full, built = image.full_name + image.suffix, f"localhost/{image}"
+        with translated():
+            calls = self._calls()
+            is_missing = image.domain == images.HUB and not await self._has(calls, full)
+            return built if is_missing and await self._has(calls, built) else full
+
+    async def _has(self, calls: JsonClient, image: str) -> bool:
         try:
-            await calls.get(f"/images/{segment(str(image))}/json")
+            await calls.get(f"/images/{segment(image)}/json")
         except HTTPError as error:
             if error.status == 404:
                 return False
@@ -515,6 +538,25 @@ def _check_stack(wanted: Json, found: Json | None) -> None:
             f"volume {name} on this node belongs to the stack {other}, not to {own}: choose "
             "another name, or declare it as external"
         )
+
+
+def _check_podman_image(image: Json) -> None:
+    """Refuse an image by which its author would read the host's environment, or control the host.
+
+    This is the image that the container was made from: a tag may have moved since the pull.
+    """
+    for entry in (image.get("Config") or {}).get("Env") or ():
+        if "=" not in entry:  # CVE-2026-57231
+            raise TaskFailed(
+                f"the image's variable {entry[:64]!r} has no value, and Podman would give it the "
+                "host's: build the image without it"
+            )
+    for key in image.get("Annotations") or ():
+        if key.startswith(_RUNTIME_ANNOTATIONS):
+            raise TaskFailed(
+                f"the image has the annotation {key[:64]!r}, which Podman would pass to the "
+                "container runtime on the host: build the image without it"
+            )
 
 
 def _path(container: Json) -> str:

@@ -23,6 +23,8 @@ class TaskEngine(FakeEngine):
     log: bytes = b""
     start_error: str = ""
     is_podman: bool = False
+    podman_image: dict[str, Any] = field(default_factory=dict)
+    """How Podman's own API shows the image of every container."""
     past_events: list[dict[str, Any]] = field(default_factory=list)
     """What the engine remembers; a real one forgets it when it restarts."""
     pulling: asyncio.Event | None = None
@@ -67,6 +69,10 @@ class TaskEngine(FakeEngine):
         self.headers.append(dict(request.headers))
         if path == "/_ping" and self.is_podman:
             return web.Response(headers={"Libpod-API-Version": "4.3.1"})
+        if path.endswith("/libpod/images/1d/json") and self.is_podman:
+            return web.json_response(self.podman_image)
+        if any(path == f"/images/{tag}/json" for one in self.images for tag in one["RepoTags"]):
+            return web.json_response({})
         if path == "/containers/json":
             [(by, [wanted])] = json.loads(request.query["filters"]).items()
             name, _, value = wanted.partition("=")
@@ -103,7 +109,7 @@ class TaskEngine(FakeEngine):
             if response.status == 201:
                 state = {"Status": "created", "ExitCode": 0, "Pid": 0}
                 made = self.container(name)
-                made["State"] = state
+                made["State"], made["Image"] = state, "1d"
                 mode = made["HostConfig"].get("NetworkMode") or "bridge"
                 made["NetworkSettings"] = {"Networks": {mode: {}}}
             return response

@@ -10,6 +10,7 @@ import tempfile
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -18,10 +19,16 @@ from swarmd.base.aio import Tasks
 from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.labels import PRIVILEGES
+from swarmd.cluster.model.networks import ATTACHMENT_LABEL, copy_name
+from swarmd.http.client import UnixClient
+from swarmd.http.jsonclient import JsonClient
 from swarmd.worker.agent import worker as worker_module
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
 from swarmd.worker.executor import EngineExecutor, MemoryFiles, memory
+from swarmd.worker.executor.container import LABEL, TASK_LABEL
+from swarmd.worker.executor.endpoints import Endpoints
+from swarmd.worker.executor.tasknetworks import TaskNetworks
 from tests.harness.fakes.taskengine import TaskEngine
 from tests.harness.waiting import eventually
 
@@ -35,7 +42,7 @@ class Place:
 
     def __init__(self, root: Path, allowed: Sequence[str] = ()) -> None:
         self.engine = TaskEngine("e", socket=str(root / "e.sock"))
-        self.engine.images.append({"RepoTags": ["box:latest"]})
+        self.engine.images.append({"RepoTags": ["box:latest", "docker.io/library/box:latest"]})
         self.memory = Path(tempfile.mkdtemp(dir="/dev/shm"))
         self.found: str | None = self.engine.socket
         self.book = AssignedTasks()
@@ -204,6 +211,66 @@ async def test_podman_is_not_asked_for_its_own_environment(tmp_path: Path, is_po
         place.assign(a_task(env=env))
         await place.reaches(S.RUNNING)
         assert place.engine.container(NAME)["Config"]["Env"] == (env[:2] if is_podman else env)
+
+
+@pytest.mark.parametrize(
+    ("image", "refused"),
+    [
+        ({"Config": {"Env": ["A=1", "*"]}}, "*"),
+        ({"Config": {"Env": ["HOST_TOKEN"]}}, "HOST_TOKEN"),
+        ({"Annotations": {"org.systemd.property.ExecStop": ""}}, "org.systemd.property.ExecStop"),
+        ({"Annotations": {"run.oci.hooks.stdout": "/etc/x"}}, "run.oci.hooks.stdout"),
+        ({"Config": {"Env": ["A="]}, "Annotations": {"org.opencontainers.image.url": ""}}, ""),
+    ],
+)
+async def test_podman_starts_no_image_that_reaches_the_host(
+    tmp_path: Path, image: dict[str, object], refused: str
+) -> None:
+    async with a_place(tmp_path) as place:
+        place.engine.is_podman, place.engine.podman_image = True, image
+        place.assign(a_task())
+        status = await place.reaches(S.FAILED if refused else S.RUNNING)
+        assert refused in status.err
+        assert bool(place.engine.past_events) != bool(refused)
+
+
+@pytest.mark.parametrize(
+    ("is_pullable", "used"), [(True, "docker.io/corp/web:2"), (False, "localhost/corp/web:2")]
+)
+async def test_podman_is_never_given_a_short_name(
+    tmp_path: Path, is_pullable: bool, used: str
+) -> None:
+    """It would take that for `evil.example/corp/web`, if some service has made it pull this."""
+    async with a_place(tmp_path) as place:
+        engine, task = place.engine, a_task()
+        engine.is_podman, engine.pullable = True, is_pullable
+        engine.images.append({"RepoTags": ["localhost/corp/web:2"]})
+        task.spec.container.image = "corp/web:2"
+        place.assign(task)
+        await place.reaches(S.RUNNING)
+        assert engine.container(NAME)["Config"]["Image"] == used
+        assert {q["fromImage"] for q in engine.queries if "tag" in q} == {"docker.io/corp/web"}
+
+
+async def test_label_of_a_tasks_image_takes_no_attachment_away(tmp_path: Path) -> None:
+    async with a_place(tmp_path) as place:
+        network, task_id = api.Network(id="n" * 25, driver_state={"name": "bridge"}), "t" * 25
+        key, name = place.engine.add("own"), f"web.1.{task_id}"
+        own = place.engine.containers[key]
+        own["State"]["Status"] = "running"
+        own["NetworkSettings"]["Networks"] = {copy_name("net", network.id): {}}
+        labels = {TASK_LABEL: task_id, f"{LABEL}.task.name": name, ATTACHMENT_LABEL: key}
+        place.engine.add(name, Labels=labels)
+        attachment = api.Task(id="a1", desired_state=S.RUNNING, networks=[{"network": network}])
+        attachment.spec.attachment.container_id = key
+        calls, sent = JsonClient(UnixClient(place.engine.socket, "engine")), AsyncMock()
+        attacher = TaskNetworks(lambda: calls, Endpoints.without_service()).attachments
+        async with Tasks() as tasks:
+            tasks.spawn(attacher.run(sent), "attacher")
+            attacher.look(attachment)
+            await attacher.settle()
+        assert ("GET", f"/containers/{key}/json") in place.engine.asked
+        sent.assert_not_called()
 
 
 async def test_tasks_this_node_cannot_run_are_rejected(tmp_path: Path) -> None:
