@@ -31,8 +31,11 @@ def base_name(stored: Json) -> str:
 
 def versions_of(name: str, stored: Iterable[Json]) -> list[Json]:
     """Return the versions of `name` among the API's secrets or configs. The newest is the last."""
-    found = [each for each in stored if base_name(each) == name]
-    return sorted(found, key=lambda each: parse_time(each.get("CreatedAt", "")) or 0)
+    return sorted((each for each in stored if base_name(each) == name), key=_created_at)
+
+
+def _created_at(stored: Json) -> float:
+    return parse_time(stored.get("CreatedAt", "")) or 0
 
 
 def stack_of(stored: Json) -> str:
@@ -47,14 +50,16 @@ def named(kind: str, name: str, stored: Sequence[Json]) -> list[Json]:
     the stack, or none, of the oldest version if that has the plain name. Raises CliError if there
     is no such version, and several could be the owner.
     """
-    found = versions_of(name, stored) or [each for each in stored if each["Spec"]["Name"] == name]
+    found = [each for each in stored if name in (base_name(each), each["Spec"]["Name"])]
+    found.sort(key=_created_at)
     owners = {stack_of(each) for each in found}
     if found and found[0]["Spec"]["Name"] == name:
         owners = {stack_of(found[0])}
     if len(owners) > 1:
         names = ", ".join(each["Spec"]["Name"] for each in found)
         raise CliError(f"{kind} {name}: has versions of several stacks. Name one: {names}")
-    return [each for each in found if stack_of(each) in owners]
+    found = [each for each in found if stack_of(each) in owners]
+    return versions_of(name, found) or found
 
 
 def next_version(spec: Json, stored: Sequence[Json]) -> Json:

@@ -56,6 +56,12 @@ def test_an_external_secret_follows_only_its_owner(owners: dict[str, str], expec
     assert used(stack_with(key=EXTERNAL), stored_with(owners)) == [expected]
 
 
+def test_another_stack_cannot_pose_as_the_successor_of_a_named_version() -> None:
+    stored = stored_with({"key.v2": "a", "bait": "b"})
+    stored.files["secret"][1]["Spec"]["Labels"][VERSION_OF_LABEL] = "key.v2"
+    assert used(stack_with(key=EXTERNAL | {"name": "key.v2"}), stored) == ["key.v2"]
+
+
 def test_an_external_secret_without_a_clear_owner_is_refused() -> None:
     stack = stack_with(key=EXTERNAL)
     plan(stack, stored_with({"key.v2": "b", "key.v3": "a"}))

@@ -135,6 +135,7 @@ def test_another_stack_cannot_catch_a_rotation(manager: Daemon, ctl: Ctl) -> Non
     assert uses(manager, "secret", "thief") == {"bait": "bait"}
     ctl(*foreign, "db", "-", stdin="x")  # the name has become free
     assert "Name one" in ctl("secret", "rotate", "db", "-", stdin="three", exit=1).err
+    ctl(*foreign, "-l", "swarmd.version-of=db.v2", "bait2", "-", stdin="x")
     ctl("secret", "rotate", "db.v2", "-", stdin="three")
     assert manager.get("/secrets/db.v3")["Spec"]["Labels"] == {"swarmd.version-of": "db"}
 
