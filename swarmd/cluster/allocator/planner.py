@@ -11,7 +11,7 @@ from functools import partial
 from itertools import islice
 
 from swarmd import api
-from swarmd.base.limits import ENTRY_BYTES_MAX
+from swarmd.base.limits import BATCH_BYTES_MAX, ENTRY_BYTES_MAX
 from swarmd.cluster.allocator.allocations import Allocations, Cursors, is_allocated
 from swarmd.cluster.allocator.ipam import CannotAllocate
 from swarmd.cluster.allocator.networks import allocate, allocation_order, first_ingress, pools_of
@@ -45,6 +45,8 @@ RETRY_SECONDS = 300.0
 # Maximum bytes of an object, so that it fits into an entry of the log. A larger one gets no
 # addresses.
 OBJECT_BYTES_MAX = ENTRY_BYTES_MAX - 512
+# A task also needs space for its node's reports, or it would run without ever being seen to.
+TASK_BYTES_MAX = BATCH_BYTES_MAX - (32 << 10)
 
 
 class Allocator(Planner):
@@ -306,7 +308,7 @@ def _checked(draft: api.Network | api.Service | api.Task | api.Node) -> Update:
     Raises CannotAllocate if the object is too large for a log entry.
     """
     size = draft.ByteSize()
-    if size > OBJECT_BYTES_MAX:
+    if size > (TASK_BYTES_MAX if isinstance(draft, api.Task) else OBJECT_BYTES_MAX):
         raise CannotAllocate(f"the object, of {size} bytes, is too large to be written")
     return Update(draft)
 

@@ -12,7 +12,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
-from swarmd.base.limits import ENTRY_BYTES_MAX
+from swarmd.base.limits import BATCH_BYTES_MAX, ENTRY_BYTES_MAX
 from swarmd.cluster.allocator import Allocator
 from swarmd.cluster.allocator.planner import KEY
 from swarmd.manager.leader.reconciler import Reconciler
@@ -65,6 +65,15 @@ def test_a_node_too_large_for_any_entry_does_not_hold_up_the_others(
     caplog.clear()
     lab.plan()
     assert not caplog.messages, "said once"
+
+
+def test_a_task_too_large_for_its_reports_waits_and_says_why(lab: Lab) -> None:
+    task = api.Task(id="t", desired_state=api.TaskState.RUNNING)
+    task.spec.container.env.append("x" * BATCH_BYTES_MAX)
+    lab.change(lambda tx: tx.create(task))
+    lab.settle()
+    [stored] = lab.store.view().all(api.Task)
+    assert stored.status.state == api.TaskState.NEW and "too large" in stored.status.err
 
 
 def test_a_network_costs_the_same_however_many_there_are(lab: Lab) -> None:
