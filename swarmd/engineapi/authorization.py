@@ -35,6 +35,7 @@ _KINDS: dict[str, ObjectKind[Any]] = {
 }
 _READS = ("Control/Get", "Control/List", "TaskControl/GetStats")
 _ROLLBACK = api.UpdateConfig.FailureAction.ROLLBACK
+_PAUSED = api.UpdateStatus.UpdateState.PAUSED
 
 
 class Forbidden(HTTPError):
@@ -242,7 +243,16 @@ class RestrictedClient:
             spec, prefix = stored.previous_spec, "after the rollback "
         await self.check_service(spec, stored.spec, prefix)
         if _ROLLBACK in (spec.update.failure_action, spec.rollback.failure_action):
-            await self.check_service(stored.spec, stored.spec, "after an automatic rollback ")
+            for former in await self._rollback_targets(stored):
+                await self.check_service(former, stored.spec, "after an automatic rollback ")
+
+    async def _rollback_targets(self, stored: api.Service) -> list[api.ServiceSpec]:
+        """Return the specs that can be the previous one after an update, and can still run."""
+        if stored.update_status.state == _PAUSED and stored.HasField("previous_spec"):
+            kept = stored.previous_spec
+            if len(await self._used_by(kept, None)) == len(_references(kept)):
+                return [stored.spec, kept]
+        return [stored.spec]
 
     async def check_service(
         self, spec: api.ServiceSpec, stored: api.ServiceSpec | None, prefix: str = ""

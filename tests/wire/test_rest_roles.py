@@ -21,6 +21,7 @@ from swarmd.base.labels import NAMESPACE_LABEL
 from swarmd.cluster.access import users
 from swarmd.cluster.access.grants import parse_grant
 from swarmd.cluster.access.principal import Principal, Role
+from swarmd.cluster.store import edit
 from swarmd.engineapi.authentication import acting_as
 from swarmd.engineapi.permissions import RULES, Permission
 from swarmd.http.server import RawServer
@@ -34,6 +35,7 @@ Json = dict[str, Any]
 DATA = base64.b64encode(b"hunter2").decode()
 SOCKET = {"Type": "bind", "Source": "/var/run/docker.sock", "Target": "/var/run/docker.sock"}
 LIMITED = {"swarmd.socket": "viewer"}
+AUTOMATIC: Json = {"UpdateConfig": {"FailureAction": "rollback"}}
 CONSTRAINT = "engine.labels.swarmd.socket-limited==true"
 
 
@@ -533,13 +535,20 @@ async def test_names_of_others_need_a_grant_in_an_own_network_that_others_are_in
         service(**attached("b_net", Aliases=["x"] * 1000)),
         service(**inside(Mounts=[{"Type": "bind", "Source": "/"}] * 1001)),
         service(task={"Placement": {"Constraints": ["node.id!=x"] * 1001}}),
+        service(**logging_to("json-file", tag="x" * 300_000)),
     ],
-    ids=["name", "host name", "aliases", "mounts", "constraints"],
+    ids=["name", "host name", "aliases", "mounts", "constraints", "bytes"],
 )
 async def test_huge_specs_are_refused_before_the_policy_reads_them(
     swarm: Swarm, spec: Json
 ) -> None:
     assert (await swarm.create(await swarm.deployer(), "service", spec)).status == 400
+
+
+async def test_only_admins_create_networks_that_could_fill_a_node_object(swarm: Swarm) -> None:
+    spec = named("a_big", text="x" * 5000) | {"Driver": "overlay"}
+    assert (await swarm.create(await swarm.deployer(), "network", spec)).status == 400
+    await swarm.add("network", spec)
 
 
 async def test_old_api_versions_get_the_same_checks(swarm: Swarm) -> None:
@@ -702,12 +711,39 @@ async def test_rollback_needs_the_rights_of_the_spec_that_returns(swarm: Swarm) 
     assert (
         await swarm.update(swarm.admin, service("a_web", **mounting("/", "bind")))
     ).status == 200
-    automatic = plain | {"UpdateConfig": {"FailureAction": "rollback"}}
+    automatic = plain | AUTOMATIC
     check_refused(await swarm.update(deployer, automatic), "bind:/")
     assert (await swarm.update(deployer, plain)).status == 200
     check_refused(await swarm.update(deployer, plain, "&rollback=previous"), "bind:/")
     assert (await swarm.update(deployer, automatic)).status == 200
     assert (await swarm.update(deployer, automatic, "&rollback=previous")).status == 200
+
+
+def pause_update(swarm: Swarm, name: str) -> None:
+    paused = edit(swarm.stored(name))
+    paused.update_status.state = api.UpdateStatus.UpdateState.PAUSED
+    swarm.harness.committer.write(lambda tx: tx.update(paused))
+
+
+async def test_automatic_rollback_needs_the_rights_of_the_spec_before_a_paused_update(
+    swarm: Swarm,
+) -> None:
+    deployer, automatic = await swarm.deployer(), service("a_web", **AUTOMATIC)
+    await swarm.update(swarm.admin, service("a_web", **using("Secret", "b_key")))
+    assert (await swarm.update(deployer, service("a_web"))).status == 200
+    pause_update(swarm, "a_web")
+    check_refused(await swarm.update(deployer, automatic), "secret:b_key")
+    await swarm.admin.call("DELETE", "/secrets/b_key")  # now that spec cannot return
+    assert (await swarm.update(deployer, automatic)).status == 200
+
+
+async def test_pause_after_the_check_keeps_no_spec_that_was_not_checked(swarm: Swarm) -> None:
+    deployer = await swarm.deployer()
+    await swarm.update(swarm.admin, service("a_web", **mounting("/", "bind")))
+    await swarm.update(deployer, service("a_web"))
+    swarm.harness.committer.before = lambda: pause_update(swarm, "a_web")
+    assert (await swarm.update(deployer, service("a_web", **AUTOMATIC))).status == 200
+    assert not swarm.stored("a_web").previous_spec.task.container.mounts
 
 
 async def test_update_cannot_replace_a_spec_that_was_not_checked(swarm: Swarm) -> None:

@@ -36,6 +36,9 @@ UNPRIVILEGED_PORT_MIN = 1024
 # Of a service that is checked: characters of its name and host name, and the entries of its lists
 # together. The manager's own limits come only after the check.
 NAME_LENGTH_MAX, HOSTNAME_LENGTH_MAX, ENTRIES_MAX = 63, 1024, 1000
+# Services, tasks and nodes contain copies of these specs, and each must fit into one log entry.
+# Else the leader's loops, which serve all stacks, cannot write them.
+SERVICE_BYTES_MAX, NETWORK_BYTES_MAX = 256 << 10, 4 << 10
 
 _RESERVED_LABELS = ("swarmd.", "com.docker.swarm.")
 _SERVICE_LABELS = frozenset(
@@ -169,6 +172,15 @@ def check_size(spec: api.ServiceSpec) -> None:
             f"only admins may give a service more than {ENTRIES_MAX} mounts, networks, aliases, "
             "constraints and platforms"
         )
+    _check_bytes("service", spec, SERVICE_BYTES_MAX)
+
+
+def _check_bytes(kind: str, spec: Spec, bytes_max: int) -> None:
+    if (size := spec.ByteSize()) > bytes_max:
+        raise InvalidArgument(
+            f"the {kind}'s spec has {size} bytes, and only admins may give it more than "
+            f"{bytes_max}: put large data into configs"
+        )
 
 
 def names_may_collide(principal: Principal, spec: Spec, objects: Mapping[str, Usable]) -> bool:
@@ -235,7 +247,11 @@ def check_payload(
 
 
 def check_network(principal: Principal, spec: api.NetworkSpec, facts: Facts) -> list[Need]:
-    """Return what the principal lacks to create a network."""
+    """Return what the principal lacks to create a network.
+
+    Raises `InvalidArgument` for a spec that is too large.
+    """
+    _check_bytes("network", spec, NETWORK_BYTES_MAX)
     if lacking := check_owner(principal, "network", spec.annotations):
         return lacking
     check = _Check(principal, spec.annotations, facts)

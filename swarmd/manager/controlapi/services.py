@@ -113,7 +113,7 @@ class ServiceCalls(ObjectCalls):
             if request.rollback == _PREVIOUS:
                 self._roll_back(tx, service, last)
             else:
-                _roll_forward(service, request.spec, last)
+                _roll_forward(service, request, last)
             store_size(service.spec)
             if schedules.is_scheduled(stored.spec) or schedules.is_scheduled(service.spec):
                 schedules.keep_waiting(service, self.needs.clock.now())
@@ -189,17 +189,19 @@ def _check_update(view: View, stored: api.Service, spec: api.ServiceSpec) -> Non
     validate.check_same_service(present, spec)
 
 
-def _roll_forward(service: api.Service, spec: api.ServiceSpec, last: int) -> None:
-    """Make `spec` the current one, and the current one the previous one.
+def _roll_forward(service: api.Service, request: api.UpdateServiceRequest, last: int) -> None:
+    """Make the request's spec the current one, and the current one the previous one.
 
     The new spec gets the version `last`, which the service had until now. The spec of a paused
-    update has failed, so the one before it stays the one to roll back to.
+    update has failed, so the one before it stays the one to roll back to. That needs a caller who
+    has seen the pause: a deployer's rights are checked against the service as it was read.
     """
     paused = service.update_status.state == api.UpdateStatus.UpdateState.PAUSED
-    if not (paused and service.HasField("previous_spec")):
+    has_seen = request.service_version.index == service.meta.version.index
+    if not (paused and has_seen and service.HasField("previous_spec")):
         service.previous_spec.CopyFrom(service.spec)
         _copy_version(service, "spec_version", service, "previous_spec_version")
-    service.spec.CopyFrom(spec)
+    service.spec.CopyFrom(request.spec)
     service.spec_version.CopyFrom(api.Version(index=last))
     service.ClearField("update_status")
 
