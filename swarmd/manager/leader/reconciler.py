@@ -6,9 +6,9 @@ changed since, and the key is planned again. Many events in a short time lead to
 delays only its own key, but a broken invariant ends everything. Keys are planned in the order in
 which they became dirty.
 
-Planners do not hold each other up: each plans only a few keys in a row, and has its own limit of
-plans in progress. Timers use the monotonic clock, so that nothing is delayed when the wall clock is
-set back.
+Planners do not hold each other up: each plans only a few keys in a row, and has its own limits of
+plans in progress and of changes per second. Timers use the monotonic clock, so that nothing is
+delayed when the wall clock is set back.
 
 Start reading at `Reconciler.run`; `_PlannerQueue` has the state of one planner.
 """
@@ -42,6 +42,7 @@ from swarmd.base.errors import (
     invariant,
 )
 from swarmd.base.limits import WATCH_EVENTS_MAX
+from swarmd.base.ratelimit import TokenBucket
 from swarmd.cluster.planning import (
     CHANGES_PER_PLAN_MAX,
     Change,
@@ -66,6 +67,10 @@ Doer: TypeAlias = Callable[[Any], Awaitable[None]]
 PLANS_IN_FLIGHT_MAX = 256
 # Maximum keys that one planner plans before the other planners and tasks of the loop have a turn.
 KEYS_PER_ITERATION_MAX = 16
+# Changes that one planner makes at once, and per second after that. Each takes about 0.1 ms. gRPC
+# accepts one call in several iterations of the event loop, so while planners keep it busy, only
+# some 20 calls a second get through, and the heartbeats of a large swarm time out.
+CHANGES_BURST, CHANGES_PER_SECOND = 6000, 1000
 # If the wall clock has moved this many seconds more or less than the monotonic clock, it was set.
 # Then every key that waits for a time is planned again. The clocks are compared at least every
 # `CLOCK_CHECK_SECONDS`.
@@ -115,6 +120,7 @@ class _PlannerQueue:
         # longer the more keys were removed before it.
         self.dirty: OrderedDict[Key, None] = OrderedDict()
         self.flying = 0  # number of plans in progress
+        self.changes = TokenBucket(CHANGES_BURST, CHANGES_PER_SECOND)
         self.first = 0.0  # loop seconds: when the oldest dirty key was marked
         self.due = 0.0  # loop seconds: when the dirty keys are planned
 
@@ -328,6 +334,9 @@ class Reconciler:
         for _ in range(min(len(queue.dirty), KEYS_PER_ITERATION_MAX)):
             if queue.flying >= PLANS_IN_FLIGHT_MAX:
                 return  # the end of a plan wakes us
+            if wait := queue.changes.wait_seconds(now):
+                queue.due = now + wait + WAKE_SECONDS_LATE
+                return
             key, _ = queue.dirty.popitem(last=False)
             entry = queue.entry(key)
             if entry.flying:
@@ -360,6 +369,7 @@ class Reconciler:
             return
         if plan.reason:
             log.debug("%s %s: %s", queue.planner.name, key, plan.reason)
+        queue.changes.take(self._now(), amount=len(plan.changes))
         entry.flying = True
         entry.again = len(plan.changes) == CHANGES_PER_PLAN_MAX  # there may be more to do
         queue.flying += 1

@@ -30,7 +30,12 @@ from swarmd.cluster.planning import (
 )
 from swarmd.cluster.store import Action, Event, Store, Transaction, View, edit
 from swarmd.manager.leader.loops import control_loops
-from swarmd.manager.leader.reconciler import CLOCK_CHECK_SECONDS, Reconciler
+from swarmd.manager.leader.reconciler import (
+    CHANGES_BURST,
+    CHANGES_PER_SECOND,
+    CLOCK_CHECK_SECONDS,
+    Reconciler,
+)
 from tests.harness.manager.localstore import LocalCommitter
 from tests.harness.services.planners import StoreCommitter, a_context, store_of
 from tests.harness.virtual import LoopClock, VirtualLoop, run_virtual
@@ -810,6 +815,26 @@ class TestEffects:
                 await assert_at_rest(planner)
 
         run_virtual(main())
+
+
+def test_a_planner_with_endless_work_is_slowed_down_and_others_are_not() -> None:
+    def flood(view: View, key: Key, context: PlanContext) -> Plan:
+        tasks = (api.Task(id=context.new_id()) for _ in range(CHANGES_PER_PLAN_MAX))
+        return Plan(tuple(map(Create, tasks))) if key == "a" else Plan()
+
+    async def script(rig: Rig) -> None:
+        await wait(0.2)
+        early = len(list(rig.store.view().all(api.Task)))
+        assert CHANGES_BURST <= early <= CHANGES_BURST + 2 * CHANGES_PER_PLAN_MAX
+        rig.put("b")
+        await wait(0.05)
+        node = rig.store.view().get(api.Node, "b")
+        assert node is not None and node.status.addr
+        await wait(3)
+        later = len(list(rig.store.view().all(api.Task))) - early
+        assert later == pytest.approx(3 * CHANGES_PER_SECOND, abs=CHANGES_PER_PLAN_MAX)
+
+    with_rig([Scripted(flood), Scripted(address, name="other")], script, nodes=["a"])
 
 
 def test_a_run_is_the_same_every_time() -> None:
