@@ -73,8 +73,9 @@ STOP_SECONDS_MAX = 3600.0
 CREATE_GRACE_SECONDS = 10.0
 # How many past events a Docker Engine keeps.
 EVENTS_KEPT = 256
-# Settings of runc and crun, such as commands that systemd runs on the host.
-_RUNTIME_ANNOTATIONS = ("org.systemd.", "run.oci.")
+# Settings of runc and crun, such as commands that systemd runs on the host, and those of Podman and
+# its hooks, such as a checkpoint that brings its own capabilities (CVE-2026-94603).
+_RUNTIME_ANNOTATIONS = ("org.systemd.", "run.oci.", "io.podman.", "io.containers.")
 
 
 class EngineExecutor:

@@ -220,6 +220,8 @@ async def test_podman_is_not_asked_for_its_own_environment(tmp_path: Path, is_po
         ({"Config": {"Env": ["HOST_TOKEN"]}}, "HOST_TOKEN"),
         ({"Annotations": {"org.systemd.property.ExecStop": ""}}, "org.systemd.property.ExecStop"),
         ({"Annotations": {"run.oci.hooks.stdout": "/etc/x"}}, "run.oci.hooks.stdout"),
+        ({"Annotations": {"io.podman.annotations.checkpoint.runtime.name": "crun"}}, "checkpoint"),
+        ({"Annotations": {"io.containers.trace-syscall": "of:/etc/x"}}, "trace-syscall"),
         ({"Config": {"Env": ["A="]}, "Annotations": {"org.opencontainers.image.url": ""}}, ""),
     ],
 )
