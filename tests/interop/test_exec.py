@@ -124,9 +124,9 @@ def test_a_command_that_leaves_its_input_unread_loses_no_output(lab: Lab) -> Non
 
 
 def test_signals_pass_input_that_the_command_does_not_read(lab: Lab) -> None:
-    script = (
-        "trap 'echo usr1' USR1; trap 'echo int; exit 3' INT; echo up; while :; do sleep 0.1; done"
-    )
+    # It writes nothing as it exits: with input unread, Podman may drop that.
+    traps = "trap 'echo usr1' USR1; trap 'echo int' INT; trap 'exit 3' USR2"
+    script = f"{traps}; echo up; while :; do sleep 0.1; done"
     with (
         open("/dev/zero", "rb") as zeros,
         started(lab, "-i", "web", "sh", "-c", script, stdin=zeros) as process,
@@ -135,7 +135,9 @@ def test_signals_pass_input_that_the_command_does_not_read(lab: Lab) -> None:
         process.send_signal(signal.SIGUSR1)
         assert process.stdout.readline() == b"usr1\n"
         process.send_signal(signal.SIGINT)
-        assert (process.stdout.read(), process.wait(60)) == (b"int\n", 3)
+        assert process.stdout.readline() == b"int\n"
+        process.send_signal(signal.SIGUSR2)
+        assert (process.stdout.read(), process.wait(60)) == (b"", 3)
 
 
 @pytest.mark.parametrize(
