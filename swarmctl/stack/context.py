@@ -8,7 +8,6 @@ from swarmctl.stack.compose import Json, Project
 from swarmctl.stack.keys import Report
 from swarmd.base.labels import NAMESPACE_LABEL
 
-IMAGE_LABEL = "com.docker.stack.image"
 PREDEFINED_NETWORKS = ("bridge", "host")
 
 

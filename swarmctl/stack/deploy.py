@@ -24,12 +24,12 @@ from swarmctl.options import filter_query
 from swarmctl.output import echo, warn
 from swarmctl.progress import ProgressLines
 from swarmctl.stack.compose import Json
-from swarmctl.stack.context import IMAGE_LABEL, PREDEFINED_NETWORKS
+from swarmctl.stack.context import PREDEFINED_NETWORKS
 from swarmctl.stack.convert import Stack
 from swarmctl.stack.plan import Step, Stored, current_version, used_networks
 from swarmctl.stack.readiness import Readiness, State, Status, has_given_up
 from swarmctl.versions import stack_of
-from swarmd.base.labels import NAMESPACE_LABEL
+from swarmd.base.labels import IMAGE_LABEL, NAMESPACE_LABEL
 
 POLL_SECONDS = 0.3
 UPDATE_ATTEMPTS = 5

@@ -16,9 +16,10 @@ from swarmctl import images
 from swarmctl.commands.service.extensions import set_privileges
 from swarmctl.commands.service.spec import capabilities, omit_empty
 from swarmctl.stack.compose import Json, seccomp_path
-from swarmctl.stack.context import IMAGE_LABEL, PREDEFINED_NETWORKS, Context
+from swarmctl.stack.context import PREDEFINED_NETWORKS, Context
 from swarmctl.stack.mounts import file_mode, mounts
 from swarmd.base import labels
+from swarmd.base.labels import IMAGE_LABEL
 from swarmd.gocompat.durations import parse_duration
 from swarmd.gocompat.template import Struct, Template, TemplateError
 

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
 NAMESPACE_LABEL = "com.docker.stack.namespace"  # docker's own: the name of an object's stack
+IMAGE_LABEL = "com.docker.stack.image"  # docker's own: a service's image as its stack file has it
 # With the value "false", a service's tasks see a node's address in place of the client's.
 CLIENT_ADDRESS_LABEL = "swarmd.client-address"
 DEPENDS_ON_LABEL = "swarmd.depends-on"

@@ -267,7 +267,7 @@ class RestrictedClient:
         if not policy.owns(self._principal, spec.annotations):
             return facts
         if isinstance(spec, api.ServiceSpec):
-            facts = Facts(await self._used_by(spec, stored), ports=await self._ports(spec))
+            facts = Facts(await self._used_by(spec, stored), ports=await self._ports(spec, stored))
         if policy.names_may_collide(self._principal, spec, facts.objects):
             services = (await SERVICE.ask(self._control, "List")).services
             listed = await RESOURCE.ask(self._control, "List", filters={"kind": users.EXTENSION})
@@ -291,8 +291,8 @@ class RestrictedClient:
                 break  # the policy refuses the spec, however long its list goes on
         return found
 
-    async def _ports(self, spec: api.ServiceSpec) -> frozenset[int]:
-        """Return the ports of this daemon, of the managers and of the overlay networks."""
+    async def _ports(self, spec: api.ServiceSpec, stored: api.ServiceSpec | None) -> frozenset[int]:
+        """Return the ports of this daemon, the managers, the overlay networks and registries."""
         published = [port for port in spec.endpoint.ports if port.published_port]
         if not published:
             return frozenset()
@@ -300,6 +300,9 @@ class RestrictedClient:
         ports = {*self._context.listen_ports, *(int(end) for end in ends if end.isdecimal())}
         if any(port.protocol == api.PortConfig.Protocol.UDP for port in published):
             ports.add((await self._context.cluster()).VXLANUDPPort)
+        if stored is None or spec.endpoint != stored.endpoint:  # the list is costly
+            services = (await SERVICE.ask(self._control, "List")).services
+            ports |= policy.registry_ports(self._principal, (each.spec for each in services))
         return frozenset(ports)
 
 

@@ -432,6 +432,7 @@ ESCAPES: list[tuple[Json, str]] = [
     (logging_to("", path="/etc/cron.d/x"), "role:admin"),
     (publishing(22), "port:22"),
     (publishing(2377, "host"), "port:2377"),
+    (publishing(5000), "port:5000"),
     (publishing(8443), "port:8443"),
     (publishing(7789, protocol="udp"), "port:7789"),
     (publishing(65536 + 22), "role:admin"),
@@ -761,6 +762,41 @@ async def test_update_cannot_replace_a_spec_that_was_not_checked(swarm: Swarm) -
     assert b" 200 " not in await reader.readline()
     writer.close()
     assert swarm.stored("a_web").spec.annotations.labels[NAMESPACE_LABEL] == "b"
+
+
+async def test_stack_image_label_cannot_pass_off_another_image(swarm: Swarm) -> None:
+    """If the label has the image of its file, an admin's `stack deploy` keeps the stored image."""
+    deployer, key = await swarm.deployer(), "com.docker.stack.image"
+    one, two = (f"@sha256:{digit * 64}" for digit in "12")
+    cases = [
+        ("nginx", f"docker.io/library/nginx:latest{one}", True),
+        (f"nginx:1{one}", f"nginx:1{one}", True),
+        (two[1:], two[1:], True),
+        ("nginx", "evil.example/nginx", False),
+        ("nginx:2", "nginx:1", False),
+        (f"nginx:1{one}", f"nginx:1{two}", False),
+        ("nginx", two[1:], False),
+        (one[1:], two[1:], False),
+    ]
+    for number, (label, image, is_kept) in enumerate(cases):
+        new = service(f"a_{number}", labels={key: label}, **inside(Image=image))
+        assert (await swarm.create(deployer, "service", new)).status == 201
+        assert (await swarm.update(deployer, new | {"Name": "a_web"})).status == 200
+        for name in (new["Name"], "a_web"):
+            assert (key in swarm.stored(name).spec.annotations.labels) == is_kept, (label, image)
+    await swarm.update(swarm.admin, service("a_web", labels={key: "redis"}))
+    assert key in swarm.stored("a_web").spec.annotations.labels
+
+
+async def test_port_from_which_nodes_pull_the_images_of_others_needs_a_grant(swarm: Swarm) -> None:
+    deployer = await swarm.deployer()
+    for port, host in enumerate(("127.0.0.1", "localhost", "[::1]"), 5001):
+        await swarm.add("service", service(f"b_{port}", **inside(Image=f"{host}:{port}/app")))
+        spec = service("a_web", **publishing(port, "host"))
+        check_refused(await swarm.update(deployer, spec), f"port:{port}")
+    await swarm.add("service", service("b_far", **inside(Image="registry.example:5004/app")))
+    await swarm.add("service", service("a_own", **inside(Image="localhost:5004/app")))
+    assert (await swarm.update(deployer, service("a_web", **publishing(5004)))).status == 200
 
 
 @pytest.mark.parametrize("query", ["", "&registryAuthFrom=previous-spec"])

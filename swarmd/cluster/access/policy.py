@@ -32,6 +32,8 @@ Spec: TypeAlias = api.ServiceSpec | api.NetworkSpec | api.SecretSpec | api.Confi
 ADMIN = "role:admin"
 # Docker's API, the managers' port, gossip and VXLAN.
 SWARM_PORTS = frozenset((2375, 2376, 2377, 4789, 7946))
+# Engines pull from loopback without TLS, so whoever has a registry's port there chooses the images.
+REGISTRY_PORT = 5000
 UNPRIVILEGED_PORT_MIN = 1024
 # Of a service that is checked: characters of its name and host name, and the entries of its lists
 # together. The manager's own limits come only after the check.
@@ -99,6 +101,7 @@ _LOG_OPTIONS = frozenset(
 )
 _NETWORK_OPTIONS = frozenset(("encrypted", "com.docker.network.driver.mtu"))
 _TMPFS_OPTIONS = re.compile(r'|null|\[(\["(no)?exec"\],?)*\]')
+_LOOPBACK_IMAGE = re.compile(r"(?:localhost|127\.[0-9.]+|\[[0:]+1\]):([0-9]{1,5})/", re.IGNORECASE)
 _VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
 # Podman joins the parts of a mount with commas, and splits them again.
 _SEPARATOR = re.compile(r'[,"\n]|\{\{')
@@ -126,7 +129,7 @@ class Facts(Struct, frozen=True):
     stacks: frozenset[str] = frozenset()
     """Further stacks, which may have no service yet. May be left out like `services`."""
     ports: frozenset[int] = frozenset()
-    """The ports that the swarm itself uses besides `SWARM_PORTS`."""
+    """The ports that the swarm itself uses besides `SWARM_PORTS`, and `registry_ports`."""
 
 
 def stack_of(annotations: api.Annotations) -> str:
@@ -155,6 +158,13 @@ def check_owner(principal: Principal, kind: str, annotations: api.Annotations) -
         return [Need(f"stack:{stack}", f"{kind} {annotations.name} is in the stack {stack}")]
     reason = f"{kind} {annotations.name} is in no stack: it has no label {NAMESPACE_LABEL}"
     return [Need(ADMIN, reason)]
+
+
+def registry_ports(principal: Principal, services: Iterable[api.ServiceSpec]) -> set[int]:
+    """Return the ports on loopback from which nodes pull the images of others' services."""
+    foreign = (each for each in services if not owns(principal, each.annotations))
+    matches = (_LOOPBACK_IMAGE.match(each.task.container.image) for each in foreign)
+    return {int(found[1]) for found in matches if found}
 
 
 def check_size(spec: api.ServiceSpec) -> None:
@@ -474,10 +484,11 @@ def _volume_driver(driver: api.Driver) -> Iterator[Need]:
 
 def _ports(endpoint: api.EndpointSpec, reserved: frozenset[int]) -> Iterator[Need]:
     """A published port takes the traffic of whatever listens on it on the hosts."""
+    reserved = reserved | SWARM_PORTS | {REGISTRY_PORT}
     for number in (port.published_port for port in endpoint.ports):
         if number > 65535:  # nodes would cut it to 16 bits
             yield Need(ADMIN, f"it publishes {number}, which is no port")
-        elif 0 < number < UNPRIVILEGED_PORT_MIN or number in SWARM_PORTS or number in reserved:
+        elif 0 < number < UNPRIVILEGED_PORT_MIN or number in reserved:
             yield Need(f"port:{number}", f"it publishes the port {number}")
 
 

@@ -8,6 +8,7 @@ from swarmd import api
 from swarmd.base import images
 from swarmd.base.entropy import base36
 from swarmd.base.errors import NotFound, SwarmError
+from swarmd.base.labels import IMAGE_LABEL
 from swarmd.cluster.access.principal import Role
 from swarmd.cluster.model.tasksocket import apply_socket_label, check_socket_label
 from swarmd.engineapi.call import RestCall, Subject, subject_of
@@ -116,6 +117,7 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     spec = service_spec(fields, call.version, spare_name)
     call.subject = Subject("service", name=spec.annotations.name)
     _limit_socket(spec, None)
+    _drop_false_image_label(call, spec)
     await _resolve_networks(context, control, spec)
     auth = call.request.headers.get(AUTH_HEADER, "")
     if auth:
@@ -134,6 +136,21 @@ def _limit_socket(spec: api.ServiceSpec, stored: api.ServiceSpec | None) -> None
     """This is not left to the leader, which may be a stock manager."""
     apply_socket_label(spec, stored)
     check_socket_label(spec)
+
+
+def _drop_false_image_label(call: RestCall, spec: api.ServiceSpec) -> None:
+    """Keep a deployer's `IMAGE_LABEL` only if it names the spec's image, with or without a digest.
+
+    Where the label has the image of its file, `stack deploy` keeps the stored image. So an admin
+    would give its binds, secrets and registry password to an image that the deployer chose. This is
+    no error, because `service update --image` sends the old label back.
+    """
+    labels, text = spec.annotations.labels, spec.task.container.image
+    if call.principal.role is Role.ADMIN or labels.get(IMAGE_LABEL, text) == text:
+        return
+    image = images.pullable(text)
+    if not image or images.pullable(labels[IMAGE_LABEL]) not in (image, image._replace(digest="")):
+        del labels[IMAGE_LABEL]
 
 
 async def _pin(context: Context, call: RestCall, spec: api.ServiceSpec) -> list[str]:
@@ -200,6 +217,7 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     service = call.target or await find(control, SERVICE, call.ident)
     call.subject = subject_of(service)
     _limit_socket(spec, service.spec)
+    _drop_false_image_label(call, spec)
     _carry_auth(call, spec, service)
     warnings = [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
     request = api.UpdateServiceRequest(
