@@ -30,9 +30,9 @@ def lan() -> Iterator[Lan]:
 
 
 def peers(manager: Swarmd) -> dict[str, str]:
-    """Return host names and states in the gossip cluster."""
-    shown = manager.ctl("network", "peers", "--format", "{{.Hostname}}={{.State}}").stdout
-    return dict(line.split("=") for line in shown.split())
+    """Return host names and states in the gossip cluster; none before the network service runs."""
+    shown = manager.ctl("network", "peers", "--format", "{{.Hostname}}={{.State}}", check=False)
+    return dict(line.split("=") for line in shown.stdout.split())
 
 
 def warnings(manager: Swarmd) -> str:

@@ -38,6 +38,6 @@ def test_a_swarm_of_hosts_with_nothing_but_ipv6() -> None:
             peers = ("network", "peers", "--format", "{{.Hostname}}={{.State}}")
             wait_until(
                 "the managers gossip",
-                lambda: second.ctl(*peers).stdout.split() == ["m1=alive", "m2=alive"],
+                lambda: second.ctl(*peers, check=False).stdout.split() == ["m1=alive", "m2=alive"],
                 30,
             )

@@ -15,6 +15,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -103,8 +104,9 @@ def test_a_stock_worker_that_came_before_the_managers_gossip_port_is_contacted(l
         ["iptables", "-A", "INPUT", "-p", "tcp", "--dport", "7946", "-j", "REJECT"]
     )
     lab.stock("s")
-    peers = ("network", "peers")
-    wait_until("it is in the gossip", lambda: lab.nodes["s"].ip in manager.ctl(*peers).stdout, 30)
+    # The command fails until the manager's network service has started.
+    peers = partial(manager.ctl, "network", "peers", check=False)
+    wait_until("it is in the gossip", lambda: lab.nodes["s"].ip in peers().stdout, 30)
 
 
 def test_stack_files_under_a_stock_leader(lab: Lab) -> None:
