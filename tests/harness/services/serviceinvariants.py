@@ -67,6 +67,7 @@ class Invariants:
         claimed: set[Claim] = set()
         places: dict[tuple[str, int, str], api.Task] = {}
         assigned: list[api.Task] = []
+        changed = {event.object.id for event in batch.events}
         for event in batch.events:
             claimed.update(self._recount(event))
             new, old = event.object, event.old
@@ -77,7 +78,7 @@ class Invariants:
                 if before.status.state < _State.RUNNING == new.status.state:
                     self._started[new.id] = self._swarm.clock.now()
                 if not before.id:
-                    self._check_new(view, new, batch)
+                    self._check_new(view, new, changed)
                 elif is_wanted(before) and not is_wanted(new):
                     self._check_stop(view, new)
                 places[new.service_id, new.slot, new.node_id] = new
@@ -88,7 +89,6 @@ class Invariants:
             raise Broken(f"given twice: {twice}")
         for task in places.values():
             self._check_place(view, task)
-        changed = {event.object.id for event in batch.events if isinstance(event.object, api.Node)}
         for task in assigned:
             self._check_node(view, task)
             if task.node_id not in changed and not _takes_tasks(view.get(api.Node, task.node_id)):
@@ -117,7 +117,7 @@ class Invariants:
         if len(running) > 1:
             raise Broken(f"{running} run in one place of {service.spec.annotations.name}")
 
-    def _check_new(self, view: View, task: api.Task, batch: Batch) -> None:
+    def _check_new(self, view: View, task: api.Task, changed: set[str]) -> None:
         """Check that a new task is no surplus, and no restart beyond the allowed attempts."""
         service = view.get(api.Service, task.service_id)
         if service is None:
@@ -128,7 +128,6 @@ class Invariants:
         if not is_job(service) and len(wanted) > 1 + bool(beside):
             raise Broken(f"{wanted} are wanted in one place of {service.spec.annotations.name}")
         place = (service.id, task.slot, task.node_id)
-        changed = {event.object.id for event in batch.events}
         series = (task.spec_version, task.job_iteration)
         waits = task.desired_state == _State.READY and moves.origin_of(task) is None
         is_restart = waits and any(
