@@ -136,3 +136,19 @@ def test_volume_that_another_stack_has_left_is_not_mounted(ci: Pipeline) -> None
     error = wait_until("it is rejected", lambda: ci.lab.error_of("shop_thief", "rejected"), 60)
     ci.docker("service", "rm", "shop_thief")
     assert "belongs to the stack shop_eu" in error
+
+
+def test_volume_that_an_admins_service_has_bound_to_the_host_is_not_mounted(
+    ci: Pipeline, tmp_path: Path
+) -> None:
+    label = "com.docker.stack.namespace=shop"
+    mount = f"--mount=src=shop_host,dst=/x,volume-label={label}"
+    bind = f"volume-opt=type=none,volume-opt=o=bind,volume-opt=device={tmp_path}"
+    ci.lab.service("shop_mon", f"--label={label}", f"{mount},{bind},ro", script="sleep 9999")
+    ci.lab.wait_running("shop_mon")
+    options = ("-d", "--no-resolve-image", "--restart-condition=none", f"--label={label}")
+    ci.docker("service", "create", *options, mount, "--name=shop_in", "busybox", "touch", "/x/in")
+    error = wait_until("it is rejected", lambda: ci.lab.error_of("shop_in", "rejected"), 60)
+    ci.docker("service", "rm", "shop_in", "shop_mon")
+    assert f"was made for the device {tmp_path}" in error
+    assert not (tmp_path / "in").exists()

@@ -379,10 +379,10 @@ class _Check:
             yield from foreign
         elif rivals := [each for each in self._claiming(name) if self._is_mounted_by(each, name)]:
             yield Need(right, f"the stack {rivals[0]} uses the volume {name}")
-        elif name.count("_") > 1 and mount.volume_options.labels.get(NAMESPACE_LABEL) != own:
-            # With the label, a node can tell it from what a removed stack has left there.
-            label = f"{NAMESPACE_LABEL}={own}"
-            yield Need(right, f"volume {name} may be another stack's: it lacks the label {label}")
+        elif mount.volume_options.labels.get(NAMESPACE_LABEL) != own:
+            # With the label, a node checks what an admin or another stack has left under the name.
+            option = f"volume-label={NAMESPACE_LABEL}={own}"
+            yield Need(right, f"volume {name} is external: its mount lacks {option}")
 
     def _is_mounted_by(self, stack: str, volume: str) -> bool:
         return any(

@@ -206,7 +206,8 @@ class EngineExecutor:
         try:
             with translated():
                 for volume in volume_requests(spec):
-                    _check_stack(volume, await self._calls().post("/volumes/create", volume))
+                    found = await self._calls().post("/volumes/create", volume)
+                    _check_stack_volume(volume, found or {})
                 async with self._networks.prepared(task, spec) as endpoints:
                     creation = self._create(task, with_networks(body, endpoints))
                     await uninterrupted(creation, CREATE_GRACE_SECONDS)
@@ -530,10 +531,20 @@ class EngineConflict(TaskFailed):
 _KINDS = {404: ContainerNotFound, 409: EngineConflict}
 
 
-def _check_stack(wanted: Json, found: Json | None) -> None:
-    """Refuse the volume `b_c` of the stack `a` if it exists as `c` of the stack `a_b`, or so."""
+def _check_stack_volume(wanted: Json, found: Json) -> None:
+    """Refuse a volume that a stack declares, if the one of that name would give the task more.
+
+    The engine keeps a volume as it was first made, which managers do not know. It can be `c` of the
+    stack `a_b` in place of `b_c` of `a`, or bind a host path for an admin's service.
+    """
     name = wanted["Name"]
-    own, other = ((each.get("Labels") or {}).get(NAMESPACE_LABEL) for each in (wanted, found or {}))
+    own, other = ((each.get("Labels") or {}).get(NAMESPACE_LABEL) for each in (wanted, found))
+    device = (found.get("Options") or {}).get("device")
+    if own and other and device and not wanted["DriverOpts"]:
+        raise TaskFailed(
+            f"volume {name} on this node was made for the device {device}, but the service asks "
+            "for a plain one: give it the same options, declare it as external, or remove it here"
+        )
     if own and other and own != other and all(name.startswith(f"{s}_") for s in (own, other)):
         raise TaskFailed(
             f"volume {name} on this node belongs to the stack {other}, not to {own}: choose "
