@@ -40,7 +40,7 @@ class Size:
 
     `replicas`: maximum of a service. `global_share`: share of the services with a task on each
     node, `job_share`: of jobs. `at_once`: number of nodes that one fault affects. Twice as many are
-    certain to work at the end.
+    certain to work at the end. `cpus`: processors of a node, which has as many GiB of memory.
 
     `bad`: share of tasks that fail or end by themselves. `strict`: whether the store looks
     for objects that were edited in place, which takes long in large swarms. `moves`: whether
@@ -52,6 +52,7 @@ class Size:
     replicas: int = 12
     steps: int = 40
     at_once: int = 1
+    cpus: int = 8
     global_share: float = 0.2
     job_share: float = 0.15
     parallelism: int = 3
@@ -85,6 +86,7 @@ LARGE = Size(
     replicas=200,
     steps=60,
     at_once=50,
+    cpus=40,  # the tasks reserve about 2,500 GiB, and must fit on the 100 nodes that are left
     global_share=0.01,
     job_share=0.01,
     parallelism=20,
@@ -170,8 +172,8 @@ class _World:
         for number in range(self._size.nodes):
             node = api.Node(id=f"n{number}", role=api.NodeRole.WORKER)
             node.description.hostname = node.id
-            node.description.resources.nano_cpus = 8 * 10**9
-            node.description.resources.memory_bytes = 8 << 30
+            node.description.resources.nano_cpus = self._size.cpus * 10**9
+            node.description.resources.memory_bytes = self._size.cpus << 30
             node.description.engine.plugins.add(type="Network", name="overlay")
             node.spec.annotations.labels["zone"] = str(number % 2)
             await self._swarm.add_node(node, node.id)
