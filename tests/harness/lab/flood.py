@@ -15,6 +15,7 @@ from tests.harness.fakes import h2peer
 
 ROOT_CALL = "CA/GetRootCACertificate"
 LARGE_BYTES = 127 << 10
+CONNECT_SECONDS_MAX = 20.0
 
 
 def client_hello() -> bytes:
@@ -57,7 +58,10 @@ ATTACKS: dict[str, tuple[int, bool, Callable[[], bytes]]] = {
 
 
 async def flood(attack: str, ip: str, port: int, seconds: float) -> int:
-    """Attack for `seconds`, reading nothing. Returns how many connections have sent their data."""
+    """Attack, reading nothing. Returns how many connections have sent their data.
+
+    `seconds` count from the first that has, since a busy machine can take long to connect.
+    """
     assert ipaddress.ip_address(ip).is_loopback
     raise_limit()
     count, with_tls, make = ATTACKS[attack]
@@ -74,13 +78,15 @@ async def flood(attack: str, ip: str, port: int, seconds: float) -> int:
                         transport.pause_reading()
                         transport.write(data)
                         sent += 1
+                        if sent == 1:
+                            end.reschedule(loop.time() + seconds)
                     await asyncio.sleep(2)
                 finally:
                     transport.abort()
             await asyncio.sleep(0.1)
 
     with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(seconds), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(CONNECT_SECONDS_MAX) as end, asyncio.TaskGroup() as group:
             for _ in range(count):
                 group.create_task(again_and_again())
     return sent
