@@ -77,7 +77,7 @@ check: setup ## Format, lint, types, import contracts, wire facts, generated cod
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	$(BIN)/python tests/wire/facts/check_wire.py proto --strict
-	$(BIN)/pytest -q tests/tidy
+	$(BIN)/pytest -q -n auto tests/tidy
 
 # One more than there are processors, since tests with real engines mostly wait.
 WORKERS ?= $(shell expr $$(nproc) + 1)
