@@ -46,13 +46,14 @@ async def listen_unix(
     `OSError` if another process listens there.
     """
     _remove_stale(path)
-    before = os.umask(0o177)
+    before = os.umask(0o077)  # also holds for the directories that other threads make meanwhile
     try:
         server = await asyncio.get_running_loop().create_unix_server(factory, path, backlog=backlog)
     finally:
         os.umask(before)
     stack.callback(_remove_own, path, os.stat(path).st_ino)
     stack.callback(server.close)
+    os.chmod(path, 0o600)
 
 
 def _remove_own(path: str, inode: int) -> None:
