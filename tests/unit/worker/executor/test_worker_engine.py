@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 import stat
 import struct
@@ -364,7 +365,7 @@ async def test_a_task_that_the_manager_gave_up_is_stopped(tmp_path: Path, restar
 async def test_secrets_lie_in_memory_and_go_with_the_task(tmp_path: Path) -> None:
     async with a_place(tmp_path) as place:
         spec = api.ContainerSpec()
-        file = api.FileTarget(name="word", uid="0", gid="0", mode=0o440)
+        file = api.FileTarget(name="word", uid=str(os.getuid()), gid=str(os.getgid()), mode=0o440)
         spec.secrets.add(secret_id="x", secret_name="word", file=file)
         spec.configs.add(config_id="y", file=api.FileTarget(name="page", mode=0o444))
         secret = api.Secret(id="x", spec=api.SecretSpec(data=b"hush\xff"))
