@@ -35,8 +35,9 @@ _HARMLESS_BYTES = 100
 # Numbers in TLS: of records, and of messages of the handshake.
 _HANDSHAKE, _ENCRYPTED = 22, 23
 _HELLO, _CERTIFICATE, _KEY_EXCHANGE, _FINISHED, _COMPRESSED_CERTIFICATE = 1, 11, 16, 20, 25
-# OpenSSL's option SSL_OP_NO_RX_CERTIFICATE_COMPRESSION, which Python does not name.
-_NO_COMPRESSED_CERTIFICATES = 1 << 34
+# The option SSL_OP_NO_RX_CERTIFICATE_COMPRESSION of OpenSSL 3.2 and later, which Python does not
+# name. Without it a client may compress its certificates, and they could not be checked here.
+_NO_COMPRESSED_CERTIFICATES = 1 << 33
 # Begins the object identifiers of all kinds of field (1.2.840.10045.1). Only the description of a
 # curve names one. It has no other encoding, so the certificates need not be parsed.
 _FIELD_TYPE = bytes.fromhex("2a8648ce3d01")
