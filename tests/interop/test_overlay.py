@@ -66,6 +66,19 @@ def test_a_virtual_ip_leads_to_the_tasks_on_all_kinds_of_node(lab: Lab, name: st
     wait_until("all respond", lambda: set(lab.inside("w", "web", script).stdout.split()) == wanted)
 
 
+def test_a_task_in_two_networks_is_reached_in_both(lab: Lab) -> None:
+    """Engine 28 draws a random MAC address, which no peer knows, unless it gets one at creation."""
+    lab.service("both", "--network=back", "--network=edge", "--hostname=both", on="w")
+    lab.wait_running("both")
+
+    def responds(network: str) -> bool:
+        client = ("busybox", "sh", "-c", "timeout 3 wget -qO- both || true")
+        return lab.manager.docker("run", "--rm", f"--network={network}", *client).stdout == "both\n"
+
+    wait_until("it responds in both", lambda: responds("back") and responds("edge"))
+    lab.manager.docker("service", "rm", "both")
+
+
 def test_a_stock_task_reaches_ours_by_its_host_name(lab: Lab) -> None:
     script = "timeout 3 wget -qO- w-task"
     wait_until("it responds", lambda: lab.inside("s", "web", script).stdout == "w-task\n")

@@ -209,8 +209,11 @@ class EngineExecutor:
                     found = await self._calls().post("/volumes/create", volume)
                     _check_stack_volume(volume, found or {})
                 async with self._networks.prepared(task, spec) as endpoints:
-                    creation = self._create(task, with_networks(body, endpoints))
-                    await uninterrupted(creation, CREATE_GRACE_SECONDS)
+                    # Older engines accept only one network here. Newer ones must get all: before
+                    # API 1.54 they ignore the MAC address when a network is connected later.
+                    connect_all = await self._api_version() >= (1, 44)
+                    body = with_networks(body, endpoints, connect_all=connect_all)
+                    await uninterrupted(self._create(task, body), CREATE_GRACE_SECONDS)
         except EngineConflict:
             if await self._inspect(task) is None:
                 raise  # the name belongs to another container

@@ -71,19 +71,23 @@ def overlay_endpoints(
     return found
 
 
-def with_networks(body: Json, endpoints: Sequence[LocalEndpoint]) -> Json:
-    """Return the body of POST /containers/create for a container in the first of `endpoints`.
+def with_networks(
+    body: Json, endpoints: Sequence[LocalEndpoint], *, connect_all: bool = False
+) -> Json:
+    """Return the body of POST /containers/create for a container in the networks of `endpoints`.
 
-    Older engines take no more; the others are connected before the start. With an overlay network
-    the network service resolves names and publishes ports.
+    Without `connect_all` it names only the first, and the others must be connected before the
+    start. With an overlay network the network service resolves names and publishes ports.
     """
     if not endpoints:
         return body
     first = endpoints[0]
     host = (body.get("HostConfig") or {}) | {"NetworkMode": first.name}
     body = body | {"HostConfig": host}
-    if first.settings:
-        body["NetworkingConfig"] = {"EndpointsConfig": {first.name: first.settings}}
+    named = endpoints if connect_all else [first]
+    if len(named) > 1 or first.settings:
+        configs = {endpoint.name: endpoint.settings for endpoint in named}
+        body["NetworkingConfig"] = {"EndpointsConfig": configs}
     if gateways := [one.interface.gateway for one in endpoints if one.interface]:
         host |= {"Dns": [str(gateways[0])], "PortBindings": {}}
         options = host.get("DnsOptions") or []
