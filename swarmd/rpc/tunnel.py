@@ -90,7 +90,9 @@ class Tunnel:
             tunnel = cls(connection, sock)
             undo.callback(tunnel.close)
             loop = asyncio.get_running_loop()
-            tunnel._listener = await loop.create_unix_server(tunnel._accept, sock=sock, backlog=1)
+            # Since Python 3.13, `create_unix_server` examines the path that the socket was bound
+            # to. That path leads through a closed descriptor, which any thread may have reused.
+            tunnel._listener = await loop.create_server(tunnel._accept, sock=sock, backlog=1)
             undo.pop_all()
         return tunnel
 

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import re
 import socket
 import subprocess
 import threading
+from collections.abc import Callable, Coroutine
 from pathlib import Path
+from typing import Any
 
 import pytest
 import uvloop
@@ -87,6 +90,31 @@ def test_calls_go_on_while_the_process_starts_children() -> None:
                 await beat
 
     uvloop.run(work())
+
+
+@pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def test_a_tunnel_opens_while_other_threads_reuse_descriptors(
+    run: Callable[[Coroutine[Any, Any, None]], None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """gRPC's threads open files at any time, and get the lowest free descriptor."""
+
+    def bind_then_open_files(bind: Callable[[str], object]) -> relay.PrivateSocket:
+        private = relay.PrivateSocket(bind)
+        for _ in range(4):
+            files.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+        return private
+
+    async def work() -> None:
+        root = Root()
+        async with (
+            serving(dummy_services([]), root.issue("m1", "swarm-manager")) as server,
+            dialled(server, root.issue("w1")) as client,
+        ):
+            await client.unary("Dispatcher/Heartbeat", HEARTBEAT, timeout=10)
+
+    monkeypatch.setattr("swarmd.rpc.tunnel.PrivateSocket", bind_then_open_files)
+    with contextlib.ExitStack() as files:
+        run(work())
 
 
 async def test_a_tunnel_has_no_name_on_the_host() -> None:
