@@ -24,6 +24,7 @@ import aiohttp
 from swarmd.base.images import HUB, ImageReference
 from swarmd.engineapi.errors import HTTPError, unavailable
 from swarmd.http.origin import is_loopback
+from swarmd.net.tls import system_trust_context
 
 Json = dict[str, Any]
 
@@ -91,8 +92,9 @@ async def describe(image: ImageReference, auth: Mapping[str, str]) -> Json:
     host = _HUB_HOST if image.domain == HUB else image.domain
     limit = aiohttp.ClientTimeout(total=None)
     agent = {"User-Agent": "swarmd"}
+    connector = aiohttp.TCPConnector(ssl=system_trust_context())
     try:
-        async with aiohttp.ClientSession(timeout=limit, headers=agent) as http:
+        async with aiohttp.ClientSession(connector=connector, timeout=limit, headers=agent) as http:
             return await _Repository(http, host, image.path, auth).describe(image.tagged())
     except (aiohttp.ClientError, OSError, ValueError, RecursionError) as error:
         # The error's text is not used: it may contain addresses with tokens.

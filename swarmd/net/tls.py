@@ -1,4 +1,4 @@
-"""The TLS settings that all listeners share, and the size of a TLS record."""
+"""The TLS settings that listeners and clients share, and the size of a TLS record."""
 
 from __future__ import annotations
 
@@ -26,6 +26,17 @@ def new_context(protocol: int) -> ssl.SSLContext:
         # A ticket holds the client's certificate, and may not fit into its next first message.
         context.options |= ssl.OP_NO_TICKET
         context.num_tickets = 0
+    return context
+
+
+def system_trust_context() -> ssl.SSLContext:
+    """Return a client context that trusts the system's root certificates, as Go programs do.
+
+    Since Python 3.13 the default context refuses certificates without certain extensions. A private
+    CA made with `openssl req -x509` lacks one of them, and Docker accepts such a CA.
+    """
+    context = ssl.create_default_context()
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 import ssl
 from base64 import urlsafe_b64encode
 from pathlib import Path
@@ -122,12 +123,11 @@ async def test_a_slow_registry_does_not_delay_a_service(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(distribution, "LOOKUP_SECONDS_MAX", 0.05)
-    listener = await asyncio.start_server(lambda _reader, _writer: asyncio.sleep(60), "127.0.0.1")
-    host, port = listener.sockets[0].getsockname()
-    async with serving(tmp_path) as rest:
-        status, found = await ask(rest, f"{host}:{port}/box", {})
-        assert (status, found["message"].split(" has")[0]) == (503, "no registry")
-    listener.close()
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        host, port = silent.getsockname()
+        async with serving(tmp_path) as rest:
+            status, found = await ask(rest, f"{host}:{port}/box", {})
+    assert (status, found["message"].split(" has")[0]) == (503, "no registry")
 
 
 async def test_old_clients_get_services_with_a_digest(tmp_path: Path) -> None:

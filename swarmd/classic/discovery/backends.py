@@ -29,6 +29,7 @@ from swarmd.classic.discovery.entries import (
 )
 from swarmd.http.client import Head, TcpClient
 from swarmd.http.errors import HTTPError
+from swarmd.net.tls import system_trust_context
 
 log = logging.getLogger("classic")
 
@@ -210,10 +211,7 @@ def hub_for(base: str, settings: DiscoverySettings) -> HubClient:
         return HubClient(base, None)
     if "://" not in base:
         base = f"https://{base}"
-    context = ssl.create_default_context()
-    # Since Python 3.13 the default refuses certificates as openssl makes them, which other clients
-    # accept.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context = system_trust_context()
     if settings.ca_file:
         try:
             context.load_verify_locations(Path(settings.ca_file))
