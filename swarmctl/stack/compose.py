@@ -136,6 +136,7 @@ def load(source: Source, name: str = "", *, find_relative_binds: bool = False) -
         plain = re.sub(r"[^a-z0-9_-]", "", name.lower()).lstrip("_-") or "stack"
         arguments.append(f"--project-name={plain}")
     model = parse_model(run_config(arguments, source.stdin, "--format=json"))
+    _complete_bind_options(model)
     relative = {}
     if find_relative_binds and (binds := dict(_binds(model))):
         options = ("--format=json", "--no-path-resolution", "--no-env-resolution")
@@ -151,6 +152,23 @@ def load(source: Source, name: str = "", *, find_relative_binds: bool = False) -
         }
     contents = dict(_contents(model, source, arguments))
     return Project(name or model["name"], model, contents, relative)
+
+
+def _complete_bind_options(model: Json) -> None:
+    """Write `create_host_path` into the options of each bind for which Compose has left it out.
+
+    Compose 2 leaves out the value false, and Compose 5 the value true. Not every build knows its
+    version, so Compose is asked to print a short-form bind, for which the value is true.
+    """
+    services = (model.get("services") or {}).values()
+    mounts = (mount for service in services for mount in service.get("volumes") or ())
+    binds = [mount["bind"] for mount in mounts if "bind" in mount]
+    if incomplete := [bind for bind in binds if "create_host_path" not in bind]:
+        probe = {"services": {"a": {"image": "a", "volumes": ["/a:/a"]}}}
+        arguments = ["--file=-", f"--env-file={os.devnull}", "--project-name=probe"]
+        text = run_config(arguments, json.dumps(probe).encode(), show_warnings=False)
+        for bind in incomplete:
+            bind["create_host_path"] = "create_host_path" not in text
 
 
 def _binds(model: Json) -> Iterator[tuple[tuple[str, str], str]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import copy
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -16,7 +17,7 @@ from swarmctl.stack import compose, keys
 from swarmctl.stack.checks import check_stack
 from swarmctl.stack.compose import Json, Project, Source
 from swarmctl.stack.convert import Stack, convert
-from tests.harness.lab.compose import FIXTURES, require_compose
+from tests.harness.lab.compose import FIXTURES, is_compose_older, require_compose
 
 FOLDER = FIXTURES / "compose"
 MODEL = compose.parse_model((FOLDER / "everything.json").read_text())
@@ -170,11 +171,49 @@ def test_a_relative_bind_among_several_hosts_is_explained(exists: bool) -> None:
     assert ("BindOptions" in at(stack.services, f"web/{CONTAINER}/Mounts/3")) != exists
 
 
-def test_the_recording_is_what_compose_says() -> None:
+# What older versions of Compose refuse or drop: a version that has it, a pattern for its text in
+# everything.yaml, and its key in the recording.
+NEWER_KEYS = [
+    ((2, 40), r", labels: \{a: b\}(?=\}\}\n)", "services.web.volumes.*.volume.labels"),
+    ((2, 40), r" recursive: disabled,", "services.web.volumes.*.bind.recursive"),
+    ((2, 40), r", driver_opts: \{color: red\}", "services.web.networks.back.driver_opts"),
+    ((2, 40), r"    gpus:\n.*\n.*\n", "services.agent.gpus"),
+    ((2, 40), r"    credential_spec: \{config: account\}\n", "services.web.credential_spec"),
+    ((2, 40), r"  account: .*\n", "configs.account"),
+    ((5, 5), r"      options: \{a: b\}\n", "networks.back.ipam.options"),
+]
+
+
+def test_the_recording_is_what_compose_says(tmp_path: Path) -> None:
     require_compose()
-    arguments = [f"--file={FOLDER}/everything.yaml", "--all-resources"]
-    text = compose.run_config(arguments, b"", "--format=json", "--no-path-resolution")
-    assert converted(compose.parse_model(text)) == converted(MODEL)
+    text, recorded = (FOLDER / "everything.yaml").read_text(), copy.deepcopy(MODEL)
+    for version, pattern, key in NEWER_KEYS:
+        if is_compose_older(version):
+            text = re.sub(pattern, "", text)
+            *_, last = steps = key.split(".")
+            [holder] = holders(recorded, steps)
+            del holder[last]
+    (tmp_path / "compose.yaml").write_text(text)
+    model = compose.load(Source([str(tmp_path / "compose.yaml")])).model
+    assert converted(model) == converted(recorded)
+
+
+@pytest.mark.parametrize(
+    ("volume", "creates"),
+    [
+        ("/srv:/srv", True),
+        ("/srv:/srv:ro,rslave", True),
+        ("{type: bind, source: /srv, target: /srv}", False),
+        ("{type: bind, source: /srv, target: /srv, bind: {create_host_path: true}}", True),
+        ("{type: bind, source: /srv, target: /srv, bind: {create_host_path: false}}", False),
+    ],
+)
+def test_a_bind_creates_its_source_as_the_file_says(volume: str, creates: bool) -> None:
+    require_compose()
+    text = f"services:\n  a:\n    image: busybox\n    volumes:\n      - {volume}\n"
+    model = compose.load(Source(["-"], stdin=text.encode()), "all").model
+    mount = at(converted(model).services, f"a/{CONTAINER}/Mounts/0")
+    assert mount.get("BindOptions", {}).get("CreateMountpoint", False) == creates
 
 
 def test_files_and_variables_are_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
