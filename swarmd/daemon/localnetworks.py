@@ -59,7 +59,7 @@ class NodeLocalNetworks:
 
 def _service(service: ServiceStatus, index: int) -> Json:
     return {
-        "VIP": service.virtual_ip or "<nil>",
+        "VIP": service.virtual_ip,  # not "<nil>" as before Engine 29, which docker 29 refuses
         "Ports": [f"Target: {one.target}, Publish: {one.published}" for one in service.ports],
         "LocalLBIndex": index,
         "Tasks": [
