@@ -214,16 +214,20 @@ def mount_request(mount: api.Mount) -> Json:
     return out
 
 
-def with_legacy_binds(host_config: Json) -> Json:
-    """Return a HostConfig in which binds that may create their source are `Binds`.
+def with_legacy_binds(host_config: Json, *, podman: bool = False) -> Json:
+    """Return a HostConfig with those binds in `Binds` that the engine mistreats in `Mounts`.
 
-    Engines before API 1.42 ignore `CreateMountpoint`, but create the sources of `Binds`.
+    Engines before API 1.42 ignore `CreateMountpoint`, but create the sources of `Binds`. Podman
+    takes any `BindOptions` for `NonRecursive`, and leaves out the mounts below the source.
     """
     mounts, binds = [], []
     for mount in host_config["Mounts"]:
         options, paths = mount.get("BindOptions", {}), mount["Source"] + mount["Target"]
-        plain = options.keys() == {"Propagation", "CreateMountpoint"} and ":" not in paths
-        if plain and mount["Source"].startswith("/"):
+        if podman:
+            mistreated = bool(options) and "NonRecursive" not in options
+        else:
+            mistreated = options.keys() == {"Propagation", "CreateMountpoint"}
+        if mistreated and ":" not in paths and mount["Source"].startswith("/"):
             mode = "ro" if mount["ReadOnly"] else "rw"
             # Without the word, an engine chooses rslave for a source that contains its own files.
             mode += "" if options["Propagation"] == "rprivate" else f",{options['Propagation']}"

@@ -27,6 +27,8 @@ ADDRESS_TIMEOUT_SECONDS = 60.0
 ADDRESS_RETRY_SECONDS = 0.5
 # How Docker and Podman say it.
 _SUBNET_TAKEN = ("overlaps", "failed to allocate gateway", "already used")
+# Engine 28 and newer put other words before this. A busy host port has "address" in lower case.
+_ADDRESS_TAKEN = ("Address already in use", "is already allocated to container")
 
 
 class NetworkCopies:
@@ -107,7 +109,7 @@ class NetworkCopies:
                     late = asyncio.get_running_loop().time() > deadline
                     if overlays and not renewed and _is_stale(error):
                         renewed = await self._remove_stale(overlays, error)
-                    elif overlays and not late and error.message == "Address already in use":
+                    elif overlays and not late and _is_address_taken(error):
                         await asyncio.sleep(ADDRESS_RETRY_SECONDS)
                     else:
                         raise
@@ -204,6 +206,10 @@ def _is_current(found: Json, wanted: LocalEndpoint, network_id: str) -> bool:
     address = (found.get("IPAMConfig") or {}).get("IPv4Address") or found.get("IPAddress")
     same_network = (found.get("NetworkID") or "") in ("", network_id, wanted.name)
     return same_network and (not address or address == str(wanted.interface.address))
+
+
+def _is_address_taken(error: HTTPError) -> bool:
+    return any(words in error.message for words in _ADDRESS_TAKEN)
 
 
 def _is_stale(error: HTTPError) -> bool:

@@ -201,8 +201,8 @@ class EngineExecutor:
             body["Env"] = [entry for entry in body["Env"] if "=" in entry]
             body["Image"] = await self._podman_image(spec.image)
         creates_sources = any(mount.bind_options.createmountpoint for mount in spec.mounts)
-        if creates_sources and await self._api_version() < (1, 42):
-            body["HostConfig"] = with_legacy_binds(body["HostConfig"])
+        if is_podman or (creates_sources and await self._api_version() < (1, 42)):
+            body["HostConfig"] = with_legacy_binds(body["HostConfig"], podman=is_podman)
         try:
             with translated():
                 for volume in volume_requests(spec):
@@ -345,7 +345,9 @@ class EngineExecutor:
     async def _api_version(self) -> tuple[int, ...]:
         with translated():
             head, _ = await self._calls().client.call("GET", "/_ping")
-        return tuple(map(int, re.findall(r"\d+", head.header("Api-Version") or "")))
+        version = tuple(map(int, re.findall(r"\d+", head.header("Api-Version") or "")))
+        # Podman 5.8 announces API 1.44, but ignores the fields of a container that came after 1.41.
+        return min(version, (1, 41)) if head.header("Libpod-API-Version") else version
 
     async def _create(self, task: api.Task, body: Json) -> None:
         with translated():

@@ -10,10 +10,12 @@ if root or dockerd is missing, and fails instead when SWARMD_REQUIRE_ENGINE=1.
 from __future__ import annotations
 
 import contextlib
+import functools
 import io
 import os
 import shutil
 import signal
+import subprocess
 import tarfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -27,6 +29,7 @@ __all__ = [
     "Engine",
     "Host",
     "Lan",
+    "engine_major",
     "gate",
     "import_busybox",
     "require_engine",
@@ -66,6 +69,13 @@ def require_engine(*tools: str) -> None:
         if reason is None and shutil.which(tool) is None:
             reason = f"{tool} is not installed"
     gate(reason)
+
+
+@functools.cache
+def engine_major() -> int:
+    """Return the major version of the Docker Engine that tests start, such as 20 or 28."""
+    text = subprocess.run(["dockerd", "--version"], capture_output=True, text=True, check=True)
+    return int(text.stdout.removeprefix("Docker version ").partition(".")[0])
 
 
 class Engine(DaemonProcess):
