@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.lab.engines import Engine, Lan, require_engine, wait_until
+from tests.harness.lab.engines import Engine, Lan, engine_major, require_engine, wait_until
 
 pytestmark = pytest.mark.engine
 
@@ -48,9 +48,10 @@ def test_a_worker_by_our_client_on_a_stock_manager_through_a_root_rotation() -> 
             assert f"{node_id} Ready" in states.splitlines()
             assert tell(worker, "look") == ["h2", "1"]
             # Our worker does not renew, so the rotation does not finish: the manager shows [leaf by
-            # the new root, new root signed by the old one], and no longer selects an ALPN.
+            # the new root, new root signed by the old one]. Older engines then select no ALPN.
+            renewed = ["h2" if engine_major() >= 28 else "None", "2"]
             engine.docker("swarm", "ca", "--rotate", "--detach")
-            wait_until("the manager renewed", lambda: tell(worker, "look") == ["None", "2"])
+            wait_until("the manager renewed", lambda: tell(worker, "look") == renewed)
             assert tell(worker, "session") == [node_id]
             tell(worker, "refused")
         finally:

@@ -291,6 +291,8 @@ def test_requests_that_are_no_http_cost_one_line_a_minute(
         server = logging.getLogger("aiohttp.server")
         for second in (0, 1, 59, 60, 61):
             monkeypatch.setattr("time.time", lambda second=second: 1000.0 + second)
+            # Log records take their time from this function since Python 3.13.
+            monkeypatch.setattr("time.time_ns", lambda second=second: (1000 + second) * 10**9)
             for _ in range(50):
                 try:
                     raise BadStatusLine("Bad status line\n  \x16\x03")
