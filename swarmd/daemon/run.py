@@ -50,8 +50,7 @@ from swarmd.node.statedir import StateDir
 from swarmd.node.swarm import LocalNodeState, SwarmNode
 from swarmd.rpc.client import dial
 from swarmd.worker.agent.describe import host_description
-from swarmd.worker.executor import EngineExecutor, MemoryFiles
-from swarmd.worker.executor.engine import engine_calls
+from swarmd.worker.executor import EngineConnector, EngineExecutor, MemoryFiles
 from swarmd.worker.executor.ownership import Records
 
 log = logging.getLogger("swarmd")
@@ -168,8 +167,8 @@ def build(
     find = partial(find_engine, config.engine)
     engine, own_id = DockerEngine(find, config.allow_privileges), daemon_id(config.state_dir)
     obstacle = partial(network_obstacle, config, engine)
-    process, calls = ServiceProcess(config.run_dir), partial(engine_calls, find)
-    network = NodeNetwork(process, calls, obstacle, config.gossip_listen, on_leave=sockets.release)
+    process, client = ServiceProcess(config.run_dir), EngineConnector(find)
+    network = NodeNetwork(process, client, obstacle, config.gossip_listen, on_leave=sockets.release)
     payload_dirs = [config.run_dir / "tasks"]
     if os.geteuid() != 0 and (private := os.environ.get("XDG_RUNTIME_DIR")):
         payload_dirs.append(Path(private, f"swarmd-{own_id}"))
@@ -179,7 +178,7 @@ def build(
     records = config.state_dir / "tasks"
     host = partial(host_description, config.hostname)
     executor = EngineExecutor(
-        find,
+        client,
         host,
         files,
         records,

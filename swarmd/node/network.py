@@ -19,7 +19,6 @@ from swarmd.cluster.model.networks import is_overlay
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, swarmd_version
 from swarmd.cluster.store import Store, View
 from swarmd.http.errors import HTTPError
-from swarmd.http.jsonclient import JsonClient
 from swarmd.manager.manager import Manager
 from swarmd.node.gossip import GossipNode, ManagerGossip, contact_addresses
 from swarmd.node.netcheck import check_request, nodes_without_overlay
@@ -27,6 +26,7 @@ from swarmd.node.netservice import OTHER_VERSION, ServiceProcess
 from swarmd.node.statedir import NodeSettings
 from swarmd.rpc.address import split
 from swarmd.worker.agent import Agent
+from swarmd.worker.executor.client import EngineConnector
 from swarmd.worker.executor.endpoints import Endpoints
 from swarmd.worker.executor.overlay import node_attachment
 from swarmd.worker.executor.tasknetworks import TaskNetworks
@@ -58,13 +58,13 @@ class NodeNetwork:
     def __init__(
         self,
         process: ServiceProcess,
-        calls: Callable[[], JsonClient],
+        engine: EngineConnector,
         obstacle: Callable[[], str],
         listen: str = "auto",
         *,
         on_leave: Callable[[], None] = lambda: None,
     ) -> None:
-        """`calls` gives the engine's client. `listen` is the option `--gossip-listen`.
+        """`listen` is the option `--gossip-listen`.
 
         `obstacle` says why no service may be used, or "". `on_leave` is called by `leave`.
         """
@@ -74,7 +74,7 @@ class NodeNetwork:
         self._on_leave = on_leave
         self.client = process.client
         self.endpoints = Endpoints(self.client, self.why_unusable)
-        self.tasks = TaskNetworks(calls, self.endpoints)
+        self.tasks = TaskNetworks(engine, self.endpoints)
         self._store: Store | None = None  # of this node's manager
         self.relay: ManagerGossip | None = None
         """This manager's part in the gossip, while the service does not have the port."""

@@ -10,11 +10,13 @@ from swarmd.worker.executor.base import (
     TaskFailed,
     remove_abandoned,
 )
+from swarmd.worker.executor.client import EngineConnector
 from swarmd.worker.executor.engine import EngineExecutor
 from swarmd.worker.executor.memory import MemoryFiles
 
 __all__ = [
     "Container",
+    "EngineConnector",
     "EngineExecutor",
     "Executor",
     "Health",

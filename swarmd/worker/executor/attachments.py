@@ -24,9 +24,10 @@ from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.errors import NotFound, SwarmError
 from swarmd.cluster.model.networks import ATTACHMENT_LABEL, original_of
 from swarmd.http.errors import HTTPError, not_found
-from swarmd.http.jsonclient import JsonClient, segment
+from swarmd.http.jsonclient import segment
 from swarmd.worker.executor import standalone
 from swarmd.worker.executor.base import Container, Phase, TaskFailed
+from swarmd.worker.executor.client import EngineConnector
 from swarmd.worker.executor.container import task_of
 from swarmd.worker.executor.copies import NetworkCopies
 from swarmd.worker.executor.endpoints import Endpoints
@@ -59,9 +60,10 @@ class ContainerAttacher:
     """The attachments of this node. Implements `engineapi.Attacher`."""
 
     def __init__(
-        self, calls: Callable[[], JsonClient], endpoints: Endpoints, copies: NetworkCopies
+        self, engine: EngineConnector, endpoints: Endpoints, copies: NetworkCopies
     ) -> None:
-        self._calls = calls
+        self._engine = engine
+        self._calls = engine.calls
         self._endpoints = endpoints
         self._copies = copies
         self._call_manager: CallManager | None = None
@@ -303,7 +305,8 @@ class ContainerAttacher:
         found = node_endpoints(task.networks[0].network for task in tasks)
         if config := standalone.container_config(key, tasks, info, macs, starting=starting):
             result = await self._endpoints.require(config)
-            found += overlay_endpoints(config, result, podman=await self._copies.is_podman())
+            dialect = await self._engine.dialect()
+            found += overlay_endpoints(config, result, podman=dialect.is_podman)
         return {(original_of(one.name) or ("", ""))[1]: one for one in found}
 
     async def _start(self, key: str, info: Json, start: Callable[[], Awaitable[object]]) -> None:

@@ -15,7 +15,8 @@ from http import HTTPStatus
 
 from swarmd.cluster.model.networks import original_of
 from swarmd.http.errors import HTTPError, Unreachable
-from swarmd.http.jsonclient import JsonClient, segment
+from swarmd.http.jsonclient import segment
+from swarmd.worker.executor.client import EngineConnector
 from swarmd.worker.executor.container import task_of
 from swarmd.worker.executor.endpoints import Endpoints
 from swarmd.worker.executor.networks import Json, LocalEndpoint
@@ -34,16 +35,12 @@ _ADDRESS_TAKEN = ("Address already in use", "is already allocated to container")
 class NetworkCopies:
     """The networks that swarmd has made on this node's engine."""
 
-    def __init__(self, calls: Callable[[], JsonClient], endpoints: Endpoints) -> None:
-        self._calls = calls
+    def __init__(self, engine: EngineConnector, endpoints: Endpoints) -> None:
+        self._engine = engine
+        self._calls = engine.calls
         self._endpoints = endpoints
         self._lock = asyncio.Lock()  # held while a network is created or removed
         self._pinned: Counter[str] = Counter()
-
-    async def is_podman(self) -> bool:
-        """True if the engine is Podman, whose macvlan networks have other options."""
-        head, _ = await self._calls().client.call("GET", "/_ping")
-        return head.header("Libpod-API-Version") is not None
 
     @contextmanager
     def pinned(self, endpoints: Sequence[LocalEndpoint]) -> Iterator[None]:
@@ -148,7 +145,7 @@ class NetworkCopies:
 
     async def _remove(self, name: str, users: Sequence[Json]) -> None:
         try:
-            if users and await self.is_podman():  # it keeps a network for ended containers, too
+            if users and (await self._engine.dialect()).ended_containers_hold_networks:
                 for one in users:
                     if task_of(one.get("Labels") or {}):
                         await self.disconnect(one["Id"], name)

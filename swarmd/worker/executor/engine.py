@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import logging
-import re
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
-from contextlib import aclosing, contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from contextlib import ExitStack, aclosing, suppress
 from copy import deepcopy
 from functools import partial
 from pathlib import Path
@@ -16,37 +14,30 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.base import images
 from swarmd.base.aio import uninterrupted
 from swarmd.base.clock import Clock
 from swarmd.base.errors import SwarmError, Unavailable
-from swarmd.base.labels import DOCKER_SOCKETS, NAMESPACE_LABEL, SOCKET_LABEL
 from swarmd.cluster.access.principal import Role
 from swarmd.cluster.model.names import task_name
-from swarmd.cluster.model.tasksocket import wants_limited_socket
 from swarmd.cluster.model.templating import ExpandError, expand_container
-from swarmd.http.client import UnixClient
-from swarmd.http.errors import HTTPError, Unreachable
-from swarmd.http.jsonclient import JsonClient, segment
+from swarmd.http.jsonclient import segment
+from swarmd.worker.executor.apisocket import check_api_socket, mount_api_socket
 from swarmd.worker.executor.base import (
     NO_EXECUTOR,
     ApiSocket,
     Container,
-    NoEngine,
     Payloads,
     Phase,
     Process,
     TaskFailed,
 )
-from swarmd.worker.executor.container import (
-    NODE_LABEL,
-    Json,
-    create_request,
-    task_of,
-    unsupported,
-    volume_requests,
-    with_legacy_binds,
+from swarmd.worker.executor.client import (
+    ContainerNotFound,
+    EngineConflict,
+    EngineConnector,
+    translated,
 )
+from swarmd.worker.executor.container import NODE_LABEL, Json, create_request, task_of, unsupported
 from swarmd.worker.executor.endpoints import Endpoints
 from swarmd.worker.executor.fields import discarded, ineffective
 from swarmd.worker.executor.logs import LogReader, query_of
@@ -56,15 +47,13 @@ from swarmd.worker.executor.ownership import ContainerRecord, Records, task_by_n
 from swarmd.worker.executor.payloads import files_of, with_host_owners
 from swarmd.worker.executor.privileges import add_privileges, granted
 from swarmd.worker.executor.process import EngineProcess
+from swarmd.worker.executor.pull import pull_image
 from swarmd.worker.executor.status import container_of, finished_at, stopped_from_outside
 from swarmd.worker.executor.tasknetworks import TaskNetworks
 from swarmd.worker.executor.usage import Sample, container_sample
-
-log = logging.getLogger(__name__)
+from swarmd.worker.executor.volumes import create_volumes
 
 T = TypeVar("T")
-NOUN = "the container engine of this node"
-SOCKET_LOST = "the Docker socket of this task was lost while swarmd was away"
 # Maximum seconds to wait for an engine's response that a container has stopped. Then it is asked
 # again.
 STOP_SECONDS_MAX = 3600.0
@@ -73,9 +62,6 @@ STOP_SECONDS_MAX = 3600.0
 CREATE_GRACE_SECONDS = 10.0
 # How many past events a Docker Engine keeps.
 EVENTS_KEPT = 256
-# Settings of runc and crun, such as commands that systemd runs on the host, and those of Podman and
-# its hooks, such as a checkpoint that brings its own capabilities (CVE-2026-94603).
-_RUNTIME_ANNOTATIONS = ("org.systemd.", "run.oci.", "io.podman.", "io.containers.")
 
 
 class EngineExecutor:
@@ -83,7 +69,7 @@ class EngineExecutor:
 
     def __init__(
         self,
-        find: Callable[[], str | None],
+        engine: EngineConnector,
         node: Callable[[], api.NodeDescription],
         files: MemoryFiles,
         records: Path,
@@ -93,18 +79,18 @@ class EngineExecutor:
         api_sockets: Mapping[Role, ApiSocket] | None = None,
         allowed_privileges: Collection[str] = (),
     ) -> None:
-        """`find` returns the path of the engine's socket, or None while there is no engine.
+        """`node` describes this host: specs may contain templates such as `{{.Node.Hostname}}`.
 
-        `node` describes this host: specs may contain templates such as `{{.Node.Hostname}}`.
         `records` is the directory in which the executor notes what it has made. Without
         `networks` tasks cannot have overlay networks; without `api_sockets` they get the engine's.
         """
-        self._find = find
+        self._engine = engine
+        self._calls = engine.calls
         self._node = node
         self._files = files
         self._records = Records(records)
         self._clock = clock
-        self._networks = networks or TaskNetworks(self._calls, Endpoints.without_service())
+        self._networks = networks or TaskNetworks(engine, Endpoints.without_service())
         self._api_sockets = api_sockets or {}
         self._allowed_privileges = allowed_privileges
         # When the events were last asked for again, as after a restart of the engine; at first 0.
@@ -116,7 +102,10 @@ class EngineExecutor:
 
         Returns when the engine's event stream ends.
         """
-        with translated():
+        with translated(), ExitStack() as on_exit:
+            # The stream ends when the engine goes away, and it may come back as another version.
+            self._engine.forget_dialect()
+            on_exit.callback(self._engine.forget_dialect)
             calls = self._calls()
             # No label filter: Podman sends no events for a label without a value.
             filters = {"type": ["container"]}
@@ -136,17 +125,18 @@ class EngineExecutor:
         While no engine responds, refuse every task, so that managers run it on another node. Raises
         `TaskFailed` with the reason.
         """
-        if self._find() is None:
+        if self._engine.find() is None:
             raise TaskFailed(NO_EXECUTOR)
         if task.spec.HasField("attachment"):
             self._networks.attachments.look(task)
             return
         granted(task, self._allowed_privileges)
         try:
-            version = await self._api_version()
+            with translated():
+                dialect = await self._engine.dialect()
         except Unavailable as error:
             raise TaskFailed(f"{NO_EXECUTOR}: {error.message}") from error
-        if why := unsupported(task) or ineffective(task, version):
+        if why := unsupported(task) or ineffective(task, dialect.api_version):
             raise TaskFailed(why)
         await self._spec(task)
 
@@ -163,7 +153,7 @@ class EngineExecutor:
             wanted = task.status.state <= states.RUNNING and task.desired_state < states.SHUTDOWN
             if info is not None and seen is not None:
                 if seen.phase is not Phase.ENDED:
-                    self._check_api_socket(task, info)
+                    check_api_socket(self._api_sockets, task, info)
                 elif wanted and not seen.exit_code:
                     seen = replace(seen, stopped=await self._was_stopped(info))
             return await self._networks.observe(task, partial(self._spec, task), seen)
@@ -182,8 +172,8 @@ class EngineExecutor:
             with translated():
                 files = with_host_owners(files, await self._calls().get("/info"))
         with translated():
-            is_podman = await self._is_podman()
-        failure = await self._pull(spec, is_podman=is_podman)
+            calls, dialect = self._calls(), await self._engine.dialect()
+        failure = await pull_image(calls, dialect, spec)
         self._records.put(task.id, ContainerRecord(task_name(task)))
         try:
             pairs = self._files.write(task.id, files)
@@ -195,23 +185,13 @@ class EngineExecutor:
         ]
         body = create_request(task, spec, mounts)
         add_privileges(body["HostConfig"], granted(task, self._allowed_privileges))
-        self._give_api_socket(task, body)
-        if is_podman:
-            # It would fill in `NAME`, and for `*` everything, from its own environment.
-            body["Env"] = [entry for entry in body["Env"] if "=" in entry]
-            body["Image"] = await self._podman_image(spec.image)
-        creates_sources = any(mount.bind_options.createmountpoint for mount in spec.mounts)
-        if is_podman or (creates_sources and await self._api_version() < (1, 42)):
-            body["HostConfig"] = with_legacy_binds(body["HostConfig"], podman=is_podman)
+        mount_api_socket(self._api_sockets, task, body["HostConfig"]["Mounts"])
         try:
             with translated():
-                for volume in volume_requests(spec):
-                    found = await self._calls().post("/volumes/create", volume)
-                    _check_stack_volume(volume, found or {})
+                body = await dialect.adapt_create_request(calls, spec, body)
+                await create_volumes(calls, spec)
                 async with self._networks.prepared(task, spec) as endpoints:
-                    # Older engines accept only one network here. Newer ones must get all: before
-                    # API 1.54 they ignore the MAC address when a network is connected later.
-                    connect_all = await self._api_version() >= (1, 44)
+                    connect_all = dialect.creates_with_all_networks
                     body = with_networks(body, endpoints, connect_all=connect_all)
                     await uninterrupted(self._create(task, body), CREATE_GRACE_SECONDS)
         except EngineConflict:
@@ -226,9 +206,8 @@ class EngineExecutor:
         """Start the container. Raises `TaskFailed` if its image would get more from the host."""
         if info := await self._inspect(task):
             with translated("starting container failed: "):
-                if await self._is_podman():
-                    path = f"/v4.0.0/libpod/images/{segment(info['Image'])}/json"
-                    _check_podman_image(await self._calls().get(path))
+                dialect = await self._engine.dialect()
+                await dialect.check_image(self._calls(), info)
                 start = partial(self._calls().post, f"{_path(info)}/start")
                 await self._networks.start(task, await self._spec(task), info, start)
 
@@ -310,8 +289,8 @@ class EngineExecutor:
         context = api.LogContext(service_id=task.service_id, node_id=task.node_id, task_id=task.id)
         terminal = bool((info.get("Config") or {}).get("Tty"))
         with translated():
-            calls = self._calls()
-            reader = LogReader(context, terminal=terminal, details=not await self._is_podman())
+            calls, dialect = self._calls(), await self._engine.dialect()
+            reader = LogReader(context, terminal=terminal, details=dialect.has_log_details)
             target = calls.target(f"{_path(info)}/logs", **query_of(options))
             async with aclosing(calls.pieces("GET", target)) as pieces:
                 async for piece in pieces:
@@ -329,7 +308,7 @@ class EngineExecutor:
         with translated():
             if info is None or container_of(info).phase is not Phase.RUNNING:
                 raise TaskFailed(f"the container of task {task.id} is not running")
-        return EngineProcess(self._calls(), info, spec, translated)
+        return EngineProcess(self._calls(), info, spec)
 
     async def sample(self, task: api.Task) -> Sample | None:
         """Return the counters of the task's container; None unless it runs."""
@@ -342,13 +321,6 @@ class EngineExecutor:
 
     # Parts
 
-    async def _api_version(self) -> tuple[int, ...]:
-        with translated():
-            head, _ = await self._calls().client.call("GET", "/_ping")
-        version = tuple(map(int, re.findall(r"\d+", head.header("Api-Version") or "")))
-        # Podman 5.8 announces API 1.44, but ignores the fields of a container that came after 1.41.
-        return min(version, (1, 41)) if head.header("Libpod-API-Version") else version
-
     async def _create(self, task: api.Task, body: Json) -> None:
         with translated():
             made = await self._calls().post("/containers/create", body, name=task_name(task))
@@ -357,32 +329,6 @@ class EngineExecutor:
                 info = await self._calls().get(f"{_path(made)}/json")
                 if why := discarded(body["HostConfig"], info["HostConfig"], warnings):
                     raise TaskFailed(why)
-
-    def _give_api_socket(self, task: api.Task, body: Json) -> None:
-        """Let a task that mounts the engine's socket talk to swarmd, which knows the swarm."""
-        is_limited = wants_limited_socket(task)
-        socket = self._api_sockets.get(Role.VIEWER if is_limited else Role.ADMIN)
-        if socket is None and is_limited:
-            raise TaskFailed("this node has no Docker socket with a viewer's rights")
-        for mount in body["HostConfig"]["Mounts"]:
-            if socket is None or mount["Type"] != "bind":
-                continue
-            if socket.stands_for(mount["Source"]):
-                mount["Source"] = socket.share()
-                mount.get("BindOptions", {}).pop("CreateMountpoint", None)
-            elif is_limited and socket.is_bypassed_by(mount["Source"]):
-                raise TaskFailed(
-                    f"{mount['Source']} contains a Docker socket with all rights, but the service "
-                    f"has the label {SOCKET_LABEL}: mount {DOCKER_SOCKETS[0]} alone"
-                )
-
-    def _check_api_socket(self, task: api.Task, info: Json) -> None:
-        """Fail a task whose socket is dead, so that managers replace it."""
-        socket = self._api_sockets.get(Role.VIEWER if wants_limited_socket(task) else Role.ADMIN)
-        if socket and max(task.status.state, task.desired_state) <= api.TaskState.RUNNING:
-            sources = (one.get("Source") or "" for one in info.get("Mounts") or [])
-            if any(map(socket.is_lost, sources)):
-                raise TaskFailed(SOCKET_LOST)
 
     async def _was_stopped(self, info: Json) -> bool:
         """True if a container did not end by itself: a user, its engine or its host stopped it.
@@ -398,8 +344,9 @@ class EngineExecutor:
         events = await self._past_events({"container": [info["Id"]]})
         if any(event["Action"] in ("start", "die") for event in events):
             return stopped_from_outside(info, events)
-        if await self._is_podman() or (await self._calls().get("/info")).get("LiveRestoreEnabled"):
-            return False  # their containers outlast a restart
+        dialect = await self._engine.dialect()
+        if await dialect.containers_outlast_restart(self._calls()):
+            return False
         return finished < (self._followed_at or 0) or len(await self._past_events({})) < EVENTS_KEPT
 
     async def _past_events(self, filters: Json) -> list[Json]:
@@ -408,18 +355,11 @@ class EngineExecutor:
         async with aclosing(calls.lines("GET", target)) as events:
             return [event async for event in events]
 
-    async def _is_podman(self) -> bool:
-        head, _ = await self._calls().client.call("GET", "/_ping")
-        return head.header("Libpod-API-Version") is not None
-
     async def _stop(self, container: Json) -> None:
         with translated(gone_is_fine=True):
             client, path = self._calls().client, _path(container)
             head, data = await client.call("POST", f"{path}/stop", reply_seconds=STOP_SECONDS_MAX)
             client.decode(head, data)
-
-    def _calls(self) -> JsonClient:
-        return engine_calls(self._find)
 
     async def _spec(self, task: api.Task) -> api.ContainerSpec:
         if b"{{" not in task.spec.container.SerializeToString():
@@ -459,144 +399,8 @@ class EngineExecutor:
     async def _list(self, value: str, by: str = "label") -> list[Json]:
         with translated():
             found = await self._calls().get("/containers/json", all=True, filters={by: [value]})
-            return [one for one in found or [] if isinstance(one, dict)]
-
-    async def _pull(self, spec: api.ContainerSpec, *, is_podman: bool) -> str:
-        """Pull the newest version of the image in `spec`. Returns why that failed, or "".
-
-        A failure matters only if the image is missing here: then the engine refuses to create the
-        container.
-        """
-        failure = ""
-        image = images.pullable(spec.image)
-        if image is None:
-            return failure
-        try:
-            with translated():
-                calls = self._calls()
-                name = image.full_name if is_podman else image.name
-                if image.digest and await self._has(calls, name + image.suffix):
-                    return failure
-                auth = spec.pull_options.registry_auth
-                headers = {"X-Registry-Auth": auth} if auth else {}
-                target = calls.target(
-                    "/images/create", fromImage=name, tag=image.digest or image.tag
-                )
-                async with aclosing(calls.lines("POST", target, headers)) as lines:
-                    async for line in lines:
-                        if "error" in line:
-                            failure = str(line["error"])
-        except TaskFailed as error:
-            failure = str(error)
-        if failure:
-            log.info("pulling %s failed: %s", image, failure)
-        return failure
-
-    async def _podman_image(self, text: str) -> str:
-        """Return a reference with its registry; `localhost` for an image that was only built here.
-
-        Podman takes a short name for any local image whose name ends so, and pulls from its
-        registry. Whoever may run a service could put such an image there.
-        """
-        image = images.pullable(text)
-        if image is None:
-            return text
-        full, built = image.full_name + image.suffix, f"localhost/{image}"
-        with translated():
-            calls = self._calls()
-            is_missing = image.domain == images.HUB and not await self._has(calls, full)
-            return built if is_missing and await self._has(calls, built) else full
-
-    async def _has(self, calls: JsonClient, image: str) -> bool:
-        try:
-            await calls.get(f"/images/{segment(image)}/json")
-        except HTTPError as error:
-            if error.status == 404:
-                return False
-            raise
-        return True
-
-
-def engine_calls(find: Callable[[], str | None]) -> JsonClient:
-    """Return a client of the engine whose socket `find` finds. Raises `NoEngine`."""
-    path = find()
-    if path is None:
-        raise NoEngine(NO_EXECUTOR)
-    return JsonClient(UnixClient(path, NOUN))
-
-
-class ContainerNotFound(TaskFailed):
-    """The engine has no such container."""
-
-
-class EngineConflict(TaskFailed):
-    """The engine refuses a request because of a conflict, such as a name in use."""
-
-
-_KINDS = {404: ContainerNotFound, 409: EngineConflict}
-
-
-def _check_stack_volume(wanted: Json, found: Json) -> None:
-    """Refuse a volume that a stack declares, if the one of that name would give the task more.
-
-    The engine keeps a volume as it was first made, which managers do not know. It can be `c` of the
-    stack `a_b` in place of `b_c` of `a`, or bind a host path for an admin's service.
-    """
-    name = wanted["Name"]
-    own, other = ((each.get("Labels") or {}).get(NAMESPACE_LABEL) for each in (wanted, found))
-    device = (found.get("Options") or {}).get("device")
-    if own and other and device and not wanted["DriverOpts"]:
-        raise TaskFailed(
-            f"volume {name} on this node was made for the device {device}, but the service asks "
-            "for a plain one: give it the same options, declare it as external, or remove it here"
-        )
-    if own and other and own != other and all(name.startswith(f"{s}_") for s in (own, other)):
-        raise TaskFailed(
-            f"volume {name} on this node belongs to the stack {other}, not to {own}: choose "
-            "another name, or declare it as external"
-        )
-
-
-def _check_podman_image(image: Json) -> None:
-    """Refuse an image by which its author would read the host's environment, or control the host.
-
-    This is the image that the container was made from: a tag may have moved since the pull.
-    """
-    for entry in (image.get("Config") or {}).get("Env") or ():
-        if "=" not in entry:  # CVE-2026-57231
-            raise TaskFailed(
-                f"the image's variable {entry[:64]!r} has no value, and Podman would give it the "
-                "host's: build the image without it"
-            )
-    for key in image.get("Annotations") or ():
-        if key.startswith(_RUNTIME_ANNOTATIONS):
-            raise TaskFailed(
-                f"the image has the annotation {key[:64]!r}, which Podman would pass to the "
-                "container runtime on the host: build the image without it"
-            )
+            return [listed for listed in found or [] if isinstance(listed, dict)]
 
 
 def _path(container: Json) -> str:
     return f"/containers/{segment(container['Id'])}"
-
-
-@contextmanager
-def translated(prefix: str = "", *, gone_is_fine: bool = False) -> Iterator[None]:
-    """Convert errors of the engine, and malformed responses, in a `with` block to our exceptions.
-
-    `prefix` is put before the engine's text. With `gone_is_fine`, a missing container is not an
-    error. Raises `Unavailable` if the engine is unreachable, otherwise `TaskFailed` or one of its
-    subclasses.
-    """
-    try:
-        yield
-    except HTTPError as error:
-        if gone_is_fine and error.status in _KINDS:
-            return
-        if isinstance(error, Unreachable) or error.status == 502:  # it stopped before it answered
-            raise Unavailable(error.message) from error
-        raise _KINDS.get(error.status, TaskFailed)(prefix + error.message) from error
-    except ValueError as error:
-        raise TaskFailed(str(error)) from error
-    except (LookupError, TypeError, AttributeError) as error:  # unexpected fields
-        raise TaskFailed(f"{NOUN} sent an unusable response: {error!r:.200}") from error

@@ -15,7 +15,7 @@ import re
 import signal
 import socket
 from collections.abc import Callable
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +25,7 @@ from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
 from swarmd.http.client import HEAD_BYTES_MAX, REPLY_SECONDS, parse_head
 from swarmd.http.jsonclient import JsonClient, segment
+from swarmd.worker.executor.client import translated
 
 log = logging.getLogger(__name__)
 
@@ -54,18 +55,11 @@ _NSPID = re.compile(r"^NSpid:\s+\d+\s+(\d+)\b", re.MULTILINE)
 class EngineProcess:
     """Implements `base.Process`."""
 
-    def __init__(
-        self,
-        calls: JsonClient,
-        container: dict[str, Any],
-        spec: api.ExecSpec,
-        translated: Callable[[], AbstractContextManager[None]],
-    ) -> None:
-        """`container` is as the engine inspects it. `translated` converts the engine's errors."""
+    def __init__(self, calls: JsonClient, container: dict[str, Any], spec: api.ExecSpec) -> None:
+        """`container` is as the engine inspects it."""
         self._calls = calls
         self._container = container
         self._spec = spec
-        self._translated = translated
         self._mark = f"SWARMD_EXEC_ID={new_id(SystemEntropy())}"
         self._has_terminal = spec.HasField("terminal")
         self._path = ""  # of the exec, from when it may have started until it is known to be over
@@ -90,7 +84,7 @@ class EngineProcess:
             "AttachStderr": True,
             "DetachKeys": DETACH_KEYS,
         }
-        with self._translated():
+        with translated():
             made = await self._calls.post(
                 f"/containers/{segment(self._container['Id'])}/exec", body
             )
@@ -167,13 +161,13 @@ class EngineProcess:
     async def resize(self, size: api.TerminalSize) -> None:
         """Set the size of the terminal, if the command has one and still runs."""
         if self._has_terminal and size.rows and size.columns:
-            with suppress(SwarmError), self._translated():
+            with suppress(SwarmError), translated():
                 await self._pid()  # Podman refuses it before the start
                 await self._calls.post(f"{self._path}/resize", h=size.rows, w=size.columns)
 
     async def wait(self) -> int:
         """Return the exit code. Call it after the end of the output. Raises `SwarmError`."""
-        with self._translated():
+        with translated():
             code = int((await self._poll(_has_ended))["ExitCode"])
         self._path = ""
         return code
@@ -181,7 +175,7 @@ class EngineProcess:
     async def is_running(self) -> bool:
         """False if the command has exited, even with output unread, or if that is not known."""
         # An engine may hold the exec's lock while it waits for the output to be read.
-        with suppress(SwarmError, TimeoutError), self._translated():
+        with suppress(SwarmError, TimeoutError), translated():
             async with asyncio.timeout(INSPECT_TIMEOUT_SECONDS):
                 return bool(await self._pid())
         return False
@@ -192,7 +186,7 @@ class EngineProcess:
             raise InvalidArgument(f"the signal must be one of {', '.join(SIGNALS)}")
         try:
             async with asyncio.timeout(SIGNAL_TIMEOUT_SECONDS):
-                with self._translated():
+                with translated():
                     if (pid := await self._pid()) and not self._kill_on_host(pid, name):
                         await self._kill_in_container(pid, name)
         except TimeoutError:
@@ -215,7 +209,7 @@ class EngineProcess:
         script += f"kill -{name} -$p || " * (name in GROUP_SIGNALS) + f"kill -{name} $p"
         # Attached: Podman tells the exit code of a detached command only minutes later.
         spec = api.ExecSpec(command=["sh", "-c", script], user=self._spec.user)
-        kill = EngineProcess(self._calls, self._container, spec, self._translated)
+        kill = EngineProcess(self._calls, self._container, spec)
         with suppress(SwarmError), kill._socket:
             await kill.start()
             await kill._discard_output()
@@ -241,7 +235,7 @@ class EngineProcess:
 
     async def _hang_up(self) -> None:
         await self.signal("HUP")
-        with suppress(TimeoutError), self._translated():
+        with suppress(TimeoutError), translated():
             async with asyncio.timeout(HANGUP_GRACE_SECONDS):
                 await self._poll(_has_ended)
                 return

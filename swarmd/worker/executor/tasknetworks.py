@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.http.jsonclient import JsonClient
 from swarmd.worker.executor.attachments import ContainerAttacher
 from swarmd.worker.executor.base import Container, Health, Phase
+from swarmd.worker.executor.client import EngineConnector
 from swarmd.worker.executor.copies import NetworkCopies
 from swarmd.worker.executor.endpoints import Endpoints
 from swarmd.worker.executor.networks import Json, LocalEndpoint, node_endpoints, overlay_endpoints
@@ -26,10 +26,11 @@ class TaskNetworks:
     They raise `TaskFailed`, `ValueError` for an unusable network, and the engine's `HTTPError`.
     """
 
-    def __init__(self, calls: Callable[[], JsonClient], endpoints: Endpoints) -> None:
+    def __init__(self, engine: EngineConnector, endpoints: Endpoints) -> None:
+        self._engine = engine
         self.endpoints = endpoints
-        self.copies = NetworkCopies(calls, endpoints)
-        self.attachments = ContainerAttacher(calls, endpoints, self.copies)
+        self.copies = NetworkCopies(engine, endpoints)
+        self.attachments = ContainerAttacher(engine, endpoints, self.copies)
 
     @asynccontextmanager
     async def prepared(
@@ -88,5 +89,6 @@ class TaskNetworks:
         if has_overlay(task):
             config = task_config(task, spec, TaskState.PREPARED)
             result = await self.endpoints.require(config)
-            found += overlay_endpoints(config, result, podman=await self.copies.is_podman())
+            dialect = await self._engine.dialect()
+            found += overlay_endpoints(config, result, podman=dialect.is_podman)
         return found

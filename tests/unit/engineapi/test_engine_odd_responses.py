@@ -20,7 +20,7 @@ from swarmd.daemon import engine as module
 from swarmd.daemon.engine import DockerEngine
 from swarmd.engineapi.routes.swarm import engine_in_swarm
 from swarmd.manager.dispatcher.writes import DESCRIPTION_BYTES_MAX
-from swarmd.worker.executor import EngineExecutor, MemoryFiles
+from swarmd.worker.executor import EngineConnector, EngineExecutor, MemoryFiles
 
 
 @asynccontextmanager
@@ -92,7 +92,9 @@ async def test_odd_responses_about_containers_are_errors_of_the_engine(
     files = MemoryFiles([tmp_path / "memory"])
     async with answering(tmp_path, response) as socket:
         node, records = api.NodeDescription, tmp_path / "records"
-        executor = EngineExecutor(lambda: socket, node, files, records, SystemClock())
+        executor = EngineExecutor(
+            EngineConnector(lambda: socket), node, files, records, SystemClock()
+        )
         for call in (executor.look(task), executor.tasks("n1")):
             try:
                 await call

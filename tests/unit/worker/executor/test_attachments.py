@@ -16,6 +16,9 @@ from tests.harness.virtual import run_virtual
 
 
 class EngineWithoutNetworks:
+    def calls(self) -> EngineWithoutNetworks:
+        return self
+
     async def get(self, path: str) -> list[object]:
         return []
 
@@ -30,7 +33,7 @@ async def call_manager(method: str, request: object) -> api.AttachNetworkRespons
 def test_the_error_names_what_keeps_the_node_from_the_network(unusable: str, cause: str) -> None:
     async def create() -> None:
         endpoints = Endpoints(cast(Any, None), lambda: unusable)
-        attacher = TaskNetworks(cast(Any, EngineWithoutNetworks), endpoints).attachments
+        attacher = TaskNetworks(cast(Any, EngineWithoutNetworks()), endpoints).attachments
         async with Tasks() as tasks:
             tasks.spawn(attacher.run(call_manager), "attachments")
             await asyncio.sleep(0)

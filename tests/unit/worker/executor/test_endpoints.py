@@ -6,6 +6,7 @@ import asyncio
 from ipaddress import IPv4Address
 from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -156,7 +157,9 @@ async def test_a_task_serves_only_while_it_is_sound(
 
     service = FakeService()
     await service.endpoints.require(task_config(task, SPEC, TaskState.PREPARED))
-    await TaskNetworks(lambda: cast(Any, service), service.endpoints).observe(task, spec, seen)
+    await TaskNetworks(cast(Any, Mock(calls=lambda: service)), service.endpoints).observe(
+        task, spec, seen
+    )
     assert service.states() == wanted
 
 

@@ -21,12 +21,10 @@ from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.labels import PRIVILEGES
 from swarmd.cluster.model.networks import ATTACHMENT_LABEL, copy_name
-from swarmd.http.client import UnixClient
-from swarmd.http.jsonclient import JsonClient
 from swarmd.worker.agent import worker as worker_module
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
-from swarmd.worker.executor import EngineExecutor, MemoryFiles, memory
+from swarmd.worker.executor import EngineConnector, EngineExecutor, MemoryFiles, memory
 from swarmd.worker.executor.container import LABEL, TASK_LABEL
 from swarmd.worker.executor.endpoints import Endpoints
 from swarmd.worker.executor.tasknetworks import TaskNetworks
@@ -50,7 +48,7 @@ class Place:
         self.states: list[int] = []
         files = MemoryFiles([self.memory])
         self.executor = EngineExecutor(
-            lambda: self.found,
+            EngineConnector(lambda: self.found),
             lambda: NODE,
             files,
             root / "records",
@@ -214,6 +212,24 @@ async def test_podman_is_not_asked_for_its_own_environment(tmp_path: Path, is_po
         assert place.engine.container(NAME)["Config"]["Env"] == (env[:2] if is_podman else env)
 
 
+async def test_engine_is_identified_once_and_again_after_it_was_away(tmp_path: Path) -> None:
+    async with a_place(tmp_path) as place:
+        task = a_task(env=["A=1", "*"])
+        place.assign(task)
+        await place.reaches(S.RUNNING)
+        assert place.engine.asked.count(("GET", "/_ping")) == 1
+        await eventually(lambda: ("GET", "/events") in place.engine.asked)
+        await place.engine.stop()
+        place.engine.is_podman = True
+        place.engine.asked.clear()
+        await place.engine.start()
+        await eventually(lambda: ("GET", "/events") in place.engine.asked)
+        task.id = "t2"
+        place.assign(task)
+        await place.reaches(S.RUNNING, "t2")
+        assert place.engine.container("web.1.t2")["Config"]["Env"] == ["A=1"]
+
+
 @pytest.mark.parametrize(
     ("image", "refused"),
     [
@@ -266,8 +282,8 @@ async def test_label_of_a_tasks_image_takes_no_attachment_away(tmp_path: Path) -
         place.engine.add(name, Labels=labels)
         attachment = api.Task(id="a1", desired_state=S.RUNNING, networks=[{"network": network}])
         attachment.spec.attachment.container_id = key
-        calls, sent = JsonClient(UnixClient(place.engine.socket, "engine")), AsyncMock()
-        attacher = TaskNetworks(lambda: calls, Endpoints.without_service()).attachments
+        client, sent = EngineConnector(lambda: place.engine.socket), AsyncMock()
+        attacher = TaskNetworks(client, Endpoints.without_service()).attachments
         async with Tasks() as tasks:
             tasks.spawn(attacher.run(sent), "attacher")
             attacher.look(attachment)

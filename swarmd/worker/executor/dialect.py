@@ -1,0 +1,136 @@
+"""The differences between container engines, and between the versions of their API.
+
+`Dialect` describes Docker Engine, and `PodmanDialect` overrides what Podman does differently.
+`EngineConnector.dialect` chooses between them. Methods that call the engine raise `HTTPError`.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from swarmd import api
+from swarmd.base import images
+from swarmd.http.errors import HTTPError
+from swarmd.http.jsonclient import JsonClient, segment
+from swarmd.worker.executor.base import TaskFailed
+from swarmd.worker.executor.container import Json, with_legacy_binds
+
+# Podman 5.8 announces API 1.44, but ignores the fields of a container that came after 1.41.
+PODMAN_API_VERSION = (1, 41)
+# Settings of runc and crun, such as commands that systemd runs on the host, and those of Podman and
+# its hooks, such as a checkpoint that brings its own capabilities (CVE-2026-94603).
+_RUNTIME_ANNOTATIONS = ("org.systemd.", "run.oci.", "io.podman.", "io.containers.")
+
+
+class Dialect(Struct, frozen=True):
+    """How a Docker Engine must be called. `api_version` is its newest, such as (1, 45)."""
+
+    api_version: tuple[int, ...]
+
+    is_podman = False
+    has_log_details = True
+    """Whether each line of a log begins with its attributes, when these are requested."""
+    ended_containers_hold_networks = False
+    """Whether ended containers must be disconnected before their network can be removed."""
+
+    @property
+    def creates_with_all_networks(self) -> bool:
+        """True if the request that creates a container must name all of its networks.
+
+        Older engines accept only one network there. Newer ones must get all: before API 1.54 they
+        ignore the MAC address when a network is connected later.
+        """
+        return self.api_version >= (1, 44)
+
+    def repository(self, image: images.ImageReference) -> str:
+        """Return the name by which `image` is pulled, without its tag or digest."""
+        return image.name
+
+    async def adapt_create_request(
+        self, calls: JsonClient, spec: api.ContainerSpec, body: Json
+    ) -> Json:
+        """Return `body`, a request for `POST /containers/create`, as this engine needs it."""
+        creates_sources = any(mount.bind_options.createmountpoint for mount in spec.mounts)
+        if creates_sources and self.api_version < (1, 42):
+            return body | {"HostConfig": with_legacy_binds(body["HostConfig"], podman=False)}
+        return body
+
+    async def check_image(self, calls: JsonClient, container: Json) -> None:
+        """Raise `TaskFailed` if the image of an inspected container is unsafe on this engine."""
+
+    async def containers_outlast_restart(self, calls: JsonClient) -> bool:
+        """Return True if containers keep running while the engine restarts."""
+        return bool((await calls.get("/info")).get("LiveRestoreEnabled"))
+
+
+class PodmanDialect(Dialect, frozen=True):
+    """How Podman's Docker-compatible API differs from Docker Engine's."""
+
+    is_podman = True
+    has_log_details = False
+    ended_containers_hold_networks = True
+
+    def repository(self, image: images.ImageReference) -> str:
+        """Return the name with its registry, because Podman has no fixed default registry."""
+        return image.full_name
+
+    async def adapt_create_request(
+        self, calls: JsonClient, spec: api.ContainerSpec, body: Json
+    ) -> Json:
+        """Use legacy binds, name the image in full, and drop the variables that have no value.
+
+        Podman would fill in `NAME`, and for `*` everything, from its own environment.
+        """
+        return body | {
+            "HostConfig": with_legacy_binds(body["HostConfig"], podman=True),
+            "Env": [entry for entry in body["Env"] if "=" in entry],
+            "Image": await _qualified_image(calls, spec.image),
+        }
+
+    async def check_image(self, calls: JsonClient, container: Json) -> None:
+        """Refuse an image that would read the host's environment, or control the host.
+
+        This checks the image that the container was made from: a tag may have moved since the pull.
+        """
+        image = await calls.get(f"/v4.0.0/libpod/images/{segment(container['Image'])}/json")
+        for entry in (image.get("Config") or {}).get("Env") or ():
+            if "=" not in entry:  # CVE-2026-57231
+                raise TaskFailed(
+                    f"the image's variable {entry[:64]!r} has no value, and Podman would give it "
+                    "the host's: build the image without it"
+                )
+        for key in image.get("Annotations") or ():
+            if key.startswith(_RUNTIME_ANNOTATIONS):
+                raise TaskFailed(
+                    f"the image has the annotation {key[:64]!r}, which Podman would pass to the "
+                    "container runtime on the host: build the image without it"
+                )
+
+    async def containers_outlast_restart(self, calls: JsonClient) -> bool:
+        """Return True: Podman's containers do not depend on the process that serves its API."""
+        return True
+
+
+async def _qualified_image(calls: JsonClient, text: str) -> str:
+    """Return a reference with its registry; `localhost` for an image that was only built here.
+
+    Podman takes a short name for any local image whose name ends so, and pulls from its
+    registry. Whoever may run a service could put such an image there.
+    """
+    image = images.pullable(text)
+    if image is None:
+        return text
+    full, built = image.full_name + image.suffix, f"localhost/{image}"
+    is_missing = image.domain == images.HUB and not await has_image(calls, full)
+    return built if is_missing and await has_image(calls, built) else full
+
+
+async def has_image(calls: JsonClient, reference: str) -> bool:
+    """Return True if the engine has the image locally."""
+    try:
+        await calls.get(f"/images/{segment(reference)}/json")
+    except HTTPError as error:
+        if error.status == 404:
+            return False
+        raise
+    return True
