@@ -20,6 +20,26 @@ _GOALS = {"started": "to start", "healthy": "to be healthy", "completed": "to co
 _FAILED = (_State.FAILED, _State.REJECTED)
 
 
+class DependencyCheck:
+    """Tells, for one plan of the scheduler, which services must wait for others."""
+
+    def __init__(self, view: View) -> None:
+        self._view = view
+        self._reasons: dict[str, str] = {}
+        self.names: set[str] = set()
+        """The lower-case names of the services that wait, and of their dependencies."""
+
+    def reason(self, service_id: str) -> str:
+        """Return the `waiting_reason` of a service. It is "" if there is no such service."""
+        service = self._view.get(api.Service, service_id)
+        if service is not None and service_id not in self._reasons:
+            self._reasons[service_id] = waiting_reason(self._view, service)
+            if self._reasons[service_id]:
+                self.names.add(service.spec.annotations.name.lower())
+                self.names.update(other.service.lower() for other in dependencies(service.spec))
+        return self._reasons.get(service_id, "")
+
+
 def waiting_reason(view: View, service: api.Service) -> str:
     """Return a text like "waiting for db to be healthy", or "" if all dependencies are met.
 

@@ -148,16 +148,11 @@ class Occupancy:
 
     def __init__(self, view: View) -> None:
         self.nodes: dict[str, NodeInfo] = {}
-        self.nodes_state = object()
-        """Replaced by another object whenever a node has changed."""
-        self.state = object()
-        """Replaced whenever a node, or the use of one, has changed."""
         for node in view.all(api.Node):
             self.set_node(node, view)
 
     def set_node(self, node: api.Node, view: View) -> None:
         """Add a node, or update it after a change."""
-        self._note_node()
         known = self.nodes.get(node.id)
         if known is not None and known.node.description == node.description:
             known.node = node
@@ -169,29 +164,26 @@ class Occupancy:
 
     def drop_node(self, node: api.Node) -> None:
         """Remove a node."""
-        self._note_node()
         self.nodes.pop(node.id, None)
 
-    def set_task(self, task: api.Task) -> None:
-        """Count a task on its node, or count it anew after a change.
+    def set_task(self, task: api.Task) -> bool:
+        """Count a task on its node, or count it anew. Returns whether the node's usage has changed.
 
         This may be an older state of the task than the one that `set_node` has counted. Then the
         event of the newer state follows, and corrects the count.
         """
         info = self.nodes.get(task.node_id)
-        if info is not None and info.put(task):
-            self.state = object()
-            info.note_failure(task)
+        if info is None or not info.put(task):
+            return False
+        info.note_failure(task)
+        return True
 
-    def drop_task(self, task: api.Task) -> None:
-        """Stop counting a task on its node."""
+    def drop_task(self, task: api.Task) -> bool:
+        """Stop counting a task on its node. Returns False if it has no node."""
         info = self.nodes.get(task.node_id)
         if info is not None:
-            self.state = object()
             info.drop(task.id)
-
-    def _note_node(self) -> None:
-        self.nodes_state, self.state = object(), object()
+        return info is not None
 
     def all(self) -> Iterable[NodeInfo]:
         """Every node, in the order of their ids."""

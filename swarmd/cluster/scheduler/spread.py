@@ -44,7 +44,7 @@ class Spread:
     It is a tree: nodes with different values of the first label are in different branches.
     """
 
-    __slots__ = ("_branches", "_heap", "_ranker", "_tasks")
+    __slots__ = ("_branches", "_heap", "_levels", "_ranker", "_tasks")
 
     def __init__(
         self,
@@ -58,6 +58,7 @@ class Spread:
         Among nodes with equal labels, the one that `ranker` ranks lowest is next. `tasks_of`
         returns how many tasks of the service a node has already.
         """
+        self._levels = levels
         self._ranker = ranker
         self._tasks = sum(map(tasks_of, nodes))
         self._heap: list[tuple[Rank, NodeInfo]] = []
@@ -91,16 +92,13 @@ class Spread:
             heappush(self._branches, item)
         return found
 
-    def put_back(self, info: NodeInfo, levels: Sequence[str]) -> None:
-        """Add a node again that `pick` has returned, because it can take another task.
-
-        `levels` are those given to `__init__`.
-        """
-        if not levels:
+    def put_back(self, info: NodeInfo) -> None:
+        """Add a node again that `pick` has returned, because it can take another task."""
+        if not self._levels:
             heappush(self._heap, (self._ranker(info), info))
             return
-        label = label_of(info.node, levels[0])
-        next(b for _, name, b in self._branches if name == label).put_back(info, levels[1:])
+        label = label_of(info.node, self._levels[0])
+        next(branch for _, name, branch in self._branches if name == label).put_back(info)
 
 
 def label_of(node: api.Node, descriptor: str) -> str:

@@ -8,7 +8,9 @@ import pytest
 
 from swarmd import api
 from swarmd.cluster.planning import Plan
-from swarmd.cluster.scheduler import Scheduler, planner
+from swarmd.cluster.scheduler import Scheduler, draft, placement, planner
+from swarmd.cluster.scheduler.filters import Filter, first_failing_filter
+from swarmd.cluster.scheduler.nodes import NodeInfo
 from swarmd.cluster.store import Object, Store, edit
 from tests.harness.services.planners import a_context, carry_out, store_of
 
@@ -39,8 +41,10 @@ def waiting(number: int, constraint: str = "", cpus: int = 0) -> list[Object]:
 class Lab:
     """A scheduler on a store, which counts how often it checks whether a node fits a task."""
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch, *objects: Object) -> None:
-        self.store: Store = store_of(*map(a_node, range(NODES)), *objects)
+    def __init__(
+        self, monkeypatch: pytest.MonkeyPatch, *objects: Object, nodes: int = NODES
+    ) -> None:
+        self.store: Store = store_of(*map(a_node, range(nodes)), *objects)
         self.scheduler = Scheduler()
         self.scheduler.all_keys(self.store.view())
         self.store.subscribe(
@@ -49,13 +53,13 @@ class Lab:
             ]
         )
         self.checks = 0
-        real = planner.first_failing_filter
 
-        def counted(filters: list[planner.Filter], info: planner.NodeInfo) -> object:
+        def counted(filters: list[Filter], info: NodeInfo) -> object:
             self.checks += 1
-            return real(filters, info)
+            return first_failing_filter(filters, info)
 
-        monkeypatch.setattr(planner, "first_failing_filter", counted)
+        for module in (draft, placement):
+            monkeypatch.setattr(module, "first_failing_filter", counted)
         self.memo: object | None = None
         self.version = 100
 
@@ -73,11 +77,11 @@ class Lab:
         """Change a stored object."""
         held = self.store.view().get(kind, id)
         assert held is not None
-        draft = edit(held)
-        change(draft)
+        changed = edit(held)
+        change(changed)
         self.version += 10
         tx = self.store.begin(self.version, 0.0)
-        tx.update(draft)
+        tx.update(changed)
         self.store.commit(tx, self.version + 1)
 
     def tasks(self) -> list[api.Task]:
@@ -145,3 +149,26 @@ def test_among_equal_nodes_the_oldest_gets_the_task(preferences: int) -> None:
         task.spec.placement.preferences.add().spread.spread_descriptor = "node.labels.zone"
     plan = Scheduler().plan(store_of(*nodes, service, task).view(), planner.KEY, a_context())
     assert [change.object.node_id for change in plan.changes] == ["n01"]
+
+
+def test_the_example_of_the_design_note(monkeypatch: pytest.MonkeyPatch) -> None:
+    """See docs/design/scheduler.md."""
+    a, b, c = map(a_node, range(3))
+    a.description.resources.nano_cpus, c.description.resources.nano_cpus = 2 * 10**9, 4 * 10**9
+    c.spec.availability = api.NodeSpec.Availability.DRAIN
+    other = api.Task(id="x", service_id="other", node_id=a.id, desired_state=S.RUNNING)
+    other.status.state = S.RUNNING
+    tasks = [waiting(1, cpus=10**9)[1] for _ in range(4)]
+    for slot, task in enumerate(tasks, 1):
+        task.id, task.slot = f"web.{slot}", slot
+    lab = Lab(monkeypatch, a, b, c, other, waiting(1)[0], *tasks, nodes=0)
+
+    def planned() -> list[str]:
+        return [change.object.node_id or change.object.status.err for change in lab.plan().changes]
+
+    full = "no suitable node (insufficient resources on 2 nodes"
+    assert planned() == [b.id, a.id, a.id, f"{full})"]
+    assert planned() == [f"{full}; 1 node not available for new tasks)"]
+    assert (planned(), lab.checks) == ([], 0)
+    lab.change(api.Node, c.id, lambda node: node.spec.ClearField("availability"))
+    assert planned() == [c.id]

@@ -1,0 +1,160 @@
+"""A plan of the scheduler while it is being made: its changes, and the nodes as it leaves them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+
+from swarmd import api
+from swarmd.base.timestamps import timestamp
+from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, fits_same_tasks, is_wanted
+from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Change, Update
+from swarmd.cluster.scheduler.filters import Filter, filters_for, first_failing_filter
+from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy, Order, version_of
+from swarmd.cluster.scheduler.spread import Rank, Spread, levels_of
+from swarmd.cluster.scheduler.volumes import Volumes
+from swarmd.cluster.store import View, edit
+
+# The status messages of tasks, as Docker Engine writes them.
+ASSIGNED = "scheduler assigned task to node"
+CONFIRMED = "scheduler confirmed task can run on preassigned node"
+PENDING = "pending task scheduling"
+
+_State = api.TaskState
+
+
+class Draft:
+    """Collects the changes of one plan. Only `assign` and `explain` add to them.
+
+    A task is counted on its node as soon as it is assigned, so that the next tasks see what is
+    still free. Only committed tasks may count after the plan, so the caller must `close` the draft.
+    """
+
+    def __init__(self, view: View, occupancy: Occupancy, now: float) -> None:
+        self.view = view
+        self.nodes = occupancy.nodes
+        self.now = now
+        self.changes: list[Change] = []
+        self.assigned: list[api.Task] = []
+        self.checks = 0
+        """How often a node was checked for a group of tasks. This is the cost of the plan."""
+        self._volumes = Volumes(view)
+        self._timestamp = timestamp(now)
+        self._order: Order | None = None
+
+    def close(self) -> None:
+        """Stop counting the tasks that this plan has assigned."""
+        for task in self.assigned:
+            self.nodes[task.node_id].drop(task.id)
+
+    @property
+    def is_full(self) -> bool:
+        """True if the plan can have no further change. Another plan then follows it."""
+        return len(self.changes) >= CHANGES_PER_PLAN_MAX
+
+    def filters_for(self, task: api.Task) -> list[Filter]:
+        """Return the filters that a node must pass to run `task` beside the assigned tasks."""
+        return filters_for(task, self._volumes)
+
+    def check_nodes(self, filters: Sequence[Filter]) -> tuple[list[NodeInfo], Counter[Filter]]:
+        """Return the nodes that pass all filters, and how many others each filter has refused."""
+        fitting = []
+        rejections: Counter[Filter] = Counter()
+        self.checks += len(self.nodes)
+        for info in self.nodes.values():
+            rejection = first_failing_filter(filters, info)
+            if rejection is None:
+                fitting.append(info)
+            else:
+                rejections[rejection] += 1
+        return fitting, rejections
+
+    def least_busy_first(self) -> Order:
+        """Return all nodes by their number of tasks. `assign` keeps this order up to date."""
+        if self._order is None:
+            self._order = Order(self.nodes.values())
+        return self._order
+
+    def rank(
+        self,
+        nodes: Sequence[NodeInfo],
+        task: api.Task,
+        leaving: Mapping[str, int],
+        filters: Sequence[Filter] = (),
+    ) -> Spread:
+        """Rank `nodes` for tasks like `task`.
+
+        `leaving` has, by node id, the number of the service's tasks that do not count. Among nodes
+        with equally many tasks of the service, those that pass `filters` come first.
+        """
+        version, service_id = version_of(task), task.service_id
+
+        def replicas(info: NodeInfo) -> int:
+            return info.by_service[service_id] - leaving.get(info.node.id, 0)
+
+        def rank_of(info: NodeInfo) -> Rank:
+            full = first_failing_filter(filters, info) is not None
+            active = info.active - leaving.get(info.node.id, 0)
+            return info.failures(version, self.now), replicas(info), full, active, info.joined
+
+        return Spread(nodes, levels_of(task.spec.placement), rank_of, replicas)
+
+    def assign(self, task: api.Task, info: NodeInfo) -> None:
+        """Give `task` a node that has passed its filters. The draft must not be full."""
+        changed = self._with_status(task, _State.ASSIGNED, CONFIRMED if task.node_id else ASSIGNED)
+        changed.node_id = info.node.id
+        wanted = task.spec.resources.reservations
+        if wanted.generic:
+            changed.assigned_generic_resources.extend(info.free.pick(wanted))
+        self._volumes.attach(changed, info.node)
+        volumes = {use.id: self.view.get(api.Volume, use.id) for use in changed.volumes or ()}
+        self.changes.append(Update(changed, partial(_is_unchanged, info.node, volumes)))
+        self.assigned.append(changed)
+        active_before = info.active
+        info.put(changed)
+        if self._order is not None:
+            self._order.move(info, active_before)
+
+    def explain(
+        self, tasks: Iterable[api.Task], reason: str, *, stop_predecessor: bool = False
+    ) -> None:
+        """Write into `tasks` why they wait, unless they already say so.
+
+        `stop_predecessor` asks the orchestrator to stop the tasks that they replace. A task that
+        was told to stop does not wait any longer: it ends without a node.
+        """
+        message = WAITS_FOR_PREDECESSOR if stop_predecessor else PENDING
+        for task in tasks:
+            if self.is_full:
+                return
+            status = task.status
+            if not is_wanted(task):
+                self.changes.append(
+                    Update(self._with_status(task, _State.SHUTDOWN, status.message))
+                )
+            elif (status.err, status.message) != (reason, message):
+                self.changes.append(Update(self._with_status(task, status.state, message, reason)))
+
+    def _with_status(
+        self, task: api.Task, state: api.TaskState, message: str, error: str = ""
+    ) -> api.Task:
+        changed = edit(task)
+        status = changed.status
+        status.state, status.message, status.err = state, message, error
+        status.timestamp.CopyFrom(self._timestamp)
+        return changed
+
+
+def _is_unchanged(node: api.Node, volumes: dict[str, api.Volume | None], view: View) -> bool:
+    """True if the filters would still see the same node and the same volumes in `view`.
+
+    This is checked when an assignment is committed. Other loops replace only the tasks that a node
+    has when it changes, so they would miss a task whose node was drained or lost during the plan.
+    """
+    if volumes and any(view.get(api.Volume, id) != volume for id, volume in volumes.items()):
+        return False
+    now = view.get(api.Node, node.id)
+    return now is node or (
+        now is not None and now.status.state == node.status.state and fits_same_tasks(node, now)
+    )
