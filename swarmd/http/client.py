@@ -17,6 +17,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 import aiohttp
+import h11
 from msgspec import Struct
 from yarl import URL
 
@@ -32,10 +33,7 @@ _PIECE_BYTES_MAX = 1 << 16
 _BODY_BYTES_MAX = 1 << 26
 # Maximum size in bytes of the body of an error response, which holds one message.
 _ERROR_BODY_BYTES_MAX = 1 << 20
-_STATUS = re.compile(r"[1-9][0-9]{2}")
 _PORT = re.compile(r"[0-9]{1,5}")
-_LENGTH = re.compile(r"[0-9]{1,18}")
-_CHUNK_SIZE = re.compile(rb"[0-9A-Fa-f]{1,16}")
 CONNECT_SECONDS = 5.0
 REPLY_SECONDS = 60.0
 
@@ -62,7 +60,7 @@ class Head(Struct, frozen=True):
     def length(self) -> int | None:
         """The length of the body, or None if the headers do not say it."""
         text = self.header("Content-Length")
-        return int(text) if text is not None and _LENGTH.fullmatch(text) else None
+        return int(text) if text else None
 
 
 def reason(error: OSError | TimeoutError) -> str:
@@ -70,22 +68,32 @@ def reason(error: OSError | TimeoutError) -> str:
     return getattr(error, "strerror", None) or str(error) or "timeout"
 
 
-def parse_head(raw: bytes, noun: str = "the container engine of this node") -> Head:
-    """Parse the status line and headers of a response.
+def response_parser(method: str) -> h11.Connection:
+    """Return a parser for the response to one request with `method`.
+
+    Requests are passed on as they came, not through h11. So h11 is shown a minimal request, from
+    which it learns whether the response has a body, and that it may switch protocols.
+    """
+    parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
+    parser.send(h11.Request(method=method, target="/", headers=[("Host", ""), ("Upgrade", "tcp")]))
+    return parser
+
+
+def parse_head(parser: h11.Connection, raw: bytes, noun: str) -> Head:
+    """Parse `raw`, the status line and the headers of a response with the empty line after them.
 
     Raises a 502 `HTTPError` if they are not valid. `noun` is what the error text calls the sender.
     """
-    lines = raw.decode("latin-1").split("\r\n")
-    parts = lines[0].split(" ", 2)
-    if len(parts) < 2 or not parts[0].startswith("HTTP/") or not _STATUS.fullmatch(parts[1]):
+    parser.receive_data(raw)
+    try:
+        event = parser.next_event()
+    except (h11.RemoteProtocolError, ValueError):  # the latter for an absurd Content-Length
+        event = h11.NEED_DATA
+    if not isinstance(event, h11.Response | h11.InformationalResponse):
         raise HTTPError(502, f"{noun} sent no HTTP response")
-    headers = []
-    for line in lines[1:]:
-        name, colon, value = line.partition(":")
-        if colon:
-            headers.append((name.strip(), value.strip()))
-    reason = parts[2] if len(parts) > 2 else ""
-    return Head(int(parts[1]), reason, tuple(headers), raw)
+    pairs = event.headers.raw_items()
+    headers = tuple((name.decode("latin-1"), value.decode("latin-1")) for name, value in pairs)
+    return Head(event.status_code, event.reason.decode("latin-1"), headers, raw)
 
 
 async def _joined(pieces: AsyncIterator[bytes], head: Head, noun: str) -> bytes:
@@ -99,7 +107,7 @@ async def _joined(pieces: AsyncIterator[bytes], head: Head, noun: str) -> bytes:
 
 
 class Connection:
-    """One connection to an engine, for one request."""
+    """One connection to an engine, for one request at a time."""
 
     def __init__(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, noun: str
@@ -107,9 +115,11 @@ class Connection:
         self.reader = reader
         self.writer = writer
         self.noun = noun
+        self._parser = h11.Connection(h11.CLIENT)  # each request gets a new one
 
     def send_head(self, method: str, target: str, headers: Sequence[tuple[str, str]]) -> None:
         """Write the request line and `headers`, which must tell how long the body is."""
+        self._parser = response_parser(method)
         lines = [f"{method} {target} HTTP/1.1", *(f"{key}: {value}" for key, value in headers)]
         self.writer.write(("\r\n".join(lines) + "\r\n\r\n").encode("latin-1"))
 
@@ -117,7 +127,7 @@ class Connection:
         """Read the status line and headers of the response.
 
         Interim responses (status 100) are skipped. Raises `HTTPError` (502) if the connection ends
-        before them.
+        before them. Whatever follows them stays in `reader`, as a raw stream needs it.
         """
         while True:
             try:
@@ -125,65 +135,36 @@ class Connection:
             except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
                 text = f"{self.noun} closed the connection without a response"
                 raise HTTPError(502, text) from None
-            head = parse_head(raw, self.noun)
+            head = parse_head(self._parser, raw, self.noun)
             if head.status >= 200 or head.status == 101:
                 return head
 
-    async def body(self, head: Head, *, empty: bool = False) -> AsyncIterator[bytes]:
+    async def body(self) -> AsyncIterator[bytes]:
         """Iterate over the response body as it arrives.
 
-        `empty`: there is no body, whatever the headers say, as in responses to HEAD. Raises
-        ConnectionError if the body is incomplete.
+        Raises ConnectionError if the body is incomplete or malformed.
         """
-        if empty or head.status in (204, 304):
-            return
-        if head.chunked:
-            async for piece in self._chunks():
-                yield piece
-            return
-        left = head.length
-        while left is None or left > 0:
-            want = _PIECE_BYTES_MAX if left is None else min(left, _PIECE_BYTES_MAX)
-            piece = await self.reader.read(want)
-            if not piece:
-                if left is None:
-                    return
-                raise ConnectionError("engine response cut short")
-            if left is not None:
-                left -= len(piece)
-            yield piece
-
-    async def whole(self, head: Head, *, empty: bool = False) -> bytes:
-        """Return the whole response body. Raises a 502 `HTTPError` if it is too large.
-
-        `empty`: there is no body, whatever the headers say, as in responses to HEAD.
-        """
-        return await _joined(self.body(head, empty=empty), head, self.noun)
-
-    async def _chunks(self) -> AsyncIterator[bytes]:
         while True:
             try:
-                line = await self.reader.readline()
-            except ValueError:  # longer than the reader's buffer
-                line = b""
-            # Only digits: int() also accepts signs, and a read of "-5" bytes would read until the
-            # end.
-            size = _CHUNK_SIZE.fullmatch(line.split(b";", 1)[0].strip())
-            if size is None:
-                raise ConnectionError("engine response cut short")
-            left = int(size[0], 16)
-            if left == 0:
+                event = self._parser.next_event()
+            except h11.RemoteProtocolError as error:
+                raise ConnectionError("engine response cut short") from error
+            if event is h11.NEED_DATA:
+                self._parser.receive_data(await self.reader.read(_PIECE_BYTES_MAX))
+            elif isinstance(event, h11.Data):
+                yield bytes(event.data)
+            else:
                 return
-            while left:
-                piece = await self.reader.read(min(left, _PIECE_BYTES_MAX))
-                if not piece:
-                    raise ConnectionError("engine response cut short")
-                left -= len(piece)
-                yield piece
-            try:
-                await self.reader.readexactly(2)
-            except asyncio.IncompleteReadError:
-                raise ConnectionError("engine response cut short") from None
+
+    async def whole(self, head: Head) -> bytes:
+        """Return the whole response body. Raises a 502 `HTTPError` if it is too large."""
+        return await _joined(self.body(), head, self.noun)
+
+    @property
+    def is_reusable(self) -> bool:
+        """True if the response was read to its end, and another request may follow."""
+        is_open = not self.reader.at_eof() and not self.writer.is_closing()
+        return is_open and self._parser.their_state is h11.DONE
 
     def abort(self) -> None:
         """Close the connection immediately, even while a task is reading from it."""

@@ -90,7 +90,7 @@ class JsonClient:
             if head.status >= 400:
                 data = await connection.whole(head)
                 self.client.decode(head, data)
-            async for piece in connection.body(head):
+            async for piece in connection.body():
                 yield piece
         except (OSError, EOFError) as error:
             raise self.client.gone(str(error)) from error

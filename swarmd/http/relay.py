@@ -183,7 +183,7 @@ async def send_response(
         response.enable_chunked_encoding()
     await response.prepare(request)
     try:
-        async for piece in engine.body(head, empty=empty):
+        async for piece in engine.body():
             response.last_piece = piece
             await response.write(piece)
         response.is_complete = True

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from aiohttp import web
 
-from swarmd.http.client import HEAD_BYTES_MAX, Connection, Dialer, Head, TcpClient, UnixClient
+from swarmd.http.client import HEAD_BYTES_MAX, Connection, Dialer, TcpClient, UnixClient
 
 _NOUN = "the daemon"
 
@@ -58,35 +58,12 @@ class SocketDialer(Dialer):
         return await asyncio.open_unix_connection(sock=self._dial(), limit=HEAD_BYTES_MAX)
 
 
-class PooledConnection(Connection):
-    """A connection to the daemon that may serve several calls.
-
-    `is_free` is true when the last response was read to its end, so that another call can follow.
-    """
-
-    is_free = False
-
-    async def body(self, head: Head, *, empty: bool = False) -> AsyncIterator[bytes]:
-        """Iterate over the body of a response as it arrives. Raises ConnectionError.
-
-        At the end, sets `is_free`. `empty`: the response has no body, whatever its head says.
-        """
-        async for piece in super().body(head, empty=empty):
-            yield piece
-        empty = empty or head.status in (204, 304)
-        if head.chunked and not empty:
-            ended = await self.reader.readline() == b"\r\n"
-        else:
-            ended = empty or head.length is not None
-        self.is_free = ended and (head.header("Connection") or "").lower() != "close"
-
-
 class Daemon:
     """The daemon behind the web UI, with the idle connections to it."""
 
     def __init__(self, dialer: Dialer) -> None:
         self.dialer = dialer
-        self._free: list[PooledConnection] = []  # at most as many as browsers had calls at a time
+        self._free: list[Connection] = []  # at most as many as browsers had calls at a time
 
     @asynccontextmanager
     async def connection(self, *, new: bool) -> AsyncIterator[Connection]:
@@ -95,27 +72,23 @@ class Daemon:
         A call that must not be sent twice needs a `new` connection: the daemon may be closing an
         old one.
         """
-        connection = None if new else self._take()
-        if connection is None:
-            made = await self.dialer.open()
-            connection = PooledConnection(made.reader, made.writer, made.noun)
-        connection.is_free = False
+        connection = (None if new else self._take()) or await self.dialer.open()
         try:
             yield connection
         finally:
-            if connection.is_free:
+            if connection.is_reusable:
                 self._free.append(connection)
             else:
                 await connection.close()
 
-    def _take(self) -> PooledConnection | None:
+    def _take(self) -> Connection | None:
         """Return the idle connection that was used last, or None.
 
         Closes those that the daemon has closed.
         """
         while self._free:
             connection = self._free.pop()
-            if not connection.reader.at_eof() and not connection.writer.is_closing():
+            if connection.is_reusable:
                 return connection
             connection.abort()
         return None

@@ -335,7 +335,7 @@ class Stream:
     def __init__(self, connection: Connection, head: Head) -> None:
         self.connection = connection
         self.head = head
-        self._pieces = connection.body(head)
+        self._pieces = connection.body()
         self._kept = b""
 
     async def next(self) -> Any:

@@ -36,7 +36,7 @@ async def test_changes_arrive_line_by_line_until_the_watch_ends(tmp_path: Path) 
         head = await connection.head()
         assert (head.status, head.header("Content-Type")) == (200, "application/x-ndjson")
         backend.tasks.put_nowait([TaskChange("create", a_task("t1"))])
-        pieces = connection.body(head)
+        pieces = connection.body()
         assert json.loads(await anext(pieces)) == {"Action": "create", "Task": same}
         backend.tasks.put_nowait(
             [TaskChange("update", a_task("t2")), TaskChange("remove", a_task("t1"))]
@@ -85,10 +85,10 @@ async def test_a_reader_that_is_too_slow_is_cut_off(
     async with asyncio.timeout(20), serving(tmp_path, backend) as rest:
         connection = await UnixClient(rest.path, "api").open()
         connection.send_head("GET", PATH, [("Host", "x")])
-        head = await connection.head()
+        await connection.head()
         backend.tasks.put_nowait([TaskChange("update", large)])
         with pytest.raises(ConnectionError):
-            assert [piece async for piece in connection.body(head)]
+            assert [piece async for piece in connection.body()]
         await connection.close()
 
 
@@ -108,7 +108,8 @@ async def test_a_page_gets_events_in_the_same_response(tmp_path: Path) -> None:
             await stream.next()
         connection = await UnixClient(rest.path, "api").open()
         connection.send_head("GET", f"{PATH}?events={at - 1}", [("Host", "x")])
-        pieces = connection.body(await connection.head())
+        await connection.head()
+        pieces = connection.body()
         assert json.loads(await anext(pieces))["Actor"]["ID"] == "id-past"
         backend.messages.put_nowait(created("network", "new", at + 1))
         assert json.loads(await anext(pieces))["Actor"]["ID"] == "id-new"

@@ -96,7 +96,7 @@ class Browser:
             connection.send_head(method, target, list(fields.items()))
             connection.writer.write(body)
             head = await connection.head()
-            data = await connection.whole(head, empty=method == "HEAD")
+            data = await connection.whole(head)
         finally:
             await connection.close()
         return UiReply(head.status, {key.lower(): value for key, value in head.headers}, data)
@@ -114,7 +114,7 @@ class Browser:
             connection.send_head("GET", "/api/v1.41/events", fields)
             head = await connection.head()
             assert head.status == 200
-            yield connection.body(head)
+            yield connection.body()
         finally:
             await connection.close()
 

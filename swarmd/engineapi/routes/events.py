@@ -34,7 +34,6 @@ _BAD_RANGE = "`since` time ({since}) cannot be after `until` time ({until})"
 _SEQUENCE = "application/json-seq"
 _AROUND = b"\x1e \r"
 _Past: TypeAlias = tuple[int, bytes]
-_Stream: TypeAlias = tuple[Connection, Any]
 _STREAM_TYPES = ("application/jsonl", "application/x-ndjson", _SEQUENCE)
 
 
@@ -144,7 +143,7 @@ def _past(line: bytes) -> _Past:
 
 async def _engine_side(
     engine: EngineClient | None, call: RestCall, since: int | None, end: int | None, now: int
-) -> tuple[list[_Past], _Stream | None]:
+) -> tuple[list[_Past], Connection | None]:
     """Return the engine's past events in the requested period, and a stream of its new ones.
 
     If `engine` is None, there is no engine, and so no events. The stream is None if the period is
@@ -188,7 +187,7 @@ def _seconds(nanos: int) -> str:
     return f"{nanos // 1_000_000_000}.{nanos % 1_000_000_000:09d}"
 
 
-async def _engine_events(engine: EngineClient, target: str) -> _Stream:
+async def _engine_events(engine: EngineClient, target: str) -> Connection:
     """Open the engine's event stream. Returns after the engine has accepted the request."""
     connection = await engine.open()
     try:
@@ -201,7 +200,7 @@ async def _engine_events(engine: EngineClient, target: str) -> _Stream:
     except (OSError, HTTPError):
         await connection.close()
         raise
-    return connection, head
+    return connection
 
 
 async def _stream(
@@ -209,7 +208,7 @@ async def _stream(
     out: _Output,
     filters: Filters,
     channel: Channel[Json],
-    engine: _Stream | None,
+    engine: Connection | None,
     seconds: float | None,
 ) -> None:
     lost = asyncio.Event()
@@ -218,7 +217,7 @@ async def _stream(
             async with Tasks() as tasks:
                 work = [tasks.spawn(_own(out, filters, channel), "events-own")]
                 if engine is not None:
-                    work.append(tasks.spawn(_engines(out, *engine), "events-engine"))
+                    work.append(tasks.spawn(_engines(out, engine), "events-engine"))
                 # If either source ends, the response ends. The client reconnects and gets both
                 # again.
                 ends = {*work, tasks.spawn(lost.wait(), "events-lost")}
@@ -237,9 +236,9 @@ async def _own(out: _Output, filters: Filters, channel: Channel[Json]) -> None:
             await out.event(event)
 
 
-async def _engines(out: _Output, connection: Connection, head: Any) -> None:
+async def _engines(out: _Output, connection: Connection) -> None:
     kept = b""
-    async for piece in connection.body(head):
+    async for piece in connection.body():
         *lines, kept = (kept + piece).split(b"\n")
         for line in lines:
             if line.strip(_AROUND):

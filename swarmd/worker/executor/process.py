@@ -23,7 +23,7 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.errors import FailedPrecondition, InvalidArgument, SwarmError, Unavailable
-from swarmd.http.client import HEAD_BYTES_MAX, REPLY_SECONDS, parse_head
+from swarmd.http.client import HEAD_BYTES_MAX, REPLY_SECONDS, parse_head, response_parser
 from swarmd.http.jsonclient import JsonClient, segment
 from swarmd.worker.executor.client import translated
 
@@ -109,7 +109,7 @@ class EngineProcess:
         while (end := self._received.find(b"\r\n\r\n")) < 0:
             if len(self._received) > HEAD_BYTES_MAX or not await self._receive():
                 raise ConnectionError("no response")
-        head = parse_head(self._take(end + 4))
+        head = parse_head(response_parser("POST"), self._take(end + 4), client.noun)
         if head.status >= 400:
             self._path = ""
             await self._fill(min(head.length or 0, HEAD_BYTES_MAX))

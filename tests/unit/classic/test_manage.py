@@ -296,12 +296,12 @@ async def test_events_of_all_engines_carry_their_node() -> None:
         before = it.cluster.listeners
         connection = await it.client.open()
         connection.send_head("GET", "/v1.40/events", [("Host", "x")])
-        head = await connection.head()
+        await connection.head()
         await eventually(lambda: it.cluster.listeners == before + 1)
         made = two.add("late")
         await two.tell("container", "start", made)
         async with asyncio.timeout(10):
-            async for piece in connection.body(head):
+            async for piece in connection.body():
                 if piece.strip():
                     break
         event = json.loads(piece)

@@ -3,53 +3,62 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
-from swarmd.http.client import Connection, TcpClient, parse_head
+from swarmd.http.client import Connection, TcpClient
 from swarmd.http.errors import HTTPError, Unreachable
 from swarmd.http.jsonclient import JsonClient
 
+CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 
-def answered(data: bytes) -> Connection:
-    """Return a connection on which `data` arrived. More may follow."""
+
+def answered(data: bytes, method: str = "GET") -> Connection:
+    """Return a connection on which `data` arrived after a request. More may follow."""
     reader = asyncio.StreamReader()
     reader.feed_data(data)
-    return Connection(reader, cast(Any, None), "engine")
+    connection = Connection(reader, Mock(is_closing=lambda: False), "engine")
+    connection.send_head(method, "/", [])
+    return connection
 
 
-@pytest.mark.parametrize("size", [b"-5", b"+5", b"0x5", b"1_0", b"", b"f" * 17, b"1" * (1 << 18)])
+@pytest.mark.parametrize("size", [b"-5", b"+5", b"0x5", b"1_0", b"", b"f" * 21, b"1" * (1 << 18)])
 async def test_a_chunk_size_is_hexadecimal_digits(size: bytes) -> None:
     """With a negative size we read until the engine stopped sending."""
-    connection = answered(size + b"\r\nhello\r\n")
-    head = parse_head(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+    connection = answered(CHUNKED + size + b"\r\nhello\r\n")
+    await connection.head()
     async with asyncio.timeout(20):
         with pytest.raises(ConnectionError):
-            await anext(connection.body(head))
+            await anext(connection.body())
 
 
 async def test_chunks_are_put_together() -> None:
-    connection = answered(b"5\r\nhello\r\n0A;x=y\r\n0123456789\r\n0\r\n\r\n")
-    head = parse_head(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
-    assert [piece async for piece in connection.body(head)] == [b"hello", b"0123456789"]
+    connection = answered(CHUNKED + b"5\r\nhello\r\n0A;x=y\r\n0123456789\r\n0\r\n\r\n")
+    await connection.head()
+    assert not connection.is_reusable
+    assert [piece async for piece in connection.body()] == [b"hello", b"0123456789"]
+    assert connection.is_reusable
 
 
-def test_only_plain_digits_are_numbers() -> None:
+@pytest.mark.parametrize(
+    ("header", "is_reusable"), [(b"A: b", True), (b"Connection: close", False)]
+)
+async def test_response_to_head_has_no_body(header: bytes, is_reusable: bool) -> None:
+    connection = answered(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n%b\r\n\r\n" % header, "HEAD")
+    assert await connection.whole(await connection.head()) == b""
+    assert connection.is_reusable == is_reusable
+
+
+@pytest.mark.parametrize(
+    "head",
+    [f"{status} OK" for status in ("20²", "2" * 5000, "20", "099", "2000")]
+    + [f"200 OK\r\nContent-Length: {length}" for length in ("5²", "-5", "2" * 5000)],
+    ids=lambda head: head[:30],
+)
+async def test_status_and_length_are_plain_numbers(head: str) -> None:
     with pytest.raises(HTTPError, match="sent no HTTP response"):
-        parse_head("HTTP/1.1 20² OK\r\n\r\n".encode("latin-1"))
-    head = parse_head("HTTP/1.1 200 OK\r\nContent-Length: 5²\r\n\r\n".encode("latin-1"))
-    assert head.length is None
-
-
-@pytest.mark.parametrize("status", ["2" * 5000, "20", "099", "2000"])
-def test_a_status_has_three_digits(status: str) -> None:
-    with pytest.raises(HTTPError, match="sent no HTTP response"):
-        parse_head(f"HTTP/1.1 {status} OK\r\n\r\n".encode())
-
-
-def test_a_length_has_a_limit() -> None:
-    assert parse_head(b"HTTP/1.1 200 OK\r\nContent-Length: " + b"2" * 5000).length is None
+        await answered(f"HTTP/1.1 {head}\r\n\r\n".encode("latin-1")).head()
 
 
 @pytest.mark.parametrize("port", ["", "http", "²", "65536", "9" * 5000])
