@@ -12,13 +12,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Sequence
 from contextlib import aclosing
 from typing import Any
 
 from google.protobuf.message import Message
-from msgspec import Struct
 
 from swarmd.base.errors import (
     Code,
@@ -59,7 +57,6 @@ class InProcess:
         }
         self._peer = peer
         self._proxy = LeaderProxy(leadership)
-        self._deadlines = _Deadlines()
 
     async def unary(
         self,
@@ -139,22 +136,19 @@ class InProcess:
 
         An unexpected error is logged once and raised as `Internal`.
         """
-        deadline = None if timeout is None else self._deadlines.begin(timeout)
-        expired = False
+        limit = asyncio.timeout(timeout)
         try:
-            try:
+            async with limit:
                 return await work
-            finally:
-                expired = deadline is not None and self._deadlines.end(deadline)
         except (SwarmError, InvariantViolation, StopAsyncIteration):
             raise
         except asyncio.CancelledError as error:
-            if expired:
-                raise DeadlineExceeded("context deadline exceeded") from error
             if being_cancelled():
                 raise
             raise error_for(Code.CANCELLED, "context canceled") from error
         except Exception as error:
+            if isinstance(error, TimeoutError) and limit.expired():
+                raise DeadlineExceeded("context deadline exceeded") from error
             log.error("%s failed", method, exc_info=error)
             raise Internal(f"internal error in {method}") from error
 
@@ -202,57 +196,3 @@ class _AllowAll:
     def role_of(self, node_id: str, method: Method) -> str | None:
         """Return None: the role that the peer was created with counts."""
         return None
-
-
-class _Deadlines:
-    """Cancels tasks whose time is over.
-
-    Nearly all calls end in time, so they share one timer. One timer for each call, as in
-    `asyncio.timeout`, would cost a thirtieth of a write.
-    """
-
-    def __init__(self) -> None:
-        self._waiting: dict[_Deadline, None] = {}
-        self._timer: asyncio.TimerHandle | None = None
-        self._next = math.inf  # when the timer fires, in loop seconds
-
-    def begin(self, seconds: float) -> _Deadline:
-        """Cancel the current task after `seconds`, unless `end` is called before."""
-        task = asyncio.current_task()
-        if task is None:
-            raise InvariantViolation("a deadline outside any task")
-        loop = task.get_loop()
-        deadline = _Deadline(task, task.cancelling(), loop.time() + seconds)
-        self._waiting[deadline] = None
-        if deadline.at < self._next:
-            self._arm(loop, deadline.at)
-        return deadline
-
-    def end(self, deadline: _Deadline) -> bool:
-        """Forget `deadline`. Returns True if it has cancelled its task, and nothing else has."""
-        if deadline in self._waiting:
-            del self._waiting[deadline]
-            return False
-        return deadline.task.uncancel() <= deadline.cancels
-
-    def _arm(self, loop: asyncio.AbstractEventLoop, at: float) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._next, self._timer = at, loop.call_at(at, self._expire, loop)
-
-    def _expire(self, loop: asyncio.AbstractEventLoop) -> None:
-        now = max(self._next, loop.time())  # a timer may fire a little early
-        self._next, self._timer = math.inf, None
-        for deadline in [one for one in self._waiting if one.at <= now]:
-            del self._waiting[deadline]
-            deadline.task.cancel()
-        if self._waiting:
-            self._arm(loop, min(one.at for one in self._waiting))
-
-
-class _Deadline(Struct, eq=False):
-    """A task, how often it had been cancelled before, and when its time ends, in loop seconds."""
-
-    task: asyncio.Task[Any]
-    cancels: int
-    at: float
