@@ -172,9 +172,7 @@ def build(
     payload_dirs = [config.run_dir / "tasks"]
     if os.geteuid() != 0 and (private := os.environ.get("XDG_RUNTIME_DIR")):
         payload_dirs.append(Path(private, f"swarmd-{own_id}"))
-    files = MemoryFiles(
-        payload_dirs, config.run_dir / "secrets", Path("/dev/shm", f"swarmd-{own_id}")
-    )
+    files = MemoryFiles(payload_dirs, config.run_dir / "secrets")
     records = config.state_dir / "tasks"
     host = partial(host_description, config.hostname)
     executor = EngineExecutor(

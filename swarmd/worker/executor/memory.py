@@ -30,19 +30,12 @@ class MemoryFiles:
     """Writes the files of tasks to memory: one directory per task, on a tmpfs.
 
     It uses the first of `directories` that is on a tmpfs. If none is, it mounts a tmpfs
-    at `mount_point` for as long as there are files, which only root may do. Files that an
-    older version wrote to `former_dir` are erased like all others; no new ones go there.
+    at `mount_point` for as long as there are files, which only root may do.
     """
 
-    def __init__(
-        self,
-        directories: Sequence[Path],
-        mount_point: Path | None = None,
-        former_dir: Path | None = None,
-    ) -> None:
+    def __init__(self, directories: Sequence[Path], mount_point: Path | None = None) -> None:
         self._directories = (*directories, mount_point) if mount_point else tuple(directories)
         self._mount_point = mount_point
-        self._former_dir = former_dir
 
     def write(self, task_id: str, files: Sequence[File]) -> list[tuple[str, str]]:
         """Replace the files of a task. Returns pairs of (path on this host, path in the container).
@@ -87,8 +80,7 @@ class MemoryFiles:
                 directory.rmdir()
 
     def _own_dirs(self) -> Iterator[Path]:
-        directories = filter(None, (*self._directories, self._former_dir))
-        return (one for one in directories if _is_own(one) and _on_tmpfs(one))
+        return (path for path in self._directories if _is_own(path) and _on_tmpfs(path))
 
     def _root(self) -> Path:
         for directory in self._directories:

@@ -12,7 +12,7 @@ import pytest
 
 from swarmd import api
 from swarmd.worker.agent import worker as worker_module
-from swarmd.worker.executor import MemoryFiles, TaskFailed, remove_abandoned
+from swarmd.worker.executor import MemoryFiles, remove_abandoned
 from swarmd.worker.executor.payloads import File
 from tests.harness.waiting import eventually
 from tests.unit.worker.executor.test_worker_engine import NAME, Place, S, a_place, a_task
@@ -237,13 +237,3 @@ async def test_a_sweep_deletes_secrets_while_the_engine_is_away(tmp_path: Path) 
         add_container(place, f"web.1.{ID}", ID)
         await place.engine.start()
         await eventually(lambda: not place.engine.containers)
-
-
-async def test_files_in_a_former_dir_are_deleted_but_not_written(tmp_path: Path) -> None:
-    async with a_place(tmp_path) as place:
-        MemoryFiles([place.memory]).write("t1", [File("/word", b"hush")])
-        upgraded = MemoryFiles([], former_dir=place.memory)
-        with pytest.raises(TaskFailed, match="no tmpfs"):
-            upgraded.write("t2", [File("/word", b"hush")])
-        upgraded.remove("t1")
-        assert not place.memory.exists()
