@@ -6,7 +6,6 @@ import logging
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from functools import partial
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
@@ -26,7 +25,6 @@ from swarmd.cluster.store import Event, Store
 from swarmd.engineapi import texts
 from swarmd.engineapi.addresses import HostNetwork, ResolvedAddresses, resolve_update
 from swarmd.engineapi.backend import (
-    Changes,
     GossipNode,
     HTTPError,
     InitRequest,
@@ -34,6 +32,7 @@ from swarmd.engineapi.backend import (
     LocalState,
     MoveRequest,
     NetworkFinding,
+    ObjectChange,
     RestoreRequest,
     TaskChange,
     TaskExplanation,
@@ -42,7 +41,6 @@ from swarmd.engineapi.errors import status_and_message
 from swarmd.engineapi.interfaces import Interfaces
 from swarmd.manager.audit.requestlog import RequestLog
 from swarmd.manager.manager import Manager
-from swarmd.manager.services.watchapi import message
 from swarmd.manager.watch import StoreWatch
 from swarmd.node.autolock import unlock_key_of
 from swarmd.node.network import NodeNetwork
@@ -362,7 +360,7 @@ class NodeBackend:
             raise Unavailable(texts.MANAGER_PREPARING)
         return membership.manager
 
-    async def events(self) -> AsyncIterator[Changes]:
+    async def events(self) -> AsyncIterator[list[ObjectChange]]:
         """Yield the changes of the store that cause events in the REST API.
 
         Ends when this manager stops, or when the reader is too slow.
@@ -374,8 +372,10 @@ class NodeBackend:
                 except ChannelClosed:
                     return
                 if batch.events:
-                    made = partial(message, batch.events, batch.version, old=True)
-                    yield Changes(len(batch.events), made)
+                    yield [
+                        ObjectChange(_ACTIONS[event.action.name], event.object, event.old)
+                        for event in batch.events
+                    ]
 
     @contextmanager
     def task_changes(self) -> Iterator[StoredTasks]:

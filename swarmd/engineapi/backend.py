@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, NamedTuple, Protocol, TypeVar
 
+from google.protobuf.message import Message
 from msgspec import Struct
 
 from swarmd import api
@@ -154,14 +155,12 @@ class HostFacts(Struct, frozen=True):
     root_dir: str = ""
 
 
-class Changes(Struct, frozen=True):
-    """The changes of the store made by one entry of the Raft log.
+class ObjectChange(NamedTuple):
+    """An object that was created, updated or removed; for a removed one, its last state."""
 
-    `message()` returns them as the Watch service would. It is built only when somebody needs it.
-    """
-
-    count: int
-    message: Callable[[], api.WatchMessage]
+    action: str  # create, update, remove
+    object: Message
+    old: Message | None = None  # the state before an update
 
 
 class TaskChange(NamedTuple):
@@ -341,7 +340,7 @@ class Backend(Protocol):
         """
         ...
 
-    def events(self) -> AsyncIterator[Changes]:
+    def events(self) -> AsyncIterator[list[ObjectChange]]:
         """Yield store changes of the kinds that cause events, with the old objects.
 
         Ends or raises when this node is not, or no longer, a manager.

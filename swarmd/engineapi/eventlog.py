@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from swarmd.base.aio import Channel, until
 from swarmd.base.clock import Clock
 from swarmd.base.errors import SwarmError
-from swarmd.engineapi.backend import Backend, Changes
+from swarmd.engineapi.backend import Backend, ObjectChange
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.convert.events import events_json
 from swarmd.engineapi.errors import HTTPError
@@ -34,7 +34,7 @@ class EventLog:
         self._clock = clock
         # Changes with the time they arrived. Most are never read, so they are converted only on
         # demand.
-        self._kept: deque[tuple[Changes, float]] = deque()
+        self._kept: deque[tuple[list[ObjectChange], float]] = deque()
         self._kept_events = 0
         self._listeners: dict[int, Channel[Json]] = {}
         self._count = 0
@@ -59,15 +59,15 @@ class EventLog:
         except (SwarmError, HTTPError, OSError) as error:
             logger.debug("the stream of cluster events was interrupted: %s", error)
 
-    def _publish(self, changes: Changes, now: float) -> None:
+    def _publish(self, changes: list[ObjectChange], now: float) -> None:
         self._kept.append((changes, now))
-        self._kept_events += changes.count
+        self._kept_events += len(changes)
         # Drop the oldest entry once the others have enough events. One entry may contain many
         # events.
-        while self._kept_events - self._kept[0][0].count >= EVENTS_KEPT_MAX:
-            self._kept_events -= self._kept.popleft()[0].count
+        while self._kept_events - len(self._kept[0][0]) >= EVENTS_KEPT_MAX:
+            self._kept_events -= len(self._kept.popleft()[0])
         if self._listeners:
-            for event in events_json(changes.message(), now):
+            for event in events_json(changes, now):
                 for channel in self._listeners.values():
                     channel.put_nowait(event)
 
@@ -76,7 +76,7 @@ class EventLog:
 
         Both times are in nanoseconds.
         """
-        kept = [event for made, now in self._kept for event in events_json(made.message(), now)]
+        kept = [event for changes, now in self._kept for event in events_json(changes, now)]
         return [
             event
             for event in kept[-EVENTS_KEPT_MAX:]

@@ -54,7 +54,6 @@ from swarmd.manager.raft.wal import RaftDisk
 from swarmd.manager.removals import Removals
 from swarmd.manager.services.health import HealthService
 from swarmd.manager.services.resource import ResourceAllocator
-from swarmd.manager.services.watchapi import Watch
 from swarmd.manager.watch import StoreWatch
 from swarmd.rpc.client import dial
 from swarmd.rpc.inprocess import InProcess
@@ -243,7 +242,6 @@ class Manager:
             TaskControl(self._agent_broker, self._entropy),
             Control(needs),
             ResourceAllocator(self.committer, self._clock, self._entropy),
-            Watch(self.store),
             self._raft_service,
             self._joining,
             self._health,

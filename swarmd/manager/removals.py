@@ -1,8 +1,8 @@
 """Ends the streams and connections of nodes that were removed or demoted.
 
-The manager port checks a caller only when a call begins. But a stream of Watch reports every change
-of the store, including secrets, and lasts as long as its connection. It may be open on another
-manager than the one that removes the node.
+The manager port checks a caller only when a call begins. But a stream, such as that of a service's
+logs, lasts as long as its connection. It may be open on another manager than the one that removes
+the node.
 
 The end of a root rotation is reported to the port here, too, before any call can read its result.
 """

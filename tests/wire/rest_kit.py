@@ -34,10 +34,10 @@ from swarmd.engineapi import (
 )
 from swarmd.engineapi.audit import Auditor
 from swarmd.engineapi.backend import (
-    Changes,
     GossipNode,
     HTTPError,
     NetworkFinding,
+    ObjectChange,
     TaskChange,
     TaskExplanation,
 )
@@ -150,7 +150,7 @@ class FakeBackend:
     client: Any = field(default_factory=FakeControl)
     asked: list[tuple[str, Any]] = field(default_factory=list)
     fails: dict[str, Exception] = field(default_factory=dict)
-    messages: Channel[api.WatchMessage] = field(default_factory=lambda: Channel(100))
+    messages: Channel[list[ObjectChange]] = field(default_factory=lambda: Channel(100))
     stored_tasks: list[api.Task] = field(default_factory=list)
     tasks: Channel[list[TaskChange]] = field(default_factory=lambda: Channel(100))
     becomes: LocalState | None = None
@@ -264,14 +264,14 @@ class FakeBackend:
             raise Unavailable("no manager here")
         return self.client
 
-    async def events(self) -> AsyncIterator[Changes]:
+    async def events(self) -> AsyncIterator[list[ObjectChange]]:
         """Yield the messages that the test puts into `messages`."""
         while True:
             try:
                 message = await self.messages.get()
             except ChannelClosed:
                 return
-            yield Changes(len(message.events), lambda made=message: made)
+            yield message
 
     @contextmanager
     def task_changes(self) -> Iterator[FakeTasks]:

@@ -16,6 +16,7 @@ from aiohttp import web
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition
 from swarmd.engineapi import texts
+from swarmd.engineapi.backend import ObjectChange
 from swarmd.engineapi.engine import Connection, EngineClient, Head
 from tests.wire.rest_kit import (
     INACTIVE,
@@ -363,15 +364,12 @@ async def listening(rest: Rest, query: str = "") -> AsyncIterator[Stream]:
         connection.abort()
 
 
-def created(kind: str, name: str, seconds: int) -> api.WatchMessage:
-    """Return a watch message about a new object."""
-    message = api.WatchMessage()
-    event = message.events.add(action=api.WatchActionKind.WATCH_ACTION_CREATE)
-    obj = getattr(event.object, kind)
-    obj.id = f"id-{name}"
+def created(kind: str, name: str, seconds: int) -> list[ObjectChange]:
+    """Return the changes of a log entry that created one object."""
+    obj = getattr(api, kind.capitalize())(id=f"id-{name}")
     obj.meta.created_at.seconds = seconds
     obj.spec.annotations.name = name
-    return message
+    return [ObjectChange("create", obj)]
 
 
 async def test_events_are_followed_filtered_and_kept(tmp_path: Path) -> None:

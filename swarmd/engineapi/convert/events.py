@@ -5,10 +5,13 @@ See docs/reference/behaviour.md#events.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+
+from google.protobuf.message import Message
 
 from swarmd import api
 from swarmd.base.timestamps import nanoseconds
+from swarmd.engineapi.backend import ObjectChange
 from swarmd.engineapi.convert.common import Json, words
 from swarmd.engineapi.convert.node import (
     availability_word,
@@ -18,30 +21,18 @@ from swarmd.engineapi.convert.node import (
 )
 
 _update_word = words(api.UpdateStatus.UpdateState)
-_ACTIONS: dict[int, str] = {
-    api.WatchActionKind.WATCH_ACTION_CREATE: "create",
-    api.WatchActionKind.WATCH_ACTION_UPDATE: "update",
-    api.WatchActionKind.WATCH_ACTION_REMOVE: "remove",
-}
-_SHOWN = ("node", "service", "network", "secret", "config")
 _Shown = api.Node | api.Service | api.Network | api.Secret | api.Config
 
 
-def events_json(message: api.WatchMessage, now: float) -> Iterator[Json]:
-    """Yield the events that clients see for one message with changes of the store.
+def events_json(changes: Iterable[ObjectChange], now: float) -> Iterator[Json]:
+    """Yield the events that clients see for changes of the store that arrived at `now`.
 
     Changes of tasks, clusters and some others cause no events.
     """
-    for event in message.events:
-        action = _ACTIONS.get(event.action)
-        kind = event.object.WhichOneof("Object")
-        if action is None or kind not in _SHOWN:
-            continue
-        obj = getattr(event.object, kind)
-        old = None
-        if action == "update" and event.old_object.WhichOneof("Object") == kind:
-            old = getattr(event.old_object, kind)
-        yield _event(kind, action, obj, _attributes(kind, obj, old), now)
+    for action, obj, old in changes:
+        if isinstance(obj, _Shown):
+            attributes = _attributes(obj, old if action == "update" else None)
+            yield _event(type(obj).__name__.lower(), action, obj, attributes, now)
 
 
 def _event(kind: str, action: str, obj: _Shown, attributes: dict[str, str], now: float) -> Json:
@@ -63,7 +54,7 @@ def _nanos(action: str, meta: api.Meta, now: float) -> int:
     return nanoseconds(meta.created_at if action == "create" else meta.updated_at)
 
 
-def _attributes(kind: str, obj: _Shown, old: _Shown | None) -> dict[str, str]:
+def _attributes(obj: _Shown, old: Message | None) -> dict[str, str]:
     if isinstance(obj, api.Node):
         name = obj.spec.annotations.name or obj.description.hostname
         changes = _node_changes(obj, old) if isinstance(old, api.Node) else {}

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from swarmd import api
 from swarmd.base.timestamps import duration, nanoseconds
+from swarmd.engineapi.backend import ObjectChange
 from swarmd.engineapi.convert.cluster import (
     cluster_json,
     cluster_spec,
@@ -355,15 +356,9 @@ def test_external_cas_are_read_and_unknown_protocols_refused() -> None:
         cluster_spec(Fields(body, "Spec"))
 
 
-def changes(before: Any, after: Any, action: int = 2) -> Iterator[Any]:
-    """Return the events of a watch message about one object."""
-    kind = type(after).__name__.lower()
-    message = api.WatchMessage()
-    event = message.events.add(action=action)
-    getattr(event.object, kind).CopyFrom(after)
-    if before is not None:
-        getattr(event.old_object, kind).CopyFrom(before)
-    return events_json(message, 1795278460.5)
+def changes(before: Any, after: Any, action: str = "update") -> Iterator[Any]:
+    """Return the events of a change of one object."""
+    return events_json([ObjectChange(action, after, before)], 1795278460.5)
 
 
 def test_recorded_service_events_are_made_from_changes() -> None:
@@ -424,14 +419,14 @@ def test_node_events_name_the_host_and_tell_every_change() -> None:
     (plain,) = changes(new, new)
     assert plain["Actor"]["Attributes"] == {"name": "se2"}
     new.spec.annotations.name = "given"
-    (created,) = changes(None, new, 1)
+    (created,) = changes(None, new, "create")
     assert created["Actor"]["Attributes"] == {"name": "given"}
 
 
 def test_removals_carry_the_present_time_and_tasks_make_no_events() -> None:
     network = api.Network(id="x")
     network.spec.annotations.name = "stk_default"
-    (event,) = changes(None, network, 4)
+    (event,) = changes(None, network, "remove")
     assert (event["Action"], event["time"], event["timeNano"]) == (
         "remove",
         1795278460,
@@ -439,7 +434,6 @@ def test_removals_carry_the_present_time_and_tasks_make_no_events() -> None:
     )
     assert list(changes(None, api.Task(id="t"))) == []
     assert list(changes(None, api.Cluster(id="c"))) == []
-    assert list(changes(None, network, 0)) == []
 
 
 @pytest.mark.parametrize(

@@ -11,18 +11,14 @@ import pytest
 from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.clock import ManualClock
-from swarmd.engineapi.backend import Changes
+from swarmd.engineapi.backend import ObjectChange
 from swarmd.engineapi.eventlog import EVENTS_KEPT_MAX, RETRY_SECONDS, EventLog
 from tests.wire.rest_kit import FakeBackend
 
 
-def entry(first: int, count: int) -> api.WatchMessage:
+def entry(first: int, count: int) -> list[ObjectChange]:
     """Return a log entry that created networks."""
-    message = api.WatchMessage()
-    for number in range(first, first + count):
-        event = message.events.add(action=api.WatchActionKind.WATCH_ACTION_CREATE)
-        event.object.network.id = str(number)
-    return message
+    return [ObjectChange("create", api.Network(id=str(id))) for id in range(first, first + count)]
 
 
 @pytest.mark.parametrize("count", [1, 7, 100, EVENTS_KEPT_MAX, 2 * EVENTS_KEPT_MAX])
@@ -42,14 +38,14 @@ async def test_the_last_events_are_kept_and_little_more(count: int) -> None:
     kept = [event["Actor"]["ID"] for event in log.past(0, None)]
     assert kept == [str(number) for number in range(total - EVENTS_KEPT_MAX, total)]
     # Whole entries are kept, but none that the newer ones make unnecessary.
-    assert sum(changes.count for changes, _ in log._kept) < EVENTS_KEPT_MAX + count
+    assert sum(len(changes) for changes, _ in log._kept) < EVENTS_KEPT_MAX + count
 
 
 async def test_events_go_on_after_the_system_refused_a_file() -> None:
     class Full(FakeBackend):
         refused = 0
 
-        async def events(self) -> AsyncIterator[Changes]:
+        async def events(self) -> AsyncIterator[list[ObjectChange]]:
             if not self.refused:
                 self.refused += 1
                 raise OSError(errno.EMFILE, "Too many open files")
