@@ -91,7 +91,7 @@ async def events(context: Context, call: RestCall) -> web.StreamResponse:
             response.force_close()
         finally:
             if engine is not None:
-                await engine[0].close()
+                await engine.close()
     return response
 
 
