@@ -61,6 +61,12 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
                 yield Scene(manager, authority, browser, workstation)
 
 
+@pytest.fixture(autouse=True)
+def close_profiles(scene: Scene) -> Iterator[None]:
+    yield
+    scene.browser.close_profiles()
+
+
 def test_the_ui_goes_on_when_its_daemon_has_restarted(scene: Scene) -> None:
     with scene.serve() as server:
         page = scene.browser.open(server.address)
@@ -174,7 +180,6 @@ def test_the_ui_is_shown_even_if_the_browser_makes_no_frames(scene: Scene) -> No
         page = profile.new_page()
         page.goto(server.address)
         page.wait_for_selector("html[data-live=yes]")
-        profile.close()
 
 
 def test_hidden_tabs_make_room_for_others(scene: Scene) -> None:

@@ -52,8 +52,14 @@ OPTIONS = (
 
 
 def chromium() -> str | None:
-    """Return the path of the browser, or None if there is none."""
-    return shutil.which(os.environ.get("SWARMD_CHROMIUM") or "chromium")
+    """Return the path of the browser, or None if there is none.
+
+    The headless shell comes first. The full browser also builds a window for each profile, and
+    loads two pages for its address bar, which takes more processor time than the page under test.
+    """
+    if named := os.environ.get("SWARMD_CHROMIUM"):
+        return shutil.which(named)
+    return shutil.which("chromium-headless-shell") or shutil.which("chromium")
 
 
 def require_browser() -> None:
@@ -103,6 +109,11 @@ class Browser:
     def profile(self, **settings: Any) -> BrowserContext:
         """Return a new, empty profile. `settings` are those of Playwright's `new_context`."""
         return self._browser.new_context(**settings)
+
+    def close_profiles(self) -> None:
+        """Close all profiles with their pages, which would otherwise go on polling."""
+        for profile in self._browser.contexts:
+            profile.close()
 
     def open(self, address: str, **settings: Any) -> Page:
         """Open `address` in a new profile, and wait until the page receives live updates."""
