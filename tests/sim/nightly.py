@@ -12,13 +12,14 @@ to `SUITES`.
 from __future__ import annotations
 
 import argparse
+import multiprocessing
 import os
 import sys
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from multiprocessing import Pool
+from functools import partial
 
 from tests.harness.nodesim import scenario
 from tests.harness.raft import failover, live, sim
@@ -61,14 +62,12 @@ SUITES = (
 )
 
 
-def attempt(job: tuple[str, int]) -> tuple[str, int, Report | str]:
-    """Run one seed of a suite. A failure is returned as its text."""
-    name, seed = job
-    suite = next(suite for suite in SUITES if suite.name == name)
+def attempt(suite: Suite, seed: int) -> tuple[int, Report | str]:
+    """Run one seed of a suite. Returns the seed with its report, or with the text of a failure."""
     try:
-        return name, seed, suite.run(seed)
+        return seed, suite.run(seed)
     except AssertionError as error:
-        return name, seed, str(error) or repr(error)
+        return seed, str(error) or repr(error)
 
 
 class Totals:
@@ -125,13 +124,15 @@ def spread(values: Iterable[float]) -> str:
 def run(suites: Iterable[Suite], start: int, seeds: int | None, jobs: int) -> int:
     """Run all suites. Returns 1 if a seed failed or a kind never happened, else 0."""
     bad = False
-    with Pool(jobs, maxtasksperchild=100) as pool:
+    # A forked worker would inherit this process's signal handlers. If one of them catches SIGTERM,
+    # the pool cannot end its workers and waits for them forever.
+    with multiprocessing.get_context("spawn").Pool(jobs, maxtasksperchild=100) as pool:
         for suite in suites:
             count = suite.seeds if seeds is None else seeds
             totals = Totals(suite)
-            work = ((suite.name, seed) for seed in range(start, start + count))
+            work = range(start, start + count)
             begun = said = time.monotonic()
-            for _, seed, result in pool.imap_unordered(attempt, work, chunksize=4):
+            for seed, result in pool.imap_unordered(partial(attempt, suite), work, chunksize=4):
                 totals.add(seed, result)
                 now = time.monotonic()
                 if now - said > PROGRESS_SECONDS:
@@ -160,7 +161,7 @@ def main(arguments: list[str] | None = None) -> int:
         return run(suites, options.start, options.seeds, options.jobs)
     failed = False
     for suite in suites:
-        _, seed, result = attempt((suite.name, options.seed))
+        seed, result = attempt(suite, options.seed)
         failed |= isinstance(result, str)
         print(result if isinstance(result, str) else f"{suite.name} {seed}: holds")
     return int(failed)
