@@ -148,7 +148,7 @@ class Host:
         `cwd`, it runs in the test's current directory.
         """
         where = os.fspath(cwd) if cwd is not None else os.getcwd()
-        return ["nsenter", "-t", str(self.holder), "-n", "-u", "-m", f"--wd={where}", "--"]
+        return ["nsenter", "-t", str(self.holder), "-n", "-u", "-m", f"--wdns={where}", "--"]
 
     def run(
         self,

@@ -7,6 +7,7 @@ from pathlib import Path
 from resource import RLIMIT_NOFILE, getrlimit
 
 from tests.harness.lab.engines import Engine
+from tests.harness.lab.rest import Rest
 
 CONFIG = """
 [containers]
@@ -16,6 +17,7 @@ default_ulimits = ["nofile={files}:{files}", "nproc={processes}:{processes}"]
 runtime = "runc"
 cgroup_manager = "cgroupfs"
 events_logger = "file"
+lock_type = "file"
 tmp_dir = "{root}/tmp"
 [network]
 network_backend = "netavark"
@@ -25,6 +27,17 @@ network_config_dir = "{root}/networks"
 
 class Podman(Engine):
     """One Podman service with its own storage and socket. Stock docker clients can use it."""
+
+    def launch(self) -> None:
+        """Start the service, with a directory of this host's own for the state of its networks."""
+        private = "mountpoint -q $0 || mount --mkdir -t tmpfs tmpfs $0"
+        self.host.run(["sh", "-c", private, "/run/containers"])
+        super().launch()
+
+    def run_health_check(self, container: str) -> None:
+        """Run a container's health check once, as systemd's timer does on a real host."""
+        with Rest(self.socket) as rest:
+            rest.call("GET", f"/v4.0.0/libpod/containers/{container}/healthcheck")
 
     def command(self) -> Sequence[str]:
         """Return the command line of the service."""
