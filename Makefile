@@ -135,11 +135,12 @@ bench: setup ## Measure one and three managers against stock engines, alternatel
 	$(BIN)/python -m bench.exec
 	$(BIN)/python -m bench.access
 
-proto: setup ## Generate swarmd/api from proto/
+proto: setup ## Generate swarmd/api and swarmd/rpc/stubs.py from proto/
 	$(BIN)/python -m grpc_tools.protoc -Iproto --python_out=. --pyi_out=. $(PROTOS)
 	$(BIN)/python proto/exports.py > swarmd/api/__init__.py
 	$(BIN)/ruff check -q --fix swarmd/api/__init__.py
 	$(BIN)/ruff format -q swarmd/api/__init__.py
+	$(BIN)/python proto/stubs.py > swarmd/rpc/stubs.py
 
 clean: ## Remove what the targets made
 	rm -rf $(VENV) .run build dist *.egg-info swarmd/ui/node_modules

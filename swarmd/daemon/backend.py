@@ -4,24 +4,21 @@ from __future__ import annotations
 
 import logging
 import socket
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.aio import ChannelClosed
 from swarmd.base.errors import InvalidArgument, PermissionDenied, SwarmError, Unavailable
-from swarmd.cluster.allocator.allocations import Allocations
 from swarmd.cluster.audit import StoredLog
 from swarmd.cluster.audit.search import NodeLogs
 from swarmd.cluster.ca.errors import CAError
-from swarmd.cluster.controllers import drain, rebalance
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.recovery import RecoveryPreview
-from swarmd.cluster.scheduler.why import verdicts
-from swarmd.cluster.store import Event, Store
+from swarmd.cluster.store import Event, Store, View
 from swarmd.engineapi import texts
 from swarmd.engineapi.addresses import HostNetwork, ResolvedAddresses, resolve_update
 from swarmd.engineapi.backend import (
@@ -35,7 +32,6 @@ from swarmd.engineapi.backend import (
     ObjectChange,
     RestoreRequest,
     TaskChange,
-    TaskExplanation,
 )
 from swarmd.engineapi.errors import status_and_message
 from swarmd.engineapi.interfaces import Interfaces
@@ -229,44 +225,9 @@ class NodeBackend:
             log.debug("the leader was not asked for %s: %s", service, error)
             return ""
 
-    def explain(self, reference: str) -> TaskExplanation:
-        """Return a task and the reasons why it waits, from this manager's own copy of the store.
-
-        Raises `HTTPError`: 404 if no task matches `reference`, 400 if several do.
-        """
-        view = self._manager().store.view()
-        task = view.get(api.Task, reference)
-        if task is None:
-            found = [each for each in view.all(api.Task) if each.id.startswith(reference)]
-            if not found:
-                raise HTTPError(404, f"task {reference} not found")
-            if len(found) > 1:
-                text = f"task {reference} is ambiguous ({len(found)} matches found)"
-                raise HTTPError(400, text)
-            task = found[0]
-        return TaskExplanation(task, verdicts(view, task))
-
-    def stored(self, noun: str, id: str) -> Any:
-        """Return an object in this manager's own copy of the store. Raises `Unavailable`."""
-        return self._manager().store.view().get(getattr(api, noun.capitalize()), id)
-
-    def stored_resource(self, name: str) -> api.Resource | None:
-        """Return a resource in this manager's own copy of the store. Raises `Unavailable`."""
-        return self._manager().store.view().named(api.Resource, name)
-
-    def drains(self, now: float) -> list[drain.DrainProgress]:
-        """Return the drains that are not finished, from this manager's own copy of the store."""
-        return drain.drains(self._manager().store.view(), now)
-
-    def rebalance_preview(
-        self, service_ids: Sequence[str], now: float, *, force: bool
-    ) -> list[rebalance.Preview]:
-        """Return what rebalancing these services would do, from this manager's own copy."""
-        return rebalance.preview(self._manager().store.view(), service_ids, now, force=force)
-
-    def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
-        """Count the addresses of a network, in this manager's own copy of the store."""
-        return Allocations.of(self._manager().store.view()).usage(network_id)
+    def read(self, function: Callable[[View], T]) -> T:
+        """Call `function` with this manager's own copy of the store. Raises `Unavailable`."""
+        return function(self._manager().store.view())
 
     async def gossip_peers(self) -> list[GossipNode]:
         """Return the nodes that exchange the state of overlay networks by gossip."""

@@ -65,9 +65,8 @@ def drain_metrics(view: View, now: float) -> Iterator[GaugeMetricFamily]:
 def user_metrics(view: View) -> Iterator[GaugeMetricFamily]:
     """Yield when each user's certificate ends. Unlike those of nodes, none is renewed by itself."""
     expiry = _family("user_expiry_timestamp_seconds", "The end of a user's certificate", "user")
-    for resource in view.by(api.Resource, "kind", users.EXTENSION):
-        user = users.decode(resource.payload)
-        if user is not None and resource.annotations.name == users.resource_name(user.name):
+    for resource, user in users.USERS.all(view):
+        if users.USERS.key_of(resource) == user.name:
             expiry.add_metric([user.name], user.expires)
     yield expiry
 
@@ -108,7 +107,7 @@ def schedule_metrics(view: View) -> Iterator[GaugeMetricFamily]:
         if not schedules.is_scheduled(service.spec):
             continue
         name = [service.spec.annotations.name]
-        history = schedules.decode(view.named(api.Resource, schedules.history_name(service.id)))
+        history = schedules.history_of(view, service.id)
         overrun.add_metric(name, history.is_overrun)
         finished = [r for r in history.runs if r.result in (schedules.COMPLETE, schedules.FAILED)]
         good = (run.ended_at or 0 for run in finished if run.result == schedules.COMPLETE)

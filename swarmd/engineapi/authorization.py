@@ -7,9 +7,9 @@ route, API version or spelling they came from.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterable, AsyncIterator, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 from google.protobuf.message import Message
 from msgspec.structs import replace
@@ -17,21 +17,33 @@ from msgspec.structs import replace
 from swarmd import api
 from swarmd.base.errors import Conflict, NotFound
 from swarmd.base.labels import TOKENS_FOR_ADMINS
-from swarmd.cluster.access import policy, users
+from swarmd.cluster.access import policy
 from swarmd.cluster.access.policy import ADMIN, Facts, Need
 from swarmd.cluster.access.principal import Principal, Role
+from swarmd.cluster.access.users import USERS
 from swarmd.cluster.model.names import task_name
 from swarmd.engineapi.call import RestCall, Subject
 from swarmd.engineapi.context import Context
+from swarmd.engineapi.control import ControlClient
 from swarmd.engineapi.errors import HTTPError
-from swarmd.engineapi.lookups import CONFIG, NETWORK, RESOURCE, SECRET, SERVICE, ObjectKind, find
+from swarmd.engineapi.lookups import CONFIG, NETWORK, SECRET, SERVICE, ObjectKind, find
 from swarmd.engineapi.permissions import Permission, rule_of
-from swarmd.rpc.peer import Metadata, RpcClient
 
 # How many missing rights a 403 names, and in how many characters each.
 REASONS_MAX, REASON_LENGTH_MAX = 10, 400
-_KINDS: dict[str, ObjectKind[Any]] = {
-    kind.noun.capitalize(): kind for kind in (SERVICE, SECRET, CONFIG, NETWORK)
+# The only writes that a deployer can make, by the type of their request.
+_WRITES: dict[type[Message], tuple[Literal["create", "update", "remove"], ObjectKind[Any]]] = {
+    api.CreateServiceRequest: ("create", SERVICE),
+    api.UpdateServiceRequest: ("update", SERVICE),
+    api.RemoveServiceRequest: ("remove", SERVICE),
+    api.CreateSecretRequest: ("create", SECRET),
+    api.UpdateSecretRequest: ("update", SECRET),
+    api.RemoveSecretRequest: ("remove", SECRET),
+    api.CreateConfigRequest: ("create", CONFIG),
+    api.UpdateConfigRequest: ("update", CONFIG),
+    api.RemoveConfigRequest: ("remove", CONFIG),
+    api.CreateNetworkRequest: ("create", NETWORK),
+    api.RemoveNetworkRequest: ("remove", NETWORK),
 }
 _READS = ("Control/Get", "Control/List", "TaskControl/GetStats")
 _ROLLBACK = api.UpdateConfig.FailureAction.ROLLBACK
@@ -103,64 +115,29 @@ async def require_deployable(context: Context, service: api.Service) -> None:
         await control.check_service(service.spec, service.spec)
 
 
-class RestrictedClient:
-    """The manager's client for one request of a viewer or deployer. Implements `RpcClient`.
+class RestrictedClient(ControlClient):
+    """The manager's client for one request of a viewer or deployer.
 
     It removes from responses what the client may not read, and raises `Forbidden` for all unary
-    calls but reads and the writes that the policy allows.
+    calls but reads and the writes that the policy allows. Streams store nothing, so for them the
+    table of routes alone decides.
     """
 
     def __init__(
-        self, context: Context, call: RestCall, checked: dict[str, Any], control: RpcClient
+        self, context: Context, call: RestCall, checked: dict[str, Any], control: ControlClient
     ) -> None:
         """`checked` keeps, for the whole request, the object in its path by id."""
+        super().__init__(control.client, control.timeout)
         self._context, self._call, self._checked, self._control = context, call, checked, control
         self._principal: Principal = call.principal
 
-    async def unary(
-        self,
-        method: str,
-        request: Message,
-        *,
-        timeout: float | None = None,
-        metadata: Metadata = (),
-    ) -> Any:
+    async def unary(self, method: str, request: Message) -> Any:
         """Check the call, make it, and return its response."""
         if not method.startswith(_READS):
             await self._check_write(method, request)
-        response = await self._control.unary(method, request, timeout=timeout, metadata=metadata)
+        response = await super().unary(method, request)
         self._redact(response)
         return response
-
-    def server_stream(
-        self,
-        method: str,
-        request: Message,
-        *,
-        timeout: float | None = None,
-        metadata: Metadata = (),
-    ) -> AsyncIterator[Any]:
-        """Make the call. Streams store nothing, so the table of routes alone decides."""
-        return self._control.server_stream(method, request, timeout=timeout, metadata=metadata)
-
-    async def client_stream(
-        self,
-        method: str,
-        requests: AsyncIterable[Any],
-        *,
-        timeout: float | None = None,
-        metadata: Metadata = (),
-    ) -> Any:
-        """Make the call, like `server_stream`."""
-        return await self._control.client_stream(
-            method, requests, timeout=timeout, metadata=metadata
-        )
-
-    async def close(self) -> None:
-        """Do nothing: the connection is shared."""
-
-    async def retire(self) -> None:
-        """Do nothing: the connection is shared."""
 
     async def find_own(self, kind: ObjectKind[Any], text: str) -> str:
         """Return the id of the object that `text` names. Raises `Forbidden` if it is another's.
@@ -197,17 +174,15 @@ class RestrictedClient:
                 found.spec.ClearField("data")
 
     async def _check_write(self, method: str, request: Any) -> None:
-        name = method.removeprefix("Control/")
-        verb, kind = name[:6], _KINDS.get(name[6:])  # the three verbs have six letters
-        is_known = name != method and verb in ("Create", "Update", "Remove")
-        if kind is None or not is_known or self._principal.role is not Role.DEPLOYER:
+        if type(request) not in _WRITES or self._principal.role is not Role.DEPLOYER:
             raise Forbidden(self._call, [Need(ADMIN, f"it calls {method}")])
-        if verb == "Create":
+        verb, kind = _WRITES[type(request)]
+        if verb == "create":
             self._call.subject = Subject(kind.noun, "", request.spec.annotations.name)
             await self._check_new(request.spec)
             return
         stored = await self._own(kind, getattr(request, f"{kind.noun}_id"))
-        if verb == "Update":
+        if verb == "update":
             # The manager accepts a version only if the spec has not changed since. So with this
             # bound, the spec that is replaced is the one that was checked.
             if getattr(request, f"{kind.noun}_version").index > stored.meta.version.index:
@@ -215,12 +190,9 @@ class RestrictedClient:
             await self._check_update(request, stored)
 
     async def _own(self, kind: ObjectKind[Any], id: str) -> Any:
-        stored = self._checked.get(id) or await self._get(kind, id)
+        stored = self._checked.get(id) or await kind.get(self._control, id)
         self._refuse(policy.check_owner(self._principal, kind.noun, stored.spec.annotations))
         return stored
-
-    async def _get(self, kind: ObjectKind[Any], id: str) -> Any:
-        return getattr(await kind.ask(self._control, "Get", **{f"{kind.noun}_id": id}), kind.noun)
 
     async def _check_new(self, spec: policy.Spec) -> None:
         if isinstance(spec, api.ServiceSpec):
@@ -269,10 +241,9 @@ class RestrictedClient:
         if isinstance(spec, api.ServiceSpec):
             facts = Facts(await self._used_by(spec, stored), ports=await self._ports(spec, stored))
         if policy.names_may_collide(self._principal, spec, facts.objects):
-            services = (await SERVICE.ask(self._control, "List")).services
-            listed = await RESOURCE.ask(self._control, "List", filters={"kind": users.EXTENSION})
-            known = filter(None, (users.decode(each.payload) for each in listed.resources))
-            stacks = frozenset(stack for user in known for stack in user.stacks)
+            services = (await self._control.list_services()).services
+            known = USERS.readable(await self._control.resources(USERS).list())
+            stacks = frozenset(stack for _, user in known for stack in user.stacks)
             facts = replace(facts, services=[each.spec for each in services], stacks=stacks)
         return facts
 
@@ -284,12 +255,15 @@ class RestrictedClient:
         # keeps a little longer what was its own.
         kept, found = _references(stored) if stored is not None else {}, {}
         for kind, id in _references(spec):
-            own_copy = self._context.backend.stored(kind.noun, id) if (kind, id) in kept else None
+            own_copy = self._own_copy(kind, id) if (kind, id) in kept else None
             try:
-                found[id] = own_copy or await self._get(kind, id or "-")
+                found[id] = own_copy or await kind.get(self._control, id or "-")
             except NotFound:
                 break  # the policy refuses the spec, however long its list goes on
         return found
+
+    def _own_copy(self, kind: ObjectKind[Any], id: str) -> Any:
+        return self._context.backend.read(lambda view: view.get(kind.message, id))
 
     async def _ports(self, spec: api.ServiceSpec, stored: api.ServiceSpec | None) -> frozenset[int]:
         """Return the ports of this daemon, the managers, the overlay networks and registries."""
@@ -301,7 +275,7 @@ class RestrictedClient:
         if any(port.protocol == api.PortConfig.Protocol.UDP for port in published):
             ports.add((await self._context.cluster()).VXLANUDPPort)
         if stored is None or spec.endpoint != stored.endpoint:  # the list is costly
-            services = (await SERVICE.ask(self._control, "List")).services
+            services = (await self._control.list_services()).services
             ports |= policy.registry_ports(self._principal, (each.spec for each in services))
         return frozenset(ports)
 

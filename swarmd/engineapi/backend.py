@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 from google.protobuf.message import Message
 from msgspec import Struct
@@ -13,11 +13,9 @@ from swarmd import api
 from swarmd.base.confidential import Confidential
 from swarmd.cluster.audit import StoredLog
 from swarmd.cluster.audit.search import NodeLogs
-from swarmd.cluster.controllers.drain import DrainProgress
-from swarmd.cluster.controllers.rebalance import Preview
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.recovery import RecoveryPreview
-from swarmd.cluster.scheduler.why import Verdict
+from swarmd.cluster.store.view import View
 from swarmd.engineapi.addresses import ResolvedAddresses
 from swarmd.engineapi.errors import HTTPError
 from swarmd.rpc.peer import RpcClient
@@ -26,7 +24,6 @@ T = TypeVar("T")
 
 __all__ = [
     "Backend",
-    "TaskExplanation",
     "GossipNode",
     "HostFacts",
     "InitRequest",
@@ -80,16 +77,6 @@ class MoveRequest(Struct, frozen=True):
 
     addresses: ResolvedAddresses
     force: bool = False
-
-
-class TaskExplanation(Struct, frozen=True):
-    """A task, and for each node the reason why the task cannot run there.
-
-    `nodes` is empty if the task has been assigned to a node.
-    """
-
-    task: api.Task
-    nodes: Sequence[Verdict]
 
 
 class NetworkFinding(Struct, frozen=True):
@@ -277,37 +264,12 @@ class Backend(Protocol):
         """
         ...
 
-    def explain(self, reference: str) -> TaskExplanation:
-        """Return a task and why it waits, from the local manager's state; needs no leader.
+    def read(self, function: Callable[[View], T]) -> T:
+        """Call `function` with the local manager's copy of the store, and return its result.
 
-        `reference` is the task's id or its beginning. Raises `HTTPError` if it matches no task or
-        several.
+        This needs no leader, but the copy may lag. Nothing is removed from the objects: a secret
+        has its data. Raises `Unavailable` while there is no manager.
         """
-        ...
-
-    def stored(self, noun: str, id: str) -> Any:
-        """Return a `secret`, `config` or `network` in the local manager's state, or None.
-
-        It is the stored object itself, with a secret's data. Raises `Unavailable`.
-        """
-        ...
-
-    def stored_resource(self, name: str) -> api.Resource | None:
-        """Return the resource `name` in the local manager's state. Raises `Unavailable`."""
-        ...
-
-    def drains(self, now: float) -> Sequence[DrainProgress]:
-        """Return the drains that are not finished, from the local manager's state."""
-        ...
-
-    def rebalance_preview(
-        self, service_ids: Sequence[str], now: float, *, force: bool
-    ) -> Sequence[Preview]:
-        """Return what rebalancing these services would do, from the local manager's state."""
-        ...
-
-    def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
-        """Return subnet -> (addresses in use, addresses left for tasks) of a cluster network."""
         ...
 
     async def check_network(self, reference: str) -> Sequence[NetworkFinding]:

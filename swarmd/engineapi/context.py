@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from google.protobuf.message import Message
 from msgspec import Struct, field
 
 from swarmd import api
@@ -15,13 +14,13 @@ from swarmd.base.errors import SwarmError
 from swarmd.base.images import ImageReference
 from swarmd.engineapi import texts
 from swarmd.engineapi.backend import Backend, BackupSummary, HostFacts, LocalState
+from swarmd.engineapi.control import CALL_SECONDS, ControlClient
 from swarmd.engineapi.engine import EngineClient, EngineFacts
 from swarmd.engineapi.errors import HTTPError, plain, unavailable
 from swarmd.engineapi.eventlog import EventLog
 from swarmd.engineapi.interfaces import Interfaces
 from swarmd.engineapi.listenertls import ListenerTLS
 from swarmd.engineapi.localnetworks import LocalNetworks
-from swarmd.engineapi.lookups import CALL_SECONDS
 from swarmd.engineapi.taskcache import TaskJsonCache
 from swarmd.engineapi.usersessions import UserSessions
 from swarmd.rpc.peer import RpcClient
@@ -73,7 +72,7 @@ class Context(Struct):
     # The TCP ports on which this daemon serves operators.
     listen_ports: frozenset[int] = frozenset()
     # Only in the copy for one request of a viewer or deployer: see `authorization`.
-    restrict: Callable[[RpcClient], RpcClient] | None = None
+    restrict: Callable[[ControlClient], ControlClient] | None = None
     _seen: tuple[RpcClient, str] | None = None
     _engine: EngineClient | None = None
 
@@ -84,13 +83,13 @@ class Context(Struct):
             self._engine = EngineClient(path)
         return self._engine
 
-    def control(self) -> RpcClient:
+    def control(self) -> ControlClient:
         """Return the client for calls to the manager.
 
         Raises a 503 with the stock engine's text when this node cannot reach a manager.
         """
         try:
-            control = self.backend.control()
+            control = ControlClient(self.backend.control(), CALL_SECONDS)
         except SwarmError as error:
             # No call was made. The state is read only in this case, because this runs for every
             # request.
@@ -100,27 +99,19 @@ class Context(Struct):
             raise plain(error) from error
         return control if self.restrict is None else self.restrict(control)
 
-    async def ask(self, method: str, request: Message) -> Any:
-        """Call a gRPC method of the manager, such as `Control/GetNode`, and return its response.
-
-        The time limit is that of stock engines.
-        """
-        return await self.control().unary(method, request, timeout=CALL_SECONDS)
-
     async def cluster(self) -> api.Cluster:
         """Return the cluster object. A cluster has exactly one.
 
         Raises `HTTPError` (503) if the manager lists none.
         """
-        reply = await self.ask("Control/ListClusters", api.ListClustersRequest())
+        reply = await self.control().list_clusters()
         if not reply.clusters:
             raise unavailable(texts.NO_SWARM)
-        cluster: api.Cluster = reply.clusters[0]
-        return cluster
+        return reply.clusters[0]
 
     async def cluster_id(self) -> str:
         """Return the id of the cluster object, cached for as long as the same manager runs."""
-        control = self.control()
-        if self._seen is None or self._seen[0] is not control:
-            self._seen = (control, (await self.cluster()).id)
+        client = self.control().client
+        if self._seen is None or self._seen[0] is not client:
+            self._seen = (client, (await self.cluster()).id)
         return self._seen[1]

@@ -24,6 +24,7 @@ from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import SwarmError
 from swarmd.base.ratelimit import LogThrottle
 from swarmd.cluster.access import authority
+from swarmd.cluster.access.authority import AUTHORITY
 from swarmd.cluster.ca import chains, pem
 from swarmd.engineapi.backend import Backend
 from swarmd.engineapi.interfaces import Interfaces
@@ -112,7 +113,7 @@ class ListenerTLS:
 
     def _stored_ca(self) -> bytes:
         try:
-            found = self._backend.stored_resource(authority.EXTENSION)
+            found = self._backend.read(lambda view: AUTHORITY.find(view, AUTHORITY.name))
         except SwarmError:
             return b""
         return found.payload.value if found is not None else b""

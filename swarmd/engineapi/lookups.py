@@ -10,70 +10,77 @@ left and joined again is listed twice.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
 from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
+from swarmd.engineapi.control import ControlClient
 from swarmd.engineapi.errors import bad_request, not_found
-from swarmd.rpc.peer import RpcClient
-
-# Time limit in seconds of one manager call for a REST request (moby swarmRequestTimeout).
-CALL_SECONDS = 20.0
 
 Obj = TypeVar("Obj", bound=Message)
 
 
 class ObjectKind(Struct, Generic[Obj], frozen=True):
-    """One kind of object, such as nodes. `noun` is its name in the gRPC service Control."""
+    """One kind of object, such as nodes, for code that treats several kinds alike."""
 
-    noun: str
+    noun: str  # as in the names of the client's methods, such as `get_node`
+    message: type[Obj]
 
-    async def ask(self, control: RpcClient, verb: str, **fields: Any) -> Any:
-        """Call the manager: `NODE.ask(control, "Get", node_id=id)` calls Control/GetNode."""
-        name = verb + self.noun.capitalize() + ("s" if verb == "List" else "")
-        request = getattr(api, f"{name}Request")(**fields)
-        return await control.unary(f"Control/{name}", request, timeout=CALL_SECONDS)
+    async def get(self, control: ControlClient, id: str) -> Obj:
+        """Return the object with this id. Raises `NotFound`."""
+        reply = await getattr(control, f"get_{self.noun}")(**{f"{self.noun}_id": id})
+        found: Obj = getattr(reply, self.noun)
+        return found
+
+    async def list(self, control: ControlClient, filters: object) -> Sequence[Obj]:
+        """Return the objects that pass `filters`, a `Filters` message or a dict of its fields."""
+        reply = await getattr(control, f"list_{self.noun}s")(filters=filters)
+        found: Sequence[Obj] = getattr(reply, f"{self.noun}s")
+        return found
 
 
-NODE: ObjectKind[api.Node] = ObjectKind("node")
-SERVICE: ObjectKind[api.Service] = ObjectKind("service")
-TASK: ObjectKind[api.Task] = ObjectKind("task")
-SECRET: ObjectKind[api.Secret] = ObjectKind("secret")
-CONFIG: ObjectKind[api.Config] = ObjectKind("config")
-NETWORK: ObjectKind[api.Network] = ObjectKind("network")
-RESOURCE: ObjectKind[api.Resource] = ObjectKind("resource")
+NODE = ObjectKind("node", api.Node)
+SERVICE = ObjectKind("service", api.Service)
+TASK = ObjectKind("task", api.Task)
+SECRET = ObjectKind("secret", api.Secret)
+CONFIG = ObjectKind("config", api.Config)
+NETWORK = ObjectKind("network", api.Network)
+RESOURCE = ObjectKind("resource", api.Resource)
 
 
 async def find(
-    control: RpcClient, kind: ObjectKind[Obj], text: str, *, strict: bool = False
+    control: ControlClient, kind: ObjectKind[Obj], text: str, *, strict: bool = False
 ) -> Obj:
     """Return the object that `text` names. Raises `HTTPError` 404 or 400, or the manager's error.
 
     `strict`: a host name that several nodes have is ambiguous, even if all but one are down.
     """
     try:
-        reply = await kind.ask(control, "Get", **{f"{kind.noun}_id": text})
+        return await kind.get(control, text)
     except SwarmError:
         # Any error is ignored here: the list calls that follow report it again if it persists.
         return await _by_name_or_prefix(control, kind, text, strict)
-    found: Obj = getattr(reply, kind.noun)
-    return found
 
 
 async def _by_name_or_prefix(
-    control: RpcClient, kind: ObjectKind[Obj], text: str, strict: bool
+    control: ControlClient, kind: ObjectKind[Obj], text: str, strict: bool
 ) -> Obj:
     try:
-        found = await _listed(control, kind, names=[text])
+        found = await kind.list(control, {"names": [text]})
     except SwarmError:
         found = []
     if not strict:
         found = [one for one in found if not _is_down(one)] or found
     if not found:
-        found = await _listed(control, kind, id_prefixes=[text])
+        found = await kind.list(control, {"id_prefixes": [text]})
+    return only_match(kind, text, found)
+
+
+def only_match(kind: ObjectKind[Obj], text: str, found: Sequence[Obj]) -> Obj:
+    """Return the one object that was found for `text`. Raises `HTTPError` 404 or 400."""
     if not found:
         raise not_found(f"{kind.noun} {text} not found")
     if len(found) > 1:
@@ -83,9 +90,3 @@ async def _by_name_or_prefix(
 
 def _is_down(found: Message) -> bool:
     return isinstance(found, api.Node) and found.status.state == api.NodeStatus.State.DOWN
-
-
-async def _listed(control: RpcClient, kind: ObjectKind[Obj], **filters: list[str]) -> Sequence[Obj]:
-    reply = await kind.ask(control, "List", filters=filters)
-    found: Sequence[Obj] = getattr(reply, f"{kind.noun}s")
-    return found

@@ -100,9 +100,6 @@ RESTORED_WITH_TOKENS = (
     "the swarm is restored, but the join tokens of the backup may still be valid ({}): replace "
     "them with `swarmctl join-token --rotate` and `swarmctl token revoke`"
 )
-TOKEN_EXTENSION = (
-    "Join tokens of swarmd that expire. Stock managers keep them, but admit no node with one."
-)
 STOCK_LEADER = (
     "a stock manager leads (node {}): it refuses nodes that show these tokens, until a swarmd "
     "manager leads"

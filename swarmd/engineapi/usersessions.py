@@ -13,12 +13,10 @@ from collections.abc import Callable, Collection
 
 from msgspec import Struct
 
-from swarmd import api
 from swarmd.base.clock import Clock
 from swarmd.base.errors import SwarmError
-from swarmd.cluster.access import users
-from swarmd.cluster.access.users import User
-from swarmd.engineapi.lookups import CALL_SECONDS
+from swarmd.cluster.access.users import USERS, User
+from swarmd.engineapi.control import CALL_SECONDS, ControlClient
 from swarmd.http.hijack import Handler
 from swarmd.rpc.peer import RpcClient
 
@@ -92,16 +90,11 @@ class UserSessions:
 
     async def _read(self, names: Collection[str], timeout: float) -> None:
         asked_at = asyncio.get_running_loop().time()
-        filters = api.ListResourcesRequest.Filters(
-            kind=users.EXTENSION, names=map(users.resource_name, names)
-        )
-        reply = await self._control().unary(
-            "Control/ListResources", api.ListResourcesRequest(filters=filters), timeout=timeout
-        )
-        found = {one.annotations.name: users.decode(one.payload) for one in reply.resources}
+        stored = await ControlClient(self._control(), timeout).resources(USERS).list(*names)
+        found = {USERS.key_of(resource): user for resource, user in USERS.readable(stored)}
         for name in names:
             if name not in self._leases or self._leases[name].asked_at <= asked_at:
-                self._leases[name] = _Lease(found.get(users.resource_name(name)), asked_at)
+                self._leases[name] = _Lease(found.get(name), asked_at)
         self._opened.set()
 
     def _end_invalid(self, loop_time: float) -> None:

@@ -15,7 +15,7 @@ from swarmd.base.aio import Tasks, changes, subscribed, until, until_true
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import DeadlineExceeded, NotLeader, SwarmError
-from swarmd.cluster.admission import EXTENSION as JOIN_TOKENS
+from swarmd.cluster.admission import JOIN_TOKENS
 from swarmd.cluster.ca.certificates import KeyPair
 from swarmd.cluster.ca.root import manager_roots
 from swarmd.cluster.controllers.rolemanager import (
@@ -25,9 +25,9 @@ from swarmd.cluster.controllers.rolemanager import (
 )
 from swarmd.cluster.controllers.signer import Signer, SignExternally
 from swarmd.cluster.model.defaults import ClusterStart
-from swarmd.cluster.model.moves import EXTENSION as MOVES
+from swarmd.cluster.model.moves import REBALANCES
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
-from swarmd.cluster.model.schedules import EXTENSION as SCHEDULES
+from swarmd.cluster.model.schedules import HISTORIES
 from swarmd.cluster.store import Event, Store
 from swarmd.manager.agentbroker import AgentBroker, TaskControl
 from swarmd.manager.audit.auditlog import AuditLog
@@ -133,10 +133,10 @@ class Manager:
         self.ready = asyncio.Event()
         """Set while this manager serves as a member of the cluster."""
         self._health = HealthService("Raft")
-        self._health.set(JOIN_TOKENS, True)
-        self._health.set(SCHEDULES, True)
+        self._health.set(JOIN_TOKENS.name, True)
+        self._health.set(HISTORIES.name, True)
         self._health.set(RELAY, True)
-        self._health.set(MOVES, True)
+        self._health.set(REBALANCES.name, True)
         self._cas = CfsslClient(pair)
         self.audit = AuditLog(
             config.audit, self.store, self.raft.applied_index, clock, lambda: bool(self.raft.id)

@@ -12,6 +12,7 @@ import pytest
 from swarmd import api
 from swarmd.cluster.controllers import drain, moving, rebalance
 from swarmd.cluster.model import moves
+from swarmd.cluster.model.moves import REBALANCES
 from swarmd.cluster.model.names import slot_name
 from swarmd.cluster.orchestrator import changes
 from swarmd.cluster.orchestrator import moves as replacing
@@ -81,7 +82,7 @@ class World:
         return api.NodeSpec.Availability.Name(node.spec.availability).lower() + star
 
     def rebalances(self) -> list[moves.Rebalance]:
-        return [each for _, each in rebalance.stored(self.swarm.store.view())]
+        return [each for _, each in REBALANCES.all(self.swarm.store.view())]
 
     def planned(self, *, force: bool = False) -> list[rebalance.Preview]:
         view = self.swarm.store.view()

@@ -67,8 +67,7 @@ async def create(
 
 
 def history(swarm: SimSwarm, job: Watched) -> schedules.History:
-    name = schedules.history_name(job.service.id)
-    return schedules.decode(swarm.store.view().named(api.Resource, name))
+    return schedules.history_of(swarm.store.view(), job.service.id)
 
 
 def results(swarm: SimSwarm, job: Watched) -> list[str]:
@@ -268,11 +267,11 @@ def test_overlapping_runs_keep_their_results_beyond_the_task_history(mode: str) 
     job.spec.annotations.labels[SCHEDULE_LABEL] = "@hourly"
     cluster.spec.orchestration.task_history_retention_limit = 1
     job.job_status.job_iteration.index = 3
-    kind = api.Extension(id="e", annotations=api.Annotations(name=schedules.EXTENSION))
+    kind = api.Extension(id="e", annotations=api.Annotations(name=schedules.HISTORIES.name))
     runs = tuple(schedules.Run(iteration, "schedule", 0) for iteration in (3, 2))
-    stored = api.Resource(id="h", kind=schedules.EXTENSION)
-    stored.annotations.name = schedules.history_name("job")
-    stored.payload.CopyFrom(schedules.encode(schedules.History(runs=runs)))
+    stored = api.Resource(id="h", kind=schedules.HISTORIES.name)
+    stored.annotations.name = schedules.HISTORIES.resource_name("job")
+    stored.payload.CopyFrom(schedules.HISTORIES.encode(schedules.History(runs=runs)))
     tasks = [api.Task(id=f"t{number}", service_id="job", node_id="n") for number in range(4)]
     for number, task in enumerate(tasks):
         task.job_iteration.index = number

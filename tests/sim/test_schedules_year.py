@@ -64,7 +64,7 @@ class Year:
         tx = self._store.begin(next(self._numbers), self.now)
         make_possible(plan.changes, tx)
         if any(isinstance(event.object, api.Service) for event in tx.events):
-            run = schedules.decode(tx.named(api.Resource, schedules.history_name("job"))).runs[0]
+            run = schedules.history_of(tx, "job").runs[0]
             assert run.scheduled_at is not None
             self.starts.append((run.scheduled_at, run.started_at))
         if tx.actions:

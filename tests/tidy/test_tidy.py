@@ -64,6 +64,11 @@ def test_generated_messages_are_fresh(tmp_path: Path) -> None:
     assert not stale, f"run `make proto`: {stale}"
 
 
+def test_generated_clients_are_fresh() -> None:
+    made = subprocess.check_output([sys.executable, "proto/stubs.py"], cwd=ROOT, text=True)
+    assert made == (ROOT / "swarmd/rpc/stubs.py").read_text(), "run `make proto`"
+
+
 def test_the_built_web_ui_is_fresh() -> None:
     page = ROOT / "swarmd/ui"
     files = [p for g in ("src/*.ts", "src/*.css", "static/page.*") for p in sorted(page.glob(g))]

@@ -20,9 +20,8 @@ from swarmd.base.errors import NotFound, Unavailable
 from swarmd.base.images import ImageReference
 from swarmd.cluster.audit import StoredLog
 from swarmd.cluster.audit.search import NodeLogs
-from swarmd.cluster.controllers import drain, rebalance
 from swarmd.cluster.model.managers import Remote
-from swarmd.cluster.store import Store
+from swarmd.cluster.store import Store, View
 from swarmd.engineapi import (
     APIServer,
     EngineAPI,
@@ -39,7 +38,6 @@ from swarmd.engineapi.backend import (
     NetworkFinding,
     ObjectChange,
     TaskChange,
-    TaskExplanation,
 )
 from swarmd.engineapi.engine import EngineClient, Head
 from swarmd.engineapi.interfaces import Interface
@@ -159,10 +157,6 @@ class FakeBackend:
     kept: StoredLog | None = None
     requests: RequestLog | None = None  # `serving` runs it, and records requests in it
     other_logs: Sequence[NodeLogs] = ()
-    explained: TaskExplanation = field(
-        default_factory=lambda: TaskExplanation(api.Task(id="t"), ())
-    )
-
     peers: Sequence[GossipNode] = ()
     overlay_warning: str = ""
     new_id: str = NODE_ID  # of the node after `init`
@@ -213,32 +207,9 @@ class FakeBackend:
         """Return the leader set by the test."""
         return self.stock_leader
 
-    def explain(self, reference: str) -> TaskExplanation:
-        """Return the task set by the test."""
-        self._do("explain", reference)
-        return self.explained
-
-    def stored(self, noun: str, id: str) -> Any:
-        """Return an object in the store set by the test."""
-        return self.store.view().get(getattr(api, noun.capitalize()), id)
-
-    def stored_resource(self, name: str) -> api.Resource | None:
-        """Return None: the simulated manager has no store."""
-        return None
-
-    def drains(self, now: float) -> Sequence[drain.DrainProgress]:
-        """Return the drains in the store set by the test."""
-        return drain.drains(self.store.view(), now)
-
-    def rebalance_preview(
-        self, service_ids: Sequence[str], now: float, *, force: bool
-    ) -> Sequence[rebalance.Preview]:
-        """Return the moves for the store set by the test."""
-        return rebalance.preview(self.store.view(), service_ids, now, force=force)
-
-    def subnet_usage(self, network_id: str) -> dict[str, tuple[int, int]]:
-        """Return the counts of a network without tasks."""
-        return {"10.0.1.0/24": (3, 253)}
+    def read(self, function: Callable[[View], T]) -> T:
+        """Read the store set by the test."""
+        return function(self.store.view())
 
     async def check_network(self, reference: str) -> Sequence[NetworkFinding]:
         """Return one fault."""

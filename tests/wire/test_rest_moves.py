@@ -138,7 +138,7 @@ async def test_a_request_that_cannot_work_changes_nothing(
     ("kind", "label", "text"),
     [
         ("nodes/n0", "swarmd.drain", "2030-01-31T18:00:00Z"),
-        ("services/web", moves.EXTENSION, "10m"),
+        ("services/web", moves.REBALANCES.name, "10m"),
     ],
 )
 async def test_a_bad_label_is_rejected_with_an_example(

@@ -18,6 +18,7 @@ from swarmd.base.errors import FailedPrecondition
 from swarmd.engineapi import texts
 from swarmd.engineapi.backend import ObjectChange
 from swarmd.engineapi.engine import Connection, EngineClient, Head
+from tests.harness.services.planners import store_of
 from tests.wire.rest_kit import (
     INACTIVE,
     NODE_ID,
@@ -259,7 +260,9 @@ async def test_a_plugin_whose_networks_belong_to_a_swarm_is_refused(
 async def test_newer_clients_are_told_how_many_addresses_are_left(tmp_path: Path) -> None:
     network = api.Network(id=NET1)
     network.ipam.configs.add(subnet="10.0.1.0/24", gateway="10.0.1.1")
+    network.driver_state.name = "overlay"
     async with serving(tmp_path) as rest:
+        rest.backend.store = store_of(network)
         rest.backend.client.responses["Control/GetNetwork"] = api.GetNetworkResponse(
             network=network
         )

@@ -610,10 +610,12 @@ async def test_longer_stack_cannot_take_a_volume_of_the_shorter(swarm: Swarm) ->
 
 async def test_stack_without_services_keeps_its_names_for_its_deployer(swarm: Swarm) -> None:
     user = users.User("other", Role.DEPLOYER, ("a_c",))
-    swarm.harness.add(api.Extension(id="e", annotations={"name": users.EXTENSION}))
-    name = api.Annotations(name=users.resource_name(user.name))
-    payload = users.encode(user)
-    swarm.harness.add(api.Resource(id="u", annotations=name, kind=users.EXTENSION, payload=payload))
+    swarm.harness.add(api.Extension(id="e", annotations={"name": users.USERS.name}))
+    name = api.Annotations(name=users.USERS.resource_name(user.name))
+    payload = users.USERS.encode(user)
+    swarm.harness.add(
+        api.Resource(id="u", annotations=name, kind=users.USERS.name, payload=payload)
+    )
     reply = await swarm.create(await swarm.deployer(), "service", service("a_c_web", "a"))
     check_refused(reply, "role:admin")
 

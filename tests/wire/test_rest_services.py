@@ -12,14 +12,13 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition, NotFound
-from swarmd.cluster.scheduler.why import Verdict
 from swarmd.engineapi import loglines
-from swarmd.engineapi.backend import TaskExplanation
 from swarmd.engineapi.engine import EngineClient
 from swarmd.engineapi.routes import logs
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
 from tests.harness.manager.controlapi import ControlHarness, a_cluster, a_service_spec
+from tests.harness.services.planners import store_of
 from tests.wire.rest_kit import MANAGER, WORKER, FakeBackend, FakeControl, recorded, serving
 from tests.wire.test_rest_errors import CASES as ELSEWHERE
 
@@ -550,10 +549,13 @@ async def test_a_waiting_task_is_explained_without_a_leader(tmp_path: Path) -> N
     backend.client.responses["Control/GetTask"] = FailedPrecondition("no leader")
     task = api.Task(id="t1", slot=1)
     task.status.state, task.status.err = api.TaskState.PENDING, "no suitable node"
-    backend.explained = TaskExplanation(task, [Verdict("n1", "h1", "unsupported platform")])
+    task.spec.placement.platforms.add(os="windows")
+    node = api.Node(id="n1", description={"hostname": "h1"}, status={"state": "READY"})
+    node.description.engine.engine_version = "29.0.0"
+    backend.store = store_of(task, node)
     async with serving(tmp_path, backend) as rest:
         reply = await rest.call("GET", "/v1.41/tasks/t/why")
-    assert backend.asked == [("explain", "t")] and not backend.client.calls
+    assert not backend.client.calls
     assert reply.json["ID"] == "t1" and reply.json["Status"]["Err"] == "no suitable node"
     assert reply.json["Nodes"] == [{"ID": "n1", "Hostname": "h1", "Reason": "unsupported platform"}]
 

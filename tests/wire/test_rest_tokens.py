@@ -48,7 +48,7 @@ async def test_a_token_is_shown_once_and_kept_as_a_hash(tmp_path: Path) -> None:
             one for one in harness.store.view().all(api.Resource) if one.id == first["ID"]
         ]
         assert token.secret.encode() not in resource.SerializeToString()
-        grant = admission.decode(resource.payload)
+        grant = admission.JOIN_TOKENS.decode(resource.payload)
         assert grant.is_for(token.secret) and not grant.is_for(token.secret[::-1])
         assert (grant.expires, grant.uses) == (rest.clock.now() + 3600, 1)
         listed = await rest.get("/swarmd/tokens")

@@ -217,7 +217,7 @@ async def test_user_with_a_limit_of_a_later_release_is_refused(tmp_path: Path) -
     async with a_swarm(tmp_path) as swarm:
         manager = await swarm.manager()
         ann = await manager.user("ann")
-        stored = manager.backend.stored_resource(users.resource_name("ann"))
+        stored = manager.backend.read(lambda view: users.USERS.find(view, "ann"))
         assert stored is not None
         request = api.UpdateResourceRequest(
             resource_id=stored.id, resource_version=stored.meta.version, payload=stored.payload
@@ -373,7 +373,7 @@ async def test_key_of_the_ca_makes_neither_a_user_nor_an_admin(tmp_path: Path) -
     async with a_swarm(tmp_path) as swarm:
         manager = await swarm.manager(own_files(Authority(tmp_path / "own")))
         ann = await manager.user("ann")
-        stored = manager.backend.stored_resource(authority.EXTENSION)
+        stored = manager.backend.read(lambda view: authority.AUTHORITY.find(view, "swarmd.api-ca"))
         assert stored is not None
         ca = authority.decode(stored.payload.value)
         real = ca.certificate.subject

@@ -6,7 +6,7 @@ import asyncio
 import json
 import ssl
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,9 +15,9 @@ from typing import Any
 from google.protobuf.message import Message
 
 from swarmctl.userfiles import new_key_and_csr
-from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.errors import NO_LEADER, NotLeader, Unavailable
+from swarmd.cluster.store import View
 from swarmd.engineapi import APIServer, EngineAPI, TcpListen
 from swarmd.engineapi.audit import Auditor
 from swarmd.engineapi.interfaces import Interface
@@ -49,11 +49,11 @@ class LeaderClient:
 class StoreBackend(FakeBackend):
     """A node whose own copy of the store is the shared one."""
 
-    def stored_resource(self, name: str) -> api.Resource | None:
+    def read(self, function: Callable[[View], Any]) -> Any:
         if not self.state.control_available:
             raise Unavailable("no manager here")
         harness: ControlHarness = self.client.harness
-        return harness.store.view().named(api.Resource, name)
+        return function(harness.store.view())
 
 
 @dataclass

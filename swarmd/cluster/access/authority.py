@@ -16,7 +16,6 @@ from ipaddress import ip_address
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-from google.protobuf.any_pb2 import Any as Payload
 from msgspec import Struct
 
 from swarmd.base.errors import InvalidArgument
@@ -32,12 +31,10 @@ from swarmd.cluster.ca.certificates import (
 from swarmd.cluster.ca.errors import InvalidCSR, InvalidPEM
 from swarmd.cluster.ca.randomness import RandomSource
 from swarmd.cluster.ca.root import ROOT_LIFETIME
+from swarmd.cluster.model.resourcekind import ResourceKind
 
-EXTENSION = "swarmd.api-ca"
-"""The kind, and the name, of the one `Resource` with the certificate and the key."""
 SERVER_LIFETIME_SECONDS = 30 * 24 * 3600.0
 _NAME_PREFIX = "swarmd-api-ca-"
-_TYPE_URL = "type.swarmd/api-ca"
 
 
 class UserCertificate(Struct, frozen=True):
@@ -110,11 +107,6 @@ def sign_server(ca: SigningCA, hosts: Iterable[str], now: float, entropy: Random
     return KeyPair(chains.to_pem(signed), keys.to_pkcs8(key))
 
 
-def encode(ca: SigningCA) -> Payload:
-    """Return the payload of the authority's `Resource`. It contains the private key."""
-    return Payload(type_url=_TYPE_URL, value=ca.cert_pem + ca.key_pem)
-
-
 def decode(stored: bytes) -> SigningCA:
     """Read the value in the payload of the authority's `Resource`. Raises `InvalidPEM`."""
     blocks, _ = pem.decode(stored)
@@ -122,6 +114,12 @@ def decode(stored: bytes) -> SigningCA:
         raise InvalidPEM("the stored CA of the users is damaged")
     (certificate,), key = chains.parse(pem.encode(blocks[0])), keys.load_der(blocks[1].der)
     return SigningCA(chains.to_pem(certificate), keys.to_pkcs8(key), certificate, key)
+
+
+AUTHORITY = ResourceKind[SigningCA](
+    "swarmd.api-ca", "type.swarmd/api-ca", decode, lambda ca: ca.cert_pem + ca.key_pem
+)
+"""The certificate and the private key. The key of the only such resource is the kind's name."""
 
 
 def _name(common_name: str) -> x509.Name:

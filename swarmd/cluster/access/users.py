@@ -9,18 +9,15 @@ import re
 from collections.abc import Sequence
 
 import msgspec
-from google.protobuf.any_pb2 import Any as Payload
 from msgspec import Struct
 
 from swarmd.base.errors import InvalidArgument
 from swarmd.cluster.access.principal import Principal, Role
+from swarmd.cluster.model.resourcekind import ResourceKind
 
-EXTENSION = "swarmd.user"
-"""The kind of these resources."""
 VALID, EXPIRED, REVOKED, REPLACED = "valid", "expired", "revoked", "replaced"
 # Maximum number of one user's stacks, and of its grants.
 RIGHTS_MAX = 256
-_TYPE_URL = "type.swarmd/user"
 # Lower case, because the store compares names without case. A common name has at most 64 letters.
 _NAME = re.compile(r"[a-z0-9][a-z0-9_.@-]{0,63}")
 _STACK = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
@@ -42,6 +39,12 @@ class User(Struct, frozen=True, forbid_unknown_fields=True):
     def principal(self, address: str) -> Principal:
         """Return this user as the client of a request from the IP address `address`."""
         return Principal(self.name, self.role, self.stacks, self.grants, address)
+
+
+USERS = ResourceKind(
+    "swarmd.user", "type.swarmd/user", msgspec.json.Decoder(User).decode, prefix="swarmd.user."
+)
+"""The users by name."""
 
 
 def state(user: User | None, fingerprint: str, now: float) -> str:
@@ -88,21 +91,3 @@ def check_rights(role: Role, stacks: Sequence[str], grants: Sequence[str]) -> No
             raise InvalidArgument(
                 f"invalid stack name {stack[:80]!r}: give each stack by its whole name"
             )
-
-
-def resource_name(name: str) -> str:
-    """Return the name of the `Resource` for the user `name`."""
-    return f"{EXTENSION}.{name}"
-
-
-def encode(user: User) -> Payload:
-    """Return the payload of the user's `Resource`."""
-    return Payload(type_url=_TYPE_URL, value=msgspec.json.encode(user))
-
-
-def decode(payload: Payload) -> User | None:
-    """Read the payload of a user's `Resource`; None if this release cannot."""
-    try:
-        return msgspec.json.decode(payload.value, type=User)
-    except msgspec.DecodeError:
-        return None

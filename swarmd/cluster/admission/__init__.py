@@ -1,13 +1,11 @@
 """Join tokens with limits: which nodes a token admits, and the limits that its nodes keep."""
 
 from swarmd.cluster.admission.grant import (
-    EXTENSION,
+    JOIN_TOKENS,
     MANAGER,
     VALID,
     WORKER,
     Grant,
-    decode,
-    encode,
     rejection,
     resource_name,
     secret_hash,
@@ -19,15 +17,13 @@ from swarmd.cluster.admission.permanent import ALLOW, DENY, WARN, permanent_toke
 __all__ = [
     "ALLOW",
     "DENY",
-    "EXTENSION",
+    "JOIN_TOKENS",
     "MANAGER",
     "VALID",
     "WARN",
     "WORKER",
     "Grant",
     "absence_allowed",
-    "decode",
-    "encode",
     "labels_of",
     "name_rejection",
     "permanent_tokens",

@@ -16,20 +16,14 @@ from datetime import UTC, datetime
 from ipaddress import ip_address, ip_network
 from typing import Any
 
-from google.protobuf.any_pb2 import Any as Payload
 from msgspec import Struct, field
 from msgspec.structs import asdict, replace
 
 from swarmd import api
 from swarmd.base.entropy import id_from
 from swarmd.base.timestamps import SECONDS_MAX
+from swarmd.cluster.model.resourcekind import ResourceKind
 
-EXTENSION = "swarmd.join-token"
-"""The kind of these resources. The health service lists a service of this name at managers that can
-
-check such tokens.
-"""
-_TYPE_URL = "type.swarmd/join-token"
 WORKER, MANAGER = "worker", "manager"
 VALID, EXPIRED, USED_UP, UNKNOWN_LIMIT = "valid", "expired", "used up", "unknown limit"
 
@@ -78,19 +72,15 @@ def resource_name(secret: str) -> str:
     return id_from(bytes.fromhex(secret_hash(secret)))
 
 
-def encode(grant: Grant) -> Payload:
-    """Return the grant as JSON, the payload of its `Resource` in the store."""
+def _encode(grant: Grant) -> bytes:
     stored = {name: value for name, value in asdict(grant).items() if name != "unknown"}
-    return Payload(type_url=_TYPE_URL, value=json.dumps(stored, sort_keys=True).encode())
+    return json.dumps(stored, sort_keys=True).encode()
 
 
-def decode(payload: Payload) -> Grant:
-    """Read a grant from the payload of its `Resource`.
-
-    For an unreadable payload, return a grant that expired long ago.
-    """
+def _decode(payload: bytes) -> Grant:
+    """For an unreadable payload, return a grant that expired long ago."""
     try:
-        stored: dict[str, Any] = json.loads(payload.value)
+        stored: dict[str, Any] = json.loads(payload)
         grant = Grant(
             secret_hash=str(stored["secret_hash"]),
             root_hash=str(stored["root_hash"]),
@@ -112,6 +102,16 @@ def decode(payload: Payload) -> Grant:
 
 
 _UNREADABLE = Grant(secret_hash="", expires=1.0)
+JOIN_TOKENS = ResourceKind(
+    "swarmd.join-token",
+    "type.swarmd/join-token",
+    _decode,
+    _encode,
+    description=(
+        "Join tokens of swarmd that expire. Stock managers keep them, but admit no node with one."
+    ),
+)
+"""The grants by `resource_name`. A manager that checks them has this name in its Health service."""
 
 
 def state(grant: Grant, now: float) -> str:

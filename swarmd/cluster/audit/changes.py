@@ -45,7 +45,7 @@ def entries_of(event: Event, now: float) -> Iterator[Entry]:
             yield Entry(seconds(new.meta.created_at), "swarm-begin", detail=f"swarm {new.id}")
         elif event.action is Action.UPDATE and isinstance(old, api.Cluster):
             yield from _cluster(new, old)
-    elif isinstance(new, api.Resource) and new.kind == admission.EXTENSION:
+    elif isinstance(new, api.Resource) and admission.JOIN_TOKENS.includes(new):
         yield from _token(new, event.action, now)
 
 
@@ -140,7 +140,7 @@ def _token(token: api.Resource, action: Action, now: float) -> Iterator[Entry]:
     Each use of a token is in the entry of the node that joined.
     """
     if action is Action.CREATE:
-        grant = admission.decode(token.payload)
+        grant = admission.JOIN_TOKENS.decode(token.payload)
         uses = "one use" if grant.uses == 1 else f"{grant.uses or 'any number of'} uses"
         detail = f"token {token.id} for {grant.role}s, {uses}"
         yield Entry(seconds(token.meta.created_at), "token-create", detail=detail)

@@ -13,7 +13,7 @@ from msgspec import Struct, field
 from swarmd import api
 from swarmd.base.labels import REBALANCE_LABEL
 from swarmd.cluster.model import moves
-from swarmd.cluster.model.moves import Rebalance, RebalanceState
+from swarmd.cluster.model.moves import REBALANCES, Rebalance, RebalanceState
 from swarmd.cluster.model.states import takes_tasks
 from swarmd.cluster.planning import (
     CHANGES_PER_PLAN_MAX,
@@ -25,7 +25,7 @@ from swarmd.cluster.planning import (
     Planner,
     Update,
 )
-from swarmd.cluster.store import Event, View, edit
+from swarmd.cluster.store import Event, View
 
 KEY = "cluster"
 # From its second outage on, each one doubles the time for which a node must be back, at most so
@@ -83,7 +83,7 @@ class AutoRebalancer(Planner):
         if isinstance(obj, api.Node):
             same = isinstance(old, api.Node) and _facts(old) == _facts(obj)
             return [KEY] if self._labelled and not same else []
-        return [KEY] if isinstance(obj, api.Resource) and obj.kind == moves.EXTENSION else []
+        return [KEY] if REBALANCES.includes(obj) else []
 
     def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Start a rebalance of each labelled service for which a further node has settled."""
@@ -115,9 +115,7 @@ class AutoRebalancer(Planner):
                 if (change := _start(view, request, context)) is not None:
                     changes.append(change)
                     handled[id] = uptime
-        if changes and view.named(api.Extension, moves.EXTENSION) is None:
-            kind = api.Extension(id=context.new_id(), description=moves.EXTENSION_TEXT)
-            kind.annotations.name = moves.EXTENSION
+        if changes and (kind := REBALANCES.registration(view, context.new_id)):
             return Plan((Create(kind),), wake_at=context.now, memo=_Memo(nodes, memo.handled))
         wake_at = context.now + min(coming) - uptime if coming else None
         return Plan(tuple(changes), wake_at=wake_at, memo=_Memo(nodes, handled))
@@ -149,16 +147,10 @@ def _observed(before: _Presence, node: api.Node, uptime: float) -> _Presence:
 
 def _start(view: View, request: Rebalance, context: PlanContext) -> Change | None:
     """Return the change that starts a rebalance; None while the service has one running."""
-    name = moves.rebalance_name(request.service_id)
-    resource = view.named(api.Resource, name)
-    payload = moves.rebalance_payload(request)
+    resource = REBALANCES.find(view, request.service_id)
     if resource is None:
-        named = api.Annotations(name=name)
-        id, kind = context.new_id(), moves.EXTENSION
-        return Create(api.Resource(id=id, annotations=named, kind=kind, payload=payload))
-    former = moves.rebalance_of(resource)
+        return Create(REBALANCES.new(context.new_id(), request.service_id, request))
+    former = REBALANCES.value_of(resource)
     if former is not None and former.state is RebalanceState.RUNNING:
         return None
-    draft = edit(resource)
-    draft.payload.CopyFrom(payload)
-    return Update(draft)
+    return Update(REBALANCES.updated(resource, request))

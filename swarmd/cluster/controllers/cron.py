@@ -19,6 +19,7 @@ from swarmd.cluster.model.jobs import job_size, next_nodes, next_slots
 from swarmd.cluster.model.schedules import (
     COMPLETE,
     FAILED,
+    HISTORIES,
     MISSED,
     REPLACED,
     RUNNING,
@@ -62,7 +63,7 @@ class CronController(Planner):
     def all_keys(self, view: View) -> Iterable[Key]:
         """Return the ids of scheduled jobs, and of all services with a history or a request."""
         jobs = {each.id for each in view.all(api.Service) if schedules.is_waiting_job(each)}
-        stored = view.by(api.Resource, "kind", schedules.EXTENSION)
+        stored = view.by(api.Resource, "kind", HISTORIES.name)
         return sorted(jobs.union(*map(schedules.service_ids, stored)))
 
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
@@ -70,9 +71,9 @@ class CronController(Planner):
         obj = event.object
         if isinstance(obj, api.Task):
             over = has_ended(obj) or not is_wanted(obj)
-            return [obj.service_id] if over and _stored_history(view, obj.service_id) else []
+            return [obj.service_id] if over and HISTORIES.find(view, obj.service_id) else []
         if isinstance(obj, api.Service):
-            matters = schedules.is_waiting_job(obj) or _stored_history(view, obj.id)
+            matters = schedules.is_waiting_job(obj) or HISTORIES.find(view, obj.id)
             return [obj.id] if matters else []
         if isinstance(obj, api.Resource):
             return schedules.service_ids(obj)
@@ -80,17 +81,17 @@ class CronController(Planner):
 
     def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Record the runs of the job `key` that have ended, and start one if it is due."""
-        service, stored = view.get(api.Service, key), _stored_history(view, key)
+        service, stored = view.get(api.Service, key), HISTORIES.find(view, key)
         request = view.named(api.Resource, schedules.request_name(key))
         if service is None or not service.HasField("job_status"):
             return Plan(changes=_deletions(stored, request))
         waits = schedules.is_waiting_job(service)
         if not waits and request is None:
             return Plan(changes=_deletions(stored))
-        if view.named(api.Extension, schedules.EXTENSION) is None:
-            kind = api.Annotations(name=schedules.EXTENSION)
-            return Plan(changes=(Create(api.Extension(id=context.new_id(), annotations=kind)),))
-        job = _Job(view, service, schedules.decode(stored if waits else None), context.now)
+        if extension := HISTORIES.registration(view, context.new_id):
+            return Plan(changes=(Create(extension),))
+        history = schedules.history_of(view, key) if waits else History()
+        job = _Job(view, service, history, context.now)
         job.observe()
         wake_at = job.follow_schedule()
         if request is not None and context.now - _created_at(request) < REQUEST_SECONDS_MAX:
@@ -98,8 +99,10 @@ class CronController(Planner):
         changes: list[Create | Update | Delete] = [*_deletions(request)]
         if job.service is not service:
             changes.append(Update(job.service))
-        if waits and (stored is None or job.history != schedules.decode(stored)):
-            changes.append(_write(stored, key, job.history, context))
+        if waits and stored is None:
+            changes.append(Create(HISTORIES.new(context.new_id(), key, job.history)))
+        elif waits and stored is not None and job.history != history:
+            changes.append(Update(HISTORIES.updated(stored, job.history)))
         if job.history.running:
             check_at = context.now + CHECK_SECONDS
             wake_at = check_at if wake_at is None else min(wake_at, check_at)
@@ -236,22 +239,6 @@ def _created_at(obj: api.Task | api.Resource) -> float:
     return seconds(obj.meta.created_at)
 
 
-def _stored_history(view: View, service_id: str) -> api.Resource | None:
-    return view.named(api.Resource, schedules.history_name(service_id))
-
-
 def _deletions(*resources: api.Resource | None) -> tuple[Delete, ...]:
     found = (each for each in resources if each is not None)
     return tuple(Delete(api.Resource, each.id, each.meta.version.index) for each in found)
-
-
-def _write(
-    stored: api.Resource | None, service_id: str, history: History, context: PlanContext
-) -> Create | Update:
-    if stored is None:
-        name = api.Annotations(name=schedules.history_name(service_id))
-        new = api.Resource(id=context.new_id(), annotations=name, kind=schedules.EXTENSION)
-    else:
-        new = edit(stored)
-    new.payload.CopyFrom(schedules.encode(history))
-    return Create(new) if stored is None else Update(new)

@@ -61,13 +61,13 @@ class Mover(Planner):
         elif isinstance(obj, api.Service):
             matters = obj.id in self._watched or event.action is Action.DELETE
         else:
-            matters = isinstance(obj, api.Resource) and obj.kind == moves.EXTENSION
+            matters = moves.REBALANCES.includes(obj)
         return [KEY] if matters else []
 
     def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Remove the marks of moves that are over, then go on with drains, then with rebalances."""
         plan = MovePlan(view, context)
-        rebalances = rebalance.stored(view)
+        rebalances = moves.REBALANCES.all(view)
         running = {one.service_id for _, one in rebalances if one.state is RebalanceState.RUNNING}
         needed = set(running)
         for node in drain.draining_nodes(view):

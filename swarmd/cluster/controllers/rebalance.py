@@ -14,13 +14,12 @@ from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.cluster.controllers.moving import MovePlan, ServiceMoves, hostname, is_live
-from swarmd.cluster.model import moves
-from swarmd.cluster.model.moves import Cause, Mark, Rebalance, RebalanceState
+from swarmd.cluster.model.moves import REBALANCES, Cause, Mark, Rebalance, RebalanceState
 from swarmd.cluster.model.names import slot_name
 from swarmd.cluster.planning import Delete, PlanContext, Update
 from swarmd.cluster.scheduler.balance import Placement, Relocation, plan_moves
 from swarmd.cluster.scheduler.successors import uses_node
-from swarmd.cluster.store import View, edit
+from swarmd.cluster.store import View
 
 # A rebalance fails if no move has begun or ended for so many seconds beyond the update delay.
 STALL_SECONDS = 900.0
@@ -77,12 +76,6 @@ def local_data(spec: api.TaskSpec) -> str:
         if mount.type == _Mount.BIND and not mount.readonly and not mount.source.endswith(".sock"):
             return f"the writable bind mount {mount.source}"
     return ""
-
-
-def stored(view: View) -> list[tuple[api.Resource, Rebalance]]:
-    """Return the latest rebalance of each service that has had one, with its resource."""
-    found = view.by(api.Resource, "kind", moves.EXTENSION)
-    return [(each, request) for each in found if (request := moves.rebalance_of(each)) is not None]
 
 
 def advance(plan: MovePlan, rebalances: Sequence[tuple[api.Resource, Rebalance]]) -> None:
@@ -221,11 +214,9 @@ def _step(
         request = replace(request, tried=tried, progress_at=plan.now)
     if request.state is RebalanceState.RUNNING and not begun:
         request = replace(request, message=_awaited(service))
-    if request != moves.rebalance_of(resource):
-        draft = edit(resource)
-        draft.payload.CopyFrom(moves.rebalance_payload(request))
-        plan.add(Update(draft))
-    is_stored = partial(_is_stored, resource.id, moves.rebalance_payload(request).value)
+    if request != REBALANCES.value_of(resource):
+        plan.add(Update(REBALANCES.updated(resource, request)))
+    is_stored = partial(_is_stored, resource.id, REBALANCES.to_bytes(request))
     for task, target in begun:
         service.begin(task, Mark(Cause.REBALANCE, plan.mark_id, target), is_stored)
 

@@ -14,19 +14,15 @@ from enum import StrEnum
 from typing import TypeVar
 
 import msgspec
-from google.protobuf.any_pb2 import Any as Payload
 from msgspec import Struct
 
 from swarmd import api
 from swarmd.base.labels import DRAIN_LABEL, REBALANCE_LABEL
+from swarmd.cluster.model.resourcekind import ResourceKind
 from swarmd.gocompat.durations import SECOND, parse_duration
 
 MARK_KEY = "swarmd.move"
 REPLACES_KEY = "swarmd.replaces"
-# The kind of the resources that hold rebalances. A leader that moves tasks knows it as a name in
-# its Health service.
-EXTENSION = "swarmd.rebalance"
-EXTENSION_TEXT = "Rebalances of services by swarmd. Stock managers keep them, but move no task."
 NO_DEADLINE = "no-timeout"
 # The timeout of a drain for which none was given.
 DRAIN_TIMEOUT_SECONDS = 3600.0
@@ -174,7 +170,7 @@ class RebalanceState(StrEnum):
 
 
 class Rebalance(Struct, frozen=True):
-    """The latest rebalance of one service: the payload of a resource of the kind `EXTENSION`."""
+    """The latest rebalance of one service."""
 
     service_id: str
     progress_at: float
@@ -193,22 +189,14 @@ class Rebalance(Struct, frozen=True):
     """How many moves are under way or planned."""
 
 
-_REBALANCE = msgspec.json.Decoder(Rebalance)
-
-
-def rebalance_name(service_id: str) -> str:
-    """Return the name of the resource that holds the rebalance of a service."""
-    return f"{EXTENSION}.{service_id}"
-
-
-def rebalance_payload(rebalance: Rebalance) -> Payload:
-    """Return the payload of the resource that holds `rebalance`."""
-    return Payload(type_url=EXTENSION, value=msgspec.json.encode(rebalance))
-
-
-def rebalance_of(resource: api.Resource) -> Rebalance | None:
-    """Return the rebalance that a resource holds."""
-    return _decode(_REBALANCE, resource.payload.value) if resource.kind == EXTENSION else None
+REBALANCES = ResourceKind(
+    "swarmd.rebalance",
+    "swarmd.rebalance",
+    msgspec.json.Decoder(Rebalance).decode,
+    prefix="swarmd.rebalance.",
+    description="Rebalances of services by swarmd. Stock managers keep them, but move no task.",
+)
+"""The rebalances by service id. A leader that moves tasks has this name in its Health service."""
 
 
 def _decode(decoder: msgspec.json.Decoder[_T], text: str | bytes) -> _T | None:

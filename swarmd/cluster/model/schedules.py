@@ -7,7 +7,6 @@ Each has a `Resource` with its `History` as JSON, which only the `cron` loop wri
 from __future__ import annotations
 
 import msgspec
-from google.protobuf.any_pb2 import Any as Payload
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -18,9 +17,8 @@ from swarmd.base.labels import SCHEDULE_LABEL
 from swarmd.base.schedule import MISPLACED, NOT_A_JOB, schedule_of
 from swarmd.base.timestamps import seconds, timestamp
 from swarmd.cluster.model.jobs import has_job_mode
+from swarmd.cluster.model.resourcekind import Reader, ResourceKind
 
-EXTENSION = "swarmd.schedule"
-"""The kind of these resources, and a name that the health service of such a leader knows."""
 RUNNING, COMPLETE, FAILED, REPLACED = "running", "complete", "failed", "replaced"
 # Why a time had no run.
 STILL_RUNNING = "the last run was still in progress"
@@ -88,34 +86,28 @@ class History(Struct, frozen=True):
         return time
 
 
-def history_name(service_id: str) -> str:
-    """Return the name of the `Resource` with a job's history."""
-    return f"history-{service_id}"
+HISTORIES = ResourceKind(
+    "swarmd.schedule",
+    "type.swarmd/schedule",
+    msgspec.json.Decoder(History).decode,
+    prefix="history-",
+)
+"""The histories by service id. A leader that starts runs has this name in its Health service."""
+
+
+def history_of(view: Reader, service_id: str) -> History:
+    """Return the history of a job; an empty one if it is missing or unreadable."""
+    return HISTORIES.get(view, service_id) or History()
 
 
 def request_name(service_id: str) -> str:
-    """Return the name of the `Resource` that asks for a run of a job."""
+    """Return the name of the `Resource` that asks for a run. Its kind is that of histories."""
     return f"run-{service_id}"
 
 
 def service_ids(resource: api.Resource) -> list[str]:
     """Return the id of the service of a history or request; none for any other resource."""
-    return [resource.annotations.name.partition("-")[2]] if resource.kind == EXTENSION else []
-
-
-def encode(history: History) -> Payload:
-    """Return the payload of a history's `Resource`."""
-    return Payload(type_url="type.swarmd/schedule", value=msgspec.json.encode(history))
-
-
-def decode(resource: api.Resource | None) -> History:
-    """Return the history in a `Resource`; an empty one if it is missing or unreadable."""
-    if resource is None:
-        return History()
-    try:
-        return msgspec.json.decode(resource.payload.value, type=History)
-    except msgspec.DecodeError:
-        return History()
+    return [resource.annotations.name.partition("-")[2]] if HISTORIES.includes(resource) else []
 
 
 def is_scheduled(spec: api.ServiceSpec) -> bool:

@@ -78,8 +78,7 @@ def is_held_up(changes: ServiceChanges, tasks_there: Sequence[api.Task]) -> bool
 
 def running_iterations(view: View, service_id: str) -> set[int]:
     """Return the iterations of those runs in a job's history that are in progress."""
-    stored = view.named(api.Resource, schedules.history_name(service_id))
-    return {run.iteration for run in schedules.decode(stored).running}
+    return {run.iteration for run in schedules.history_of(view, service_id).running}
 
 
 def _iterations(

@@ -80,7 +80,7 @@ def token_json(resource: api.Resource, root_hash: str, now: float) -> Json:
 
     `root_hash` is the digest of the swarm's current root certificates.
     """
-    grant = admission.decode(resource.payload)
+    grant = admission.JOIN_TOKENS.decode(resource.payload)
     state = admission.state(grant, now)
     if state == admission.VALID and grant.root_hash != root_hash:
         state = "old root"

@@ -7,7 +7,7 @@ from swarmd.base.errors import InvalidArgument
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.access import authority, users
 from swarmd.cluster.access.grants import parse_grant
-from swarmd.cluster.access.users import User
+from swarmd.cluster.access.users import USERS, User
 from swarmd.cluster.ca.keys import PublicKey
 from swarmd.engineapi.convert.common import Json, time_text
 from swarmd.engineapi.convert.fields import Fields
@@ -44,20 +44,15 @@ def certificate_request(fields: Fields) -> tuple[PublicKey, float]:
         raise bad_request(error.message) from None
 
 
-def name_of(stored: api.Resource) -> str:
-    """Return the name of the user in `stored`, also if its payload cannot be read."""
-    return stored.annotations.name.removeprefix(users.resource_name(""))
-
-
 def user_json(stored: api.Resource, now: float) -> Json:
     """Return one user as JSON. `now` is in seconds since the epoch."""
-    user = users.decode(stored.payload)
+    user = USERS.value_of(stored)
     return {
         "ID": stored.id,
         "Version": {"Index": stored.meta.version.index},
         "CreatedAt": time_text(stored.meta.created_at),
         "UpdatedAt": time_text(stored.meta.updated_at),
-        "Name": name_of(stored),
+        "Name": USERS.key_of(stored),
         "Role": user.role.value if user else "",
         "Stacks": list(user.stacks) if user else [],
         "Grants": list(user.grants) if user else [],

@@ -20,11 +20,12 @@ from swarmd.base.aio import Tasks, until
 from swarmd.base.errors import InvalidArgument, SwarmError, Unavailable, Unimplemented
 from swarmd.engineapi.call import RestCall, encode_item, subject_of
 from swarmd.engineapi.context import Context
+from swarmd.engineapi.control import ControlClient
 from swarmd.engineapi.errors import HTTPError, bad_request, plain
 from swarmd.engineapi.lookups import TASK, find
 from swarmd.engineapi.routes import Table
 from swarmd.http.hijack import Handler, Hijacked, RawInput, when_lost
-from swarmd.rpc.peer import ClosedLocally, Disconnected, RpcClient
+from swarmd.rpc.peer import ClosedLocally, Disconnected
 from swarmd.rpc.streams import as_generator
 
 STDIN, STDOUT, STDERR, CONTROL = range(4)
@@ -59,7 +60,7 @@ async def task_exec(context: Context, call: RestCall) -> web.StreamResponse:
     task = await find(control, TASK, call.ident)
     call.subject = subject_of(task)
     spec.task_id = task.id
-    async with aclosing(as_generator(control.server_stream("TaskControl/Exec", spec))) as outputs:
+    async with aclosing(as_generator(control.exec(spec))) as outputs:
         try:
             exec_id = (await anext(outputs)).exec_id
             first = await anext(outputs)
@@ -126,7 +127,7 @@ class _Stream:
 
     async def serve(
         self,
-        control: RpcClient,
+        control: ControlClient,
         exec_id: str,
         first: api.ExecOutput,
         outputs: AsyncIterator[api.ExecOutput],
@@ -169,10 +170,10 @@ class _Stream:
         self._transport.write(_FRAME.pack(stream, len(data)) + data)
         await self._request.writer.drain()
 
-    async def _send_input(self, control: RpcClient, exec_id: str) -> None:
+    async def _send_input(self, control: ControlClient, exec_id: str) -> None:
         # A failure ends the exec at the leader, and the stream of output tells why.
         with suppress(SwarmError):
-            await control.client_stream("TaskControl/SendExecInput", self._inputs(exec_id))
+            await control.send_exec_input(self._inputs(exec_id))
         while await self._source.read():
             pass
         self._gone.set()

@@ -127,7 +127,7 @@ async def _stream(
     if selector.service_ids and not options.follow and options.tail < -1:
         # Engines count the pieces of a long line. What is too much is dropped after sorting.
         request.options.tail = max(options.tail - LINE_MAX_BYTES // PIECE_BYTES, _INT64_MIN)
-    messages = context.control().server_stream("Logs/SubscribeLogs", request)
+    messages = context.control().subscribe_logs(request)
     headers = CIMultiDict(call.replies.common)
     if call.version >= _CONTENT_TYPE_SINCE:
         kind = "raw" if tty else "multiplexed"

@@ -11,6 +11,7 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
+from copy import deepcopy
 from itertools import islice
 from typing import Any
 
@@ -22,11 +23,11 @@ from swarmd.base.labels import DRAIN_LABEL
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.access.policy import owns
 from swarmd.cluster.access.principal import Role
-from swarmd.cluster.controllers.drain import DrainProgress, Step
+from swarmd.cluster.controllers.drain import DrainProgress, Step, drains
 from swarmd.cluster.controllers.moving import is_live
-from swarmd.cluster.controllers.rebalance import Preview, local_data
+from swarmd.cluster.controllers.rebalance import Preview, local_data, preview
 from swarmd.cluster.model import moves
-from swarmd.cluster.model.moves import DRAIN_TIMEOUT_SECONDS, Rebalance, RebalanceState
+from swarmd.cluster.model.moves import DRAIN_TIMEOUT_SECONDS, REBALANCES, Rebalance, RebalanceState
 from swarmd.cluster.model.names import node_name, slot_name
 from swarmd.engineapi.authorization import acting_for
 from swarmd.engineapi.call import RestCall, subject_of
@@ -67,12 +68,12 @@ async def drain_node(context: Context, call: RestCall) -> web.StreamResponse:
     now, deadline = context.clock.now(), moves.drain_deadline(node)
     if nanos is not None or deadline is None:
         deadline = now + (DRAIN_TIMEOUT_SECONDS if nanos is None else nanos / SECOND or math.inf)
-        request = api.UpdateNodeRequest(node_id=node.id, node_version=node.meta.version)
-        request.spec.CopyFrom(node.spec)
-        request.spec.annotations.labels[DRAIN_LABEL] = moves.deadline_text(deadline)
-        if node.spec.availability == _Availability.ACTIVE:
-            request.spec.availability = _Availability.PAUSE
-        await context.ask("Control/UpdateNode", request)
+        spec = deepcopy(node.spec)
+        spec.annotations.labels[DRAIN_LABEL] = moves.deadline_text(deadline)
+        if spec.availability == _Availability.ACTIVE:
+            spec.availability = _Availability.PAUSE
+        control = context.control()
+        await control.update_node(node_id=node.id, node_version=node.meta.version, spec=spec)
     left, warnings = _nanos_left(deadline, now), await _data_left_behind(context, node)
     return call.replies.json({"NodeID": node.id, "TimeLeft": left, "Warnings": warnings})
 
@@ -82,8 +83,7 @@ def _nanos_left(deadline: float, now: float) -> int | None:
 
 
 async def _data_left_behind(context: Context, node: api.Node) -> list[str]:
-    request = api.ListTasksRequest(filters=api.ListTasksRequest.Filters(node_ids=[node.id]))
-    tasks = (await context.ask("Control/ListTasks", request)).tasks
+    tasks = (await context.control().list_tasks(filters={"node_ids": [node.id]})).tasks
     return sorted(
         f"{slot_name(task)} has {data}, whose data does not move with it"
         for task in tasks
@@ -95,8 +95,12 @@ async def list_drains(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the nodes that are draining and not yet empty, from this manager's own state."""
     context.control()  # raises the usual error on a node that is no manager
     now = context.clock.now()
-    found = [_drain_json(each, now) for each in context.backend.drains(now)]
+    found = [_drain_json(drain, now) for drain in _drains(context, now)]
     return call.replies.json({"Drains": found, "Warnings": await _warnings(context, bool(found))})
+
+
+def _drains(context: Context, now: float) -> list[DrainProgress]:
+    return context.backend.read(lambda view: drains(view, now))
 
 
 def _drain_json(drain: DrainProgress, now: float) -> dict[str, Any]:
@@ -129,7 +133,7 @@ def blocked_drains(context: Context) -> list[str]:
     It is the only hint that users of docker's own client get.
     """
     found = []
-    for drain in context.backend.drains(context.clock.now()):
+    for drain in _drains(context, context.clock.now()):
         if blocked := [each for each in drain.tasks if each.step is Step.BLOCKED]:
             more = f" and {len(blocked) - 1} more" if len(blocked) > 1 else ""
             name, first = drain.node.description.hostname, blocked[0]
@@ -154,7 +158,8 @@ async def rebalance(context: Context, call: RestCall) -> web.StreamResponse:
     unrestricted = acting_for(context, call, *services)
     if not dry_run:
         await _require_mover(context, "rebalance", "swarmctl service update --force SERVICE")
-    previews = context.backend.rebalance_preview([each.id for each in services], now, force=force)
+    ids = [service.id for service in services]
+    previews = context.backend.read(lambda view: preview(view, ids, now, force=force))
     call.audit.skipped = dry_run
     if not dry_run:
         moved = [each.service for each in previews if each.moves]
@@ -172,7 +177,7 @@ def _audit_detail(services: Sequence[api.Service], force: bool) -> str:
 async def _absent_nodes(context: Context) -> list[str]:
     """Name the nodes that a user may expect to get tasks, as just after their maintenance."""
     found = []
-    for node in (await context.ask("Control/ListNodes", api.ListNodesRequest())).nodes:
+    for node in (await context.control().list_nodes()).nodes:
         if node.spec.availability != _Availability.ACTIVE:
             why = f"its availability is {_Availability.Name(node.spec.availability).lower()}"
         elif node.status.state != api.NodeStatus.State.READY:
@@ -194,7 +199,7 @@ async def _chosen(context: Context, call: RestCall, names: Sequence[str]) -> lis
             raise bad_request(f"service {name} is global or a job: only replicas can be moved")
         found[service.id] = service
     if not names:
-        listed = (await context.ask("Control/ListServices", api.ListServicesRequest())).services
+        listed = (await context.control().list_services()).services
         found = {s.id: s for s in listed if s.spec.HasField("replicated") and is_allowed(s)}
     return [found[id] for id in sorted(found)]
 
@@ -215,25 +220,17 @@ async def _store(context: Context, requests: Sequence[Rebalance]) -> None:
     """Store rebalances, each in place of the last one of its service."""
     if not requests:
         return
-    with suppress(AlreadyExists):
-        kind = api.Annotations(name=moves.EXTENSION)
-        extension = api.CreateExtensionRequest(annotations=kind, description=moves.EXTENSION_TEXT)
-        await context.ask("Control/CreateExtension", extension)
+    rebalances = context.control().resources(REBALANCES)
+    await rebalances.register()
     former = {each.service_id: resource for resource, each in await _stored(context)}
 
     async def write(request: Rebalance) -> None:
-        payload = moves.rebalance_payload(request)
         if (resource := former.get(request.service_id)) is not None:
-            change = api.UpdateResourceRequest(
-                resource_id=resource.id, resource_version=resource.meta.version, payload=payload
-            )
             with suppress(InvalidArgument):  # the mover has written it: it is running already
-                await context.ask("Control/UpdateResource", change)
-            return
-        name = api.Annotations(name=moves.rebalance_name(request.service_id))
-        new = api.CreateResourceRequest(annotations=name, kind=moves.EXTENSION, payload=payload)
-        with suppress(AlreadyExists):
-            await context.ask("Control/CreateResource", new)
+                await rebalances.update(resource.id, resource.meta.version, request)
+        else:
+            with suppress(AlreadyExists):
+                await rebalances.create(request.service_id, request)
 
     pending = iter(requests)
     while batch := list(islice(pending, WRITES_AT_ONCE)):
@@ -243,9 +240,7 @@ async def _store(context: Context, requests: Sequence[Rebalance]) -> None:
 
 
 async def _stored(context: Context) -> list[tuple[api.Resource, Rebalance]]:
-    filters = api.ListResourcesRequest.Filters(kind=moves.EXTENSION)
-    reply = await context.ask("Control/ListResources", api.ListResourcesRequest(filters=filters))
-    return [(each, found) for each in reply.resources if (found := moves.rebalance_of(each))]
+    return REBALANCES.readable(await context.control().resources(REBALANCES).list())
 
 
 async def list_rebalances(context: Context, call: RestCall) -> web.StreamResponse:
@@ -278,19 +273,18 @@ async def cancel_rebalance(context: Context, call: RestCall) -> web.StreamRespon
     for resource, each in await _stored(context):
         if each.service_id == service.id and each.state is RebalanceState.RUNNING:
             with suppress(NotFound):
-                request = api.RemoveResourceRequest(resource_id=resource.id)
-                await context.ask("Control/RemoveResource", request)
+                await context.control().remove_resource(resource_id=resource.id)
             return call.replies.empty(204)
     raise not_found(f"service {call.ident} is not being rebalanced")
 
 
 async def _require_mover(context: Context, what: str, instead: str) -> None:
-    if leader := await context.backend.leader_without(moves.EXTENSION):
+    if leader := await context.backend.leader_without(REBALANCES.name):
         raise HTTPError(409, _CANNOT.format(leader, what, instead))
 
 
 async def _warnings(context: Context, at_work: bool) -> list[str]:
-    leader = await context.backend.leader_without(moves.EXTENSION) if at_work else ""
+    leader = await context.backend.leader_without(REBALANCES.name) if at_work else ""
     return [_PAUSED_WARNING.format(leader)] if leader else []
 
 

@@ -17,6 +17,7 @@ from aiohttp import web
 from swarmd import api
 from swarmd.base.errors import InvalidArgument, SwarmError
 from swarmd.base.timestamps import nanoseconds
+from swarmd.cluster.allocator.allocations import Allocations
 from swarmd.cluster.model.networks import is_ingress, is_predefined, original_of
 from swarmd.engineapi import texts
 from swarmd.engineapi.authorization import require_admin
@@ -89,7 +90,7 @@ def _attachments(context: Context) -> Sequence[api.NetworkAttachment]:
 async def _cluster_networks(context: Context) -> list[api.Network]:
     # A node that cannot reach a manager still lists its own networks.
     try:
-        reply = await context.ask("Control/ListNetworks", api.ListNetworksRequest())
+        reply = await context.control().list_networks()
     except (SwarmError, HTTPError):
         return []
     return [network for network in reply.networks if not is_predefined(network)]
@@ -135,7 +136,7 @@ async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
     else:
         out = network_json(chosen, call.version)
     if call.version >= _STATUS_SINCE and found and found.id == out["Id"] and found.ipam.configs:
-        out["Status"] = status_json(context.backend.subnet_usage(found.id))
+        out["Status"] = status_json(context.backend.read(Allocations.of).usage(found.id))
     return call.replies.json(out)
 
 
@@ -206,7 +207,7 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
         return call.replies.json(created, 201)
     await _check_create(context, fields, name, unique=_wants_unique(call, fields))
     spec = network_spec(fields)
-    reply = await context.ask("Control/CreateNetwork", api.CreateNetworkRequest(spec=spec))
+    reply = await context.control().create_network(spec=spec)
     call.subject = subject_of(reply.network)
     return call.replies.json({"Id": reply.network.id, "Warning": ""}, 201)
 
@@ -236,9 +237,8 @@ async def _create_local(engine: EngineClient, call: RestCall, driver: str) -> An
 
 
 async def _name_taken(context: Context, name: str) -> bool:
-    request = api.ListNetworksRequest(filters=api.ListNetworksRequest.Filters(names=[name]))
     try:
-        reply = await context.ask("Control/ListNetworks", request)
+        reply = await context.control().list_networks(filters={"names": [name]})
     except (SwarmError, HTTPError):
         return False
     return bool(reply.networks)
@@ -305,8 +305,7 @@ async def remove(context: Context, call: RestCall) -> web.StreamResponse:
         return await relay(call.request, context.engine)
     if context.networks is not None:
         await context.networks.attacher.settle()
-    request = api.RemoveNetworkRequest(network_id=id)
-    await context.ask("Control/RemoveNetwork", request)
+    await context.control().remove_network(network_id=id)
     return call.replies.empty(204)
 
 
@@ -354,8 +353,7 @@ async def _prune_cluster(context: Context, filters: Filters, until: int | None) 
         if not _prunable(network, filters, until):
             continue
         try:
-            request = api.RemoveNetworkRequest(network_id=network.id)
-            await context.ask("Control/RemoveNetwork", request)
+            await context.control().remove_network(network_id=network.id)
         except SwarmError as error:
             # Trying to remove it is the only test: use on other nodes is not visible from here.
             if not _IN_USE.search(error.message):

@@ -9,11 +9,11 @@ from swarmd.base.errors import NotFound
 from swarmd.cluster.audit import search
 from swarmd.engineapi.call import RestCall, subject_of
 from swarmd.engineapi.context import Context
+from swarmd.engineapi.control import ControlClient
 from swarmd.engineapi.convert.node import node_json, node_spec
 from swarmd.engineapi.filters import node_filters
-from swarmd.engineapi.lookups import CALL_SECONDS, NODE, find
+from swarmd.engineapi.lookups import NODE, find
 from swarmd.engineapi.routes import Table
-from swarmd.rpc.peer import RpcClient
 
 _ID_LENGTH = 25
 
@@ -21,7 +21,7 @@ _ID_LENGTH = 25
 async def list_nodes(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the nodes that pass the filters, in the manager's order."""
     filters = node_filters(call.filters())
-    reply = await context.ask("Control/ListNodes", api.ListNodesRequest(filters=filters))
+    reply = await context.control().list_nodes(filters=filters)
     return call.replies.json([node_json(node) for node in reply.nodes])
 
 
@@ -36,7 +36,7 @@ async def certificates(context: Context, call: RestCall) -> web.StreamResponse:
 
     The certificate with which a node created the swarm is not stored, so it is missing.
     """
-    reply = await context.ask("Control/ListNodes", api.ListNodesRequest())
+    reply = await context.control().list_nodes()
     found = {node.id: node.certificate.certificate for node in reply.nodes}
     return call.replies.json({id: pem.decode(errors="replace") for id, pem in found.items() if pem})
 
@@ -47,8 +47,7 @@ async def remove_node(context: Context, call: RestCall) -> web.StreamResponse:
     # Whoever removes a node that is listed twice most likely means the one that is down.
     node = await find(control, NODE, call.ident, strict=True)
     call.subject = subject_of(node)
-    request = api.RemoveNodeRequest(node_id=node.id, force=call.flag("force"))
-    await control.unary("Control/RemoveNode", request, timeout=CALL_SECONDS)
+    await control.remove_node(node_id=node.id, force=call.flag("force"))
     call.audit.change = search.removed(node.id)
     return call.replies.empty()
 
@@ -74,14 +73,11 @@ async def update_node(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 async def _update(
-    control: RpcClient, call: RestCall, id: str, version: int, spec: api.NodeSpec
+    control: ControlClient, call: RestCall, id: str, version: int, spec: api.NodeSpec
 ) -> None:
-    # A new request each time, because a manager in the same process keeps the message.
-    request = api.UpdateNodeRequest()  # filled field by field, which takes half the time
-    request.node_id = id
-    request.spec.CopyFrom(spec)
-    request.node_version.index = version
-    reply = await control.unary("Control/UpdateNode", request, timeout=CALL_SECONDS)
+    reply = await control.update_node(
+        node_id=id, node_version=api.Version(index=version), spec=spec
+    )
     call.subject, call.audit.change = subject_of(reply.node), search.updated(reply.node)
 
 

@@ -12,13 +12,14 @@ from swarmd import api
 from swarmd.base.errors import AlreadyExists, InvalidArgument, NotFound
 from swarmd.cluster.model import schedules
 from swarmd.cluster.model.jobs import store_size
+from swarmd.cluster.model.schedules import HISTORIES, History
 from swarmd.engineapi.authorization import acting_for, require_deployable
 from swarmd.engineapi.call import RestCall, subject_of
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.convert.schedule import schedule_json
 from swarmd.engineapi.errors import HTTPError, bad_request, unavailable
-from swarmd.engineapi.lookups import SERVICE, find
+from swarmd.engineapi.lookups import RESOURCE, SERVICE, find
 from swarmd.engineapi.routes import Table
 
 START_SECONDS_MAX = 15.0
@@ -32,13 +33,10 @@ async def schedules_of(context: Context, services: Sequence[api.Service]) -> dic
     jobs = [service for service in services if schedules.is_scheduled(service.spec)]
     if not jobs:
         return {}
-    stored = await _resources(context, *(schedules.history_name(job.id) for job in jobs))
-    histories = {each.annotations.name: schedules.decode(each) for each in stored}
-    now, empty = context.clock.now(), schedules.History()
-    return {
-        job.id: schedule_json(job, histories.get(schedules.history_name(job.id), empty), now)
-        for job in jobs
-    }
+    stored = await context.control().resources(HISTORIES).list(*(job.id for job in jobs))
+    histories = {HISTORIES.key_of(resource): HISTORIES.value_of(resource) for resource in stored}
+    now = context.clock.now()
+    return {job.id: schedule_json(job, histories.get(job.id) or History(), now) for job in jobs}
 
 
 async def prepare(context: Context, spec: api.ServiceSpec) -> list[str]:
@@ -53,7 +51,7 @@ async def prepare(context: Context, spec: api.ServiceSpec) -> list[str]:
     store_size(spec)
     if not schedules.is_scheduled(spec):
         return []
-    leader = await context.backend.leader_without(schedules.EXTENSION)
+    leader = await context.backend.leader_without(HISTORIES.name)
     if leader and spec.HasField("global_job"):
         raise unavailable(
             f"{_STOCK_LEADER.format(leader)}, and would run this global job at once, not at its "
@@ -64,9 +62,9 @@ async def prepare(context: Context, spec: api.ServiceSpec) -> list[str]:
 
 async def list_schedules(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the schedules of all scheduled jobs, sorted by name."""
-    services = (await context.ask("Control/ListServices", api.ListServicesRequest())).services
+    services = (await context.control().list_services()).services
     found = sorted((await schedules_of(context, services)).values(), key=lambda each: each["Name"])
-    leader = await context.backend.leader_without(schedules.EXTENSION) if found else ""
+    leader = await context.backend.leader_without(HISTORIES.name) if found else ""
     warnings = [_PAUSED_WARNING.format(leader)] if leader else []
     return call.replies.json({"Schedules": found, "Warnings": warnings})
 
@@ -87,10 +85,10 @@ async def run_service(context: Context, call: RestCall) -> web.StreamResponse:
             f"service {name} is not a job: to restart its tasks, use "
             f"`swarmctl service update --force {name}`"
         )
-    if leader := await context.backend.leader_without(schedules.EXTENSION):
+    if leader := await context.backend.leader_without(HISTORIES.name):
         raise unavailable(f"{_STOCK_LEADER.format(leader)}, which starts no run on request")
     await _request_run(context, service.id, force)
-    reply = await context.ask("Control/GetService", api.GetServiceRequest(service_id=service.id))
+    reply = await context.control().get_service(service_id=service.id)
     iteration = reply.service.job_status.job_iteration.index
     if iteration == service.job_status.job_iteration.index:
         raise HTTPError(
@@ -104,30 +102,19 @@ async def run_service(context: Context, call: RestCall) -> web.StreamResponse:
 
 async def _request_run(context: Context, service_id: str, force: bool) -> None:
     """Ask the leader's `cron` loop for a run, and wait until it has decided."""
-    with suppress(AlreadyExists):
-        kind = api.Annotations(name=schedules.EXTENSION)
-        await context.ask("Control/CreateExtension", api.CreateExtensionRequest(annotations=kind))
-    name = schedules.request_name(service_id)
-    request = api.CreateResourceRequest(kind=schedules.EXTENSION)
-    request.annotations.name = name
-    if force:
-        request.annotations.labels[schedules.FORCE_LABEL] = ""
+    control = context.control()
+    await control.resources(HISTORIES).register()
+    labels = {schedules.FORCE_LABEL: ""} if force else {}
+    request = api.Annotations(name=schedules.request_name(service_id), labels=labels)
     with suppress(AlreadyExists):  # another client is asking for the same
-        await context.ask("Control/CreateResource", request)
+        await control.create_resource(annotations=request, kind=HISTORIES.name)
     deadline = context.clock.monotonic() + START_SECONDS_MAX
-    while waiting := await _resources(context, name):
+    while waiting := await RESOURCE.list(control, {"names": [request.name]}):
         if context.clock.monotonic() > deadline:
             with suppress(NotFound):
-                withdrawal = api.RemoveResourceRequest(resource_id=waiting[0].id)
-                await context.ask("Control/RemoveResource", withdrawal)
+                await control.remove_resource(resource_id=waiting[0].id)
                 raise unavailable("the leader has not started the run in time: try again")
         await asyncio.sleep(POLL_SECONDS)
-
-
-async def _resources(context: Context, *names: str) -> Sequence[api.Resource]:
-    request = api.ListResourcesRequest(filters=api.ListResourcesRequest.Filters(names=names))
-    found: Sequence[api.Resource] = (await context.ask("Control/ListResources", request)).resources
-    return found
 
 
 ROUTES: Table = {

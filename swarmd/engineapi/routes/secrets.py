@@ -62,8 +62,7 @@ class _StoredRoutes(Struct, frozen=True):
     async def _list(self, context: Context, call: RestCall) -> web.StreamResponse:
         """Return the secrets or configs that pass the filters."""
         filters = stored_filters(call.filters(), self.filter_keys)
-        reply = await self.kind.ask(context.control(), "List", filters=filters)
-        found = getattr(reply, f"{self.kind.noun}s")
+        found = await self.kind.list(context.control(), filters)
         return call.replies.json([self.show(one) for one in found])
 
     async def _get(self, context: Context, call: RestCall) -> web.StreamResponse:
@@ -81,7 +80,7 @@ class _StoredRoutes(Struct, frozen=True):
                 f"{self.kind.noun} templating is not supported on the specified API version: "
                 "{}.{}".format(*call.version)
             )
-        reply = await self.kind.ask(context.control(), "Create", spec=spec)
+        reply = await getattr(context.control(), f"create_{self.kind.noun}")(spec=spec)
         created = getattr(reply, self.kind.noun)
         call.subject = subject_of(created)
         return call.replies.json({"ID": created.id}, 201)
@@ -93,12 +92,12 @@ class _StoredRoutes(Struct, frozen=True):
             version = api.Version(index=call.object_version(noun))
         except HTTPError:
             raise bad_request(f"invalid {noun} version") from None
-        await self._change(context, call, "Update", spec=spec, **{f"{noun}_version": version})
+        await self._change(context, call, "update", spec=spec, **{f"{noun}_version": version})
         return call.replies.empty()
 
     async def _remove(self, context: Context, call: RestCall) -> web.StreamResponse:
         """Remove a secret or config that nothing uses."""
-        await self._change(context, call, "Remove")
+        await self._change(context, call, "remove")
         return call.replies.empty(204)
 
     async def _change(self, context: Context, call: RestCall, verb: str, **fields: Any) -> None:
@@ -106,7 +105,7 @@ class _StoredRoutes(Struct, frozen=True):
         found = await find(control, self.kind, call.ident)
         call.subject = subject_of(found)
         fields[f"{self.kind.noun}_id"] = found.id
-        await self.kind.ask(control, verb, **fields)
+        await getattr(control, f"{verb}_{self.kind.noun}")(**fields)
 
 
 ROUTES: Table = {

@@ -11,8 +11,11 @@ from swarmd.base.errors import NotFound, SwarmError
 from swarmd.base.labels import IMAGE_LABEL
 from swarmd.cluster.access.principal import Role
 from swarmd.cluster.model.tasksocket import apply_socket_label, check_socket_label
+from swarmd.cluster.scheduler.why import Verdict, verdicts
+from swarmd.cluster.store.view import View
 from swarmd.engineapi.call import RestCall, Subject, subject_of
 from swarmd.engineapi.context import Context, why_no_manager
+from swarmd.engineapi.control import ControlClient
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.convert.service import (
     mode_word,
@@ -23,10 +26,9 @@ from swarmd.engineapi.convert.service import (
 from swarmd.engineapi.convert.task import task_json
 from swarmd.engineapi.errors import HTTPError, plain
 from swarmd.engineapi.filters import SERVICE_KEYS, TASK_KEYS, task_filters
-from swarmd.engineapi.lookups import CALL_SECONDS, NETWORK, NODE, SERVICE, TASK, find
+from swarmd.engineapi.lookups import NETWORK, NODE, SERVICE, TASK, find, only_match
 from swarmd.engineapi.routes import Table, schedules
 from swarmd.engineapi.routes.distribution import AUTH_HEADER, pinned
-from swarmd.rpc.peer import RpcClient
 
 _STATUS_SINCE = (1, 41)
 _TEMPLATE_NETWORKS_SINCE = (1, 25)
@@ -53,7 +55,7 @@ async def list_services(context: Context, call: RestCall) -> web.StreamResponse:
         labels=filters.labels("label"),
         runtimes=filters.get("runtime") or ["container"],
     )
-    reply = await context.ask("Control/ListServices", api.ListServicesRequest(filters=asked))
+    reply = await context.control().list_services(filters=asked)
     services = [item for item in reply.services if filters.exact("mode", mode_word(item.spec))]
     statuses = await _statuses(context, call, [service.id for service in services])
     scheduled = await schedules.schedules_of(context, services)
@@ -87,8 +89,7 @@ def _shown(call: RestCall, service: api.Service, scheduled: dict[str, Json]) -> 
 async def _statuses(context: Context, call: RestCall, ids: list[str]) -> dict[str, Json]:
     if call.version < _STATUS_SINCE or not call.checked_flag("status"):
         return {}
-    request = api.ListServiceStatusesRequest(services=ids)
-    reply = await context.ask("Control/ListServiceStatuses", request)
+    reply = await context.control().list_service_statuses(services=ids)
     return {status.service_id: status_json(status) for status in reply.statuses}
 
 
@@ -96,14 +97,14 @@ async def get_service(context: Context, call: RestCall) -> web.StreamResponse:
     """Return one service, with the manager's defaults filled in if asked for."""
     defaults = call.checked_flag("insertDefaults")
     control = context.control()
-    request = api.GetServiceRequest(service_id=call.ident, insert_defaults=defaults)
     try:
-        service = (await context.ask("Control/GetService", request)).service
+        reply = await control.get_service(service_id=call.ident, insert_defaults=defaults)
+        service = reply.service
     except SwarmError:
         service = await find(control, SERVICE, call.ident)
         if defaults:
-            request = api.GetServiceRequest(service_id=service.id, insert_defaults=True)
-            service = (await context.ask("Control/GetService", request)).service
+            reply = await control.get_service(service_id=service.id, insert_defaults=True)
+            service = reply.service
     scheduled = await schedules.schedules_of(context, [service])
     return call.replies.json(_shown(call, service, scheduled))
 
@@ -123,8 +124,7 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     if auth:
         spec.task.container.pull_options.registry_auth = auth
     warnings = [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
-    request = api.CreateServiceRequest(spec=spec)
-    reply = await control.unary("Control/CreateService", request, timeout=CALL_SECONDS)
+    reply = await control.create_service(spec=spec)
     call.subject = subject_of(reply.service)
     out: Json = {"ID": reply.service.id}
     if warnings:
@@ -170,7 +170,9 @@ async def _pin(context: Context, call: RestCall, spec: api.ServiceSpec) -> list[
     return []
 
 
-async def _resolve_networks(context: Context, control: RpcClient, spec: api.ServiceSpec) -> None:
+async def _resolve_networks(
+    context: Context, control: ControlClient, spec: api.ServiceSpec
+) -> None:
     """Replace names of networks by ids. Networks that only the local engine has are refused."""
     for item in spec.task.networks:
         try:
@@ -220,12 +222,14 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     _drop_false_image_label(call, spec)
     _carry_auth(call, spec, service)
     warnings = [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
-    request = api.UpdateServiceRequest(
-        service_id=service.id, spec=spec, rollback=_rollback(call.query.get("rollback", ""))
+    rollback = _rollback(call.query.get("rollback", ""))
+    call.audit.detail = "rollback" if rollback else ""
+    await control.update_service(
+        service_id=service.id,
+        service_version=api.Version(index=version),
+        spec=spec,
+        rollback=rollback,
     )
-    request.service_version.index = version
-    call.audit.detail = "rollback" if request.rollback else ""
-    await control.unary("Control/UpdateService", request, timeout=CALL_SECONDS)
     return call.replies.json({"Warnings": warnings or None})
 
 
@@ -279,8 +283,7 @@ async def remove_service(context: Context, call: RestCall) -> web.StreamResponse
     control = context.control()
     service = call.target or await find(control, SERVICE, call.ident)
     call.subject = subject_of(service)
-    request = api.RemoveServiceRequest(service_id=service.id)
-    await control.unary("Control/RemoveService", request, timeout=CALL_SECONDS)
+    await control.remove_service(service_id=service.id)
     return call.replies.empty()
 
 
@@ -297,8 +300,7 @@ async def list_tasks(context: Context, call: RestCall) -> web.StreamResponse:
     if "runtime" not in filters:
         # Tasks that only attach a single container to a network are not shown.
         asked.runtimes.extend(["container", ""])
-    request = api.ListTasksRequest(filters=asked)
-    reply = await control.unary("Control/ListTasks", request, timeout=CALL_SECONDS)
+    reply = await control.list_tasks(filters=asked)
     return call.replies.encoded(await context.task_texts.of(reply.tasks, call.version))
 
 
@@ -317,15 +319,23 @@ async def explain_task(context: Context, call: RestCall) -> web.StreamResponse:
     if not local.is_manager:
         raise why_no_manager(local)
     try:
-        found = context.backend.explain(call.ident)
+        task, nodes = context.backend.read(lambda view: _explain(view, call.ident))
     except SwarmError as error:
         raise plain(error) from error
-    shown = task_json(found.task, call.version)
+    shown = task_json(task, call.version)
     shown["Nodes"] = [
-        {"ID": node.node_id, "Hostname": node.hostname, "Reason": node.reason}
-        for node in found.nodes
+        {"ID": node.node_id, "Hostname": node.hostname, "Reason": node.reason} for node in nodes
     ]
     return call.replies.json(shown)
+
+
+def _explain(view: View, reference: str) -> tuple[api.Task, list[Verdict]]:
+    """Return the task whose id begins with `reference`, and why it cannot run on each node."""
+    task = view.get(api.Task, reference)
+    if task is None:
+        found = [task for task in view.all(api.Task) if task.id.startswith(reference)]
+        task = only_match(TASK, reference, found)
+    return task, verdicts(view, task)
 
 
 ROUTES: Table = {

@@ -25,13 +25,11 @@ async def stats(context: Context, call: RestCall) -> web.StreamResponse:
 
     See docs/reference/exec.md. Raises `HTTPError` (501) under a stock leader.
     """
-    control, request = context.control(), api.GetStatsRequest()
-    for name in call.query.getall("service", ()):
-        request.service_ids.append((await find(control, SERVICE, name)).id)
-    for name in call.query.getall("node", ()):
-        request.node_ids.append((await find(control, NODE, name)).id)
+    control, query = context.control(), call.query
+    services = [(await find(control, SERVICE, name)).id for name in query.getall("service", ())]
+    nodes = [(await find(control, NODE, name)).id for name in query.getall("node", ())]
     try:
-        response: api.GetStatsResponse = await context.ask("TaskControl/GetStats", request)
+        response = await control.get_stats(service_ids=services, node_ids=nodes)
     except Unimplemented:
         raise HTTPError(501, STOCK_LEADER) from None
     return call.replies.json(

@@ -16,6 +16,7 @@ from swarmd.engineapi import addresses, texts
 from swarmd.engineapi.backend import InitRequest, JoinRequest, LocalState
 from swarmd.engineapi.call import RestCall, Subject
 from swarmd.engineapi.context import Context, why_no_manager
+from swarmd.engineapi.control import ControlClient
 from swarmd.engineapi.convert.cluster import (
     cluster_spec,
     merge_forced,
@@ -142,10 +143,9 @@ async def _merge(context: Context, call: RestCall, fields: Fields, forced: bool)
             spec.annotations.name = "default"
         if spec == cluster.spec and not forced:
             return  # the settings equal the defaults
-        request = api.UpdateClusterRequest(
+        await context.control().update_cluster(
             cluster_id=cluster.id, cluster_version=cluster.meta.version, spec=spec
         )
-        await context.ask("Control/UpdateCluster", request)
     except SwarmError as error:
         raise HTTPError(500, f"error updating cluster settings: {error.status_text}") from error
     except HTTPError as error:
@@ -237,9 +237,7 @@ async def _leave_warning(context: Context, local: LocalState) -> str:
     if not local.control_available:
         return texts.LEAVE_INACTIVE_MANAGER + texts.LEAVE_RESTORE
     try:
-        reply = await context.backend.control().unary(
-            "Control/ListNodes", api.ListNodesRequest(), timeout=_STATS_SECONDS
-        )
+        reply = await ControlClient(context.backend.control(), _STATS_SECONDS).list_nodes()
     except SwarmError:
         return texts.LEAVE_RESTORE
     return _quorum_warning(reply.nodes, local.node_id)
@@ -292,12 +290,15 @@ async def update(context: Context, call: RestCall) -> web.StreamResponse:
     cluster_id = await context.cluster_id()
     if fields.text("Name") not in ("", "default"):
         raise bad_request(texts.SPEC_NAME)
-    request = api.UpdateClusterRequest(cluster_id=cluster_id, rotation=rotation)
-    request.spec.CopyFrom(cluster_spec(fields))
-    request.spec.annotations.name = "default"
-    request.cluster_version.index = version
+    spec = cluster_spec(fields)
+    spec.annotations.name = "default"
     call.subject = Subject("swarm", cluster_id)
-    reply = await context.ask("Control/UpdateCluster", request)
+    reply = await context.control().update_cluster(
+        cluster_id=cluster_id,
+        cluster_version=api.Version(index=version),
+        spec=spec,
+        rotation=rotation,
+    )
     call.audit.change = search.updated(reply.cluster)
     return call.replies.empty()
 
@@ -312,7 +313,7 @@ def _rotate(call: RestCall, name: str) -> bool:
 
 async def unlock_key(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the key that unlocks managers; empty without autolock."""
-    reply = await context.ask("CA/GetUnlockKey", api.GetUnlockKeyRequest())
+    reply = await context.control().get_unlock_key()
     key = reply.unlock_key
     return call.replies.json({"UnlockKey": format_unlock_key(key) if key else ""})
 

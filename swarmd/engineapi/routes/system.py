@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 import platform
+from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any
 
 from aiohttp import web
 
@@ -193,9 +193,9 @@ async def _add_cluster(context: Context, out: Json) -> None:
     except (SwarmError, HTTPError) as error:
         out["Error"] = status_and_message(error)[1]
         out_cluster = empty_cluster_json()
-    nodes: Any = ()
+    nodes: Sequence[api.Node] = ()
     try:
-        nodes = (await context.ask("Control/ListNodes", api.ListNodesRequest())).nodes
+        nodes = (await context.control().list_nodes()).nodes
     except (SwarmError, HTTPError) as error:
         out["Error"] = status_and_message(error)[1]
     managers = sum(node.HasField("manager_status") for node in nodes)

@@ -9,8 +9,9 @@ from __future__ import annotations
 from aiohttp import web
 
 from swarmd import api
-from swarmd.base.errors import AlreadyExists, SwarmError
+from swarmd.base.errors import SwarmError
 from swarmd.cluster import admission, audit
+from swarmd.cluster.admission import JOIN_TOKENS
 from swarmd.cluster.audit import search
 from swarmd.cluster.ca.tokens import join_token, parse_token, root_hash
 from swarmd.engineapi import texts
@@ -32,23 +33,12 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
     text = join_token(cluster.root_ca.ca_cert, context.entropy, cluster.fips)
     token, now = parse_token(text), context.clock.now()
     grant = grant_of(fields, token, now)
-    try:
-        kind = api.Annotations(name=admission.EXTENSION)
-        request = api.CreateExtensionRequest(annotations=kind, description=texts.TOKEN_EXTENSION)
-        await context.ask("Control/CreateExtension", request)
-    except AlreadyExists:
-        pass  # already created with an earlier token
-    reply = await context.ask(
-        "Control/CreateResource",
-        api.CreateResourceRequest(
-            annotations=api.Annotations(name=admission.resource_name(token.secret)),
-            kind=admission.EXTENSION,
-            payload=admission.encode(grant),
-        ),
-    )
-    call.subject = Subject("token", reply.resource.id)
-    call.audit.change = search.created(reply.resource.id)
-    shown = token_json(reply.resource, grant.root_hash, now)
+    tokens = context.control().resources(JOIN_TOKENS)
+    await tokens.register()
+    stored = await tokens.create(admission.resource_name(token.secret), grant)
+    call.subject = Subject("token", stored.id)
+    call.audit.change = search.created(stored.id)
+    shown = token_json(stored, grant.root_hash, now)
     return call.replies.json(
         {**shown, "Token": text, "Warnings": await _warnings(context)}, status=201
     )
@@ -57,12 +47,9 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
 async def listing(context: Context, call: RestCall) -> web.StreamResponse:
     """Return all join tokens with limits, also expired and used ones."""
     root = root_hash((await context.cluster()).root_ca.ca_cert)
-    request = api.ListResourcesRequest(
-        filters=api.ListResourcesRequest.Filters(kind=admission.EXTENSION)
-    )
-    reply = await context.ask("Control/ListResources", request)
+    stored = await context.control().resources(JOIN_TOKENS).list()
     now = context.clock.now()
-    shown = [token_json(resource, root, now) for resource in reply.resources]
+    shown = [token_json(resource, root, now) for resource in stored]
     return call.replies.json(
         {
             "Tokens": shown,
@@ -100,7 +87,7 @@ async def revoke(context: Context, call: RestCall) -> web.StreamResponse:
     """Delete a join token with limits. Nodes that joined with it stay in the swarm."""
     resource = await _find(context, call.ident)
     call.subject = Subject("token", resource.id)
-    await context.ask("Control/RemoveResource", api.RemoveResourceRequest(resource_id=resource.id))
+    await context.control().remove_resource(resource_id=resource.id)
     call.audit.change = search.removed(resource.id)
     return call.replies.empty(204)
 
@@ -108,17 +95,15 @@ async def revoke(context: Context, call: RestCall) -> web.StreamResponse:
 async def revoke_all(context: Context) -> None:
     """Rotate both permanent join tokens, and delete all tokens with limits."""
     cluster = await context.cluster()
-    request = api.UpdateClusterRequest(
+    control = context.control()
+    await control.update_cluster(
         cluster_id=cluster.id,
         cluster_version=cluster.meta.version,
         spec=cluster.spec,
         rotation=api.KeyRotation(worker_join_token=True, manager_join_token=True),
     )
-    await context.ask("Control/UpdateCluster", request)
-    filters = api.ListResourcesRequest.Filters(kind=admission.EXTENSION)
-    listed = await context.ask("Control/ListResources", api.ListResourcesRequest(filters=filters))
-    for token in listed.resources:
-        await context.ask("Control/RemoveResource", api.RemoveResourceRequest(resource_id=token.id))
+    for token in await control.resources(JOIN_TOKENS).list():
+        await control.remove_resource(resource_id=token.id)
 
 
 async def _find(context: Context, text: str) -> api.Resource:
@@ -128,13 +113,13 @@ async def _find(context: Context, text: str) -> api.Resource:
     except HTTPError as error:
         if error.status != 404:
             raise
-    if resource is None or resource.kind != admission.EXTENSION:
+    if resource is None or not JOIN_TOKENS.includes(resource):
         raise not_found(f"join token {text} not found")
     return resource
 
 
 async def _warnings(context: Context) -> list[str]:
-    leader = await context.backend.leader_without(admission.EXTENSION)
+    leader = await context.backend.leader_without(JOIN_TOKENS.name)
     return [texts.STOCK_LEADER.format(leader)] if leader else []
 
 

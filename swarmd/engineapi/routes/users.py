@@ -9,19 +9,19 @@ from __future__ import annotations
 from contextlib import suppress
 
 from aiohttp import web
-from google.protobuf.any_pb2 import Any as Payload
 from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.errors import AlreadyExists, NotFound
-from swarmd.cluster.access import authority, users
-from swarmd.cluster.access.users import User
+from swarmd.cluster.access import authority
+from swarmd.cluster.access.authority import AUTHORITY
+from swarmd.cluster.access.users import USERS, User
 from swarmd.cluster.ca.certificates import SigningCA
 from swarmd.engineapi.call import RestCall, Subject
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import Json
 from swarmd.engineapi.convert.fields import Fields
-from swarmd.engineapi.convert.user import certificate_request, name_of, user_json, user_of
+from swarmd.engineapi.convert.user import certificate_request, user_json, user_of
 from swarmd.engineapi.errors import HTTPError, not_found
 from swarmd.engineapi.routes import Table
 
@@ -51,10 +51,10 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
     call.subject = Subject("user", name=user.name)
     call.audit.detail = _rights(user)
     user, issued = await _issue(context, user, fields)
+    users = context.control().resources(USERS)
+    await users.register()
     try:
-        stored = await _create(
-            context, users.EXTENSION, users.resource_name(user.name), users.encode(user)
-        )
+        stored = await users.create(user.name, user)
     except AlreadyExists:
         text = f"user {user.name} exists: `swarmctl user renew` gives it a new certificate"
         raise HTTPError(409, text) from None
@@ -64,7 +64,7 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
 
 async def listing(context: Context, call: RestCall) -> web.StreamResponse:
     """Return all users by name, also expired ones."""
-    found = sorted(await _resources(context, users.EXTENSION), key=name_of)
+    found = sorted(await context.control().resources(USERS).list(), key=USERS.key_of)
     return call.replies.json([user_json(stored, context.clock.now()) for stored in found])
 
 
@@ -105,11 +105,11 @@ async def revoke(context: Context, call: RestCall) -> web.StreamResponse:
 async def reset(context: Context, call: RestCall) -> web.StreamResponse:
     """Delete all users and their CA, and return their names. The next user gets a new CA."""
     context.sessions.discard(call.request.protocol)
-    found = await _resources(context, users.EXTENSION)
-    for stored in (*found, *await _resources(context, authority.EXTENSION)):
+    found = await context.control().resources(USERS).list()
+    for stored in (*found, *await context.control().resources(AUTHORITY).list()):
         await _remove(context, stored)
     await context.sessions.outlast_leases()
-    return call.replies.json({"Revoked": sorted(map(name_of, found))})
+    return call.replies.json({"Revoked": sorted(map(USERS.key_of, found))})
 
 
 def _rights(user: User) -> str:
@@ -134,45 +134,32 @@ async def _issue(context: Context, user: User, fields: Fields) -> tuple[User, Js
 
 async def _authority(context: Context) -> SigningCA:
     """Return the users' CA. It is made when it is first needed."""
-    while not (found := await _resources(context, authority.EXTENSION)):
-        made = authority.encode(authority.new_authority(context.clock.now(), context.entropy))
+    authorities = context.control().resources(AUTHORITY)
+    while not (found := await authorities.list()):
+        made = authority.new_authority(context.clock.now(), context.entropy)
+        await authorities.register()
         with suppress(AlreadyExists):  # another request was faster
-            await _create(context, authority.EXTENSION, authority.EXTENSION, made)
-    return authority.decode(found[0].payload.value)
-
-
-async def _resources(context: Context, kind: str) -> list[api.Resource]:
-    request = api.ListResourcesRequest(filters=api.ListResourcesRequest.Filters(kind=kind))
-    return list((await context.ask("Control/ListResources", request)).resources)
+            await authorities.create(AUTHORITY.name, made)
+    return AUTHORITY.decode(found[0].payload)
 
 
 async def _find(context: Context, call: RestCall) -> api.Resource:
     """Return the user with the name, or else the whole id, in the path. Raises a 404."""
-    found = await _resources(context, users.EXTENSION)
-    stored = {**{one.id: one for one in found}, **{name_of(one): one for one in found}}.get(
-        call.ident
-    )
+    found = await context.control().resources(USERS).list()
+    by_id = {resource.id: resource for resource in found}
+    stored = (by_id | {USERS.key_of(resource): resource for resource in found}).get(call.ident)
     if stored is None:
         raise not_found(f"user {call.ident} not found")
-    call.subject = Subject("user", stored.id, name_of(stored))
+    call.subject = Subject("user", stored.id, USERS.key_of(stored))
     return stored
 
 
 def _readable(stored: api.Resource) -> User:
-    user = users.decode(stored.payload)
+    user = USERS.value_of(stored)
     if user is None:
-        raise HTTPError(409, f"user {name_of(stored)} is of a later release: ask such a manager")
+        name = USERS.key_of(stored)
+        raise HTTPError(409, f"user {name} is of a later release: ask such a manager")
     return user
-
-
-async def _create(context: Context, kind: str, name: str, payload: Payload) -> api.Resource:
-    with suppress(AlreadyExists):
-        extension = api.CreateExtensionRequest(annotations=api.Annotations(name=kind))
-        await context.ask("Control/CreateExtension", extension)
-    annotations = api.Annotations(name=name)
-    request = api.CreateResourceRequest(annotations=annotations, kind=kind, payload=payload)
-    created: api.Resource = (await context.ask("Control/CreateResource", request)).resource
-    return created
 
 
 async def _replace(
@@ -180,20 +167,15 @@ async def _replace(
 ) -> api.Resource:
     """Store `user`, and wait until no manager goes by what was stored before."""
     context.sessions.discard(call.request.protocol)
-    request = api.UpdateResourceRequest(
-        resource_id=resource_id,
-        resource_version=api.Version(index=version),
-        payload=users.encode(user),
-    )
-    updated: api.Resource = (await context.ask("Control/UpdateResource", request)).resource
+    users = context.control().resources(USERS)
+    updated = await users.update(resource_id, api.Version(index=version), user)
     await context.sessions.outlast_leases()
     return updated
 
 
 async def _remove(context: Context, stored: api.Resource) -> None:
     with suppress(NotFound):
-        request = api.RemoveResourceRequest(resource_id=stored.id)
-        await context.ask("Control/RemoveResource", request)
+        await context.control().remove_resource(resource_id=stored.id)
 
 
 ROUTES: Table = {

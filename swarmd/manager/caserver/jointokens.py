@@ -9,10 +9,10 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.base.errors import InvalidArgument
 from swarmd.cluster import admission
-from swarmd.cluster.admission import Grant
+from swarmd.cluster.admission import JOIN_TOKENS, Grant
 from swarmd.cluster.ca import tokens
 from swarmd.cluster.ca.errors import InvalidJoinToken
-from swarmd.cluster.store import Transaction, View, edit
+from swarmd.cluster.store import Transaction, View
 from swarmd.rpc.address import host_of
 
 log = logging.getLogger(__name__)
@@ -67,9 +67,7 @@ class PresentedToken(Struct, frozen=True):
         node.spec.annotations.labels.update(admission.labels_of(resource.id, grant))
         if grant.availability in _AVAILABILITIES:
             node.spec.availability = _AVAILABILITIES[grant.availability]
-        draft = edit(resource)
-        draft.payload.CopyFrom(admission.encode(grant.spent()))
-        tx.update(draft)
+        tx.update(JOIN_TOKENS.updated(resource, grant.spent()))
 
 
 def presented_token(view: View, text: str) -> PresentedToken:
@@ -86,9 +84,9 @@ def presented_token(view: View, text: str) -> PresentedToken:
         secret = tokens.parse_token(text).secret
     except InvalidJoinToken:
         raise JoinRefused from None
-    resource = view.named(api.Resource, admission.resource_name(secret))
-    if resource is not None and resource.kind == admission.EXTENSION:
-        grant = admission.decode(resource.payload)
+    resource = JOIN_TOKENS.find(view, admission.resource_name(secret))
+    if resource is not None and JOIN_TOKENS.includes(resource):
+        grant = JOIN_TOKENS.decode(resource.payload)
         root = tokens.root_hash(cluster.root_ca.ca_cert) if cluster is not None else ""
         if grant.is_for(secret) and grant.root_hash in ("", root):
             return PresentedToken(grant.node_role, (resource, grant))

@@ -62,12 +62,12 @@ class Operator:
         self._limited_token = tokens.join_token(cluster.root_ca.ca_cert, SeededEntropy(0))
         secret = tokens.parse_token(self._limited_token).secret
         grant = admission.Grant(admission.secret_hash(secret), uses=TOKEN_USES)
-        await control("CreateExtension", annotations={"name": admission.EXTENSION})
+        await control("CreateExtension", annotations={"name": admission.JOIN_TOKENS.name})
         await control(
             "CreateResource",
             annotations={"name": admission.resource_name(secret)},
-            kind=admission.EXTENSION,
-            payload=admission.encode(grant),
+            kind=admission.JOIN_TOKENS.name,
+            payload=admission.JOIN_TOKENS.encode(grant),
         )
 
     async def join(self, host: Host, via: Host, kind: str) -> None:

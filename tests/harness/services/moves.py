@@ -38,16 +38,18 @@ async def start_rebalance(swarm: SimSwarm, *, force: bool = False) -> None:
     """Begin a rebalance of each replicated service."""
 
     def change(tx: Transaction) -> None:
-        if tx.named(api.Extension, moves.EXTENSION) is None:
-            tx.create(api.Extension(id="kind", annotations=api.Annotations(name=moves.EXTENSION)))
+        if tx.named(api.Extension, moves.REBALANCES.name) is None:
+            tx.create(
+                api.Extension(id="kind", annotations=api.Annotations(name=moves.REBALANCES.name))
+            )
         for service in tx.all(api.Service):
             if service.spec.HasField("replicated"):
-                name = moves.rebalance_name(service.id)
+                name = moves.REBALANCES.resource_name(service.id)
                 former = tx.named(api.Resource, name)
-                draft = edit(former or api.Resource(id=name, kind=moves.EXTENSION))
+                draft = edit(former or api.Resource(id=name, kind=moves.REBALANCES.name))
                 draft.annotations.name = name
                 request = moves.Rebalance(service.id, swarm.clock.now(), force)
-                draft.payload.CopyFrom(moves.rebalance_payload(request))
+                draft.payload.CopyFrom(moves.REBALANCES.encode(request))
                 (tx.create if former is None else tx.update)(draft)
 
     await swarm.committer.update(change)

@@ -17,8 +17,9 @@ from typing import Any
 
 from swarmd import api
 from swarmd.base.errors import SwarmError
-from swarmd.cluster.controllers import drain, rebalance
+from swarmd.cluster.controllers import drain
 from swarmd.cluster.model import constraints, moves
+from swarmd.cluster.model.moves import REBALANCES
 from swarmd.cluster.orchestrator import rollout
 from swarmd.cluster.orchestrator.tasks import is_job, is_lost
 from swarmd.cluster.store import edit
@@ -476,7 +477,7 @@ def _unfinished_moves(swarm: SimSwarm) -> list[str]:
     tasks never complete then.
     """
     view = swarm.store.view()
-    wrong = [f"{each}" for _, each in rebalance.stored(view) if each.state == "running"]
+    wrong = [f"{each}" for _, each in REBALANCES.all(view) if each.state == "running"]
     for progress in drain.drains(view, swarm.clock.now()):
         left = [each for each in progress.tasks if each.step is not drain.Step.LAST]
         jobs = [each for each in left if each.task.HasField("job_iteration")]

@@ -153,7 +153,11 @@ class Invariants:
 
     def _check_moves(self, view: View, event: Event) -> None:
         new, old = event.object, event.old
-        request = moves.rebalance_of(new) if isinstance(new, api.Resource) else None
+        request = (
+            moves.REBALANCES.value_of(new)
+            if isinstance(new, api.Resource) and moves.REBALANCES.includes(new)
+            else None
+        )
         if request is not None and not request.tried:
             self._rebalanced[request.service_id] = set()
         if isinstance(new, api.Task) and isinstance(old, api.Task):

@@ -36,13 +36,13 @@ grants = st.builds(
 
 @given(grants)
 def test_a_token_is_read_as_it_was_stored(grant: Grant) -> None:
-    assert admission.decode(admission.encode(grant)) == grant
+    assert admission.JOIN_TOKENS.decode(admission.JOIN_TOKENS.encode(grant)) == grant
 
 
 @given(st.binary() | st.recursive(st.none() | st.integers(), st.lists).map(json.dumps))
 def test_what_is_no_token_admits_nobody(stored: bytes | str) -> None:
     raw = stored if isinstance(stored, bytes) else stored.encode()
-    grant = admission.decode(Payload(value=raw))
+    grant = admission.JOIN_TOKENS.decode(Payload(value=raw))
     assert rejection(grant, NOW, "10.0.0.1") and not grant.is_for("")
 
 
@@ -77,9 +77,9 @@ def test_a_rejection_says_what_is_wrong(grant: Grant, address: str, text: str) -
 
 
 def test_a_limit_of_a_later_release_is_seen() -> None:
-    payload = admission.encode(GRANT)
+    payload = admission.JOIN_TOKENS.encode(GRANT)
     payload.value = json.dumps({**json.loads(payload.value), "moon": "full"}).encode()
-    assert admission.decode(payload).unknown == ("moon",)
+    assert admission.JOIN_TOKENS.decode(payload).unknown == ("moon",)
 
 
 def a_token_node(**labels: str) -> api.Node:

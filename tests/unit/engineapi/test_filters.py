@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from swarmd import api
 from swarmd.base.errors import FailedPrecondition, NotFound, SwarmError
+from swarmd.engineapi.control import ControlClient
 from swarmd.engineapi.errors import HTTPError
 from swarmd.engineapi.filters import (
     CONFIG_KEYS,
@@ -166,7 +167,7 @@ def test_bad_network_filter_values(filters: dict[str, list[str]], status: int) -
 async def test_the_exact_id_wins() -> None:
     control = FakeControl()
     control.responses["Control/GetNode"] = api.GetNodeResponse(node=api.Node(id="x"))
-    assert (await find(control, NODE, "x")).id == "x"
+    assert (await find(ControlClient(control, None), NODE, "x")).id == "x"
     assert [method for method, _ in control.calls] == ["Control/GetNode"]
 
 
@@ -175,14 +176,14 @@ async def test_a_host_name_means_the_node_that_is_not_down() -> None:
     nodes = [api.Node(id=id) for id in ("left", "joined", "twin")]
     nodes[0].status.state = api.NodeStatus.State.DOWN
     control.responses["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes[:1])
-    assert (await find(control, NODE, "host")).id == "left"
+    assert (await find(ControlClient(control, None), NODE, "host")).id == "left"
     control.responses["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes[:2])
-    assert (await find(control, NODE, "host")).id == "joined"
+    assert (await find(ControlClient(control, None), NODE, "host")).id == "joined"
     with pytest.raises(HTTPError, match="ambiguous"):
-        await find(control, NODE, "host", strict=True)
+        await find(ControlClient(control, None), NODE, "host", strict=True)
     control.responses["Control/ListNodes"] = api.ListNodesResponse(nodes=nodes)
     with pytest.raises(HTTPError, match="ambiguous"):
-        await find(control, NODE, "host")
+        await find(ControlClient(control, None), NODE, "host")
 
 
 async def test_then_the_name_then_the_prefix() -> None:
@@ -198,14 +199,14 @@ async def test_then_the_name_then_the_prefix() -> None:
         return api.ListNodesResponse()
 
     control.responses["Control/ListNodes"] = listed
-    assert (await find(control, NODE, "se1")).id == "by-name"
-    assert (await find(control, NODE, "by-p")).id == "by-prefix"
+    assert (await find(ControlClient(control, None), NODE, "se1")).id == "by-name"
+    assert (await find(ControlClient(control, None), NODE, "by-p")).id == "by-prefix"
     with pytest.raises(HTTPError) as caught:
-        await find(control, NODE, "by")
+        await find(ControlClient(control, None), NODE, "by")
     assert caught.value.message == "node by is ambiguous (2 matches found)"
     assert caught.value.status == 400
     with pytest.raises(HTTPError) as caught:
-        await find(control, NODE, "nosuch")
+        await find(ControlClient(control, None), NODE, "nosuch")
     assert (caught.value.status, caught.value.message) == (404, "node nosuch not found")
 
 
@@ -213,11 +214,11 @@ async def test_the_last_lists_error_is_the_response() -> None:
     control = FakeControl()
     control.responses["Control/ListNetworks"] = SwarmError("no leader")
     with pytest.raises(SwarmError, match="no leader"):
-        await find(control, NETWORK, "x")
+        await find(ControlClient(control, None), NETWORK, "x")
     control.responses["Control/GetNetwork"] = FailedPrecondition("odd")
     control.responses["Control/ListNetworks"] = NotFound("gone")
     with pytest.raises(NotFound, match="gone"):
-        await find(control, NETWORK, "x")
+        await find(ControlClient(control, None), NETWORK, "x")
 
 
 @pytest.mark.parametrize(

@@ -40,12 +40,12 @@ def make(text: str, **limits: object) -> Callable[[Transaction], None]:
     grant = replace(Grant(admission.secret_hash(secret), expires=NOW + 60), **limits)
 
     def write(tx: Transaction) -> None:
-        if tx.named(api.Extension, admission.EXTENSION) is None:
-            kind = api.Annotations(name=admission.EXTENSION)
+        if tx.named(api.Extension, admission.JOIN_TOKENS.name) is None:
+            kind = api.Annotations(name=admission.JOIN_TOKENS.name)
             tx.create(api.Extension(id="kind", annotations=kind))
-        resource = api.Resource(id="token1", kind=admission.EXTENSION)
+        resource = api.Resource(id="token1", kind=admission.JOIN_TOKENS.name)
         resource.annotations.name = admission.resource_name(secret)
-        resource.payload.CopyFrom(admission.encode(grant))
+        resource.payload.CopyFrom(admission.JOIN_TOKENS.encode(grant))
         tx.create(resource)
 
     return write
@@ -60,7 +60,7 @@ def a_token(world: World, **limits: object) -> str:
 def used(store: Store) -> int:
     resource = store.view().get(api.Resource, "token1")
     assert resource is not None
-    return admission.decode(resource.payload).used
+    return admission.JOIN_TOKENS.decode(resource.payload).used
 
 
 async def join(service: NodeCA, token: str, csr: bytes = b"csr", peer: Peer = HERE) -> str:
