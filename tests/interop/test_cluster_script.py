@@ -1,4 +1,4 @@
-"""`make cluster`: what it refuses as an ordinary user. A nightly test starts the five daemons."""
+"""`make cluster`: start five daemons with one command as an ordinary user, and stop them."""
 
 from __future__ import annotations
 
@@ -99,6 +99,28 @@ def script() -> Iterator[Script]:
             yield made
         finally:
             made.down(clean="1")
+
+
+def test_three_managers_and_two_workers(script: Script) -> None:
+    out = script.up()
+    pids = script.pids()
+    assert len(pids) == 5
+    rows = out.split("\n\n")[0].splitlines()[1:]
+    assert sum("Ready" in row for row in rows) == 5
+    assert sum("Leader" in row for row in rows) == 1
+    assert sum("Reachable" in row for row in rows) == 2
+    assert out.count("swarmctl join --token SWMTKN-1-") == 2
+    assert "  Quorum: 2 of 3 managers, 1 can be lost\n" in script.ctl("m2", "info")
+    ids = sorted(row.split()[0] for row in rows)
+    again = script.up().split("\n\n")[0].splitlines()[1:]
+    assert sorted(row.split()[0] for row in again) == ids
+    assert script.pids() == pids, "what runs already is left alone"
+    assert script.down() == "ended: w1 w2 m1 m2 m3\n"
+    assert script.down() == "no cluster runs\n"
+    rows = script.up().split("\n\n")[0].splitlines()[1:]
+    assert sorted(row.split()[0] for row in rows) == ids, "the same cluster, from its state"
+    script.down(clean="1")
+    assert not (script.place / "run" / "c").exists()
 
 
 @contextlib.contextmanager

@@ -1,4 +1,4 @@
-"""`make cluster` and `make up`: as root with dockerd on a host of their own, and without root."""
+"""`make cluster` and `make up` as root with dockerd, each on a host of its own."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from tests.harness.lab.engines import Engine, require_engine, wait_until
 from tests.harness.lab.lan import Host
 from tests.harness.lab.overlay import PROGRAMS, WEB, import_image
 from tests.harness.lab.process import ROOT
-from tests.interop.test_cluster_script import Script, script  # noqa: F401
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(600)]
 
@@ -24,28 +23,6 @@ def programs(place: Path) -> None:
     for name in ("swarmd", "swarmctl"):
         (place / name).write_text(f'#!/bin/sh\nexec {sys.executable} -m {name} "$@"\n')
         (place / name).chmod(0o755)
-
-
-def test_three_managers_and_two_workers_without_root(script: Script) -> None:  # noqa: F811
-    out = script.up()
-    pids = script.pids()
-    assert len(pids) == 5
-    rows = out.split("\n\n")[0].splitlines()[1:]
-    assert sum("Ready" in row for row in rows) == 5
-    assert sum("Leader" in row for row in rows) == 1
-    assert sum("Reachable" in row for row in rows) == 2
-    assert out.count("swarmctl join --token SWMTKN-1-") == 2
-    assert "  Quorum: 2 of 3 managers, 1 can be lost\n" in script.ctl("m2", "info")
-    ids = sorted(row.split()[0] for row in rows)
-    again = script.up().split("\n\n")[0].splitlines()[1:]
-    assert sorted(row.split()[0] for row in again) == ids
-    assert script.pids() == pids, "what runs already is left alone"
-    assert script.down() == "ended: w1 w2 m1 m2 m3\n"
-    assert script.down() == "no cluster runs\n"
-    rows = script.up().split("\n\n")[0].splitlines()[1:]
-    assert sorted(row.split()[0] for row in rows) == ids, "the same cluster, from its state"
-    script.down(clean="1")
-    assert not (script.place / "run" / "c").exists()
 
 
 def test_the_example_and_the_web_ui_respond(place: Path) -> None:

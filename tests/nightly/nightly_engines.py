@@ -22,7 +22,7 @@ from tests.interop.test_gossip_stock import (
 )
 from tests.interop.test_issue_root_rotation import join as join_by_docker
 from tests.interop.test_issue_root_rotation import roots_on_disk, trusted, wait_ready
-from tests.nightly.nightly_takeover import begin_much, check_all_ends_well
+from tests.interop.test_takeover_at_work import begin_much, check_all_ends_well
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 

@@ -1,6 +1,6 @@
-"""Up to 500 nodes with 20,000 tasks under failures, updates, drains and changes of leader.
+"""500 nodes with 20,000 tasks under failures, updates, drains and changes of leader.
 
-In virtual time, but it takes 15 minutes: `make nightly`. The file is named so that no plain run
+In virtual time, but it takes minutes: `make nightly`. The file is named so that no plain run
 collects it.
 """
 
@@ -11,13 +11,9 @@ import time
 
 import pytest
 
-from tests.harness.services.servicechaos import LARGE, MIDDLE, run
+from tests.harness.services.servicechaos import LARGE, run
 
 pytestmark = pytest.mark.timeout(3600)
-
-
-def test_two_thousand_tasks_keep_their_promises_and_come_to_rest() -> None:
-    run(1, MIDDLE)
 
 
 def test_a_large_swarm_keeps_its_promises_and_comes_to_rest() -> None:

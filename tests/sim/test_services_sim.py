@@ -24,7 +24,7 @@ from swarmd.cluster.orchestrator import (
 from swarmd.cluster.scheduler import Scheduler, filters, nodes
 from swarmd.cluster.store import Batch, Transaction, edit
 from tests.harness.services import simswarm
-from tests.harness.services.servicechaos import Size, run
+from tests.harness.services.servicechaos import MIDDLE, Size, run
 from tests.harness.services.serviceinvariants import Broken
 from tests.harness.virtual import run_virtual
 
@@ -50,6 +50,10 @@ def test_plans_with_few_changes_lead_to_the_same_end(monkeypatch: pytest.MonkeyP
             monkeypatch.setattr(module, limit, 6)
     for seed in range(15):
         run(seed, replace(SMALL, replicas=12, parallelism=20))
+
+
+def test_two_thousand_tasks_keep_their_promises_and_come_to_rest() -> None:
+    run(1, MIDDLE)
 
 
 PLANTED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
