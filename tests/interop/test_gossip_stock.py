@@ -120,3 +120,23 @@ def test_restarts_and_new_keys_lose_no_packet(lan: Lan, workers: tuple[Engine, E
         wait_until("the manager is back in the gossip", lambda: peers(manager) == alive, 10)
         assert manager.log.count("network keys are due") >= 2
         assert "No installed keys" not in one.log + two.log
+
+
+def test_a_worker_that_was_cut_off_in_a_mixed_swarm(
+    lan: Lan, workers: tuple[Engine, Engine]
+) -> None:
+    one, two = workers
+    stock = Engine("e0", lan=lan, args=("--iptables=false",))
+    with stock, Swarmd("m1", lan=lan) as manager:
+        stock.docker("swarm", "init", "--advertise-addr", stock.ip)
+        join(manager, stock, "manager")
+        join(one, manager, "worker")  # each one enters the gossip through another manager
+        join(two, stock, "worker")
+        manager.ctl("network", "create", "-d", "overlay", "--attachable", "back")
+        for engine, name in ((one, "c1"), (two, "c2")):
+            engine.docker("run", "-d", "--name", name, "--network", "back", "box:latest", *WAIT)
+        wait_until("they reach each other", lambda: reaches(one, "c1", "c2"), 10)
+        two.host.unplug()
+        wait_until("it is forgotten", lambda: "e2" not in peers(manager), 90)
+        two.host.plug()
+        wait_until("they reach each other again", lambda: reaches(one, "c1", "c2"), 60)

@@ -166,3 +166,22 @@ def test_stock_goes_on_where_our_leader_died(lan: Lan) -> None:
         wait_leader(e1, "e1", "w", timeout=STOCK_ELECTION_SECONDS)
         check_all_ends_well(e1)
         assert "panic" not in e1.log + worker.log
+
+
+def test_ours_goes_on_where_our_leader_died(lan: Lan) -> None:
+    with (
+        Swarmd("m1", lan=lan) as m1,
+        Swarmd("m2", lan=lan) as m2,
+        Swarmd("m3", lan=lan) as m3,
+        Engine("w", lan=lan) as worker,
+    ):
+        init(m1)
+        import_busybox(worker)
+        join(worker, m1, "worker")
+        join(m2, m1, "manager")
+        join(m3, m1, "manager")
+        wait_listed(m1, w="Ready", m2="Ready Reachable", m3="Ready Reachable")
+        begin_much(m1)
+        m1.kill()
+        wait_leader(m2, "m2", "m3")
+        check_all_ends_well(m2)

@@ -7,10 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.lab.engines import Engine, Lan, import_busybox, wait_until
-from tests.harness.lab.quorum import init, join, wait_leader, wait_listed
+from tests.harness.lab.engines import Engine, Lan, wait_until
+from tests.harness.lab.quorum import join, wait_leader, wait_listed
 from tests.harness.lab.swarmds import Swarmd
-from tests.interop.test_gossip_managers import peers
 from tests.interop.test_gossip_stock import (
     WAIT,
     address,
@@ -22,30 +21,8 @@ from tests.interop.test_gossip_stock import (
 )
 from tests.interop.test_issue_root_rotation import join as join_by_docker
 from tests.interop.test_issue_root_rotation import roots_on_disk, trusted, wait_ready
-from tests.interop.test_takeover_at_work import begin_much, check_all_ends_well
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
-
-
-def test_a_worker_that_was_cut_off_in_a_mixed_swarm(
-    lan: Lan,
-    workers: tuple[Engine, Engine],  # noqa: F811
-) -> None:
-    one, two = workers
-    stock = Engine("e0", lan=lan, args=("--iptables=false",))
-    with stock, Swarmd("m1", lan=lan) as manager:
-        stock.docker("swarm", "init", "--advertise-addr", stock.ip)
-        join(manager, stock, "manager")
-        join(one, manager, "worker")  # each one enters the gossip through another manager
-        join(two, stock, "worker")
-        manager.ctl("network", "create", "-d", "overlay", "--attachable", "back")
-        for engine, name in ((one, "c1"), (two, "c2")):
-            engine.docker("run", "-d", "--name", name, "--network", "back", "box:latest", *WAIT)
-        wait_until("they reach each other", lambda: reaches(one, "c1", "c2"), 10)
-        two.host.unplug()
-        wait_until("it is forgotten", lambda: "e2" not in peers(manager), 90)
-        two.host.plug()
-        wait_until("they reach each other again", lambda: reaches(one, "c1", "c2"), 60)
 
 
 def test_changes_of_leader_lose_no_packet(
@@ -73,25 +50,6 @@ def test_changes_of_leader_lose_no_packet(
         assert ping.poll() is None, "the packets were sent all the time"
         assert lost(ping) == 0
         assert reaches(one, "c1", "c2"), "by name"
-
-
-def test_ours_goes_on_where_our_leader_died(lan: Lan) -> None:
-    with (
-        Swarmd("m1", lan=lan) as m1,
-        Swarmd("m2", lan=lan) as m2,
-        Swarmd("m3", lan=lan) as m3,
-        Engine("w", lan=lan) as worker,
-    ):
-        init(m1)
-        import_busybox(worker)
-        join(worker, m1, "worker")
-        join(m2, m1, "manager")
-        join(m3, m1, "manager")
-        wait_listed(m1, w="Ready", m2="Ready Reachable", m3="Ready Reachable")
-        begin_much(m1)
-        m1.kill()
-        wait_leader(m2, "m2", "m3")
-        check_all_ends_well(m2)
 
 
 def test_a_rotation_to_a_root_that_openssl_made(lan: Lan, tmp_path: Path) -> None:
