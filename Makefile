@@ -4,11 +4,11 @@ VENV   ?= .venv
 BIN    := $(VENV)/bin
 PROTOS := $(sort $(wildcard proto/swarmd/api/pb/*.proto))
 
-.PHONY: help setup lock up down cluster cluster-down check test test-fast check-lowest check-newest nightly proto man ui screenshots bench clean
+.PHONY: help setup lock up down cluster cluster-down check test test-extended test-all test-fast check-lowest check-newest nightly proto man ui screenshots bench clean
 .DEFAULT_GOAL := help
 
 help: ## List the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 16
 
 PIP    := $(BIN)/python -m pip --disable-pip-version-check install -q
 
@@ -82,9 +82,16 @@ check: setup ## Format, lint, types, import contracts, wire facts, generated cod
 # One more than there are processors, since tests with real engines mostly wait.
 WORKERS ?= $(shell expr $$(nproc) + 1)
 
-test: setup ## Run every test; engine tests skip with a reason where there is no root or dockerd
+# `make check` runs tests/tidy, so the two stages leave that folder out.
+test: SELECTION := -m 'not extended' --ignore tests/tidy
+test-extended: SELECTION := -m extended
+test test-extended test-all: setup
 	$(BIN)/python -m compileall -q swarmd swarmctl
-	$(BIN)/pytest -q -n $(WORKERS) --dist worksteal
+	$(BIN)/pytest -q -n $(WORKERS) --dist worksteal $(SELECTION)
+
+test: ## Every feature once, in about 10 minutes; tests with engines skip without root or dockerd
+test-extended: ## The slow tests that `make test` leaves out
+test-all: ## Every test but the nightly ones, in about half an hour
 
 test-fast: setup ## The unit tests, in about a minute; needs neither root nor Docker
 	$(BIN)/pytest -q -n auto -m 'not slow and not engine and not netns' tests/unit

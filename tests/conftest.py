@@ -1,4 +1,7 @@
-"""Fixtures for all tests, and how Hypothesis draws.
+"""Fixtures for all tests, the two stages of tests, and how Hypothesis draws.
+
+`make test` runs the first stage: all quick tests, and enough slow ones to use every feature once.
+The other slow tests get the marker `extended` here, and `make test-all` runs them too.
 
 Hypothesis draws always the same for the gate, and anew each time for `make nightly`. No example has
 a deadline: on a busy machine any of them may take a while once.
@@ -18,6 +21,40 @@ from tests.harness.lab.engines import Lan, require_engine
 settings.register_profile("gate", deadline=None, derandomize=True)
 settings.register_profile("nightly", deadline=None, print_blob=True)
 settings.load_profile("gate")
+
+SLOW_FOLDERS = ("browser/", "engine/", "interop/", "sim/")
+# The modules and single tests of the slow folders that belong to the first stage.
+FIRST_STAGE = {
+    "browser/test_ui.py",
+    "interop/test_audit.py",
+    "interop/test_backup_schedule.py",
+    "interop/test_classic_walk.py",
+    "interop/test_daemon_autolock.py",
+    "interop/test_daemon_takeover.py",
+    "interop/test_mixed_rotation.py",
+    "interop/test_monitoring.py",
+    "interop/test_overlay.py",
+    "interop/test_quorum.py::test_stock_takes_over_our_swarm_and_gives_it_back",
+    "interop/test_quorum.py::test_three_swarmd_managers_lose_their_leader",
+    "interop/test_roles.py",
+    "interop/test_rotate_and_schedule.py",
+    "interop/test_stack_deploy.py",
+    "interop/test_tour.py",
+    "sim/test_moves_sim.py",
+    "sim/test_raft_failover.py",
+    "sim/test_scenarios.py",
+    "sim/test_updates_sim.py",
+}
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects by markers
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Mark the slow tests that do not belong to the first stage as `extended`."""
+    for item in items:
+        test = item.nodeid.removeprefix("tests/")
+        module = test.partition("::")[0]
+        if module.startswith(SLOW_FOLDERS) and not FIRST_STAGE & {module, test}:
+            item.add_marker(pytest.mark.extended)
 
 
 @pytest.fixture
