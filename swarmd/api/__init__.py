@@ -191,6 +191,7 @@ from swarmd.api.pb.resource_pb2 import (
     DetachNetworkRequest,
     DetachNetworkResponse,
 )
+from swarmd.api.pb.servicenames_pb2 import NamedService, WatchNamesRequest, WatchNamesResponse
 from swarmd.api.pb.snapshot_pb2 import (
     ClusterSnapshot,
     MaybeEncryptedRecord,
@@ -439,6 +440,7 @@ __all__ = [
     "Meta",
     "Mount",
     "NamedGenericResource",
+    "NamedService",
     "Network",
     "NetworkAttachment",
     "NetworkAttachmentConfig",
@@ -570,6 +572,8 @@ __all__ = [
     "VolumeSpec",
     "WatchActionKind",
     "WatchMessage",
+    "WatchNamesRequest",
+    "WatchNamesResponse",
     "WatchRequest",
     "WeightedPeer",
     "networkdb",

@@ -53,6 +53,7 @@ from swarmd.manager.raft.transport import Peers, RaftMembershipService, RaftServ
 from swarmd.manager.raft.wal import RaftDisk
 from swarmd.manager.removals import Removals
 from swarmd.manager.services.health import HealthService
+from swarmd.manager.services.names import ServiceNames
 from swarmd.manager.services.resource import ResourceAllocator
 from swarmd.manager.watch import StoreWatch
 from swarmd.rpc.client import dial
@@ -242,6 +243,7 @@ class Manager:
             TaskControl(self._agent_broker, self._entropy),
             Control(needs),
             ResourceAllocator(self.committer, self._clock, self._entropy),
+            ServiceNames(self.store),
             self._raft_service,
             self._joining,
             self._health,

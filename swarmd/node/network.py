@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from ipaddress import IPv4Address
 
 from swarmd import api
@@ -23,6 +24,7 @@ from swarmd.manager.manager import Manager
 from swarmd.node.gossip import GossipNode, ManagerGossip, contact_addresses
 from swarmd.node.netcheck import check_request, nodes_without_overlay
 from swarmd.node.netservice import OTHER_VERSION, ServiceProcess
+from swarmd.node.servicenames import follow_services
 from swarmd.node.statedir import NodeSettings
 from swarmd.rpc.address import split
 from swarmd.worker.agent import Agent
@@ -35,6 +37,7 @@ from swarmd.worker.network.protocol import (
     CheckRequest,
     DataplaneStatus,
     Finding,
+    NamedService,
     NetworkKey,
     NodeConfig,
 )
@@ -86,6 +89,7 @@ class NodeNetwork:
         """What the service said last; None while it is away."""
         self._keys: Sequence[api.EncryptionKey] = ()
         self._managers: tuple[IPv4Address, ...] = ()
+        self._services: tuple[NamedService, ...] = ()
         self._settings: Callable[[], NodeSettings] = NodeSettings
         self._has_engine: bool | None = None  # None until the node has described itself
         self._failure = ""
@@ -193,9 +197,14 @@ class NodeNetwork:
         self._managers = tuple(sorted(one for one in found if one and not one.is_loopback))
         self._changed.set()
 
+    def _on_services(self, services: tuple[NamedService, ...]) -> None:
+        self._services = services
+        self._changed.set()
+
     async def run(self, settings: Callable[[], NodeSettings], agent: Agent) -> None:
         """Supervise the service until cancelled; it goes on afterwards."""
         self._settings, self._sent = settings, None
+        agent.run_in_sessions(partial(follow_services, self._on_services))
         self._failure = "; ".join(requirements.missing_requirements())
         if not self._failure or self._process.was_there:
             self._be_patient()
@@ -274,6 +283,7 @@ class NodeNetwork:
             managers=tuple(one for one in self._managers if one != advertise),
             peers=self._stock_nodes(),
             attachments=tuple(attachments),
+            services=self._services,
         )
 
     def _stock_nodes(self) -> tuple[IPv4Address, ...]:

@@ -67,6 +67,7 @@ OWN_RULES = [
     Rule("AgentBroker/AcceptExec", NODES, True),
     Rule("AgentBroker/PublishExecOutput", NODES, True),
     Rule("AgentBroker/ReportStats", NODES, True),
+    Rule("ServiceNames/WatchNames", NODES, False),
 ]
 
 

@@ -1,1 +1,1 @@
-"""Small services of a manager: Health and ResourceAllocator. See README.md."""
+"""Small services of a manager: Health, ResourceAllocator, ServiceNames. See README.md."""

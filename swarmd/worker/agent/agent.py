@@ -37,6 +37,7 @@ DESCRIBE_SECONDS = 20.0
 ANNOUNCE_SECONDS = 3.0
 
 Connect = Callable[[], Awaitable[RpcClient]]
+SessionWork = Callable[[RpcClient], Coroutine[Any, Any, None]]
 Describe = Callable[[], Awaitable[api.NodeDescription]]
 
 
@@ -118,6 +119,7 @@ class Agent:
             self._recheck.set,  # managers give a node no tasks until they know of its engine
         )
         self._client: RpcClient | None = None
+        self._session_work: list[SessionWork] = []
         self._reopen = False
         self._stopping = False
         self._announced = asyncio.Event()
@@ -147,6 +149,10 @@ class Agent:
         if self._client is None:
             raise Unavailable("this node is not connected to a manager")
         return await self._client.unary(method, request, timeout=CALL_SECONDS)
+
+    def run_in_sessions(self, work: SessionWork) -> None:
+        """Run `work` with the connection of each later session, and cancel it when that ends."""
+        self._session_work.append(work)
 
     def remove_tasks(self, node_id: str) -> None:
         """Remove all tasks, because this node, `node_id`, was removed from the swarm."""
@@ -212,7 +218,8 @@ class Agent:
         client = self._client = await self._connect()
         try:
             session = Session(client, self, self._session_id)
-            await self._serve(session, description, ready, partial(requests.listen, client))
+            streams = [partial(work, client) for work in (requests.listen, *self._session_work)]
+            await self._serve(session, description, ready, streams)
         finally:
             self._client = None
             try:
@@ -226,7 +233,7 @@ class Agent:
         session: Session,
         description: api.NodeDescription,
         ready: asyncio.Event,
-        take_requests: Callable[[], Coroutine[Any, Any, None]],
+        streams: Sequence[Callable[[], Coroutine[Any, Any, None]]],
     ) -> None:
         self._reported = {}
 
@@ -246,7 +253,8 @@ class Agent:
                 tasks.spawn(session.run(description, registered), "agent-run")
                 await opened.wait()
                 tasks.spawn(self._report(session), "agent-reports")
-                tasks.spawn(take_requests(), "agent-requests")
+                for stream in streams:
+                    tasks.spawn(stream(), "agent-stream")
                 await self._until_described_anew(description)
         except BaseExceptionGroup as group:
             _, others = group.split(SwarmError)

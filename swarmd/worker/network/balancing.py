@@ -58,8 +58,7 @@ def virtual_services(overlay: Overlay) -> dict[IPv4Address, VirtualService]:
     found: dict[IPv4Address, VirtualService] = {}
     if overlay.network.ingress:
         return found
-    for record in overlay.endpoints:
-        address = record.virtual_ip
+    for address in (*overlay.virtual_ips, *(record.virtual_ip for record in overlay.endpoints)):
         if address is None or address in overlay.local or address == overlay.balancer:
             continue
         subnet = overlay.network.subnet_of(address)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, ip_address
 
 import dns.exception
@@ -22,11 +23,10 @@ from dns.rcode import Rcode
 from dns.rdataclass import RdataClass
 from dns.rdatatype import RdataType
 from dns.rdtypes.ANY.PTR import PTR
-from dns.rdtypes.IN.A import A
 from msgspec import Struct
 
 from swarmd.base.entropy import Entropy, pick
-from swarmd.worker.network.protocol import TaskConfig
+from swarmd.worker.network.protocol import NamedService, TaskConfig
 from swarmd.worker.network.records import NetworkRecords
 
 TTL_SECONDS = 600
@@ -34,7 +34,9 @@ UPSTREAMS_MAX = 3
 QUERY_MAX_BYTES = 2048
 HEADER_BYTES = 12
 _PLAIN_UDP_BYTES, _EDNS_MAX_BYTES, _TCP_MAX_BYTES = 512, 4096, 65535
-_A_RECORD_BYTES = 16
+# An A record up to its address: a pointer to the question's name, type, class, TTL and length.
+_A_RECORD_HEAD = b"\xc0\x0c\0\1\0\1" + TTL_SECONDS.to_bytes(4, "big") + b"\0\4"
+_A_RECORD_BYTES = len(_A_RECORD_HEAD) + 4
 _REVERSE_SUFFIX = ".in-addr.arpa"
 # Other types of a name with dots are forwarded: an alias may be a real domain, with TXT records.
 _LOCAL_TYPES = (RdataType.A, RdataType.AAAA, RdataType.MX, RdataType.ANY)
@@ -44,12 +46,13 @@ dns.rdata.load_all_types()
 
 
 class Zone:
-    """The names of one network."""
+    """The names of one network, from the gossip's `records` and the managers' `services`."""
 
-    def __init__(self, records: NetworkRecords) -> None:
+    def __init__(self, records: NetworkRecords, services: tuple[NamedService, ...] = ()) -> None:
         self.records = records
+        self.services = services
         self.addresses: dict[str, set[IPv4Address]] = {}
-        """By name, in lower case and without a final dot."""
+        """By name, in lower case and without a final dot. Empty for a name without tasks."""
         self.containers: dict[IPv4Address, str] = {}
         for one in records.endpoints:
             if one.disabled:
@@ -60,9 +63,21 @@ class Zone:
             for name in (one.service_name, *one.aliases) if one.service_id else ():
                 self._add(name, one.virtual_ip or one.ip)
                 self._add(f"tasks.{name}", one.ip)
+        # An alias that several services share leads only to those with tasks, if there are any.
+        served = set(self.addresses)
+        for service in services:
+            for name in map(_canonical, service.names):
+                self.addresses.setdefault(f"tasks.{name}", set())
+                addresses = self.addresses.setdefault(name, set())
+                if service.virtual_ip and name not in served:
+                    addresses.add(service.virtual_ip)
 
     def _add(self, name: str, address: IPv4Address) -> None:
-        self.addresses.setdefault(name.lower().removesuffix("."), set()).add(address)
+        self.addresses.setdefault(_canonical(name), set()).add(address)
+
+
+def _canonical(name: str) -> str:
+    return name.lower().removesuffix(".")
 
 
 class Upstream(Struct, frozen=True):
@@ -81,11 +96,18 @@ class NameScope(Struct, frozen=True, cache_hash=True):
 
 
 class LocalResponse(Struct, frozen=True):
-    """An encoded response. It may be `reusable` for the same query while no record changes."""
+    """A response, which is valid for the same query for as long as no record changes."""
 
-    data: bytes
+    head: bytes  # the whole message, or its part before the A records
     rcode: Rcode
-    reusable: bool = True
+    records: tuple[bytes, ...] = ()
+    count: int = 0  # how many of `records` fit
+    tail: bytes = b""
+
+    def encode(self, query: bytes, entropy: Entropy) -> bytes:
+        """Return the message for `query`. Clients take the first address, so the order varies."""
+        records = pick(entropy, self.records, self.count)
+        return b"".join((query[:2], self.head[2:], *records, self.tail))
 
 
 class Forward(Struct, frozen=True):
@@ -127,18 +149,20 @@ def host_resolvers(resolv_conf: str) -> tuple[Upstream, ...]:
     return tuple(found[:UPSTREAMS_MAX]) or (Upstream("127.0.0.1"),)
 
 
-def find_addresses(name: str, scope: NameScope, zones: Mapping[str, Zone]) -> set[IPv4Address]:
-    """Return the addresses of a lower-case name, from the first network that knows it."""
+def _find(
+    name: str, scope: NameScope, zones: Mapping[str, Zone]
+) -> tuple[str, set[IPv4Address]] | None:
+    """Return a name without its network's, and its addresses in the first network that has it."""
     candidates = [(id, name) for id, _ in scope.networks]
     candidates += [(id, name.removesuffix(f".{one.lower()}")) for id, one in scope.networks]
     for id, candidate in candidates:
-        if found := zones[id].addresses.get(candidate):
-            return found
-    return set()
+        if candidate in zones[id].addresses:
+            return candidate, zones[id].addresses[candidate]
+    return None
 
 
 def respond(
-    data: bytes, scope: NameScope, zones: Mapping[str, Zone], entropy: Entropy, *, tcp: bool
+    data: bytes, scope: NameScope, zones: Mapping[str, Zone], *, tcp: bool
 ) -> LocalResponse | Forward | None:
     """Decide on an encoded query. `zones` has each network of the scope. None: do not respond."""
     if not HEADER_BYTES <= len(data) <= QUERY_MAX_BYTES or data[2] & 0x80:
@@ -157,32 +181,39 @@ def respond(
     if question.rdclass == RdataClass.IN:
         if (address := _reversed(name)) and any(address in one for one in scope.subnets):
             return _respond_reverse(response, address, scope, zones)
-        found = find_addresses(name, scope, zones)
-        if found and (question.rdtype in _LOCAL_TYPES or "." not in name):
-            udp_bytes = min(max(query.payload, _PLAIN_UDP_BYTES), _EDNS_MAX_BYTES)
-            return _respond_addresses(
-                response, found, _TCP_MAX_BYTES if tcp else udp_bytes, entropy
-            )
+        if found := _find(name, scope, zones):
+            own_name, addresses = found
+            if question.rdtype in _LOCAL_TYPES or "." not in own_name.removeprefix("tasks."):
+                udp_bytes = min(max(query.payload, _PLAIN_UDP_BYTES), _EDNS_MAX_BYTES)
+                return _respond_addresses(response, addresses, _TCP_MAX_BYTES if tcp else udp_bytes)
     if scope.upstreams == ():
         return _finish(response, Rcode.NXDOMAIN)
-    return Forward(_finish(response, Rcode.SERVFAIL).data)
+    return Forward(_finish(response, Rcode.SERVFAIL).head)
 
 
 def _respond_addresses(
-    response: dns.message.Message, found: set[IPv4Address], max_bytes: int, entropy: Entropy
+    response: dns.message.Message, found: set[IPv4Address], max_bytes: int
 ) -> LocalResponse:
     question = response.question[0]
+    if not found:
+        return _finish(response, Rcode.NXDOMAIN)
     if question.rdtype not in (RdataType.A, RdataType.ANY):
         return _finish(response, Rcode.NOERROR)
     # As many as fit, not none: some clients never retry over TCP.
-    fitting = (max_bytes - len(response.to_wire())) // _A_RECORD_BYTES
-    if len(found) > fitting:
+    count = min(len(found), (max_bytes - len(response.to_wire())) // _A_RECORD_BYTES)
+    if count < len(found):
         response.flags |= dns.flags.TC
-    records = [A(RdataClass.IN, RdataType.A, str(one)) for one in pick(entropy, [*found], fitting)]
-    response.answer.append(dns.rrset.from_rdata_list(question.name, TTL_SECONDS, records))
-    data = response.to_wire(max_size=_TCP_MAX_BYTES, want_shuffle=False)
-    # Clients take the first address, so several must come in a new order each time.
-    return LocalResponse(data, Rcode.NOERROR, reusable=len(found) == 1)
+    # The records are put in by hand: the library would encode the whole message for each new order.
+    data = response.to_wire()
+    question_end = HEADER_BYTES + len(question.name.to_digestable()) + 4
+    head = data[:6] + count.to_bytes(2, "big") + data[8:question_end]
+    records = tuple(map(_a_record, found))
+    return LocalResponse(head, Rcode.NOERROR, records, count, data[question_end:])
+
+
+@lru_cache(maxsize=1 << 16)  # so that cached responses share their records
+def _a_record(address: IPv4Address) -> bytes:
+    return _A_RECORD_HEAD + address.packed
 
 
 def _respond_reverse(

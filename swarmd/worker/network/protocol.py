@@ -111,6 +111,14 @@ class NetworkKey(Struct, frozen=True):
         return f"NetworkKey(lamport_time={self.lamport_time})"
 
 
+class NamedService(Struct, frozen=True):
+    """A service in one network as the managers know it, whether or not it has tasks."""
+
+    network_id: str
+    names: tuple[str, ...]  # its name and its aliases
+    virtual_ip: IPv4Address | None = None  # None for dnsrr
+
+
 class NodeConfig(Struct, frozen=True):
     """This node as a member of the swarm."""
 
@@ -128,6 +136,8 @@ class NodeConfig(Struct, frozen=True):
     peers: tuple[IPv4Address, ...] = ()
     # The service keeps an attachment that is dropped here for as long as a task still uses it.
     attachments: tuple[NodeAttachment, ...] = ()
+    # In the networks of `attachments`. Empty while the node's manager is a Docker Engine.
+    services: tuple[NamedService, ...] = ()
 
 
 class Attachment(Struct, frozen=True):

@@ -8,12 +8,10 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
-from typing import Any, cast
 
 from dns.rcode import Rcode
 from msgspec import Struct
@@ -21,25 +19,30 @@ from msgspec import Struct
 from swarmd.base import metrics
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SystemEntropy
-from swarmd.base.ratelimit import TokenBucket
+from swarmd.net import descriptors
 from swarmd.worker.network import names
-from swarmd.worker.network.names import Forward, NameScope, Upstream, Zone
-from swarmd.worker.network.protocol import NodeConfig, TaskConfig
+from swarmd.worker.network.names import Forward, LocalResponse, NameScope, Upstream, Zone
+from swarmd.worker.network.protocol import NamedService, NodeConfig, TaskConfig
 from swarmd.worker.network.records import NetworkRecords
 
 log = logging.getLogger(__name__)
 
 PORT = 53
 CACHE_ENTRIES_MAX = 2_000
-# Queries of one container that are not in the cache. Further ones are dropped.
-QUERIES_BURST = 2_000
-QUERIES_PER_SECOND = 1_000
+# The limits for one container are at least those of Docker Engine's resolver, which forwards 1,024
+# queries at a time. Those for all containers also depend on the limit of open files.
+# Queries that wait for their turn. Further ones are dropped.
+QUEUED_PER_CONTAINER_MAX = 2_048
 # Forwarded queries that wait for a response. Further ones get SERVFAIL.
-FORWARDS_PER_CONTAINER_MAX = 100
-FORWARDS_MAX = 500
+FORWARDS_PER_CONTAINER_MAX = 1_024
+FORWARDS_MAX = 8_192
 # TCP connections. Further ones are closed.
-CONNECTIONS_PER_CONTAINER_MAX = 32
-CONNECTIONS_MAX = 256
+CONNECTIONS_PER_CONTAINER_MAX = 2_048
+CONNECTIONS_MAX = 8_192
+# Datagrams are read much faster than they are answered, so that a flood fills its container's own
+# queue, and not the socket's buffer, which all containers of a subnet share.
+READ_BATCH = 256
+RECEIVE_BUFFER_BYTES = 4 << 20
 CONNECTION_IDLE_SECONDS = 10.0
 # The engine's own resolver stands before this one and waits 4 s. So the next upstream server is
 # asked while the one before may still respond.
@@ -50,6 +53,7 @@ STRAY_RESPONSES_MAX = 8
 RESOLV_CONF_SECONDS = 2.0  # how long the file is not read again
 
 _IP_FREEBIND = 15
+_SO_RCVBUFFORCE = 33
 _NO_RECORDS = NetworkRecords()
 
 _queries = metrics.counter("network_dns_queries_total", "DNS queries of containers", "result")
@@ -65,6 +69,17 @@ class _Client(Struct, frozen=True):
     task: TaskConfig
     scope: NameScope
     addresses: tuple[str, ...]
+
+
+class _Datagram(Struct, frozen=True):
+    client: _Client
+    query: bytes
+    sock: socket.socket
+    sender: tuple[str, int]
+
+    def reply(self, response: bytes) -> None:
+        with suppress(OSError):  # the buffer is full, or the container or its network is gone
+            self.sock.sendto(response, self.sender)
 
 
 class _Quota:
@@ -103,15 +118,20 @@ class Resolver:
         self._host_resolvers: tuple[float, tuple[Upstream, ...]] = (float("-inf"), ())
         self._entropy = SystemEntropy()
         self._tasks: Tasks | None = None
-        self._listeners: dict[str, tuple[asyncio.BaseTransport, asyncio.Server]] = {}
+        self._listeners: dict[str, tuple[socket.socket, asyncio.Server]] = {}
         self._by_task: dict[str, _Client] = {}
         self._by_address: dict[str, _Client] = {}
         self._records: Mapping[str, NetworkRecords] = {}
+        self._services: dict[str, tuple[NamedService, ...]] = {}  # by network id
         self._zones: dict[str, Zone] = {}
-        self._cache: dict[tuple[NameScope, bool, bytes], bytes] = {}  # both without the id
-        self._rate = TokenBucket(QUERIES_BURST, QUERIES_PER_SECOND)
-        self._forwards = _Quota(FORWARDS_PER_CONTAINER_MAX, FORWARDS_MAX)
-        self._connections = _Quota(CONNECTIONS_PER_CONTAINER_MAX, CONNECTIONS_MAX)
+        self._cache: dict[tuple[NameScope, bool, bytes], LocalResponse] = {}  # without the id
+        self._queues: dict[str, deque[_Datagram]] = {}  # by task id, in the order of their turns
+        self._queued = asyncio.Event()
+        # A forwarded query has a socket for each upstream server.
+        forwards_max = descriptors.share(1 / 2 / names.UPSTREAMS_MAX, FORWARDS_MAX)
+        connections_max = descriptors.share(1 / 4, CONNECTIONS_MAX)
+        self._forwards = _Quota(FORWARDS_PER_CONTAINER_MAX, forwards_max)
+        self._connections = _Quota(CONNECTIONS_PER_CONTAINER_MAX, connections_max)
         self.error = ""
         """Why a gateway address has no resolver; empty if all have one."""
 
@@ -120,7 +140,7 @@ class Resolver:
         try:
             async with Tasks() as self._tasks:
                 try:
-                    await asyncio.Event().wait()
+                    await self._respond_in_turn(self._tasks)
                 finally:
                     self._tasks = None
         finally:
@@ -141,7 +161,15 @@ class Resolver:
         clients = self._by_task.values()
         self._by_address = {address: one for one in clients for address in one.addresses}
         self._records = dict(records)
-        zones = {id: one for id, one in self._zones.items() if one.records is self._records_of(id)}
+        services: dict[str, list[NamedService]] = {}
+        for service in node.services:
+            services.setdefault(service.network_id, []).append(service)
+        self._services = {id: tuple(found) for id, found in services.items()}
+        zones = {
+            id: zone
+            for id, zone in self._zones.items()
+            if zone.records is self._records_of(id) and zone.services == self._services.get(id, ())
+        }
         if len(zones) != len(self._zones):
             self._zones = zones
             self._cache.clear()
@@ -178,36 +206,63 @@ class Resolver:
                 for one in sockets:
                     one.close()
                 continue
-            protocol = partial(_Datagrams, self._on_datagram)
-            transport, _ = await loop.create_datagram_endpoint(protocol, sock=sockets[0])
-            server = await asyncio.start_server(self._on_connection, sock=sockets[1])
-            self._listeners[gateway] = transport, server
+            datagrams, stream = sockets
+            datagrams.setblocking(False)
+            with suppress(PermissionError):  # in a user namespace
+                datagrams.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)
+            loop.add_reader(datagrams.fileno(), self._read_datagrams, datagrams)
+            server = await asyncio.start_server(
+                self._on_connection, sock=stream, backlog=CONNECTIONS_PER_CONTAINER_MAX
+            )
+            self._listeners[gateway] = datagrams, server
         if error and error != self.error:
             log.warning("%s", error)
         self.error = error
 
     def _close(self, gateway: str) -> None:
-        for listener in self._listeners.pop(gateway):
-            listener.close()
+        datagrams, server = self._listeners.pop(gateway)
+        asyncio.get_running_loop().remove_reader(datagrams.fileno())
+        datagrams.close()
+        server.close()
 
-    def _on_datagram(
-        self, transport: asyncio.DatagramTransport, query: bytes, sender: tuple[str, int]
-    ) -> None:
-        client = self._by_address.get(sender[0])
-        if client is None or self._tasks is None:
-            _unknown_source.inc()
-            return
-        result = self._respond(client, query, tcp=False)
-        if isinstance(result, bytes):
-            transport.sendto(result, sender)
-        elif result is not None:
+    def _read_datagrams(self, sock: socket.socket) -> None:
+        for _ in range(READ_BATCH):
+            try:
+                query, sender = sock.recvfrom(names.QUERY_MAX_BYTES + 1)
+            except OSError:
+                return
+            client = self._by_address.get(sender[0])
+            if client is None:
+                _unknown_source.inc()
+                continue
+            queue = self._queues.setdefault(client.task.id, deque())
+            if len(queue) < QUEUED_PER_CONTAINER_MAX:
+                queue.append(_Datagram(client, query, sock, sender))
+                self._queued.set()
+            else:
+                _limited.inc()
 
-            async def forward() -> None:
-                response = await self._forward(client, query, tcp=False)
-                if not transport.is_closing():
-                    transport.sendto(response or result.failure, sender)
+    async def _respond_in_turn(self, tasks: Tasks) -> None:
+        """Respond to one query of each container that waits, so that none can starve another."""
+        while True:
+            self._queued.clear()
+            while self._queues:
+                task_id = next(iter(self._queues))
+                queue = self._queues.pop(task_id)
+                datagram = queue.popleft()
+                if queue:
+                    self._queues[task_id] = queue
+                result = self._respond(datagram.client, datagram.query, tcp=False)
+                if isinstance(result, Forward):
+                    tasks.spawn(self._forward_datagram(datagram, result), "dns-forward")
+                elif result is not None:
+                    datagram.reply(result)
+                await asyncio.sleep(0)
+            await self._queued.wait()
 
-            self._tasks.spawn(forward(), "dns-forward")
+    async def _forward_datagram(self, datagram: _Datagram, forward: Forward) -> None:
+        response = await self._forward(datagram.client, datagram.query, tcp=False)
+        datagram.reply(response or forward.failure)
 
     def _on_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         source = (writer.get_extra_info("peername") or ("",))[0]
@@ -250,29 +305,26 @@ class Resolver:
 
     def _respond(self, client: _Client, query: bytes, *, tcp: bool) -> bytes | Forward | None:
         key = client.scope, tcp, query[2:]
-        cached = self._cache.get(key)
-        if cached is not None:
-            _local.inc()
-            return query[:2] + cached
-        if not self._rate.take(asyncio.get_running_loop().time(), client.task.id):
-            _limited.inc()
-            return None
-        for id, _ in client.scope.networks:
-            if id not in self._zones:
-                self._zones[id] = Zone(self._records_of(id))
-        result = names.respond(query, client.scope, self._zones, self._entropy, tcp=tcp)
+        result = self._cache.get(key) or self._decide(client.scope, query, tcp=tcp)
         if isinstance(result, Forward):
             _forwarded.inc()
             return result
         if result is None or result.rcode in (Rcode.FORMERR, Rcode.NOTIMP):
             _malformed.inc()
-            return None if result is None else result.data
+            return None if result is None else result.head
         _local.inc()
-        if result.reusable:
-            if len(self._cache) >= CACHE_ENTRIES_MAX:
-                self._cache.clear()
-            self._cache[key] = result.data[2:]
-        return result.data
+        if len(self._cache) >= CACHE_ENTRIES_MAX:
+            self._cache.clear()
+        self._cache[key] = result
+        return result.encode(query, self._entropy)
+
+    def _decide(
+        self, scope: NameScope, query: bytes, *, tcp: bool
+    ) -> LocalResponse | Forward | None:
+        for id, _ in scope.networks:
+            if id not in self._zones:
+                self._zones[id] = Zone(self._records_of(id), self._services.get(id, ()))
+        return names.respond(query, scope, self._zones, tcp=tcp)
 
     async def _forward(self, client: _Client, query: bytes, *, tcp: bool) -> bytes | None:
         if not self._forwards.acquire(client.task.id):
@@ -343,14 +395,3 @@ async def _receive_message(sock: socket.socket) -> bytes:
             return b""
         data += more
     return data[2 : 2 + int.from_bytes(data[:2], "big")]
-
-
-class _Datagrams(asyncio.DatagramProtocol):
-    def __init__(self, handle: Callable[[asyncio.DatagramTransport, bytes, Any], None]) -> None:
-        self._handle = handle
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.DatagramTransport, transport)
-
-    def datagram_received(self, data: bytes, addr: Any) -> None:
-        self._handle(self._transport, data, addr)

@@ -44,6 +44,7 @@ class Overlay(Struct, frozen=True):
     local: dict[IPv4Address, LocalTask]
     remote: dict[IPv4Address, RemotePeer]
     endpoints: tuple[EndpointRecord, ...]  # disabled ones too
+    virtual_ips: tuple[IPv4Address, ...] = ()  # from the managers: also of services without tasks
 
     def backends(self) -> Iterable[EndpointRecord]:
         """Return the containers that may get new connections, and whose host is known."""
@@ -95,4 +96,8 @@ def _overlay(
         subnet = own.network.subnet_of(peer.ip)
         if subnet is not None and peer.ip not in (own.address, subnet.gateway):
             remote[peer.ip] = RemotePeer(peer, subnet)
-    return Overlay(own.network, own.address, local, remote, records.endpoints)
+    named = (
+        service.virtual_ip for service in node.services if service.network_id == own.network.id
+    )
+    virtual_ips = tuple(address for address in named if address and address not in remote)
+    return Overlay(own.network, own.address, local, remote, records.endpoints, virtual_ips)

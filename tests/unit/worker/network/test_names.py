@@ -19,6 +19,7 @@ from swarmd.worker.network import names, records
 from swarmd.worker.network.names import Forward, LocalResponse, Upstream, Zone
 from swarmd.worker.network.protocol import (
     Attachment,
+    NamedService,
     Network,
     NodeAttachment,
     NodeConfig,
@@ -69,17 +70,22 @@ TASKS = [
     task("example.org", 41, FRONT, service_id="", service_name=""),
 ]
 RECORDS = records.own_records(NODE, TASKS, "owner")
-ZONES = {id: Zone(one) for id, one in RECORDS.items()}
+SERVICES = (
+    NamedService(FRONT.id, ("Idle", "idle.example.org", "web-alias"), IPv4Address("10.0.1.101")),
+    NamedService(FRONT.id, ("idle-dnsrr",)),
+    NamedService(FRONT.id, ("web", "web-alias"), IPv4Address("10.0.1.100")),
+)
+ZONES = {id: Zone(one, SERVICES if id == FRONT.id else ()) for id, one in RECORDS.items()}
 ENTROPY = SeededEntropy(1)
 
 
 def ask(asker: TaskConfig, name: str, kind: str = "A") -> list[str] | str:
     """Return the sorted answers, the name of an error, or "forward"."""
     query = dns.message.make_query(name, kind)
-    result = names.respond(query.to_wire(), names.scope_of(asker), ZONES, ENTROPY, tcp=False)
+    result = names.respond(query.to_wire(), names.scope_of(asker), ZONES, tcp=False)
     if isinstance(result, Forward):
         return "forward"
-    response = dns.message.from_wire(result.data)
+    response = dns.message.from_wire(result.encode(query.to_wire(), ENTROPY))
     assert query.is_response(response)
     if response.rcode():
         return dns.rcode.to_text(response.rcode())
@@ -105,6 +111,15 @@ def reverse(address: str) -> str:
         (BOX, "web", "TXT", []),
         (BOX, "example.org", "AAAA", []),
         (BOX, "example.org", "TXT", "forward"),
+        (BOX, "idle", "A", ["10.0.1.101"]),
+        (BOX, "idle.front", "A", ["10.0.1.101"]),
+        (BOX, "idle.example.org", "A", ["10.0.1.101"]),
+        (BOX, "idle", "AAAA", []),
+        (BOX, "idle.front", "SRV", []),
+        (BOX, "tasks.web", "SRV", []),
+        (BOX, "tasks.idle", "A", "NXDOMAIN"),
+        (BOX, "idle-dnsrr", "A", "NXDOMAIN"),
+        (DB, "idle", "A", "NXDOMAIN"),
         (BOX, "tasks.box", "A", "forward"),
         (BOX, "web.3.c", "A", "forward"),
         (BOX, "web.4.d", "A", "forward"),
@@ -148,14 +163,13 @@ def test_a_long_response_holds_what_fits(payload: int | None, tcp: bool, count: 
     many = [task(f"big.{number}.x", number, FRONT) for number in range(10, 210)]
     zones = {FRONT.id: Zone(records.own_records(NODE, many)[FRONT.id])}
     query = dns.message.make_query("big", "A", payload=payload).to_wire()
-    first, second = (
-        names.respond(query, names.scope_of(BOX), zones, ENTROPY, tcp=tcp) for _ in range(2)
-    )
-    response = dns.message.from_wire(first.data)
+    result = names.respond(query, names.scope_of(BOX), zones, tcp=tcp)
+    first, second = (result.encode(query, ENTROPY) for _ in range(2))
+    response = dns.message.from_wire(first)
     assert len(response.answer[0]) == count
     assert bool(response.flags & dns.flags.TC) == (count < 200)
-    assert tcp or len(first.data) <= (payload or 512)
-    assert first.data != second.data and not first.reusable
+    assert tcp or len(first) <= (payload or 512)
+    assert first != second
 
 
 @given(st.lists(st.tuples(st.integers(0, 60), st.integers(0, 255)), max_size=4), st.binary())
@@ -165,9 +179,9 @@ def test_a_damaged_query_gets_a_valid_response_or_none(
     data = bytearray(dns.message.make_query("tasks.web", "A", use_edns=0).to_wire() + tail)
     for at, byte in damage:
         data[at % len(data)] = byte
-    result = names.respond(bytes(data), names.scope_of(BOX), ZONES, ENTROPY, tcp=False)
+    result = names.respond(bytes(data), names.scope_of(BOX), ZONES, tcp=False)
     if result is not None:
-        response = result.data if isinstance(result, LocalResponse) else result.failure
+        response = result.head if isinstance(result, LocalResponse) else result.failure
         assert response[:2] == data[:2] and response[2] & 0x80
 
 

@@ -6,7 +6,7 @@ import asyncio
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import dns.exception
@@ -19,17 +19,20 @@ import uvloop
 from msgspec.structs import replace
 
 from swarmd.base.aio import Tasks
+from swarmd.net import descriptors
 from swarmd.worker.network import resolver
-from swarmd.worker.network.protocol import TaskConfig
+from swarmd.worker.network.protocol import NamedService, TaskConfig
 from swarmd.worker.network.records import own_records
 from swarmd.worker.network.resolver import Resolver
 from tests.harness.lab.engines import require_netns
 from tests.harness.lab.lan import Host, wait_until
-from tests.unit.worker.network.test_names import BOX, DB, NODE, TASKS, WEB
+from tests.unit.worker.network.test_names import BOX, DB, FRONT, NODE, TASKS, WEB
 
 pytestmark = pytest.mark.netns
 
 SILENT, REFUSING, GOOD, OWN = "127.0.0.51", "127.0.0.52", "127.0.0.53", "192.0.2.53"
+SO_RCVBUFFORCE = 33
+DOCKER_FORWARDS_MAX = 1024
 
 
 class Lab:
@@ -52,9 +55,22 @@ class Lab:
         self._loop.call_soon_threadsafe(self._stop.set)
         self._thread.join()
 
-    def update(self, tasks: list[TaskConfig]) -> None:
-        work = self._resolver.update(NODE, tasks, own_records(NODE, tasks))
+    def update(self, tasks: list[TaskConfig], *services: NamedService) -> None:
+        work = self._resolver.update(
+            replace(NODE, services=services), tasks, own_records(NODE, tasks)
+        )
         asyncio.run_coroutine_threadsafe(work, self._loop).result(30)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Keep the resolver from reading, so that queries pile up."""
+        stopped, resumed = threading.Event(), threading.Event()
+        self._loop.call_soon_threadsafe(lambda: (stopped.set(), resumed.wait(30)))
+        assert stopped.wait(30)
+        try:
+            yield
+        finally:
+            resumed.set()
 
     def _drive(self) -> None:
         with self._host.inside():
@@ -69,6 +85,7 @@ class Lab:
         with ExitStack() as stack:
             for address in (SILENT, REFUSING, GOOD, OWN):
                 sock = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+                sock.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 1 << 22)
                 sock.bind((address, 53))
                 self._loop.add_reader(sock.fileno(), self._upstream_udp, sock, address)
                 stack.callback(self._loop.remove_reader, sock.fileno())
@@ -104,6 +121,7 @@ class Lab:
 @pytest.fixture
 def lab(tmp_path: Path) -> Iterator[Lab]:
     require_netns()
+    descriptors.raise_limit()  # as the network service does
     resolv_conf = tmp_path / "resolv.conf"
     resolv_conf.write_text(f"# a comment\nsearch lan\nnameserver {GOOD}\n")
     with Host("dns") as host:
@@ -147,6 +165,48 @@ def test_a_changed_record_is_not_served_from_the_cache(lab: Lab) -> None:
     assert ask(DB, "web") == ["10.0.2.100"]
 
 
+def test_a_service_without_tasks_has_its_name_until_it_is_removed(lab: Lab) -> None:
+    assert ask(BOX, "box") == ["10.0.1.31"]
+    lab.update(TASKS, NamedService(FRONT.id, ("idle",), FRONT.subnets[0].cidr[101]))
+    assert ask(BOX, "idle") == ["10.0.1.101"]
+    assert lab.upstream_queries == []
+    lab.update(TASKS)
+    assert ask(BOX, "idle") == [GOOD]
+
+
+def test_no_query_is_dropped_however_fast_a_container_asks(lab: Lab) -> None:
+    query = dns.message.make_query("tasks.web", "A").to_wire()
+    responses = set()
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        sock.bind((str(BOX.connected[0].address), 0))
+        sock.settimeout(30)
+        for _ in range(100):
+            for _ in range(100):
+                sock.sendto(query, ("10.0.1.1", 53))
+            responses |= {sock.recv(512) for _ in range(100)}
+    assert len(responses) == 2, "the two tasks come in both orders"
+
+
+def test_a_container_does_not_wait_behind_the_queries_of_another(lab: Lab) -> None:
+    """Both ask for outside names, so that the upstream servers see the order of their turns."""
+    lab.update(
+        [replace(BOX, dns_servers=("192.0.2.54",)), replace(WEB, dns_servers=("192.0.2.54",))]
+    )
+    with ExitStack() as stack:
+        upstream, busy, quiet = (
+            stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(3)
+        )
+        upstream.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 1 << 22)
+        upstream.settimeout(30)
+        upstream.bind(("192.0.2.54", 53))
+        busy.bind((str(BOX.connected[0].address), 0))
+        quiet.bind((str(WEB.connected[0].address), 0))
+        with lab.paused():
+            for sock, name in [*[(busy, "busy.test")] * 500, (quiet, "quiet.test")]:
+                sock.sendto(dns.message.make_query(name, "A").to_wire(), ("10.0.1.1", 53))
+        assert any(b"quiet" in upstream.recv(512) for _ in range(20))
+
+
 def test_the_first_working_upstream_responds(lab: Lab) -> None:
     lab.resolv_conf.write_text("".join(f"nameserver {one}\n" for one in (SILENT, REFUSING, GOOD)))
     assert ask(BOX, "example.com") == [GOOD]
@@ -182,7 +242,9 @@ def test_a_flood_of_stray_responses_is_not_read(lab: Lab) -> None:
         assert OWN in dns.message.from_wire(client.recv(512)).to_text()
 
 
-def test_one_container_cannot_take_all_forwards(lab: Lab) -> None:
+def test_one_container_cannot_take_all_forwards(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert resolver.FORWARDS_PER_CONTAINER_MAX >= DOCKER_FORWARDS_MAX
+    monkeypatch.setattr(resolver, "FORWARD_TIMEOUT_SECONDS", 60)  # the machine may be busy
     lab.resolv_conf.write_text(f"nameserver {SILENT}\n")
     lab.update([BOX, replace(WEB, dns_servers=(OWN,))])
     with socket.socket(type=socket.SOCK_DGRAM) as sock:

@@ -1,0 +1,84 @@
+"""The service ServiceNames: tells each node which services its overlay networks have.
+
+See docs/decisions/0083-names.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+
+from swarmd import api
+from swarmd.cluster.model.networks import is_overlay
+from swarmd.cluster.store import Batch, Store, View
+from swarmd.rpc.peer import Peer
+
+# The least time between two responses to a node, so that a deployment needs only a few.
+INTERVAL_SECONDS = 0.2
+
+
+def services_by_network(view: View) -> dict[str, list[api.NamedService]]:
+    """Return the names and virtual IPs of all services, by the id of their overlay network."""
+    found: dict[str, list[api.NamedService]] = {}
+    for service in view.all(api.Service):
+        virtual_ips = {vip.network_id: vip.addr for vip in service.endpoint.virtual_ips}
+        for attachment in service.spec.task.networks or service.spec.networks:
+            network = view.get(api.Network, attachment.target)
+            if network is not None and is_overlay(network):
+                named = api.NamedService(
+                    network_id=network.id,
+                    names=[service.spec.annotations.name, *attachment.aliases],
+                    virtual_ip=virtual_ips.get(network.id, "").partition("/")[0],
+                )
+                found.setdefault(network.id, []).append(named)
+    return found
+
+
+class ServiceNames:
+    """The gRPC service ServiceNames. It follows `store` for as long as that exists."""
+
+    SERVICE = "swarmd.v1.ServiceNames"
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._by_network: dict[str, list[api.NamedService]] | None = None  # None: out of date
+        self._watchers: dict[asyncio.Event, str] = {}  # the node that each one waits for
+        store.subscribe(self._on_batch)
+
+    async def watch_names(
+        self, request: api.WatchNamesRequest, peer: Peer
+    ) -> AsyncIterator[api.WatchNamesResponse]:
+        """Stream the services of the networks that the caller's node is attached to."""
+        changed, sent = asyncio.Event(), None
+        self._watchers[changed] = peer.node_id
+        try:
+            while True:
+                changed.clear()
+                if (response := self._response(peer.node_id)) != sent:
+                    sent = response
+                    yield response
+                await asyncio.sleep(INTERVAL_SECONDS)
+                await changed.wait()
+        finally:
+            del self._watchers[changed]
+
+    def _response(self, node_id: str) -> api.WatchNamesResponse:
+        view, response = self._store.view(), api.WatchNamesResponse()
+        if self._by_network is None:
+            self._by_network = services_by_network(view)
+        node = view.get(api.Node, node_id)
+        for attachment in node.attachments if node is not None else ():
+            response.services.extend(self._by_network.get(attachment.network.id, ()))
+        return response
+
+    def _on_batch(self, batch: Batch) -> None:
+        objects = [event.object for event in batch.events]
+        nodes = {changed.id for changed in objects if isinstance(changed, api.Node)}
+        concerns_all = batch.restored or any(
+            isinstance(changed, api.Service | api.Network) for changed in objects
+        )
+        if concerns_all:
+            self._by_network = None
+        for watcher, node_id in self._watchers.items():
+            if concerns_all or node_id in nodes:
+                watcher.set()
