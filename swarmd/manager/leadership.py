@@ -1,7 +1,6 @@
 """Finds the leader and keeps a connection to it, over which this manager forwards calls.
 
-While the leader cannot be reached, it keeps a connection to a relay: another manager that does
-reach the leader (decision 0075).
+A manager that loses the leader ends the sessions that it forwards (decision 0075).
 """
 
 from __future__ import annotations
@@ -26,11 +25,7 @@ WAIT_SECONDS = 10.0
 # Maximum seconds for calls in progress at a leader that was replaced. Then they fail and are
 # repeated on the new one.
 LEAVE_SECONDS = 0.5
-# The name in the Health service of a manager that forwards control calls. A stock follower does not
-# know it, and would answer reads from its own store.
-RELAY = "swarmd.relay"
-RELAY_LOOK_SECONDS = 1.0  # interval for seeking a relay, and for checking the one in use
-RELAY_RESPONSE_SECONDS = 5.0  # a relay that takes longer for a check is given up
+LINK_CHECK_SECONDS = 1.0  # interval for checking that the leader is reachable
 MANAGER_STOPPED = "the manager on this node has stopped"
 
 
@@ -43,7 +38,7 @@ class RaftLeadership:
         self._client: RpcClient | None = None
         self._addr = ""
         self._left: list[RpcClient] = []  # to earlier leaders, with calls in progress
-        self._relay: RpcClient | None = None
+        self._is_lost = False  # the leader at `_addr` was unreachable at the last check
         self._closed = False
         # Held during one connection attempt, which has a time limit and needs no other lock.
         self._dialling = asyncio.Lock()
@@ -69,8 +64,8 @@ class RaftLeadership:
         """Return the connection to the leader; wait while it is being made. Do not close it.
 
         Raises `NotLeader` with the no-leader text when there has been no leader for too long,
-        `Unavailable` when the connection is still not up after `WAIT_SECONDS` or a relay was found
-        instead, `SwarmError` when this member leads now.
+        `Unavailable` when the connection is still not up after `WAIT_SECONDS`, `SwarmError` when
+        this member leads now.
         """
         leader = self._raft.leader()
         if self._client is not None and leader is not None and leader.addr == self._addr:
@@ -83,71 +78,35 @@ class RaftLeadership:
                 client, error = await self._try()
                 if client is not None:
                     return client
-                if loop.time() >= end or self.relay() is not None:
+                if loop.time() >= end:
                     raise error
                 await until(changed, LOOK_SECONDS)
 
-    def relay(self) -> RpcClient | None:
-        """Return the connection to a manager that reaches the leader, while this one does not."""
-        return self._relay if self._relay is not None and self._is_cut_off() else None
+    def lost_leader(self) -> str:
+        """Return the last leader's address while neither it nor a new one is reachable; else ""."""
+        return self._addr if self._is_lost and not self._reaches_leader() else ""
 
-    def _is_cut_off(self) -> bool:
+    def _reaches_leader(self) -> bool:
         leader = self._raft.leader()
-        return leader is None or not leader.reachable
+        return leader is not None and leader.reachable
 
-    async def keep_relay(self) -> None:
-        """Seek a relay whenever the leader cannot be reached, until cancelled.
+    async def check_link(self) -> None:
+        """Close the connection to a leader that has become unreachable, until cancelled.
 
-        Calls never wait for this search, so it delays neither a failover nor the no-leader error.
+        That ends the sessions that this manager forwards. If only this link is cut, their agents
+        reach the leader through another manager before it misses their heartbeats.
         """
         while True:
-            await asyncio.sleep(RELAY_LOOK_SECONDS)
-            # The last leader may still count as reachable, and dialling it would take seconds.
-            for member in sorted(self._raft.members(), key=lambda one: one.addr == self._addr):
-                if self._is_cut_off() and member.reachable and member.raft_id != self._raft.id:
-                    try:
-                        await self._relay_through(member.addr)
-                    except SwarmError as error:
-                        log.debug("the manager at %s is no relay: %s", member.addr, error)
-
-    async def _relay_through(self, addr: str) -> None:
-        """Use the manager at `addr` as the relay until the leader can be reached again.
-
-        Raises `SwarmError` as soon as it fails a check. Calls in progress there fail then, too.
-        """
-        client = await self._dial(addr)
-        try:
-            while self._is_cut_off():
-                await self._check_relay(client)
-                if not self._is_cut_off():
-                    break
-                if self._relay is None:
-                    log.warning("the leader cannot be reached: commands go through %s", addr)
-                self._relay = client
-                # End the calls from before the cut, so that nodes move their sessions before the
-                # leader misses their heartbeats.
+            await asyncio.sleep(LINK_CHECK_SECONDS)
+            was_lost, self._is_lost = self._is_lost, not self._reaches_leader()
+            if self._is_lost and not was_lost and self._client is not None:
+                log.warning(
+                    "the leader at %s cannot be reached; unless a new one is elected, check the "
+                    "network between the two, and run commands on another manager meanwhile",
+                    self._addr,
+                )
                 self._leave()
                 await self._close_left()
-                await asyncio.sleep(RELAY_LOOK_SECONDS)
-        except BaseException:
-            self._relay = None
-            await client.close()
-            raise
-        self._relay = None
-        await client.retire()
-
-    async def _check_relay(self, client: RpcClient) -> None:
-        """Raise `SwarmError` unless the manager forwards control calls to the leader of our group.
-
-        A former member may lead a forced new cluster, with the same certificates but other data.
-        """
-        question = api.HealthCheckRequest(service=RELAY)
-        await client.unary("Health/Check", question, timeout=RELAY_RESPONSE_SECONDS)
-        own = next((m.node_id for m in self._raft.members() if m.raft_id == self._raft.id), "")
-        read = api.GetNodeRequest(node_id=own)
-        response = await client.unary("Control/GetNode", read, timeout=RELAY_RESPONSE_SECONDS)
-        if response.node.manager_status.raft_id != self._raft.id:
-            raise Unavailable("its leader does not list this manager as a member")
 
     async def wait_for_change(self, seconds: float) -> None:
         """Wait until the leader changes, but at most for `seconds`."""
@@ -189,7 +148,7 @@ class RaftLeadership:
             async with self._dialling:
                 if self._client is None or self._addr != leader.addr:
                     # Each call before this one may have held the lock until its time limit.
-                    if self._raft.leader() != leader or self.relay() is not None:
+                    if self._raft.leader() != leader:
                         return None, Unavailable("the leader cannot be reached")
                     self._leave()
                     self._client = await self._dial(leader.addr)

@@ -42,7 +42,7 @@ from swarmd.manager.leader.group import LeaderGroup
 from swarmd.manager.leader.loops import control_loops
 from swarmd.manager.leader.reconciler import Reconciler
 from swarmd.manager.leader.roles import RoleEffects
-from swarmd.manager.leadership import RELAY, RaftLeadership
+from swarmd.manager.leadership import RaftLeadership
 from swarmd.manager.logbroker import Broker
 from swarmd.manager.raft.membership.address import OwnAddress
 from swarmd.manager.raft.membership.addressrequests import HAND_OVER_SECONDS, AddressRequests
@@ -136,7 +136,6 @@ class Manager:
         self._health = HealthService("Raft")
         self._health.set(JOIN_TOKENS.name, True)
         self._health.set(HISTORIES.name, True)
-        self._health.set(RELAY, True)
         self._health.set(REBALANCES.name, True)
         self._cas = CfsslClient(pair)
         self.audit = AuditLog(
@@ -352,7 +351,7 @@ class Manager:
                 await peers_ready.wait()
                 await self._start_raft(tasks)
                 tasks.spawn(self.leadership.run(), "leader-connection")
-                tasks.spawn(self.leadership.keep_relay(), "leader-relay")
+                tasks.spawn(self.leadership.check_link(), "leader-link")
                 tasks.spawn(self._lead_when_elected(), "leadership")
                 tasks.spawn(self._refresh_connections(), "manager-connections")
                 tasks.spawn(self.address.run(), "manager-address")

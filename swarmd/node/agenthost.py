@@ -77,8 +77,9 @@ class AgentHost:
     async def connect(self) -> RpcClient:
         """Connect to the manager for the next session. Raises `NoRemotes`, `Unavailable`."""
         self._report(RoleEvent.DIALLED)
-        own = client_of(self._manager())
-        remote = self.picker.pick(own_serves=own is not None)
+        manager = self._manager()
+        own, lost_leader = client_of(manager), manager.leadership.lost_leader() if manager else ""
+        remote = self.picker.pick(own_serves=own is not None, lost_leader=lost_leader)
         if remote is None:
             assert own is not None
             return own

@@ -19,13 +19,20 @@ class ManagerPicker:
         """The manager of the newest session or attempt; None for this node's own."""
         self.in_session = False
 
-    def pick(self, *, own_serves: bool) -> Remote | None:
-        """Return the manager for the next session; None for this node's own. Raises `NoRemotes`."""
-        others = any(remote.node_id != self._node_id for remote in self._remotes.all())
+    def pick(self, *, own_serves: bool, lost_leader: str = "") -> Remote | None:
+        """Return the manager for the next session; None for this node's own. Raises `NoRemotes`.
+
+        `lost_leader` is an address that this node cannot reach. It is avoided if there is a choice.
+        """
+        others = [remote for remote in self._remotes.all() if remote.node_id != self._node_id]
         if own_serves and not (self._avoid_own and others):
             self.picked = None
         else:
-            self.picked = self._remotes.select(self._entropy, exclude=(self._node_id,))
+            has_choice = any(remote.addr != lost_leader for remote in others)
+            exclude = (
+                (self._node_id, lost_leader) if lost_leader and has_choice else (self._node_id,)
+            )
+            self.picked = self._remotes.select(self._entropy, exclude=exclude)
         return self.picked
 
     def prefer_own(self) -> None:

@@ -131,13 +131,13 @@ class Handlers:
         if method.client_streaming:
             with self.streams.ending(method, peer):
                 async with aclosing(self._requests(method, call, peer)) as request:
-                    if self._needs_proxy(method, call):
+                    if self._needs_proxy(method):
                         response = await proxy.client_stream(method, request, origin, local)
                     else:
                         response = await local()
             return bytes(response.SerializeToString())
         request = await self._decode(method, peer, await call.read())
-        needs_proxy = self._needs_proxy(method, call)
+        needs_proxy = self._needs_proxy(method)
         if method.server_streaming:
             stream = proxy.server_stream(method, request, origin, local) if needs_proxy else local()
             with self.streams.ending(method, peer):
@@ -154,16 +154,9 @@ class Handlers:
             response = await local()
         return bytes(response.SerializeToString())
 
-    def _needs_proxy(self, method: Method, call: ServerCall) -> bool:
-        """True if the call is for the leader, and this manager is not sure to be it.
-
-        A control call with `redirect` comes from a manager that takes this one for the leader. It
-        is refused here, so that its sender looks for the new leader.
-        """
-        is_for_leader = method.proxied or (
-            method.proxied_in_process and all(key != identity.REDIRECT for key, _ in call.metadata)
-        )
-        return is_for_leader and not self._proxy.responds_at_once(method)
+    def _needs_proxy(self, method: Method) -> bool:
+        """True if the call is for the leader, and this manager is not sure to be it."""
+        return method.proxied and not self._proxy.responds_at_once(method)
 
     def _admit(self, method: Method, call: ServerCall) -> Peer:
         """Check identity and role, and return the caller. Raises `PermissionDenied`.
@@ -171,7 +164,7 @@ class Handlers:
         A call may name another node as its original caller only if managers forward calls of this
         method. For all other methods that claim is ignored.
         """
-        claims = call.metadata if method.proxied or method.proxied_in_process else ()
+        claims = call.metadata if method.proxied else ()
         peer = authorize(
             method,
             call.subject,

@@ -4,10 +4,6 @@ A follower repeats the call on its own connection to the leader and adds the cal
 metadata. For callers without a certificate these fields are empty, but present: otherwise the
 leader would take the follower itself for the caller.
 
-A manager that cannot reach the leader sends its own calls to a relay: a follower that forwards them
-like those of any client (decision 0075). Calls of other nodes never go to a relay. They are refused
-at once, so that these nodes try another manager.
-
 See docs/reference/protocol.md#forwarding-to-the-leader.
 """
 
@@ -47,6 +43,7 @@ NEW_LEADER_FIRST_SECONDS = 0.05
 IS_CLOSING = "is closing"
 # The error of a manager that is asked for the cluster's state but does not lead (any more).
 DEPOSED = "the leader has changed: transport is closing"
+_SESSION = "Dispatcher/Session"
 _OWN = frozenset(
     (
         identity.FORWARDED,
@@ -96,17 +93,6 @@ class Origin(Struct, frozen=True):
         return out + [(identity.FORWARDED_ROLE, role) for role in subject.roles]
 
 
-class _Hop(Struct, frozen=True):
-    """The connection on which a call is sent on: to the leader, or to a relay."""
-
-    client: RpcClient
-    to_relay: bool = False
-
-    def metadata(self, origin: Origin) -> Metadata:
-        """Return the metadata to send. A relay gets no `redirect`, since it must forward."""
-        return origin.metadata if self.to_relay else origin.onward()
-
-
 class LeaderProxy:
     """Handles calls if this manager leads; otherwise forwards them to the leader.
 
@@ -146,8 +132,8 @@ class LeaderProxy:
         cannot be repeated.
         """
         try:
-            hop = await self._responder(method, origin)
-            return await self._once(method, request, origin, local, hop)
+            leader = await self._responder(method)
+            return await self._once(method, request, origin, local, leader)
         except SwarmError as error:
             if (
                 not isinstance(error, Disconnected | ClosedLocally)
@@ -173,17 +159,17 @@ class LeaderProxy:
         request: Message,
         origin: Origin,
         local: Callable[[], Awaitable[Any]],
-        hop: _Hop | None,
+        leader: RpcClient | None,
     ) -> Any:
-        """Make one attempt at a call: with `local` if `hop` is None, else through `hop`.
+        """Make one attempt at a call: with `local` if `leader` is None, else through `leader`.
 
         Raises `Unavailable` if the manager that was asked does not lead any more.
         """
-        if hop is None:
+        if leader is None:
             await self.be_certain(method)
             return await local()
-        return await hop.client.unary(
-            method.short, request, timeout=origin.remaining(), metadata=hop.metadata(origin)
+        return await leader.unary(
+            method.short, request, timeout=origin.remaining(), metadata=origin.onward()
         )
 
     async def server_stream(
@@ -197,12 +183,14 @@ class LeaderProxy:
 
         If the stream breaks, the caller must repeat the call.
         """
-        hop = await self._leader(origin)
-        if hop is None:
+        if method.short == _SESSION and self._leadership and self._leadership.lost_leader():
+            raise NotLeader(NO_LEADER)  # at once, so that the agent tries another manager in time
+        leader = await self._leader()
+        if leader is None:
             stream = local()
         else:
-            stream = hop.client.server_stream(
-                method.short, request, timeout=origin.remaining(), metadata=hop.metadata(origin)
+            stream = leader.server_stream(
+                method.short, request, timeout=origin.remaining(), metadata=origin.onward()
             )
         async with aclosing(as_generator(stream)) as responses:
             async for response in responses:
@@ -219,15 +207,15 @@ class LeaderProxy:
 
         If the stream breaks, the caller must repeat the call.
         """
-        hop = await self._leader(origin)
-        if hop is None:
+        leader = await self._leader()
+        if leader is None:
             return await local()
-        return await hop.client.client_stream(
-            method.short, requests, timeout=origin.remaining(), metadata=hop.metadata(origin)
+        return await leader.client_stream(
+            method.short, requests, timeout=origin.remaining(), metadata=origin.onward()
         )
 
-    async def _leader(self, origin: Origin) -> _Hop | None:
-        """Return the connection to the leader or to a relay; None if this manager leads.
+    async def _leader(self) -> RpcClient | None:
+        """Return the connection to the leader; None if this manager leads.
 
         Waits while there is a leader whose connection is not up yet.
         """
@@ -235,12 +223,8 @@ class LeaderProxy:
         while True:
             if leadership is None or leadership.is_leader():
                 return None
-            if (relay := leadership.relay()) is not None:
-                if not origin.own:
-                    raise NotLeader(NO_LEADER)
-                return _Hop(relay, to_relay=True)
             try:
-                return _Hop(await leadership.leader_client())
+                return await leadership.leader_client()
             except Unavailable:
                 await asyncio.sleep(CONNECTION_POLL_SECONDS)
             except SwarmError:
@@ -248,19 +232,19 @@ class LeaderProxy:
                     return None
                 raise
 
-    async def _responder(self, method: Method, origin: Origin) -> _Hop | None:
+    async def _responder(self, method: Method) -> RpcClient | None:
         """Return the connection to the manager that answers a call; None if this manager does.
 
         Some methods are answered here while there is no leader.
         """
         try:
-            return await self._leader(origin)
+            return await self._leader()
         except SwarmError as error:
             if not method.without_leader or error.message != NO_LEADER:
                 raise
             return None
 
-    async def _next_leader(self, origin: Origin) -> _Hop | None:
+    async def _next_leader(self, origin: Origin) -> RpcClient | None:
         """After a broken connection, wait for a leader that is ready, and return its connection.
 
         Returns None if this manager has become the leader.
@@ -271,15 +255,15 @@ class LeaderProxy:
             if self._leadership is not None:
                 await self._leadership.wait_for_change(pause)
             pause = min(2 * pause, NEW_LEADER_POLL_SECONDS)
-            hop = await self._leader(origin)
-            if hop is None:
+            leader = await self._leader()
+            if leader is None:
                 return None
             try:
-                response = await hop.client.unary("Health/Check", check, timeout=origin.remaining())
+                response = await leader.unary("Health/Check", check, timeout=origin.remaining())
             except SwarmError:
                 continue
             if response.status == api.HealthCheckResponse.ServingStatus.SERVING:
-                return hop
+                return leader
 
 
 def told(metadata: Iterable[tuple[str, Any]]) -> list[tuple[str, str]]:

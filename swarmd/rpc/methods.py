@@ -59,7 +59,7 @@ class Method(Struct, frozen=True):
     proxied: bool
     """True when calls on port 2377 are forwarded to the leader, also by stock managers."""
     proxied_in_process: bool
-    """True when this manager's own calls are forwarded to the leader, and those that it relays."""
+    """True when this manager's own calls are forwarded to the leader."""
     in_process: bool
     """True when this manager can call the method itself, without the port."""
     without_leader: bool

@@ -151,8 +151,8 @@ class Leadership(Protocol):
         """Wait until the leader has changed, but at most for `seconds`."""
         ...
 
-    def relay(self) -> RpcClient | None:
-        """Return the connection to a manager that reaches the leader, while this one does not."""
+    def lost_leader(self) -> str:
+        """Return the last leader's address while neither it nor a new one is reachable; else ""."""
         ...
 
     async def leader_client(self) -> RpcClient:

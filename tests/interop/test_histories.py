@@ -104,23 +104,3 @@ def test_a_leader_that_is_cut_off_neither_writes_nor_shows_what_is_old(
     relabel(old, path, "healed")
     assert {rest(at, "GET", path)["Spec"]["Labels"]["v"] for at in nodes} == {"healed"}
     assert all(len(ids) == 1 for ids in elections(nodes).values()), "two leaders in one term"
-
-
-def test_a_manager_cut_off_from_the_leader_reads_and_writes(nodes: Sequence[Node]) -> None:
-    leader, cut_off, _ = ranked(nodes)
-    spec = {"Name": "relayed", "Labels": {"v": "before the cut"}, "Data": "eA=="}
-    path = f"/configs/{rest(leader, 'POST', '/configs/create', spec)['ID']}"
-    asking = Asking(cut_off, path)
-    host_of(leader).deafen(cut_off.ip)
-    host_of(cut_off).deafen(leader.ip)
-    try:
-        relabel(leader, path, "after the cut")
-        asking.start()
-        wait_until("it gets a response", lambda: asking.seen, 60)
-        assert set(asking.seen) == {"after the cut"}
-        relabel(cut_off, path, "new")
-        assert {rest(at, "GET", path)["Spec"]["Labels"]["v"] for at in nodes} == {"new"}
-    finally:
-        host_of(leader).listen_again(cut_off.ip)
-        host_of(cut_off).listen_again(leader.ip)
-        asking.end()

@@ -194,6 +194,7 @@ def test_no_node_is_down_when_its_manager_is_cut_off_from_the_leader(
         await asyncio.sleep(20)
         assert not [line for line in scenario.world.lines if "heartbeat failure" in line]
         assert scenario.network.at(d.membership.host.picker.picked.addr) is not c
+        assert [line for line in scenario.world.lines if "on another manager meanwhile" in line]
 
     if timing == "stock":
         monkeypatch.setattr("swarmd.manager.raft.node.timers.RaftTimers.mark", nothing)
@@ -251,7 +252,7 @@ def test_rare_heartbeats_of_a_stock_leader_are_no_cut(monkeypatch, heartbeat_tic
 
     async def cut(scenario):
         await asyncio.sleep(90)
-        assert not [line for line in scenario.world.lines if "commands go through" in line]
+        assert not [line for line in scenario.world.lines if "on another manager meanwhile" in line]
 
     monkeypatch.setattr("swarmd.manager.raft.node.timers.RaftTimers.mark", nothing)
     monkeypatch.setattr("swarmd.manager.raft.node.timers.EAGER_TICKS", 0)

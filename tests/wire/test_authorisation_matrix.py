@@ -77,7 +77,7 @@ def rules() -> list[Rule]:
         Rule(
             f"{row['service'].rpartition('.')[2]}/{row['method']}",
             () if row["roles"] == "insecure" else tuple(row["roles"].split(",")),
-            "proxied" in (row["on_2377"], row["on_control_socket"]),
+            row["on_2377"] == "proxied",
         )
         for row in csv.DictReader(lines, delimiter="\t")
     ]

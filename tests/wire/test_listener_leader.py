@@ -48,7 +48,7 @@ class Follower:
 
     def __init__(self, client: RpcClient | None = None) -> None:
         self.client = client
-        self.through: RpcClient | None = None
+        self.lost = ""
         self.leads = False
         self.asked = 0
         self.error: list[SwarmError] = []
@@ -74,8 +74,8 @@ class Follower:
         self.waited.append(seconds)
         await asyncio.sleep(0.001)
 
-    def relay(self) -> RpcClient | None:
-        return self.through
+    def lost_leader(self) -> str:
+        return self.lost
 
     async def leader_client(self) -> RpcClient:
         self.asked += 1
@@ -120,7 +120,7 @@ async def cluster(overrides: dict[str, Any] | None = None) -> AsyncIterator[Pair
         yield pair
 
 
-PROXIED = [m for m in methods.table().values() if m.proxied or m.proxied_in_process]
+PROXIED = [m for m in methods.table().values() if m.proxied]
 LOCAL = [m for m in methods.table().values() if m not in PROXIED]
 
 
@@ -130,9 +130,10 @@ async def test_each_service_is_handled_where_the_tables_say() -> None:
         dialled(at.follower, at.root.issue("m3", "swarm-manager")) as client,
     ):
         for method in methods.table().values():
-            await call(client, method.short, timeout=5)
+            if not method.reads:  # a follower refuses these, see below
+                await call(client, method.short, timeout=5)
         assert [seen.method for seen in at.at_leader] == [m.short for m in PROXIED]
-        assert [seen.method for seen in at.at_follower] == [m.short for m in LOCAL]
+        assert [seen.method for seen in at.at_follower] == [m.short for m in LOCAL if not m.reads]
         for seen in at.at_leader:
             assert seen.peer == Peer(
                 "m3", ORGANIZATION, ("swarm-manager",), seen.peer.remote_addr, "m2"
@@ -405,29 +406,15 @@ async def test_a_follower_that_is_taken_for_the_leader_refuses_reads() -> None:
         for method in methods.table().values():
             if method.reads:
                 with pytest.raises(Unavailable, match="transport is closing"):
-                    await call(to, method.short, timeout=5, metadata=[("redirect", "@")])
+                    await call(to, method.short, timeout=5)
         assert at.at_leader == at.at_follower == []
 
 
-async def test_own_calls_reach_the_leader_through_a_relay_once_and_in_their_own_name() -> None:
-    commands = [m.short for m in methods.table().values() if m.proxied_in_process]
-    async with cluster() as at, dialled(at.follower, at.root.issue("m3", "swarm-manager")) as to:
-        cut_off = Follower()
-        cut_off.through = to
-        own = InProcess(dummy_services(at.at_follower), Peer("m3", local=True), cut_off)
-        for command in commands:
-            await call(own, command, timeout=5)
-        arrived = [(one.method, one.peer.node_id, one.peer.forwarded_by) for one in at.at_leader]
-        assert arrived == [(command, "m3", "m2") for command in commands]
-        assert at.at_follower == []
-
-
-async def test_calls_of_other_nodes_never_go_to_a_relay() -> None:
-    """They would get this manager's rights, and could circle between two relays."""
-    async with cluster() as at, dialled(at.follower, at.root.issue("m3", "swarm-manager")) as to:
-        at.leadership.through = at.to_leader
+async def test_a_follower_that_has_lost_the_leader_refuses_sessions() -> None:
+    async with cluster() as at, dialled(at.follower, at.root.issue("w1")) as to:
+        at.leadership.lost = "10.0.0.1:2377"
         with pytest.raises(SwarmError, match=NO_LEADER):
-            await call(to, "Control/UpdateNode", timeout=5)
+            await call(to, "Dispatcher/Session", timeout=5)
         assert not at.leadership.asked, "the caller must not wait for a connection to the leader"
         assert at.at_leader == at.at_follower == []
 

@@ -2,9 +2,8 @@
 
 `Raft` is ready once this manager accepts Raft messages. The empty name stands for the server
 itself, which is ready if it responds. A manager that knows the name `swarmd.join-token` accepts
-join tokens with limits; stock managers refuse them. One that knows `swarmd.relay` forwards control
-calls; with `swarmd.rebalance` it moves tasks for drains and rebalances, and with `swarmd.schedule`
-it starts the runs of jobs.
+join tokens with limits; stock managers refuse them. One that knows `swarmd.rebalance` moves tasks
+for drains and rebalances, and one that knows `swarmd.schedule` starts the runs of jobs.
 
 See docs/reference/protocol.md#members.
 """

@@ -100,6 +100,7 @@ class FakeManager:
     def __init__(self, fail: Callable[[], None]) -> None:
         self.raft, self.store, self.client = FakeRaft(), Store(), OWN
         self.address = SimpleNamespace(known="", settled=False)
+        self.leadership = SimpleNamespace(lost_leader=lambda: "")
         self.ready = asyncio.Event()
         self._fail = fail
 
