@@ -36,7 +36,8 @@ NODE_REMOVED = (
 CERTIFICATE_EARLY = (
     "The certificate of this node begins in the future, and other nodes refuse it until then: a "
     "clock was ahead, or this one is behind. Correct this host's clock, or leave the swarm and "
-    "join again."
+    "join again. If this leaves no manager with a quorum, do not leave on all of them: run "
+    "`swarmctl init --force-new-cluster` on one, and let the other nodes join that."
 )
 JOIN_TIMEOUT = (
     "Timeout was reached before node joined. The attempt to join the swarm will continue in "

@@ -15,7 +15,6 @@ from swarmd.cluster.ca.certificates import Identity
 from swarmd.node.dependencies import NodeDeps
 from swarmd.node.identity import IdentityClient, IssuedCertificate, Request
 from swarmd.node.keystore import KeyStore
-from swarmd.node.previouscert import PreviousCertificate
 from swarmd.node.renewer import RenewalResult, Renewer
 from swarmd.node.statedir import StateDir, StateError
 from swarmd.rpc.tls import Credentials
@@ -52,16 +51,11 @@ class NodeCertificate:
         self.root_pem = keys.trusted_roots()
         self.demoted_early = False
         """The last certificate was a worker's, and was turned down: it came before the removal."""
-        self._newest, self._previous = keys.identity(), PreviousCertificate(state)
+        self.identity = keys.identity()
         self._issued: IssuedCertificate | None = None
         self._renewer = Renewer(
             lambda: self.identity, self._request, self._adopt, deps.clock, deps.entropy
         )
-
-    @property
-    def identity(self) -> Identity:
-        """The newest certificate. While that is not valid yet, the previous one."""
-        return self._previous.valid(self._newest, self._clock.now())
 
     @property
     def early(self) -> bool:
@@ -134,14 +128,9 @@ class NodeCertificate:
         if issued.root_pem != self.root_pem:
             self._state.save_root(issued.root_pem)
         # A worker's unlock key is empty, so that a demoted manager can open its key file.
-        old = self._keys.identity()
         self._keys.write(issued.identity.pair, issued.kek)
-        if self._keys.file().kek.key:
-            self._previous.drop()
-        else:
-            self._previous.keep(old, issued.identity)
 
     def _adopt(self, result: RenewalResult) -> None:
         if result.identity is not None and self._issued is not None:
-            self.root_pem, self._newest = self._issued.root_pem, result.identity
+            self.root_pem, self.identity = self._issued.root_pem, result.identity
             self._on_renewed()

@@ -3,7 +3,6 @@
     certificates/swarm-root-ca.crt   0644   trusted roots
     certificates/swarm-node.crt      0644   certificate chain of this node
     certificates/swarm-node.key      0600   its key; the headers hold the raft keys
-    certificates/swarm-former.pem    0600   previous certificate and key, see `former`; not stock
     state.json                       0600   known managers
     docker-state.json                0600   settings this node was started with
     raft/, worker/, audit/                  used by other packages

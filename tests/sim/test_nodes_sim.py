@@ -245,6 +245,29 @@ def only_when_asked(self, applied, config, due=Snapshotter.due):
     return due(self, applied, api.RaftConfig())
 
 
+@pytest.mark.parametrize("managers", [1, 3])
+def test_a_manager_recovers_from_a_certificate_that_begins_in_the_future(managers):
+    """The only manager renews it by itself. One of several does so in a forced cluster."""
+
+    async def correct_the_clock(scenario):
+        a = scenario.world.hosts[0]
+        scenario.age()
+        await scenario.check()
+        scenario.world.clock.start -= 80 * 86_400
+        assert a.membership.certificate.early
+        for host in scenario.world.hosts:
+            host.process.kill()
+        a.start()
+        await asyncio.sleep(5)
+        if managers > 1:
+            assert a.membership.certificate.early
+            assert await a.process.spawn(scenario.operator.force(a))
+        await asyncio.sleep(90)
+        assert not a.membership.certificate.early
+
+    run_seed(5, [correct_the_clock], managers=managers)
+
+
 @pytest.mark.parametrize("heartbeat_ticks", [40, 50])
 def test_rare_heartbeats_of_a_stock_leader_are_no_cut(monkeypatch, heartbeat_ticks):
     async def idle(*arguments):
