@@ -42,7 +42,8 @@ from swarmd.node.autolock import unlock_key_of
 from swarmd.node.network import NodeNetwork
 from swarmd.node.options import JoinOptions, NodeOptions
 from swarmd.node.statedir import NodeSettings, StateError
-from swarmd.node.swarm import CannotStart, JoinInProgress, LocalNodeState, SwarmNode, WrongNodeState
+from swarmd.node.swarm import CannotStart, JoinInProgress, SwarmNode, WrongNodeState
+from swarmd.node.swarmstate import LocalNodeState
 from swarmd.rpc import address
 from swarmd.rpc.peer import RpcClient
 from swarmd.worker.agent import LocalEngine

@@ -35,7 +35,8 @@ from swarmd.daemon.objectmetrics import (
 )
 from swarmd.gossip.metrics import GossipMetrics
 from swarmd.manager.manager import Manager
-from swarmd.node.swarm import LocalNodeState, SwarmNode
+from swarmd.node.swarm import SwarmNode
+from swarmd.node.swarmstate import LocalNodeState
 
 NETWORK_SERVICE_TIMEOUT_SECONDS = 2.0
 _NUMBER = re.compile(r"\b[0-9]+ nodes?\b|\b[0-9]+\b")

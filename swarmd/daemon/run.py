@@ -47,7 +47,8 @@ from swarmd.node.dependencies import NodeDeps
 from swarmd.node.netservice import ServiceProcess
 from swarmd.node.network import SUBJECT, TURNED_OFF, NodeNetwork
 from swarmd.node.statedir import StateDir
-from swarmd.node.swarm import LocalNodeState, SwarmNode
+from swarmd.node.swarm import SwarmNode
+from swarmd.node.swarmstate import LocalNodeState
 from swarmd.rpc.client import dial
 from swarmd.worker.agent.describe import host_description
 from swarmd.worker.executor import EngineConnector, EngineExecutor, MemoryFiles

@@ -1,15 +1,12 @@
-"""State machine of this node: inactive, pending, active, locked, error.
+"""This machine as a node: runs the operator's commands, and carries out the table in `swarmstate`.
 
 `init`, `join`, `leave` and `unlock` are commands of an operator; the REST API calls them. At most
 one membership exists at a time, in a child task of `run`.
-
-Code that only members of a swarm need is imported inside functions, for a faster start.
 """
 
 from __future__ import annotations
 
 import asyncio
-import enum
 import errno
 import logging
 from collections.abc import Callable, Coroutine, Sequence
@@ -17,7 +14,6 @@ from functools import partial
 from socket import gethostname
 from typing import Any, TypeVar
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from swarmd import api
@@ -42,6 +38,15 @@ from swarmd.node.options import JoinOptions, NodeOptions
 from swarmd.node.recovery import look_out
 from swarmd.node.remotes import Remotes
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
+from swarmd.node.swarmstate import (
+    JOINS,
+    LOCAL_STATES,
+    STARTS_ALONE,
+    LocalNodeState,
+    SwarmEvent,
+    SwarmState,
+    step,
+)
 from swarmd.worker.executor import Executor, NoExecutor, remove_abandoned
 
 log = logging.getLogger(__name__)
@@ -58,16 +63,6 @@ NO_MANAGER = "no manager runs on this node now; its state and reason are in info
 WRONG_KEY = "swarm could not be unlocked: invalid key provided"
 
 
-class LocalNodeState(enum.Enum):
-    """The state of this node, with the names that the API's /info uses."""
-
-    INACTIVE = "inactive"
-    PENDING = "pending"
-    ACTIVE = "active"
-    ERROR = "error"
-    LOCKED = "locked"
-
-
 class WrongNodeState(FailedPrecondition):
     """This node refuses a command because of its current state."""
 
@@ -80,24 +75,6 @@ class JoinInProgress(SwarmError):
     """The join took too long to wait for; it continues in the background."""
 
 
-class Start(Struct, frozen=True):
-    """How to start this node in a cluster; for a new cluster also its first objects.
-
-    `fresh`: an operator waits for the result, so the first failure ends the attempt. `alone`:
-    continue without the other managers.
-    """
-
-    settings: NodeSettings
-    cluster: ClusterStart | None = None
-    fresh: bool = False
-    alone: bool = False
-
-    @property
-    def joins(self) -> bool:
-        """True for a node that joins a cluster because an operator has told it to."""
-        return self.fresh and self.cluster is None and not self.alone
-
-
 class SwarmNode:
     """This machine as a node. Start `run` first; commands are possible once its `ready` is set."""
 
@@ -108,16 +85,16 @@ class SwarmNode:
 
         It raises `SwarmError` if the options cannot be used; the settings then stay as they are.
         """
-        self._state = state
+        self._files = state
         self._deps = deps
         self.network = deps.network
         self._readdress = readdress
         self._executor = SerialExecutor("node-state")
         self._tasks: Tasks | None = None
-        self._life: asyncio.Task[Any] | None = None
+        self._membership_task: asyncio.Task[Any] | None = None  # or that of a join before it
         # Only one command runs at a time. Each has a time limit, so this lock is always released.
         self._command = asyncio.Lock()
-        self.local_state = LocalNodeState.INACTIVE
+        self._state = SwarmState.INACTIVE
         self.error = ""
         self.warning = ""
         """Why the address options had no effect at the start.
@@ -130,6 +107,11 @@ class SwarmNode:
         self.settings = NodeSettings()
         self._keys: KeyStore | None = None  # open while a membership runs
 
+    @property
+    def local_state(self) -> LocalNodeState:
+        """The state that `docker info` shows."""
+        return LOCAL_STATES[self._state]
+
     async def run(self, ready: asyncio.Event) -> None:
         """Continue from the state on disk, set `ready`, then accept commands until cancelled.
 
@@ -141,8 +123,14 @@ class SwarmNode:
             async with Tasks() as self._tasks:
                 if self._deps.executor is not None:
                     self._spawn(self._remove_abandoned(self._deps.executor()), "abandoned-tasks")
-                await self._resume()
-                if self.local_state is LocalNodeState.INACTIVE:  # a leave may have been interrupted
+                try:
+                    await self._resume()
+                except SwarmError as error:
+                    # The REST API must start, so that the operator can see the error or leave.
+                    self.error = str(error)
+                    self._handle(SwarmEvent.FAILURE)
+                    log.error("the state of this node cannot be used: %s", error)
+                if self._state is SwarmState.INACTIVE:  # a leave may have been interrupted
                     await self._leave_networks()
                 ready.set()
                 await asyncio.Event().wait()
@@ -151,44 +139,42 @@ class SwarmNode:
             self._executor.close()
 
     async def _resume(self) -> None:
-        try:
-            await self._take_up()
-        except SwarmError as error:
-            # The REST API must start all the same, so that the operator can look at the state or
-            # leave.
-            self.local_state, self.error = LocalNodeState.ERROR, str(error)
-            log.error("the state of this node cannot be used: %s", error)
-
-    async def _take_up(self) -> None:
         """After a restart, continue in the role that the files on disk show.
 
         An init or join that was interrupted is undone.
         """
-        settings = await self._blocking(self._state.settings)
+        settings = await self._blocking(self._files.settings)
         if settings is None:
-            if self._state.has_identity():
-                raise StateError(f"{self._state.settings_path} is missing")
+            if self._files.has_identity():
+                raise StateError(f"{self._files.settings_path} is missing")
             return
         if settings.init_in_progress or (
-            settings.join_in_progress and not self._state.has_identity()
+            settings.join_in_progress and not self._files.has_identity()
         ):
             log.warning("the init or join of a swarm was interrupted: its state is removed")
-            await self._blocking(self._state.forget)
+            await self._blocking(self._files.forget)
             return
         self.settings = replace(self._by_options(settings), join_in_progress=False)
         if self.settings != settings and not self.is_manager:
             # A manager writes these settings when the other managers know its new address.
-            await self._blocking(partial(self._state.save_settings, self.settings))
+            await self._blocking(partial(self._files.save_settings, self.settings))
         if await self._blocking(self._new_keys().is_locked):
-            self.local_state = LocalNodeState.LOCKED
-        else:
-            keys = await self._open_keys(b"")
-            has_log = self.is_manager  # without one, a manager has to join the others first
-            settled = self._begin(keys, Start(self.settings))
-            if await self._is_sole_manager(keys):
-                await self._served_first(settled, registered=True)
-            elif keys.identity().is_manager and has_log:
-                await self._served_first(settled, registered=False)
+            self._handle(SwarmEvent.KEY_LOCKED)
+            return
+        keys = await self._open_keys(b"")
+        has_log = self.is_manager  # without one, a manager has to join the others first
+        self._handle(SwarmEvent.START)
+        settled = self._start_membership(keys)
+        is_sole_manager = await self._is_sole_manager(keys)
+        if not (is_sole_manager or (keys.identity().is_manager and has_log)):
+            return
+        try:  # this manager serves without any other, so the REST API can wait for it
+            async with asyncio.timeout(READY_SECONDS_MAX):
+                await settled.wait()
+                if is_sole_manager:
+                    await self._registered()
+        except TimeoutError:
+            log.warning("this manager does not serve yet after %.0f s", READY_SECONDS_MAX)
 
     def _by_options(self, settings: NodeSettings) -> NodeSettings:
         try:
@@ -200,28 +186,15 @@ class SwarmNode:
 
     async def _is_sole_manager(self, keys: KeyStore) -> bool:
         own = keys.identity()
-        remotes = await self._blocking(self._state.remotes)
+        remotes = await self._blocking(self._files.remotes)
         return own.is_manager and all(remote.node_id == own.node_id for remote in remotes)
-
-    async def _served_first(self, settled: asyncio.Event, *, registered: bool) -> None:
-        """Wait, for a limited time, until this manager serves, which needs no other manager.
-
-        `registered`: also until it leads and its own node is registered.
-        """
-        try:
-            async with asyncio.timeout(READY_SECONDS_MAX):
-                await settled.wait()
-                if registered:
-                    await self._registered()
-        except TimeoutError:
-            log.warning("this manager does not serve yet after %.0f s", READY_SECONDS_MAX)
 
     @property
     def is_manager(self) -> bool:
         """Whether this node is a manager: by its certificate or, if it cannot run, by its log."""
         if self.membership is not None:
             return self.membership.identity.is_manager
-        return RaftDisk.exists(self._state.raft)
+        return RaftDisk.exists(self._files.raft)
 
     # Commands
 
@@ -231,8 +204,9 @@ class SwarmNode:
         If that fails, everything that was created is removed again.
         """
         async with self._command:
-            self._demand(LocalNodeState.INACTIVE)
-            self.settings, self.local_state = settings, LocalNodeState.PENDING
+            self._require_state(LocalNodeState.INACTIVE)
+            self.settings = settings
+            self._handle(SwarmEvent.INIT)
             try:
                 return await self._found(options)
             except BaseException as error:
@@ -245,16 +219,16 @@ class SwarmNode:
         # start then deletes the state.
         await self._change_settings(replace(settings, join_in_progress=True))
         start = await self._blocking(
-            partial(found, self._state, keys, options, self._deps.clock, self._deps.entropy)
+            partial(found, self._files, keys, options, self._deps.clock, self._deps.entropy)
         )
-        await self._settled(self._begin(keys, Start(self.settings, start, fresh=True)))
+        await self._settled(self._start_membership(keys, start))
         await self._registered()
         await self._change_settings(settings)
         return start.node_id
 
     async def _registered(self) -> None:
         membership = self.membership
-        if self.local_state is LocalNodeState.ACTIVE and membership is not None:
+        if self._state is SwarmState.ACTIVE and membership is not None:
             async with asyncio.timeout(READY_SECONDS_MAX):
                 await membership.host.registered.wait()
 
@@ -265,29 +239,29 @@ class SwarmNode:
         fails, the node continues as before. Raises `WrongNodeState` if this node is not a manager.
         """
         async with self._command:
-            if not self.is_manager or self.local_state is LocalNodeState.LOCKED:
+            if not self.is_manager or self._state is SwarmState.LOCKED:
                 raise WrongNodeState("this node is not a manager")
             keys = self._keys or await self._open_keys(b"")
-            before, remotes = self.settings, await self._blocking(self._state.remotes)
+            before, remotes = self.settings, await self._blocking(self._files.remotes)
             try:
-                await self._begin_again(keys, Start(settings, alone=True), ())
+                settled = await self._restart(SwarmEvent.FORCE_NEW_CLUSTER, keys, settings, ())
+                await self._settled(settled)
             except SwarmError:
-                await self._begin_again(keys, Start(before), remotes, wait=False)
+                await self._restart(SwarmEvent.START, keys, before, remotes)
                 raise
             self.warning = ""
             await self._registered()
             return keys.identity().node_id
 
-    async def _begin_again(
-        self, keys: KeyStore, start: Start, remotes: Sequence[Remote], *, wait: bool = True
-    ) -> None:
-        await self._end_life()
-        self.settings = start.settings
-        await self._blocking(partial(self._state.save_settings, start.settings))
-        await self._blocking(partial(self._state.save_remotes, remotes))
-        settled = self._begin(keys, start)
-        if wait:
-            await self._settled(settled)
+    async def _restart(
+        self, event: SwarmEvent, keys: KeyStore, settings: NodeSettings, remotes: Sequence[Remote]
+    ) -> asyncio.Event:
+        await self._stop_membership()
+        self.settings = settings
+        await self._blocking(partial(self._files.save_settings, settings))
+        await self._blocking(partial(self._files.save_remotes, remotes))
+        self._handle(event)
+        return self._start_membership(keys)
 
     async def backup(self) -> bytes:
         """Return a backup of this manager's current state.
@@ -295,7 +269,7 @@ class SwarmNode:
         Raises `Unavailable` when none runs here.
         """
         manager, keys = self._own_manager()
-        source = Source(self._state, keys, self.settings, self._deps.hostname or gethostname())
+        source = Source(self._files, keys, self.settings, self._deps.hostname or gethostname())
         try:
             taken = manager.raft.checkpoint()
         except NodeStopped as error:
@@ -309,14 +283,14 @@ class SwarmNode:
         Raises `InvalidArgument` if the backup is incomplete; then nothing was changed.
         """
         async with self._command:
-            self._demand(LocalNodeState.INACTIVE)
+            self._require_state(LocalNodeState.INACTIVE)
             found = await self._blocking(partial(read, data, self._deps.clock))
-            self.settings, self.local_state = settings, LocalNodeState.PENDING
+            self.settings = settings
+            self._handle(SwarmEvent.RESTORE)
             try:
-                work = partial(put_back, self._state, found, settings, self._deps.entropy)
+                work = partial(put_back, self._files, found, settings, self._deps.entropy)
                 keys, self.settings = await self._blocking(work)
-                start = Start(self.settings, fresh=True, alone=True)
-                await self._settled(self._begin(keys, start))
+                await self._settled(self._start_membership(keys))
                 await self._registered()
             except BaseException as error:
                 await self._undo(error)
@@ -352,7 +326,7 @@ class SwarmNode:
         self.settings = settings
         if self.membership is not None:
             self.membership.change_settings(settings)
-        await self._blocking(partial(self._state.save_settings, settings))
+        await self._blocking(partial(self._files.save_settings, settings))
 
     async def outlook(self) -> RecoveryPreview:
         """Return what `--force-new-cluster` would do.
@@ -377,10 +351,11 @@ class SwarmNode:
         Raises `JoinInProgress` after 20 seconds.
         """
         async with self._command:
-            self._demand(LocalNodeState.INACTIVE)
-            self.settings, self.local_state = options.settings, LocalNodeState.PENDING
+            self._require_state(LocalNodeState.INACTIVE)
+            self.settings = options.settings
+            self._handle(SwarmEvent.JOIN)
             task = self._spawn(self._join(options), "node-join")
-            self._life = task
+            self._membership_task = task
         done, _ = await asyncio.wait({task}, timeout=READY_SECONDS_MAX)
         if not done:
             raise JoinInProgress
@@ -394,9 +369,9 @@ class SwarmNode:
         """Do the whole join. If it fails, undo it and return the error."""
         try:
             keys = await self._certify(options)
-            await self._settled(self._begin(keys, Start(options.settings, fresh=True)))
+            await self._settled(self._start_membership(keys))
         except SwarmError as error:
-            self._life = None  # that is the current task
+            self._membership_task = None  # that is the current task
             await self._undo(error)
             return error
         return None
@@ -418,7 +393,7 @@ class SwarmNode:
             log.warning("no container engine, and a stock manager leads: joining as drained")
         granted = await client.obtain(root_pem, Request(options.token, availability))
         keys = self._new_keys()
-        write = partial(write_joined, self._state, keys, options.settings, remotes.all(), granted)
+        write = partial(write_joined, self._files, keys, options.settings, remotes.all(), granted)
         await self._blocking(write)
         return keys
 
@@ -430,10 +405,10 @@ class SwarmNode:
         async with self._command:
             await self.hand_over()
             node_id = self._keys.identity().node_id if self._keys is not None else ""
-            await self._end_life()
+            await self._stop_membership()
             executor = self._deps.executor() if self._deps.executor else NoExecutor()
             await executor.abandon(node_id)  # first, so that a crash from here on leaves nothing
-            await self._end()
+            await self._stop_and_delete()
             if await remove_abandoned(executor):
                 self._spawn(self._remove_abandoned(executor), "abandoned-tasks")
             await self._leave_networks()
@@ -460,16 +435,21 @@ class SwarmNode:
     async def unlock(self, key: bytes) -> None:
         """Start a locked node. Raises `Unauthenticated` for a wrong key."""
         async with self._command:
-            self._demand(LocalNodeState.LOCKED)
+            self._require_state(LocalNodeState.LOCKED)
             try:
                 keys = await self._open_keys(key)
             except InvalidKEK as error:
                 raise Unauthenticated(WRONG_KEY) from error
-            await self._settled(self._begin(keys, Start(self.settings)))
+            self._handle(SwarmEvent.START)
+            await self._settled(self._start_membership(keys))
 
     # The membership
 
-    def _demand(self, local_state: LocalNodeState) -> None:
+    def _handle(self, event: SwarmEvent) -> None:
+        before, self._state = self._state, step(self._state, event)
+        log.debug("%s: from %s to %s", event.name, before.name, self._state.name)
+
+    def _require_state(self, local_state: LocalNodeState) -> None:
         if self.local_state is not local_state:
             raise WrongNodeState(f"this node is {self.local_state.value}, not {local_state.value}")
 
@@ -486,18 +466,22 @@ class SwarmNode:
             raise StateError(f"the swarm's state on disk cannot be used: {error}") from error
 
     def _new_keys(self) -> KeyStore:
-        return KeyStore(self._state, self._deps.entropy)
+        return KeyStore(self._files, self._deps.entropy)
 
     async def _open_keys(self, kek: bytes) -> KeyStore:
         keys = self._new_keys()
         await self._blocking(partial(keys.open, kek))
         return keys
 
-    def _begin(self, keys: KeyStore, start: Start) -> asyncio.Event:
-        """Start to take part in a cluster; return an event that is set on success or failure."""
-        self.local_state, self._keys = LocalNodeState.PENDING, keys
-        settled = asyncio.Event()
-        self._life = self._spawn(self._live(keys, start, settled), "node-life")
+    def _start_membership(self, keys: KeyStore, start: ClusterStart | None = None) -> asyncio.Event:
+        """Start to take part in a cluster; return an event that is set on success or failure.
+
+        `start` holds the first objects of a new cluster.
+        """
+        self._keys, settled = keys, asyncio.Event()
+        self._membership_task = self._spawn(
+            self._supervise(keys, start, settled), "node-membership"
+        )
         return settled
 
     async def _settled(self, settled: asyncio.Event) -> None:
@@ -506,52 +490,46 @@ class SwarmNode:
         if self.local_state is LocalNodeState.ERROR:
             raise CannotStart(self.error)
 
-    async def _live(self, keys: KeyStore, start: Start, settled: asyncio.Event) -> None:
-        """Take part in a cluster until cancelled.
-
-        After a failure, show the state "error" and try again.
-        """
+    async def _supervise(
+        self, keys: KeyStore, start: ClusterStart | None, settled: asyncio.Event
+    ) -> None:
+        """Run one membership after another, until cancelled or until the state is `FAILED`."""
         attempt = 0
         while True:
             try:
-                await self._once(keys, start, settled)
+                await self._run_membership(keys, start, settled)
             except* (SwarmError, OSError) as group:
                 self.error = describe_failure(first_of(group), self.settings.listen_addr)
                 log.error("this node's part in the swarm ended: %s", self.error)
-            if self.local_state is LocalNodeState.ACTIVE:  # it was running well: short pauses again
+            if self._state is SwarmState.ACTIVE:  # it was running well: short pauses again
                 attempt = 0
-            self.local_state = LocalNodeState.ERROR
-            first = start.fresh and not settled.is_set()
-            # If this node has asked to join as a manager, the others may count on its vote. So it
-            # continues, and nothing is undone.
-            goes_on = first and start.joins and self._state.may_be_member()
-            if not goes_on:
+            if self._state in JOINS and self._files.may_be_member():
+                self._handle(SwarmEvent.JOIN_UNDECIDED)
+            else:
+                self._handle(SwarmEvent.FAILURE)
                 settled.set()
-                if first:
-                    return
-            start = replace(start, settings=self.settings, cluster=None, fresh=goes_on, alone=False)
+            if self._state is SwarmState.FAILED:
+                return
             await asyncio.sleep(RETRY.delay(attempt, self._deps.entropy))
-            attempt += 1
+            start, attempt = None, attempt + 1
 
-    async def _once(self, keys: KeyStore, start: Start, settled: asyncio.Event) -> None:
+    async def _run_membership(
+        self, keys: KeyStore, start: ClusterStart | None, settled: asyncio.Event
+    ) -> None:
+        alone = self._state in STARTS_ALONE
         membership = Membership(
-            self._state,
-            keys,
-            start.settings,
-            self._deps,
-            self._executor,
-            start.cluster,
-            alone=start.alone,
+            self._files, keys, self.settings, self._deps, self._executor, start, alone=alone
         )
         self.membership = membership
         ready = asyncio.Event()
         try:
             async with Tasks() as tasks:
                 tasks.spawn(membership.run(ready), "membership")
-                if start.joins:
+                if self._state in JOINS:
                     tasks.spawn(membership.host.end_if_rejected(), "join-rejection")
                 await ready.wait()
-                self.local_state, self.error = LocalNodeState.ACTIVE, ""
+                self.error = ""
+                self._handle(SwarmEvent.READY)
                 settled.set()
                 await asyncio.Event().wait()
         finally:
@@ -563,25 +541,25 @@ class SwarmNode:
         If that fails, too, log both errors.
         """
         try:
-            await self._end()
+            await self._stop_and_delete()
         except StateError as second:
             log.error("%s; its state could not be deleted: %s", error, second)
             self._reset()
         await self._leave_networks()
 
-    async def _end(self) -> None:
-        await self._end_life()
-        await self._blocking(self._state.forget)
+    async def _stop_and_delete(self) -> None:
+        await self._stop_membership()
+        await self._blocking(self._files.forget)
         self._reset()
 
-    async def _end_life(self) -> None:
-        life, self._life = self._life, None
-        if life is not None and not life.done():
-            await cancel_and_wait(life)
+    async def _stop_membership(self) -> None:
+        task, self._membership_task = self._membership_task, None
+        if task is not None and not task.done():
+            await cancel_and_wait(task)
 
     def _reset(self) -> None:
-        self.local_state, self.error, self.settings = LocalNodeState.INACTIVE, "", NodeSettings()
-        self.warning, self._keys = "", None
+        self._handle(SwarmEvent.FILES_DELETED)
+        self.error, self.warning, self.settings, self._keys = "", "", NodeSettings(), None
 
 
 def write_joined(

@@ -24,7 +24,8 @@ from swarmd.engineapi.backend import BackupSummary
 from swarmd.manager.manager import Manager
 from swarmd.node.autolock import unlock_key_of
 from swarmd.node.statedir import write_atomically
-from swarmd.node.swarm import LocalNodeState, SwarmNode
+from swarmd.node.swarm import SwarmNode
+from swarmd.node.swarmstate import LocalNodeState
 
 log = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TypeAlias
 
 from swarmd import api
-from swarmd.node.swarm import LocalNodeState
+from swarmd.node.swarmstate import LocalNodeState
 from tests.harness.nodesim.hosts import FATES, Host
 from tests.harness.nodesim.operator import Operator
 from tests.harness.nodesim.progress import BOUNDS, Progress

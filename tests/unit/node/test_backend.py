@@ -14,7 +14,7 @@ from swarmd.engineapi import HTTPError, JoinRequest, texts
 from swarmd.engineapi.context import why_no_manager
 from swarmd.engineapi.errors import status_and_message
 from swarmd.node.statedir import NodeSettings, StateError
-from swarmd.node.swarm import LocalNodeState
+from swarmd.node.swarmstate import LocalNodeState
 
 
 def node(

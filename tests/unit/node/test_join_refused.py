@@ -28,7 +28,8 @@ from swarmd.node.identity import IssuedCertificate
 from swarmd.node.keystore import KeyStore
 from swarmd.node.options import JoinOptions, NodeOptions
 from swarmd.node.statedir import NodeSettings, StateDir
-from swarmd.node.swarm import LocalNodeState, SwarmNode, write_joined
+from swarmd.node.swarm import SwarmNode, write_joined
+from swarmd.node.swarmstate import LocalNodeState
 from tests.harness.ca.ca_kit import NOW, World
 
 
@@ -74,7 +75,7 @@ async def test_a_port_in_use_is_told_of_a_join_as_of_an_init(
 
     node = SwarmNode(state, NodeDeps(SystemClock(), SeededEntropy(1), refuse, "host"))
     monkeypatch.setattr(node, "_certify", certify)
-    monkeypatch.setattr(node, "_once", once)
+    monkeypatch.setattr(node, "_run_membership", once)
     async with Tasks() as tasks:
         ready = asyncio.Event()
         running = tasks.spawn(node.run(ready), "node")
