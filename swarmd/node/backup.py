@@ -25,7 +25,7 @@ from swarmd.cluster.ca import chains, envelope, keyfile
 from swarmd.cluster.ca.certificates import KeyPair, identity
 from swarmd.cluster.ca.keyfile import KEK, KeyFile
 from swarmd.manager.raft.node import MemberFiles
-from swarmd.manager.raft.node.checkpoint import Checkpoint, Restored, decode, put_down
+from swarmd.manager.raft.node.checkpoint import Checkpoint, Restored, decode, write_log
 from swarmd.node.autolock import unlock_key_of
 from swarmd.node.bootstrap import ensure_log_key
 from swarmd.node.keystore import KeyStore
@@ -50,12 +50,12 @@ class Source(Struct, frozen=True):
     hostname: str
 
 
-def take_away(source: Source, taken: Checkpoint, clock: Clock, entropy: Entropy) -> bytes:
-    """Return a backup, not encrypted, of the Raft state `taken` and the files of `source`.
+def create_backup(source: Source, checkpoint: Checkpoint, clock: Clock, entropy: Entropy) -> bytes:
+    """Return a backup, not encrypted, of the Raft state `checkpoint` and the files of `source`.
 
     Raises `FailedPrecondition` if there is no cluster yet.
     """
-    cluster = next(iter(taken.store.clusters), None)
+    cluster = next(iter(checkpoint.store.clusters), None)
     if cluster is None:
         raise FailedPrecondition("this manager has not received the cluster's state yet")
     with_keys = source.keys.identity()
@@ -63,7 +63,7 @@ def take_away(source: Source, taken: Checkpoint, clock: Clock, entropy: Entropy)
     # The raft keys are left out, and so is the unlock key, which is also in the cluster object.
     clear = KeyFile(opened.key_pem, KEK(b"", opened.kek.version))
     files = {
-        SNAPSHOT: taken.encode(),
+        SNAPSHOT: checkpoint.encode(),
         ROOT: source.keys.trusted_roots(),
         CERT: with_keys.pair.cert_pem,
         KEY: keyfile.write(clear, entropy),
@@ -76,14 +76,14 @@ def take_away(source: Source, taken: Checkpoint, clock: Clock, entropy: Entropy)
         "ClusterID": cluster.id,
         "NodeID": with_keys.node_id,
         "Hostname": source.hostname,
-        "RaftID": f"{taken.raft_id:x}",
-        "RaftIndex": taken.index,
-        "RaftTerm": taken.term,
+        "RaftID": f"{checkpoint.raft_id:x}",
+        "RaftIndex": checkpoint.index,
+        "RaftTerm": checkpoint.term,
         "Autolock": bool(unlock_key_of(cluster).key),
         "Managers": [
-            {"NodeID": member.node_id, "Addr": member.addr} for member in taken.members.members
+            {"NodeID": member.node_id, "Addr": member.addr} for member in checkpoint.members.members
         ],
-        "Objects": {kind: len(getattr(taken.store, kind)) for kind in _KINDS},
+        "Objects": {kind: len(getattr(checkpoint.store, kind)) for kind in _KINDS},
     }
     return archive.pack(facts, files)
 
@@ -107,14 +107,16 @@ def read(data: bytes, clock: Clock) -> BackupContents:
         missing = [name for name in NAMES if name not in bundle.files]
         if missing:
             raise Damaged(f"{missing[0]} is missing")
-        return _found(bundle.manifest, bundle.files, clock)
+        return _parse_contents(bundle.manifest, bundle.files, clock)
     except ArchiveError as error:
         raise InvalidArgument(error.message) from error
     except SwarmError as error:
         raise InvalidArgument(f"the backup cannot be used: {error.message}") from error
 
 
-def _found(manifest: Mapping[str, Any], files: Mapping[str, bytes], clock: Clock) -> BackupContents:
+def _parse_contents(
+    manifest: Mapping[str, Any], files: Mapping[str, bytes], clock: Clock
+) -> BackupContents:
     restored = decode(files[SNAPSHOT])
     cluster = restored.cluster
     if cluster is None:
@@ -133,8 +135,8 @@ def _found(manifest: Mapping[str, Any], files: Mapping[str, bytes], clock: Clock
     return BackupContents(raft_id, pair, who.node_id, files[ROOT], kek, settings, restored)
 
 
-def put_back(
-    state: StateDir, found: BackupContents, settings: NodeSettings, entropy: Entropy
+def restore_backup(
+    state: StateDir, contents: BackupContents, settings: NodeSettings, entropy: Entropy
 ) -> tuple[KeyStore, NodeSettings]:
     """Restore the files in a backup, so that this node continues as the manager that made it.
 
@@ -142,24 +144,24 @@ def put_back(
     are written last. Returns the open key file and the settings.
     """
     state.prepare()
-    state.save_root(found.root_pem)
+    state.save_root(contents.root_pem)
     keys = KeyStore(state, entropy)
-    keys.write(found.pair, found.kek if found.kek.key else None)
+    keys.write(contents.pair, contents.kek if contents.kek.key else None)
     ensure_log_key(keys, entropy)
     dek = keys.file().dek
     member_files = MemberFiles(
         directory=state.raft,
-        node_id=found.node_id,
+        node_id=contents.node_id,
         addr=settings.advertise_addr,
         encryptor=envelope.secretbox(dek, entropy),
         decryptor=envelope.decryptor(dek),
     )
-    put_down(member_files, found.raft_id, found.restored, entropy)
+    write_log(member_files, contents.raft_id, contents.restored, entropy)
     kept = replace(
         settings,
-        default_address_pool=found.settings.default_address_pool,
-        subnet_size=found.settings.subnet_size,
-        data_path_port=found.settings.data_path_port,
+        default_address_pool=contents.settings.default_address_pool,
+        subnet_size=contents.settings.subnet_size,
+        data_path_port=contents.settings.data_path_port,
     )
     state.save_remotes(())
     state.save_settings(kept)

@@ -28,7 +28,7 @@ from swarmd.manager.manager import Manager
 from swarmd.manager.raft.node import NodeStopped
 from swarmd.manager.raft.wal import RaftDisk
 from swarmd.node.addresschange import demand_found
-from swarmd.node.backup import Source, put_back, read, take_away
+from swarmd.node.backup import Source, create_backup, read, restore_backup
 from swarmd.node.bootstrap import found
 from swarmd.node.dependencies import NodeDeps
 from swarmd.node.identity import IdentityClient, IssuedCertificate, Request
@@ -271,11 +271,11 @@ class SwarmNode:
         manager, keys = self._own_manager()
         source = Source(self._files, keys, self.settings, self._deps.hostname or gethostname())
         try:
-            taken = manager.raft.checkpoint()
+            checkpoint = manager.raft.checkpoint()
         except NodeStopped as error:
             raise Unavailable(NO_MANAGER) from error
         clock, entropy = self._deps.clock, self._deps.entropy
-        return await self._blocking(partial(take_away, source, taken, clock, entropy))
+        return await self._blocking(partial(create_backup, source, checkpoint, clock, entropy))
 
     async def restore(self, data: bytes, settings: NodeSettings) -> str:
         """Continue as the only manager of the cluster in a backup; return the node's id.
@@ -284,18 +284,18 @@ class SwarmNode:
         """
         async with self._command:
             self._require_state(LocalNodeState.INACTIVE)
-            found = await self._blocking(partial(read, data, self._deps.clock))
+            contents = await self._blocking(partial(read, data, self._deps.clock))
             self.settings = settings
             self._handle(SwarmEvent.RESTORE)
             try:
-                work = partial(put_back, self._files, found, settings, self._deps.entropy)
+                work = partial(restore_backup, self._files, contents, settings, self._deps.entropy)
                 keys, self.settings = await self._blocking(work)
                 await self._settled(self._start_membership(keys))
                 await self._registered()
             except BaseException as error:
                 await self._undo(error)
                 raise
-            return found.node_id
+            return contents.node_id
 
     async def move(self, settings: NodeSettings, *, force: bool = False) -> str:
         """Give this manager the address in `settings`; return the one it had before.

@@ -80,7 +80,7 @@ class Successors:
             else:
                 continue
             del waiting[task.id]
-            spread.put_back(info)
+            spread.restore_backup(info)
         if waiting:
             draft.explain(waiting.values(), no_node(filters, draft.check_nodes(filters)[1]))
 

@@ -44,7 +44,7 @@ class Checkpoint(Struct, frozen=True):
 
 
 class Restored(Struct, frozen=True):
-    """The state in a decoded backup, from which `put_down` creates a log."""
+    """The state in a decoded backup, from which `write_log` creates a log."""
 
     snapshot: raftpb.Snapshot
     state: api.Snapshot
@@ -66,7 +66,9 @@ def decode(data: bytes) -> Restored:
     return Restored(snapshot, decode_snapshot(snapshot.data, "backup"))
 
 
-def put_down(member_files: MemberFiles, raft_id: int, restored: Restored, entropy: Entropy) -> None:
+def write_log(
+    member_files: MemberFiles, raft_id: int, restored: Restored, entropy: Entropy
+) -> None:
     """Create a log from a backup, with this manager as the only member, under a new raft id.
 
     `raft_id` is the member that took the backup. The log contains the removal of all earlier

@@ -19,7 +19,7 @@ from swarmd.base.errors import FailedPrecondition
 from swarmd.cluster.ca.envelope import decryptor, secretbox
 from swarmd.manager.raft.node import MemberFiles
 from swarmd.manager.raft.node.bootstrap import open_member_files
-from swarmd.manager.raft.node.checkpoint import decode, put_down
+from swarmd.manager.raft.node.checkpoint import decode, write_log
 from swarmd.manager.raft.node.forcenew import Log, force_alone
 from swarmd.manager.raft.node.members import raft_member
 from swarmd.manager.raft.wal import RaftDisk
@@ -268,7 +268,7 @@ async def test_what_is_put_down_is_alone_from_its_first_byte_on_disk(
     for one in (c, b, a):
         await group.stop(one)
     copy = group.make("copy")
-    put_down(copy.node._member_files, before[0], taken, SeededEntropy(7))
+    write_log(copy.node._member_files, before[0], taken, SeededEntropy(7))
     copy.node._member_files = replace(copy.node._member_files, alone=True)  # as a restore starts it
     await group.start(copy)
     told = [text for text in caplog.messages if "other members removed" in text]
