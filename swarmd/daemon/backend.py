@@ -104,7 +104,7 @@ class NodeBackend:
             data_path_port=request.data_path_port,
         )
         if request.force_new_cluster and self._node.local_state is not LocalNodeState.INACTIVE:
-            return await self._node.go_on_alone(settings)
+            return await self._node.force_new_cluster(settings)
         return await self._node.init(options, settings)
 
     async def join(self, request: JoinRequest) -> list[str]:
@@ -192,9 +192,9 @@ class NodeBackend:
         settings = readdressed(self._node.settings, request.addresses)
         await self._node.move(settings, force=request.force)
 
-    async def outlook(self) -> RecoveryPreview:
+    async def preview_recovery(self) -> RecoveryPreview:
         """Return what `swarm init --force-new-cluster` would do on this node. Changes nothing."""
-        return await self._node.outlook()
+        return await self._node.preview_recovery()
 
     async def audit(self, look: Callable[[StoredLog], T]) -> T:
         """Call `look` with this manager's log of the swarm's changes; return its result."""

@@ -237,7 +237,7 @@ class Backend(Protocol):
         """Change the address of the local manager. If this raises an error, nothing was changed."""
         ...
 
-    async def outlook(self) -> RecoveryPreview:
+    async def preview_recovery(self) -> RecoveryPreview:
         """Return what a forced new cluster would cause on this node, without changing anything."""
         ...
 

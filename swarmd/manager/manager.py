@@ -546,9 +546,9 @@ class Manager:
                 await self._server.stop_listening(listen)
             raise
 
-    async def look_at_peers(self) -> None:
+    async def probe_peers(self) -> None:
         """Test within 2 s which members can be reached. Then `raft.members()` is up to date."""
-        await self._peers.look()
+        await self._peers.probe()
 
     def members(self) -> Sequence[api.Peer]:
         """Return id and address of every manager, as this one knows them."""

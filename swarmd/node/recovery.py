@@ -7,9 +7,9 @@ from swarmd.cluster.model.recovery import KnownManager, RecoveryPreview
 from swarmd.manager.manager import Manager
 
 
-async def look_out(manager: Manager, node_id: str) -> RecoveryPreview:
+async def preview_recovery(manager: Manager, node_id: str) -> RecoveryPreview:
     """Return what `--force-new-cluster` would do to this running manager. Raises `NodeStopped`."""
-    await manager.look_at_peers()
+    await manager.probe_peers()
     view, raft = manager.store.view(), manager.raft
     last = raft.log_end()
     cluster = view.cluster()

@@ -35,7 +35,7 @@ from swarmd.node.identity import IdentityClient, IssuedCertificate, Request
 from swarmd.node.keystore import KeyStore
 from swarmd.node.membership import Membership
 from swarmd.node.options import JoinOptions, NodeOptions
-from swarmd.node.recovery import look_out
+from swarmd.node.recovery import preview_recovery
 from swarmd.node.remotes import Remotes
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.node.swarmstate import (
@@ -232,7 +232,7 @@ class SwarmNode:
             async with asyncio.timeout(READY_SECONDS_MAX):
                 await membership.host.registered.wait()
 
-    async def go_on_alone(self, settings: NodeSettings) -> str:
+    async def force_new_cluster(self, settings: NodeSettings) -> str:
         """Make this manager the only one of its cluster; return the node's id.
 
         The others leave the quorum; nodes, certificates and all other objects stay. If this
@@ -328,14 +328,14 @@ class SwarmNode:
             self.membership.change_settings(settings)
         await self._blocking(partial(self._files.save_settings, settings))
 
-    async def outlook(self) -> RecoveryPreview:
+    async def preview_recovery(self) -> RecoveryPreview:
         """Return what `--force-new-cluster` would do.
 
         Raises `Unavailable` when no manager runs here.
         """
         manager, keys = self._own_manager()
         try:
-            return await look_out(manager, keys.identity().node_id)
+            return await preview_recovery(manager, keys.identity().node_id)
         except NodeStopped as error:
             raise Unavailable(NO_MANAGER) from error
 

@@ -23,7 +23,7 @@ from tests.wire.rest_kit import (
 )
 
 DATA = bytes(range(256)) * 20_000  # larger than any stock endpoint's body, and several pieces
-OUTLOOK = RecoveryPreview(
+PREVIEW = RecoveryPreview(
     cluster_id="c1",
     node_id=NODE_ID,
     managers=(KnownManager(NODE_ID, "se1", "10.77.30.2:2377", True, False, True),),
@@ -48,10 +48,10 @@ class Keeper(FakeBackend):
         self._do("restore", request)
         return NODE_ID
 
-    async def outlook(self) -> RecoveryPreview:
-        """Return a fixed outlook."""
-        self._do("outlook", None)
-        return OUTLOOK
+    async def preview_recovery(self) -> RecoveryPreview:
+        """Return a fixed preview."""
+        self._do("preview_recovery", None)
+        return PREVIEW
 
 
 async def test_a_backup_comes_whole(tmp_path: Path) -> None:
@@ -92,7 +92,10 @@ async def test_only_managers_are_asked(
 
 @pytest.mark.parametrize(
     ("call", "name"),
-    [(("POST", "/swarmd/backup"), "backup"), (("GET", "/swarmd/backup/recovery"), "outlook")],
+    [
+        (("POST", "/swarmd/backup"), "backup"),
+        (("GET", "/swarmd/backup/recovery"), "preview_recovery"),
+    ],
 )
 async def test_a_manager_that_is_not_up_yet(
     tmp_path: Path, call: tuple[str, str], name: str

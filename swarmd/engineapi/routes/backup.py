@@ -108,7 +108,7 @@ async def recovery(context: Context, call: RestCall) -> web.StreamResponse:
     """
     _refuse_others(context)
     try:
-        found = await context.backend.outlook()
+        found = await context.backend.preview_recovery()
     except SwarmError as error:
         raise plain(error) from error
     managers = [

@@ -95,7 +95,7 @@ class Operator:
     async def force(self, host: Host) -> Manager | None:
         """Force a new cluster; return its manager, or None if that did not work."""
         try:
-            await host.process.node.go_on_alone(host.settings())
+            await host.process.node.force_new_cluster(host.settings())
         except TimeoutError:
             self._world.demand(False, "F1", f"{host} does not serve its forced cluster")
         except SwarmError as error:  # it was removed, or has no state yet

@@ -113,7 +113,7 @@ class PeerConnection:
         """Send the queued messages. Failures are reported, never raised."""
         try:
             async with Tasks() as tasks:
-                await self.look()
+                await self.probe()
                 while await self._something():
                     message = self._queue.take()
                     if message.type == raftpb.MsgSnap:
@@ -136,13 +136,13 @@ class PeerConnection:
             if self.active:
                 await self._wake.wait()
             elif not await until(self._wake, IDLE_SECONDS):
-                await self.look()
+                await self.probe()
         if self._queue.may_wait and not self._retired:
             self._wake.clear()
             await until(self._wake, COMMIT_NOTICE_SECONDS)
         return True
 
-    async def look(self) -> None:
+    async def probe(self) -> None:
         """Ask the peer, within 2 s, whether it serves Raft, and set `active` to the response."""
         try:
             await self.check()

@@ -187,7 +187,7 @@ class Peers:
         except TimeoutError:
             raise DeadlineExceeded(f"member {raft_id:x} did not answer in time") from None
 
-    async def look(self) -> None:
+    async def probe(self) -> None:
         """Ask every member, within 2 s, whether it serves, so that `active` is up to date.
 
         A member that died before there was a leader may not have been noticed, because nothing is
@@ -195,7 +195,7 @@ class Peers:
         """
         async with Tasks() as tasks:
             looks = [
-                tasks.spawn(connection.look(), "raft-look")
+                tasks.spawn(connection.probe(), "raft-probe")
                 for connection in self._connections.values()
             ]
             if looks:

@@ -600,7 +600,7 @@ def test_members_that_died_unnoticed_are_found_by_looking(caplog: pytest.LogCapt
         net.far["b:1"].up = False
         assert peers.active(2), "the last exchange worked"
         for _ in range(2):
-            await peers.look()
+            await peers.probe()
             assert (peers.active(2), peers.active(3)) == (False, True)
 
     with_peers(net, work)
