@@ -16,13 +16,13 @@ log = logging.getLogger(__name__)
 NAMES_SHOWN_MAX = 5
 
 
-def demand_found(manager: Manager, node_id: str, addr: str) -> None:
+def check_new_address(manager: Manager, node_id: str, addr: str) -> None:
     """Refuse a new address if some nodes could not find their only manager there.
 
     Connected nodes are told the new address. The others know only the old address, and no other
     manager to ask. Raises `FailedPrecondition` with their names.
     """
-    lost = left_behind(manager, node_id)
+    lost = disconnected_nodes(manager, node_id)
     if not lost:
         return
     names = ", ".join(lost[:NAMES_SHOWN_MAX]) + (", ..." if len(lost) > NAMES_SHOWN_MAX else "")
@@ -33,7 +33,7 @@ def demand_found(manager: Manager, node_id: str, addr: str) -> None:
     )
 
 
-def left_behind(manager: Manager, node_id: str) -> list[str]:
+def disconnected_nodes(manager: Manager, node_id: str) -> list[str]:
     """Return the host names (or ids) of nodes that a sole manager cannot tell its new address."""
     if len(manager.raft.members()) > 1:
         return []

@@ -15,7 +15,7 @@ from swarmd.manager.manager import Manager
 from swarmd.manager.raft.node import RaftNode
 from swarmd.node.certificate import NodeCertificate
 from swarmd.node.dependencies import NodeDeps
-from swarmd.node.discovery import meet_managers
+from swarmd.node.discovery import fetch_managers
 from swarmd.node.lifecycle import RoleEvent
 from swarmd.node.picker import ManagerPicker
 from swarmd.node.remotes import Remotes
@@ -91,7 +91,7 @@ class AgentHost:
     async def discover_managers(self) -> None:
         """Learn the managers from a short session. Raises `CannotJoin` if no id is known."""
         required = any(not remote.node_id for remote in self.remotes.all())
-        self.on_managers(await meet_managers(self.connect, self._describe, required=required))
+        self.on_managers(await fetch_managers(self.connect, self._describe, required=required))
 
     async def end_if_rejected(self) -> None:
         """Wait until managers refuse this new worker, then raise `PermissionDenied`."""

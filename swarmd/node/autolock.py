@@ -93,10 +93,10 @@ class AutolockKeeper:
         # Most changes of the cluster object do not concern the unlock key, and need no work on
         # disk.
         if before.kek.key != wanted.key:
-            await self._take_over(before, wanted)
+            await self._adopt_unlock_key(before, wanted)
         await self._rotate_if_pending()
 
-    async def _take_over(self, before: KeyFile, wanted: KEK) -> None:
+    async def _adopt_unlock_key(self, before: KeyFile, wanted: KEK) -> None:
         try:
             after = await self._executor.run(
                 partial(self._keys.update, lambda file: file.with_kek(wanted))

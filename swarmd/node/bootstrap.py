@@ -21,7 +21,7 @@ from swarmd.node.options import NodeOptions
 from swarmd.node.statedir import StateDir
 
 
-def found(
+def create_cluster(
     state: StateDir, keys: KeyStore, options: NodeOptions, clock: Clock, entropy: Entropy
 ) -> ClusterStart:
     """Create root CA, node certificate and log key on disk; return the store's first objects."""

@@ -21,7 +21,7 @@ from swarmd.worker.agent.session import CALL_SECONDS, INITIATION_TIMED_OUT, STRE
 log = logging.getLogger(__name__)
 
 
-async def meet_managers(
+async def fetch_managers(
     connect: Connect, describe: Describe, *, required: bool
 ) -> Sequence[api.WeightedPeer]:
     """Return the managers that the first message of a session lists; none if there is no session.

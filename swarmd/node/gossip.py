@@ -77,13 +77,13 @@ class ManagerGossip:
         unfollow = self._follow()
         try:
             async with Tasks() as tasks:
-                tasks.spawn(self._look_for_others(), "gossip-others")
-                await self._keep_part()
+                tasks.spawn(self._probe_others(), "gossip-others")
+                await self._keep_gossiping()
         finally:
             for end in unfollow:
                 end()
 
-    async def _keep_part(self) -> None:
+    async def _keep_gossiping(self) -> None:
         if self._listen == "none":
             await asyncio.Event().wait()
         while True:
@@ -94,9 +94,9 @@ class ManagerGossip:
                 self.error = ONLY_HERE.format(known) if known and own is None else ""
                 await self._changed.wait()
             else:
-                await self._take_part(own)
+                await self._gossip(own)
 
-    async def _look_for_others(self) -> None:
+    async def _probe_others(self) -> None:
         """While this manager has no gossip, test whether other managers respond on the gossip port.
 
         Our own address is tested, too: the port may belong to a stock engine on this host.
@@ -145,15 +145,15 @@ class ManagerGossip:
     # Internal
 
     def _follow(self) -> list[Callable[[], None]]:
-        self._take_keys()
+        self._load_keys()
         return [self._store.subscribe(self._on_events), self._raft.subscribe(self._changed.set)]
 
     def _on_events(self, batch: Batch) -> None:
         """Use new gossip keys from the time when the dispatcher sends them to the nodes."""
         if batch.restored or (api.Cluster in batch.kinds and any(map(_changes_keys, batch.events))):
-            self._take_keys()
+            self._load_keys()
 
-    def _take_keys(self) -> None:
+    def _load_keys(self) -> None:
         cluster = self._store.view().cluster()
         if cluster is not None and self._keys.replace(cluster.network_bootstrap_keys):
             self._changed.set()
@@ -166,7 +166,7 @@ class ManagerGossip:
         found = [_reachable(m.addr) for m in self._raft.members() if m.raft_id != self._raft.id]
         return [address for address in found if address is not None]
 
-    async def _take_part(self, own: Address) -> None:
+    async def _gossip(self, own: Address) -> None:
         """Take part in the gossip as `own`, until this manager has another address."""
         now = asyncio.get_running_loop().time()
         cluster = GossipCluster(new_name(self._entropy), own, self._entropy, now)
@@ -184,7 +184,7 @@ class ManagerGossip:
                     self._changed.clear()
                     await self._changed.wait()
         except* OSError as group:
-            self._stand_back(first_of(group))
+            self._report_port_error(first_of(group))
             await asyncio.sleep(RETRY_SECONDS)
         except* Exception:
             # Every worker can send anything to this port. An error here must not end the manager.
@@ -193,7 +193,7 @@ class ManagerGossip:
         finally:
             self.cluster = None
 
-    def _stand_back(self, error: BaseException) -> None:
+    def _report_port_error(self, error: BaseException) -> None:
         taken = isinstance(error, OSError) and error.errno == errno.EADDRINUSE
         failure = PORT_TAKEN if taken else f"port 7946 cannot be opened: {error}"
         if failure != self.error:

@@ -101,7 +101,7 @@ class ManagerRunner:
                 ready.set()
                 await follow(manager.raft)
         except* NotMember:
-            await self._leave_log(manager.raft)
+            await self._dispose_of_log(manager.raft)
             raise
         except* CannotJoin:
             await self.log.refused()
@@ -110,7 +110,7 @@ class ManagerRunner:
             self.manager = None
             self._start, self._alone = None, False
 
-    async def _leave_log(self, raft: RaftNode) -> None:
+    async def _dispose_of_log(self, raft: RaftNode) -> None:
         """Delete the Raft log if it contains this member's removal: a quorum has decided that.
 
         If only another manager says so, the log is kept, because that manager may be wrong.

@@ -119,9 +119,9 @@ class MemberLog:
         Called with the id in the leader's response to a join. If it is an old one, that member was
         not removed.
         """
-        await self._executor.run(partial(self._take_back, raft_id))
+        await self._executor.run(partial(self._restore_log, raft_id))
 
-    def _take_back(self, raft_id: int) -> None:
+    def _restore_log(self, raft_id: int) -> None:
         aside = self._aside(raft_id)
         if aside.exists():
             shutil.rmtree(self._state.raft, ignore_errors=True)
@@ -144,11 +144,11 @@ class MemberLog:
     async def refused(self) -> None:
         """Release the space reserved for the log, because this node did not become a member."""
 
-        def give_back() -> None:
+        def release() -> None:
             if not self.exists:
                 self._state.forget_log()
 
-        await self._executor.run(give_back)
+        await self._executor.run(release)
 
     # After a removal
 

@@ -83,7 +83,7 @@ class Remotes:
         fresh = remote not in self._weights
         self._observe(remote, weight)
         if fresh:
-            self._tell()
+            self._notify()
 
     def observe_if_known(self, remote: Remote, weight: int) -> None:
         """Update a manager's weight as `observe` does, unless the manager was removed meanwhile."""
@@ -97,7 +97,7 @@ class Remotes:
     def remove(self, remote: Remote) -> None:
         """Forget a manager."""
         if self._weights.pop(remote, None) is not None:
-            self._tell()
+            self._notify()
 
     def replace(self, managers: Iterable[tuple[Remote, int]]) -> None:
         """Replace the known managers by those that a manager has sent, with their weights.
@@ -116,13 +116,13 @@ class Remotes:
             if remote not in wanted:
                 del self._weights[remote]
         if self.all() != before:
-            self._tell()
+            self._notify()
 
     def _observe(self, remote: Remote, weight: int) -> None:
         old = self._weights.get(remote, 0)
         self._weights[remote] = _clip(math.ceil((_clip(weight) + old) / 2))
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         if self._changed is not None:
             self._changed(self.all())
 

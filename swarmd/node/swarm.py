@@ -27,9 +27,9 @@ from swarmd.cluster.model.recovery import RecoveryPreview
 from swarmd.manager.manager import Manager
 from swarmd.manager.raft.node import NodeStopped
 from swarmd.manager.raft.wal import RaftDisk
-from swarmd.node.addresschange import demand_found
+from swarmd.node.addresschange import check_new_address
 from swarmd.node.backup import Source, create_backup, read, restore_backup
-from swarmd.node.bootstrap import found
+from swarmd.node.bootstrap import create_cluster
 from swarmd.node.dependencies import NodeDeps
 from swarmd.node.identity import IdentityClient, IssuedCertificate, Request
 from swarmd.node.keystore import KeyStore
@@ -154,7 +154,7 @@ class SwarmNode:
             log.warning("the init or join of a swarm was interrupted: its state is removed")
             await self._blocking(self._files.forget)
             return
-        self.settings = replace(self._by_options(settings), join_in_progress=False)
+        self.settings = replace(self._apply_options(settings), join_in_progress=False)
         if self.settings != settings and not self.is_manager:
             # A manager writes these settings when the other managers know its new address.
             await self._blocking(partial(self._files.save_settings, self.settings))
@@ -176,7 +176,7 @@ class SwarmNode:
         except TimeoutError:
             log.warning("this manager does not serve yet after %.0f s", READY_SECONDS_MAX)
 
-    def _by_options(self, settings: NodeSettings) -> NodeSettings:
+    def _apply_options(self, settings: NodeSettings) -> NodeSettings:
         try:
             return self._readdress(settings)
         except SwarmError as error:
@@ -208,18 +208,20 @@ class SwarmNode:
             self.settings = settings
             self._handle(SwarmEvent.INIT)
             try:
-                return await self._found(options)
+                return await self._create_cluster(options)
             except BaseException as error:
                 await self._undo(error)
                 raise
 
-    async def _found(self, options: NodeOptions) -> str:
+    async def _create_cluster(self, options: NodeOptions) -> str:
         settings, keys = self.settings, self._new_keys()
         # Until this node is registered, its log may not contain a cluster. After a crash, the next
         # start then deletes the state.
         await self._change_settings(replace(settings, join_in_progress=True))
         start = await self._blocking(
-            partial(found, self._files, keys, options, self._deps.clock, self._deps.entropy)
+            partial(
+                create_cluster, self._files, keys, options, self._deps.clock, self._deps.entropy
+            )
         )
         await self._settled(self._start_membership(keys, start))
         await self._registered()
@@ -307,7 +309,7 @@ class SwarmNode:
         async with self._command:
             manager, keys = self._own_manager()
             if not force:
-                demand_found(manager, keys.identity().node_id, settings.advertise_addr)
+                check_new_address(manager, keys.identity().node_id, settings.advertise_addr)
             before, previous = self.settings, manager.address.known
             # Written to disk first: after a crash the next start continues with it.
             await self._change_settings(settings)

@@ -21,7 +21,7 @@ from swarmd.cluster.ca import envelope
 from swarmd.cluster.store import edit
 from swarmd.manager.manager import Manager, ManagerConfig
 from swarmd.manager.raft.node import MemberFiles
-from swarmd.node.bootstrap import found
+from swarmd.node.bootstrap import create_cluster
 from swarmd.node.keystore import KeyStore
 from swarmd.node.options import NodeOptions
 from swarmd.node.statedir import StateDir
@@ -77,7 +77,7 @@ class Boss:
         self._loop, self._task = asyncio.get_running_loop(), asyncio.current_task()
         state = StateDir(self._directory)
         keys = KeyStore(state, ENTROPY)
-        start = found(state, keys, NodeOptions(), CLOCK, ENTROPY)
+        start = create_cluster(state, keys, NodeOptions(), CLOCK, ENTROPY)
         self.token, self.node_id = start.worker_token, start.node_id
         member_files = MemberFiles(
             directory=state.raft,

@@ -24,7 +24,7 @@ from swarmd.cluster.store import Store, Transaction, edit
 from swarmd.manager.manager import Manager, ManagerConfig
 from swarmd.manager.raft.node import MemberFiles
 from swarmd.manager.removals import Removals
-from swarmd.node.bootstrap import found
+from swarmd.node.bootstrap import create_cluster
 from swarmd.node.keystore import KeyStore
 from swarmd.node.options import NodeOptions
 from swarmd.node.statedir import StateDir
@@ -166,7 +166,7 @@ async def as_m2(directory: Path) -> AsyncIterator[tuple[Manager, RpcClient]]:
     clock, entropy = SystemClock(), SystemEntropy()
     state = StateDir(directory / "swarm")
     keys = KeyStore(state, entropy)
-    start = found(state, keys, NodeOptions(), clock, entropy)
+    start = create_cluster(state, keys, NodeOptions(), clock, entropy)
     dek = keys.file().dek
     sealer, opener = envelope.secretbox(dek, entropy), envelope.decryptor(dek)
     member_files = MemberFiles(state.raft, start.node_id, "127.0.0.1:0", sealer, opener)

@@ -19,7 +19,7 @@ from swarmd.base.errors import FailedPrecondition
 from swarmd.cluster.store import Store
 from swarmd.daemon.backend import NodeBackend, at_start
 from swarmd.engineapi.interfaces import Interface, Interfaces
-from swarmd.node.addresschange import demand_found, follow_address, left_behind
+from swarmd.node.addresschange import check_new_address, disconnected_nodes, follow_address
 from swarmd.node.dependencies import NodeDeps
 from swarmd.node.statedir import NodeSettings, StateDir, StateError
 from swarmd.node.swarm import SwarmNode
@@ -104,19 +104,19 @@ def manager(members: int, **states: str) -> Any:
 
 def test_a_sole_manager_does_not_leave_nodes_behind_unasked() -> None:
     known = manager(1, m="UNKNOWN", w1="READY", w2="DOWN", w3="DISCONNECTED", w4="UNKNOWN")
-    assert left_behind(known, "id-m") == ["w2", "w3", "w4"]
+    assert disconnected_nodes(known, "id-m") == ["w2", "w3", "w4"]
     with pytest.raises(
         FailedPrecondition, match=r"3 node\(s\).*alone: w2, w3, w4\. They.*at new:1"
     ):
-        demand_found(known, "id-m", "new:1")
-    demand_found(manager(3, m="READY", w1="DOWN"), "id-m", "new:1")
-    demand_found(manager(1, m="DOWN", w1="READY"), "id-m", "new:1")
+        check_new_address(known, "id-m", "new:1")
+    check_new_address(manager(3, m="READY", w1="DOWN"), "id-m", "new:1")
+    check_new_address(manager(1, m="DOWN", w1="READY"), "id-m", "new:1")
 
 
 def test_long_lists_of_nodes_are_cut() -> None:
     known = manager(1, m="READY", **{f"w{n}": "DOWN" for n in range(9)})
     with pytest.raises(FailedPrecondition, match=r"9 node\(s\).*w4, \.\.\.\. They"):
-        demand_found(known, "id-m", "new:1")
+        check_new_address(known, "id-m", "new:1")
 
 
 class FakeManager:

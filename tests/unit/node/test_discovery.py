@@ -7,7 +7,7 @@ import pytest
 from swarmd import api
 from swarmd.base.errors import PermissionDenied, SwarmError, Unavailable
 from swarmd.manager.raft.membership.join import CannotJoin
-from swarmd.node.discovery import meet_managers
+from swarmd.node.discovery import fetch_managers
 from swarmd.rpc.peer import RpcClient
 from tests.harness.virtual import run_virtual
 
@@ -31,7 +31,7 @@ async def describe() -> api.NodeDescription:
 def test_a_node_that_knows_no_manager_does_not_join_without_their_list() -> None:
     managers = Failing(Unavailable("connection refused"))
     with pytest.raises(CannotJoin, match="connection refused"):
-        run_virtual(meet_managers(managers.connect, describe, required=True))
+        run_virtual(fetch_managers(managers.connect, describe, required=True))
     assert managers.attempts == 4
 
 
@@ -40,5 +40,5 @@ def test_a_node_that_knows_no_manager_does_not_join_without_their_list() -> None
 )
 def test_it_goes_on_if_it_knows_a_manager_or_is_refused(error: SwarmError, required: bool) -> None:
     managers = Failing(error)
-    assert not run_virtual(meet_managers(managers.connect, describe, required=required))
+    assert not run_virtual(fetch_managers(managers.connect, describe, required=required))
     assert managers.attempts == 1

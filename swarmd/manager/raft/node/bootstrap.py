@@ -99,7 +99,7 @@ def _open(member_files: MemberFiles, entropy: Entropy) -> tuple[OpenedState, Seq
             raise
     if member_files.joined is not None:
         return _join(member_files, member_files.joined), ()
-    return _found(member_files, entropy), ()
+    return _create_group(member_files, entropy), ()
 
 
 def new_raft_id(entropy: Entropy) -> int:
@@ -107,7 +107,7 @@ def new_raft_id(entropy: Entropy) -> int:
     return (int.from_bytes(entropy.token(8), "big") >> 1) + 1
 
 
-def _found(member_files: MemberFiles, entropy: Entropy) -> OpenedState:
+def _create_group(member_files: MemberFiles, entropy: Entropy) -> OpenedState:
     """Create a cluster: a log with one committed entry, which adds this member."""
     raft_id = new_raft_id(entropy)
     member = raft_member(raft_id, member_files.node_id, member_files.addr)
