@@ -107,7 +107,7 @@ async def _until_started(worker: Worker, task: api.Task) -> None:
     with worker.watched() as changed:
         while task.id in worker.book.tasks:
             changed.clear()
-            seen = await worker.executor.look(task)
+            seen = await worker.executor.inspect(task)
             if seen is not None and seen.phase is not Phase.CREATED:
                 return
             await until(changed, LOOK_SECONDS)

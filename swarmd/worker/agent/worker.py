@@ -271,7 +271,7 @@ class Runner:
         If the container was unhealthy when it ended, it still counts as unhealthy. Engines do not
         keep that information.
         """
-        seen = await self._executor.look(task)
+        seen = await self._executor.inspect(task)
         if seen is None:
             return None
         if seen.phase is Phase.RUNNING:
@@ -286,7 +286,7 @@ class Runner:
         log.warning("task %s failed: %s", self.id, step.error)
         if self._last is Action.START and error.message != ENGINE_AWAY:
             with suppress(Exception):  # the engine has given the container an exit code
-                self._report(task, step, await self._executor.look(task))
+                self._report(task, step, await self._executor.inspect(task))
                 return
         self._report(task, step, None)
 

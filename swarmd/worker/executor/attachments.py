@@ -97,7 +97,7 @@ class ContainerAttacher:
 
     # For the executor
 
-    def look(self, task: api.Task) -> Container:
+    def inspect(self, task: api.Task) -> Container:
         """Note an assigned attachment. Returns it as a container that runs while it is wanted."""
         if task.desired_state > api.TaskState.RUNNING or not task.networks:
             self.forget(task.id)

@@ -140,7 +140,7 @@ class Executor(Protocol):
         """Raise `TaskFailed` when this node cannot run `task` now, so that managers replace it."""
         ...
 
-    async def look(self, task: api.Task) -> Container | None:
+    async def inspect(self, task: api.Task) -> Container | None:
         """Return the state of the task's container, or None if it does not exist."""
         ...
 
@@ -209,7 +209,7 @@ class NoExecutor:
         """Refuse the task, so that managers run it on another node. Always raises `TaskFailed`."""
         raise TaskFailed(NO_EXECUTOR)
 
-    async def look(self, task: api.Task) -> Container | None:
+    async def inspect(self, task: api.Task) -> Container | None:
         """Return None; there are no containers."""
         return None
 

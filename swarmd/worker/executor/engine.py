@@ -128,7 +128,7 @@ class EngineExecutor:
         if self._engine.find() is None:
             raise TaskFailed(NO_EXECUTOR)
         if task.spec.HasField("attachment"):
-            self._networks.attachments.look(task)
+            self._networks.attachments.inspect(task)
             return
         granted(task, self._allowed_privileges)
         try:
@@ -140,13 +140,13 @@ class EngineExecutor:
             raise TaskFailed(why)
         await self._spec(task)
 
-    async def look(self, task: api.Task) -> Container | None:
+    async def inspect(self, task: api.Task) -> Container | None:
         """Return the state of the task's container; None without one."""
         if task.spec.HasField("attachment"):
-            return self._networks.attachments.look(task)
+            return self._networks.attachments.inspect(task)
         if task.status.state > api.TaskState.RUNNING:  # also while the engine does not respond
             await self._networks.endpoints.withdraw(task.id)
-        info = await self._inspect(task)
+        info = await self._container(task)
         with translated():
             seen = None if info is None else container_of(info)
             states = api.TaskState
@@ -195,7 +195,7 @@ class EngineExecutor:
                     body = with_networks(body, endpoints, connect_all=connect_all)
                     await uninterrupted(self._create(task, body), CREATE_GRACE_SECONDS)
         except EngineConflict:
-            if await self._inspect(task) is None:
+            if await self._container(task) is None:
                 raise  # the name belongs to another container
         except ContainerNotFound as error:
             if failure and "no such image" in error.message.lower():
@@ -204,7 +204,7 @@ class EngineExecutor:
 
     async def start(self, task: api.Task) -> None:
         """Start the container. Raises `TaskFailed` if its image would get more from the host."""
-        if info := await self._inspect(task):
+        if info := await self._container(task):
             with translated("starting container failed: "):
                 dialect = await self._engine.dialect()
                 await dialect.check_image(self._calls(), info)
@@ -217,7 +217,7 @@ class EngineExecutor:
         The container's settings contain both.
         """
         await self._networks.endpoints.drain(task.id)
-        if info := await self._inspect(task):
+        if info := await self._container(task):
             await self._stop(info)
 
     def erase_secrets(self, task_id: str) -> None:
@@ -241,7 +241,7 @@ class EngineExecutor:
             await self._networks.endpoints.drain(task_id)
             # An id needs no inspection, whose response an image can make too large to read.
             known = {"Id": record.container_id} if record.container_id else None
-            if info := known or await self._inspect_as(task_id, record.name):
+            if info := known or await self._container_named(task_id, record.name):
                 await self._stop(info)
                 with translated(gone_is_fine=True):
                     await self._calls().delete(_path(info), v=1, force=1)
@@ -282,7 +282,7 @@ class EngineExecutor:
         self, task: api.Task, options: api.LogSubscriptionOptions
     ) -> AsyncIterator[api.LogMessage]:
         """Read the container's log with the given options."""
-        info = await self._inspect(task)
+        info = await self._container(task)
         with translated():
             if info is None or container_of(info).phase is Phase.CREATED:
                 return
@@ -304,7 +304,7 @@ class EngineExecutor:
 
         Raises `TaskFailed` if the container does not run.
         """
-        info = await self._inspect(task) if task.spec.HasField("container") else None
+        info = await self._container(task) if task.spec.HasField("container") else None
         with translated():
             if info is None or container_of(info).phase is not Phase.RUNNING:
                 raise TaskFailed(f"the container of task {task.id} is not running")
@@ -377,17 +377,17 @@ class EngineExecutor:
         except ExpandError as error:
             raise TaskFailed(str(error)) from None
 
-    async def _inspect(self, task: api.Task) -> Json | None:
+    async def _container(self, task: api.Task) -> Json | None:
         """Return the task's container, also after `docker rename`."""
         record = self._records.get(task.id)
         known = (record and record.container_id) or task.status.container.container_id
-        info = await self._inspect_as(task.id, known or task_name(task))
+        info = await self._container_named(task.id, known or task_name(task))
         if info is not None and not (record and record.container_id):
             with translated():
                 self._records.put(task.id, ContainerRecord(task_name(task), info["Id"]))
         return info
 
-    async def _inspect_as(self, task_id: str, name_or_id: str) -> Json | None:
+    async def _container_named(self, task_id: str, name_or_id: str) -> Json | None:
         try:
             with translated():
                 info: Json = await self._calls().get(f"/containers/{segment(name_or_id)}/json")

@@ -95,7 +95,7 @@ async def test_odd_responses_about_containers_are_errors_of_the_engine(
         executor = EngineExecutor(
             EngineConnector(lambda: socket), node, files, records, SystemClock()
         )
-        for call in (executor.look(task), executor.tasks("n1")):
+        for call in (executor.inspect(task), executor.tasks("n1")):
             try:
                 await call
             except SwarmError as error:

@@ -27,7 +27,7 @@ class Talker(NoExecutor):
         self.phases: dict[str, Phase] = {}
         self.broken: set[str] = set()
 
-    async def look(self, task: api.Task) -> Container | None:
+    async def inspect(self, task: api.Task) -> Container | None:
         phase = self.phases.get(task.id, Phase.RUNNING)
         return Container(phase)
 

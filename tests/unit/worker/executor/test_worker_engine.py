@@ -286,7 +286,7 @@ async def test_label_of_a_tasks_image_takes_no_attachment_away(tmp_path: Path) -
         attacher = TaskNetworks(client, Endpoints.without_service()).attachments
         async with Tasks() as tasks:
             tasks.spawn(attacher.run(sent), "attacher")
-            attacher.look(attachment)
+            attacher.inspect(attachment)
             await attacher.settle()
         assert ("GET", f"/containers/{key}/json") in place.engine.asked
         sent.assert_not_called()
@@ -518,7 +518,7 @@ async def test_a_renamed_container_stays_the_container_of_its_task(tmp_path: Pat
 
         restarted = Place(tmp_path)
         restarted.memory.rmdir()
-        seen = await restarted.executor.look(a_task())
+        seen = await restarted.executor.inspect(a_task())
         assert seen is not None and seen.id == container["Id"]
         lines = restarted.executor.logs(a_task(), api.LogSubscriptionOptions())
         assert [line.data async for line in lines] == [b"hi\n"]
