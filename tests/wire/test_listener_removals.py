@@ -32,6 +32,7 @@ from swarmd.rpc import identity
 from swarmd.rpc.client import dial
 from swarmd.rpc.peer import RpcClient
 from swarmd.rpc.tls import Credentials
+from tests.harness.waiting import eventually
 from tests.wire.rpc_kit import ORGANIZATION, Root, dialled, dummy_services, serving
 
 ROLE = api.NodeRole.MANAGER
@@ -132,7 +133,7 @@ async def test_a_demoted_manager_sees_no_more_of_the_store(joins_later: bool) ->
 
 
 @pytest.mark.parametrize("removed", [False, True])
-@pytest.mark.parametrize("method", ["Logs/SubscribeLogs", "Dispatcher/Assignments"])
+@pytest.mark.parametrize("method", ["LogBroker/ListenSubscriptions", "Dispatcher/Assignments"])
 async def test_a_former_manager_keeps_no_stream_in_the_name_of_another_node(
     method: str, removed: bool
 ) -> None:
@@ -144,7 +145,7 @@ async def test_a_former_manager_keeps_no_stream_in_the_name_of_another_node(
         (identity.FORWARDED_ORGANIZATION, ORGANIZATION),
         (identity.FORWARDED_ROLE, MANAGER_ROLE),
     ]
-    request = api.SubscribeLogsRequest() if "Logs" in method else api.AssignmentsRequest()
+    request = api.ListenSubscriptionsRequest() if "Log" in method else api.AssignmentsRequest()
     async with (
         serving(dummy_services([], {method: watch}), root.issue("m1", MANAGER_ROLE)) as server,
         dialled(server, root.issue("m2", MANAGER_ROLE)) as former,
@@ -192,12 +193,13 @@ async def as_m2(directory: Path) -> AsyncIterator[tuple[Manager, RpcClient]]:
 
 async def test_a_manager_that_runs_does_so(tmp_path: Path) -> None:
     async with as_m2(tmp_path) as (manager, client):
-        stream = await begun(client)
+        logs = api.SubscribeLogsRequest(selector={"node_ids": ["m2"]}, options={"follow": True})
+        first = asyncio.ensure_future(anext(client.server_stream("Logs/SubscribeLogs", logs)))
+        await eventually(lambda: len(manager._server.calls) == 1)
         request = api.RemoveNodeRequest(node_id="m2", force=True)
         await manager.client.unary("Control/RemoveNode", request, timeout=10)
         with pytest.raises(PermissionDenied, match="node m2 was removed from swarm"):
-            while True:
-                await asyncio.wait_for(anext(stream), 5)
+            await asyncio.wait_for(first, 30)
 
 
 async def test_a_former_managers_certificate_gives_a_workers_rights(tmp_path: Path) -> None:
