@@ -18,7 +18,7 @@ from swarmd.cluster.controllers.drain import Step, drains
 from swarmd.cluster.model import schedules
 from swarmd.cluster.model.names import node_name
 from swarmd.cluster.model.states import has_ended
-from swarmd.cluster.orchestrator.rollout import PAUSED
+from swarmd.cluster.orchestrator.updatestatus import PAUSED
 from swarmd.cluster.store import View
 
 _FAILED = (api.TaskState.FAILED, api.TaskState.REJECTED)

@@ -12,14 +12,15 @@ import pytest
 
 from swarmd import api
 from swarmd.cluster.allocator import allocations, reservations
+from swarmd.cluster.model import states
 from swarmd.cluster.orchestrator import (
     attempts,
     changes,
+    overlap,
     planner,
     reaper,
     replicated,
     restart,
-    rollout,
 )
 from swarmd.cluster.scheduler import Scheduler, filters, nodes
 from swarmd.cluster.store import Batch, Transaction, edit
@@ -80,9 +81,9 @@ PLANTED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
         lambda node: False,
     ),
     "a failed task is restarted beside a sound one": (planner, "_is_superseded", lambda *_: False),
-    "a sound task is replaced": (rollout, "is_up_to_date", lambda *_: False),
-    "a new task need not prove itself": (rollout, "has_proved_itself", lambda *_: True),
-    "start-first never falls back": (rollout, "WAITS_FOR_PREDECESSOR", "never said"),
+    "a sound task is replaced": (changes, "is_up_to_date", lambda *_: False),
+    "a new task need not prove itself": (overlap, "_has_passed_probation", lambda *_: True),
+    "start-first never falls back": (states, "WAITS_FOR_PREDECESSOR", "never said"),
     "running tasks are scaled down first": (
         replicated,
         "_distance",

@@ -17,9 +17,10 @@ from swarmd import api
 from swarmd.cluster.model.freshness import is_up_to_date
 from swarmd.cluster.model.moves import Cause, Mark, mark_of, set_mark
 from swarmd.cluster.model.names import node_name
-from swarmd.cluster.model.states import has_ended, is_wanted, reported_at, takes_tasks
-from swarmd.cluster.orchestrator import rollout
+from swarmd.cluster.model.states import has_ended, is_unplaced, is_wanted, reported_at, takes_tasks
+from swarmd.cluster.orchestrator import updatestatus
 from swarmd.cluster.orchestrator.moves import replacements
+from swarmd.cluster.orchestrator.settings import UpdateSettings
 from swarmd.cluster.orchestrator.tasks import created_at, is_start_first
 from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Change, PlanContext, Update
 from swarmd.cluster.scheduler.filters import Filter, explanation, filters_for, first_failing_filter
@@ -134,7 +135,7 @@ class ServiceMoves:
 
     def __init__(self, plan: MovePlan, service: api.Service) -> None:
         self.service = service
-        self.config = rollout.Config.of(service)
+        self.config = UpdateSettings.of(service)
         self.slots: defaultdict[int, list[api.Task]] = defaultdict(list)
         """All tasks of each slot, also the former ones."""
         self.live: defaultdict[int, list[api.Task]] = defaultdict(list)
@@ -162,7 +163,7 @@ class ServiceMoves:
         ready = node is not None and node.status.state == api.NodeStatus.State.READY
         if not ready or task.status.state != _State.RUNNING:
             return math.inf
-        return rollout.probation_end(task, self.config, self._plan.now)
+        return self.config.probation_end(task, self._plan.now)
 
     def is_healthy(self, slot: int) -> bool:
         """True if a slot has a healthy task. If it will have one soon, plan again then."""
@@ -209,11 +210,11 @@ class ServiceMoves:
         A replacement gets the present spec, and that is for an update to try.
         """
         state = self.service.update_status.state
-        if state in rollout.UNDER_WAY:
+        if state in updatestatus.UNDER_WAY:
             return "an update of the service is in progress"
         if is_up_to_date(self.service, task, self._view.get(api.Node, task.node_id)):
             return ""
-        if state in rollout.PAUSED:
+        if state in updatestatus.PAUSED:
             return "an update of the service is paused: finish it or roll it back"
         return "it has an earlier spec than its service: update the service"
 
@@ -243,7 +244,7 @@ class ServiceMoves:
         found = {move.old.slot for move in self.moves.values()}
         if not is_start_first(self.service):
             for slot, tasks in self.slots.items():
-                placed = any(is_wanted(task) and not rollout.is_unplaced(task) for task in tasks)
+                placed = any(is_wanted(task) and not is_unplaced(task) for task in tasks)
                 if placed and not self.is_healthy(slot):
                     found.add(slot)
         return found

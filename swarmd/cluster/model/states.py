@@ -5,15 +5,50 @@ A task's state number only grows, so states can be compared by `<`.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from enum import Enum, auto
+
 from swarmd import api
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.model.nodes import lacks_engine
 
-# The status message of a waiting task that gets its node once the task that it replaces has
-# stopped. The scheduler writes it, and the orchestrator then stops that task.
-WAITS_FOR_PREDECESSOR = "waiting for the task that it replaces to stop"
-# The allocator's error in a task, before the network's name.
-NO_ADDRESS = "no address is left in network "
+# Docker's `Task` has no field for the reason why it waits, only the texts in its status. These two
+# are stored, and the orchestrator acts on them, perhaps under a leader of another version. Do not
+# reword them, and read them only through `obstacle_of`.
+WAITS_FOR_PREDECESSOR = "waiting for the task that it replaces to stop"  # the scheduler's message
+NO_ADDRESS = "no address is left in network "  # the allocator's error, before the network's name
+
+
+class Obstacle(Enum):
+    """What an unplaced task lacks, according to the allocator or the scheduler."""
+
+    ROOM_OF_PREDECESSOR = auto()  # It gets a node once the task that it replaces has stopped.
+    ADDRESS_OF_PREDECESSOR = auto()  # A network is full, and a predecessor has an address in it.
+    ADDRESS = auto()  # Another network is full.
+    OTHER = auto()
+
+
+def obstacle_of(task: api.Task, predecessors: Iterable[api.Task]) -> Obstacle | None:
+    """Return why `task` is unplaced, or None if it is not. It is to replace `predecessors`."""
+    if not is_unplaced(task):
+        return None
+    if task.status.message == WAITS_FOR_PREDECESSOR:
+        return Obstacle.ROOM_OF_PREDECESSOR
+    if not task.status.err.startswith(NO_ADDRESS):
+        return Obstacle.OTHER
+    held = {use.network.spec.annotations.name for old in predecessors for use in old.networks}
+    full = task.status.err.removeprefix(NO_ADDRESS)
+    return Obstacle.ADDRESS_OF_PREDECESSOR if full in held else Obstacle.ADDRESS
+
+
+def is_unplaced(task: api.Task) -> bool:
+    """True if the allocator has found no address for the task, or the scheduler no node."""
+    return task.status.state <= api.TaskState.PENDING and bool(task.status.err)
+
+
+def is_running(task: api.Task) -> bool:
+    """True if the task runs and has not been told to stop."""
+    return task.status.state == api.TaskState.RUNNING and is_wanted(task)
 
 
 def has_ended(task: api.Task) -> bool:

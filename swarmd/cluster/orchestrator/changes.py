@@ -10,7 +10,10 @@ from collections.abc import Iterable, Sequence
 from functools import cached_property
 
 from swarmd import api
+from swarmd.cluster.model.freshness import is_up_to_date
 from swarmd.cluster.model.moves import is_evicted
+from swarmd.cluster.model.states import is_wanted
+from swarmd.cluster.orchestrator.settings import UpdateSettings
 from swarmd.cluster.orchestrator.tasks import (
     is_down,
     is_global,
@@ -27,6 +30,7 @@ from swarmd.cluster.planning import (
     Together,
     Update,
 )
+from swarmd.cluster.scheduler.successors import uses_node
 from swarmd.cluster.store import View, edit, slot_key
 
 SHUTDOWN = api.TaskState.SHUTDOWN
@@ -85,6 +89,18 @@ class ServiceChanges:
         self.wake(self.now)
         return False
 
+    @cached_property
+    def settings(self) -> UpdateSettings:
+        """The service's settings for updates or, during a rollback, for rollbacks."""
+        return UpdateSettings.of(self.service)
+
+    def is_up_to_date(self, task: api.Task) -> bool:
+        """True if a task has the spec that its service wants, and so needs no update."""
+        if self.is_of_present_spec(task):
+            return True
+        node = self.view.get(api.Node, task.node_id) if task.node_id else None
+        return is_up_to_date(self.service, task, node)
+
     def is_of_present_spec(self, task: api.Task) -> bool:
         """True when the task was made from the current version of the spec.
 
@@ -115,6 +131,13 @@ class ServiceChanges:
             on_node = self.view.by(api.Task, "node", task.node_id)
             return [other for other in on_node if other.service_id == task.service_id]
         return self.view.by(api.Task, "slot", slot_key(task.service_id, task.slot))
+
+    def stopping_predecessor(self, task: api.Task) -> api.Task | None:
+        """Return a task of the same slot that is still stopping on a node that is not lost."""
+        for other in self.tasks_there(task):
+            if uses_node(other) and not is_wanted(other) and not self.lost[other.node_id]:
+                return other
+        return None
 
     def wake(self, at: float) -> None:
         """Plan the service again at `at` (seconds since the epoch) or earlier."""

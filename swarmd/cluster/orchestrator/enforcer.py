@@ -10,7 +10,7 @@ from swarmd.cluster.model import constraints
 from swarmd.cluster.model.nodes import lacks_engine
 from swarmd.cluster.model.resources import Free
 from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted
-from swarmd.cluster.orchestrator.rollout import PAUSED, UNDER_WAY
+from swarmd.cluster.orchestrator.updatestatus import PAUSED, UNDER_WAY
 from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Key, Plan, PlanContext, Planner, Update
 from swarmd.cluster.store import Action, Event, View, edit
 

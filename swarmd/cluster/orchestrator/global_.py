@@ -13,22 +13,21 @@ from swarmd.cluster.orchestrator import rollout
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import fill, filling
 from swarmd.cluster.orchestrator.rollout import Rollout
-from swarmd.cluster.orchestrator.tasks import is_lost
+from swarmd.cluster.orchestrator.tasks import TasksBySlot, is_lost
 
 _State = api.TaskState
-Held = dict[str, Sequence[api.Task]]
 
 
 def reconcile(
-    changes: ServiceChanges, tasks: Sequence[api.Task], run: Rollout | None
+    changes: ServiceChanges, tasks: Sequence[api.Task], progress: Rollout | None
 ) -> Rollout | None:
     """Create, stop and update the tasks of a global service: one on each node that fits.
 
-    `run` is the progress of the service's update, None without one. Returns the new progress.
+    `progress` is that of the service's update, or None without one. Returns the new progress.
     """
     held = by_node(tasks)
     accepted = constraints.readable(changes.service.spec.task.placement)
-    slots: Held = {}
+    slots: TasksBySlot = {}
     for node in changes.view.all(api.Node):
         on_node = held.get(node.id, [])
         # While its engine does not answer, a node's description lacks the engine's labels.
@@ -41,10 +40,10 @@ def reconcile(
         elif changes.has_capacity():
             fill(changes, on_node, node_id=node.id)
         else:
-            return run
+            return progress
     _forget_missing_nodes(changes, held)
-    _replace_at_once(changes, run, slots, held)
-    return rollout.advance(changes, run, slots)
+    _replace_at_once(changes, progress, slots, held)
+    return rollout.advance(changes, progress, slots)
 
 
 def by_node(tasks: Iterable[api.Task]) -> dict[str, list[api.Task]]:
@@ -57,26 +56,25 @@ def by_node(tasks: Iterable[api.Task]) -> dict[str, list[api.Task]]:
 
 def _replace_at_once(
     changes: ServiceChanges,
-    run: Rollout | None,
-    slots: Held,
+    progress: Rollout | None,
+    slots: TasksBySlot,
     held: Mapping[str, Sequence[api.Task]],
 ) -> None:
     """Replace out-of-date tasks on nodes that came back after the update, all at the same time.
 
-    `run` is the update's progress, None after its end. `slots` has the live tasks of each node,
+    `progress` is None after the update's end. `slots` has the live tasks of each node, and
     `held` also the former ones.
     """
-    if not rollout.is_past(changes.service, run):
-        return
     for node_id, tasks in list(slots.items()):
-        if rollout.is_planned(run, node_id) or any(rollout.is_clean(changes, t) for t in tasks):
+        left_out = rollout.leaves_out(changes.service, progress, node_id)
+        if not left_out or any(map(changes.is_up_to_date, tasks)):
             continue
-        start_first = rollout.Config.of(changes.service).start_first
+        start_first = changes.settings.start_first
         if start_first and any(map(changes.is_of_present_spec, held[node_id])):
             continue  # the update was here, and kept the old task because the new one failed
         if not changes.has_capacity():
             return
-        rollout.replace_tasks(changes, node_id, tasks, start_first=start_first)
+        rollout.replace_tasks(changes, node_id, tasks)
         del slots[node_id]
 
 

@@ -4,7 +4,7 @@ The replacement is created beside the marked task, which runs on until the repla
 it can get: healthy if the service's update order is start-first, otherwise ready to start on its
 node. So a task for which no replacement can be had stays. If its mark is removed, the replacement
 is stopped, unless it runs and the marked one does not. `controllers/mover.py` decides which
-tasks are marked, and how many at a time.
+tasks are marked, and how many at a time. `overlap.py` decides which of the two tasks stops.
 """
 
 from __future__ import annotations
@@ -13,13 +13,12 @@ from collections.abc import Sequence
 
 from swarmd import api
 from swarmd.cluster.model.moves import Cause, Mark, Origin, mark_of, origin_of, set_origin
-from swarmd.cluster.model.states import NO_ADDRESS, has_ended, is_wanted, reported_at
-from swarmd.cluster.orchestrator import attempts, rollout
+from swarmd.cluster.model.states import has_ended, is_wanted, reported_at
+from swarmd.cluster.orchestrator import attempts, updatestatus
 from swarmd.cluster.orchestrator.changes import ServiceChanges
+from swarmd.cluster.orchestrator.overlap import MoveOverlap
 from swarmd.cluster.orchestrator.restart import should_restart
-from swarmd.cluster.orchestrator.rollout import TasksBySlot
-from swarmd.cluster.orchestrator.tasks import created_at, is_start_first
-from swarmd.cluster.scheduler.volumes import cluster_mounts
+from swarmd.cluster.orchestrator.tasks import TasksBySlot, created_at, is_start_first
 
 # Seconds from one replacement that failed to the next. They double with each that is still stored.
 RETRY_SECONDS = 5.0
@@ -34,7 +33,7 @@ def advance(changes: ServiceChanges, slots: TasksBySlot) -> TasksBySlot:
     Returns them with one task for each move, so that an update does not take the two for its own.
     An update that is under way gets both: it replaces or stops them as it needs.
     """
-    if changes.service.update_status.state in rollout.UNDER_WAY:
+    if changes.service.update_status.state in updatestatus.UNDER_WAY:
         return slots
     return {
         slot: _step(changes, tasks) if len(tasks) > 1 or tasks[0].annotations.indices else tasks
@@ -65,10 +64,10 @@ def _step(changes: ServiceChanges, tasks: Sequence[api.Task]) -> Sequence[api.Ta
     for new in tasks:
         origin = origin_of(new)
         if origin is not None and (old := by_id.get(origin.task_id)) is not None:
-            gone = _task_to_stop(changes, old, new, origin.mark)
-            if gone is not None:
-                changes.desire([gone], _State.SHUTDOWN)
-            return [task for task in tasks if task is not (gone or new)]
+            # An old task that has ended or must leave is stopped like any other such task.
+            is_over = has_ended(old) or changes.must_leave(old)
+            stopped = () if is_over else MoveOverlap(changes, old, new, origin.mark).resolve()
+            return [task for task in tasks if task not in (stopped or [new])]
     return tasks
 
 
@@ -77,7 +76,7 @@ def _replace(changes: ServiceChanges, old: api.Task) -> None:
     mark = mark_of(old)
     if mark is None or mark.cause is Cause.TIMEOUT or not is_wanted(old) or has_ended(old):
         return
-    if not rollout.is_clean(changes, old):
+    if not changes.is_up_to_date(old):
         return
     there = changes.tasks_there(old)
     if failed := replacements(old, mark, there):
@@ -96,28 +95,3 @@ def _replace(changes: ServiceChanges, old: api.Task) -> None:
         set_origin(new, Origin(old.id, mark))
         if new.spec.restart.max_attempts:
             new.annotations.indices.add(key=attempts.RECORD_KEY)  # a move is no restart
-
-
-def _task_to_stop(
-    changes: ServiceChanges, old: api.Task, new: api.Task, mark: Mark
-) -> api.Task | None:
-    """Return which of a marked task and its replacement is to stop now; None if neither."""
-    if has_ended(old) or changes.must_leave(old):
-        return None  # it is stopped like any other such task, and `new` takes its place
-    if has_ended(new) or changes.must_leave(new):
-        return new
-    if mark_of(old) != mark or not rollout.is_clean(changes, old):
-        return old if old.status.state < new.status.state == _State.RUNNING else new
-    if is_start_first(changes.service):
-        config = rollout.Config.of(changes.service)
-        runs = new.status.state == _State.RUNNING
-        return old if runs and rollout.has_proved_itself(changes, new, config) else None
-    if new.status.state < _State.ASSIGNED:
-        # It may lack only what the old task holds. The mover has checked that it fits otherwise.
-        lacks_address = new.status.err.startswith(NO_ADDRESS)
-        return old if lacks_address or (new.status.err and cluster_mounts(new)) else None
-    nodes = (changes.view.get(api.Node, task.node_id) for task in (old, new))
-    if any(node is None or node.status.state != api.NodeStatus.State.READY for node in nodes):
-        changes.wake(changes.now + rollout.UNREPORTED_SECONDS)
-        return None
-    return old if new.status.state >= _State.READY else None

@@ -10,7 +10,16 @@ from swarmd import api
 from swarmd.cluster.model import constraints, schedules
 from swarmd.cluster.model.moves import is_evicted, origin_of
 from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted, takes_tasks
-from swarmd.cluster.orchestrator import attempts, global_, jobs, moves, replicated, rollout
+from swarmd.cluster.orchestrator import (
+    attempts,
+    global_,
+    jobs,
+    moves,
+    overlap,
+    replicated,
+    rollout,
+    updatestatus,
+)
 from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import release_at, should_restart
 from swarmd.cluster.orchestrator.rollout import Rollout
@@ -32,7 +41,7 @@ _DOWN = api.NodeStatus.State.DOWN
 class ServiceMemory(Struct, frozen=True):
     """What the orchestrator remembers of a service: its running update and last seen version."""
 
-    run: Rollout | None = None
+    progress: Rollout | None = None
     version: int = -1
 
 
@@ -89,38 +98,38 @@ class Orchestrator(Planner):
             return _remove_all(key, tasks, view, context)
         memo = context.memo if isinstance(context.memo, ServiceMemory) else ServiceMemory()
         version = service.meta.version.index
-        run = memo.run
+        progress = memo.progress
         changes = ServiceChanges(service, view, context)
         last = _State.COMPLETE
         wanted = [task for task in tasks if task.desired_state <= last]
         _release_waiting(changes, wanted)
-        update_first = rollout.is_watching(run, changes)
+        update_first = rollout.awaits_task(changes, progress)
         if not update_first:
             _replace_ended(changes, wanted)
         if update_first or not changes.all:
-            run = _reconcile(changes, tasks, run, purge=0 <= memo.version != version)
-            memo = ServiceMemory(run, version)
+            progress = _reconcile(changes, tasks, progress, purge=0 <= memo.version != version)
+            memo = ServiceMemory(progress, version)
         else:
-            memo = ServiceMemory(rollout.observe(changes, run), memo.version)
+            memo = ServiceMemory(rollout.observe(changes, progress), memo.version)
         if update_first and not changes.all:
             _replace_ended(changes, wanted)
         return Plan(changes=changes.all, wake_at=changes.wake_at, memo=memo)
 
 
 def _reconcile(
-    changes: ServiceChanges, tasks: Sequence[api.Task], run: Rollout | None, *, purge: bool
+    changes: ServiceChanges, tasks: Sequence[api.Task], progress: Rollout | None, *, purge: bool
 ) -> Rollout | None:
     mode = changes.service.spec.WhichOneof("mode")
-    if is_job(changes.service):
-        rollout.complete_if_under_way(changes)  # a rollback only starts the next run
+    if is_job(changes.service) and changes.service.update_status.state in updatestatus.UNDER_WAY:
+        updatestatus.complete(changes)  # a rollback only starts the next run
     if mode == "replicated_job":
         jobs.reconcile_replicated(changes, tasks)
     elif mode == "global_job":
         jobs.reconcile_global(changes, tasks)
     elif mode == "global":
-        return global_.reconcile(changes, tasks, run)
+        return global_.reconcile(changes, tasks, progress)
     elif mode == "replicated":
-        return replicated.reconcile(changes, tasks, run, purge=purge)
+        return replicated.reconcile(changes, tasks, progress, purge=purge)
     return None
 
 
@@ -188,7 +197,7 @@ def _release(changes: ServiceChanges, task: api.Task) -> None:
     there = changes.tasks_there(task)
     if is_job(changes.service) and jobs.is_held_up(changes, there):
         return
-    if rollout.may_need_stop_first(task, there) or moves.must_wait(changes.service, task, there):
+    if overlap.may_need_stop_first(task, there) or moves.must_wait(changes.service, task, there):
         return
     at = release_at(changes.service, task, there, changes.view, changes.now)
     if at <= changes.now:
@@ -224,14 +233,14 @@ def _is_superseded(changes: ServiceChanges, task: api.Task, there: Sequence[api.
     service = changes.service
     if is_job(service):
         return task.job_iteration.index != service.job_status.job_iteration.index
-    paused = service.update_status.state in rollout.PAUSED
+    paused = service.update_status.state in updatestatus.PAUSED
     for other in there:
         if other.id == task.id or not is_wanted(other):
             continue
         if (created_at(other), other.id) > (created_at(task), task.id):
             return True
         alive = not has_ended(other) and not changes.must_leave(other)
-        if alive and (paused or rollout.is_clean(changes, other)):
+        if alive and (paused or changes.is_up_to_date(other)):
             return True
     return False
 
@@ -272,8 +281,8 @@ def _matters(event: Event, task: api.Task, view: View) -> bool:
         return old.status.state != task.status.state
     if old.status.state == task.status.state:
         # An update acts on the verdict of the allocator or the scheduler.
-        told = (old.status.err, old.status.message) != (task.status.err, task.status.message)
-        if not told or task.status.state > _State.PENDING:
+        same = (old.status.err, old.status.message) == (task.status.err, task.status.message)
+        if same or task.status.state > _State.PENDING:
             return False
     elif task.status.state < _State.RUNNING:
         return task.desired_state < _State.RUNNING and task.status.state == _State.ASSIGNED

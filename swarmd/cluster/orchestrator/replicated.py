@@ -26,11 +26,11 @@ Slots: TypeAlias = dict[int, Sequence[api.Task]]
 
 
 def reconcile(
-    changes: ServiceChanges, tasks: Sequence[api.Task], run: Rollout | None, *, purge: bool
+    changes: ServiceChanges, tasks: Sequence[api.Task], progress: Rollout | None, *, purge: bool
 ) -> Rollout | None:
     """Create, remove and update the tasks of a replicated service.
 
-    `run` is the progress of the service's update, None without one. Returns the new progress.
+    `progress` is that of the service's update, or None without one. Returns the new progress.
     `purge`: delete the tasks of slots that are no longer needed, also those of nodes that are down.
     Stock managers do so whenever the service itself was changed.
     """
@@ -40,7 +40,7 @@ def reconcile(
     if wanted >= len(live):
         for slot in _free_numbers(live, _due(changes, live, wanted - len(live))):
             if not changes.has_capacity():
-                return run
+                return progress
             fill(changes, dead.pop(slot, ()), slot=slot)
         for task in (task for held in dead.values() for task in held):
             if purge and not still_stopping(task, changes.view):
@@ -54,9 +54,9 @@ def reconcile(
         surplus = sorted((t for t in tasks if t.slot not in kept), key=created_at, reverse=True)
         changes.desire(surplus, _State.REMOVE)
         if not changes.has_capacity():
-            return run
+            return progress
     # Updates start with the highest slot, so the oldest tasks are replaced last.
-    return rollout.advance(changes, run, moves.advance(changes, dict(reversed(kept.items()))))
+    return rollout.advance(changes, progress, moves.advance(changes, dict(reversed(kept.items()))))
 
 
 def _slots(service: api.Service, tasks: Iterable[api.Task]) -> tuple[Slots, Slots]:

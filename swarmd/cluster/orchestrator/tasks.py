@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Any, TypeAlias
+
 from swarmd import api
 from swarmd.base.timestamps import seconds, timestamp
 from swarmd.cluster.model.jobs import has_job_mode
 from swarmd.cluster.store import View
+
+Slot: TypeAlias = int | str  # the number of a slot or, for a global service, the id of a node
+TasksBySlot: TypeAlias = dict[Any, Sequence[api.Task]]  # The keys are all of one kind of `Slot`.
 
 CREATED = "created"
 

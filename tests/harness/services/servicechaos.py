@@ -20,7 +20,7 @@ from swarmd.base.errors import SwarmError
 from swarmd.cluster.controllers import drain
 from swarmd.cluster.model import constraints, moves
 from swarmd.cluster.model.moves import REBALANCES
-from swarmd.cluster.orchestrator import rollout
+from swarmd.cluster.orchestrator import updatestatus
 from swarmd.cluster.orchestrator.tasks import is_job, is_lost
 from swarmd.cluster.store import edit
 from tests.harness.services import simswarm
@@ -405,8 +405,8 @@ class _World:
             lenient = service.spec.task.restart.max_attempts == 1 or (
                 service.spec.update.failure_action == api.UpdateConfig.FailureAction.CONTINUE
             )
-            at_rest = state not in rollout.UNDER_WAY and not is_job(service)
-            if state in rollout.PAUSED or (lenient and at_rest and self._is_due(service)):
+            at_rest = state not in updatestatus.UNDER_WAY and not is_job(service)
+            if state in updatestatus.PAUSED or (lenient and at_rest and self._is_due(service)):
                 self._resumed[service.id] = self._swarm.clock.monotonic()
                 spec = edit(service).spec
                 spec.task.force_update += 1
@@ -440,7 +440,7 @@ def _unsettled(swarm: SimSwarm) -> list[str]:
         tasks = view.by(api.Task, "service", service.id)
         if excess := excess_history(view, service):
             wrong.append(f"{service.spec.annotations.name}: {excess}")
-        if service.update_status.state in rollout.UNDER_WAY:
+        if service.update_status.state in updatestatus.UNDER_WAY:
             wrong.append(f"{service.spec.annotations.name}: {service.update_status.message}")
         if is_job(service):
             continue
