@@ -149,8 +149,11 @@ def _of_network(network: Json, swarm: SwarmSnapshot) -> Iterator[str]:
         yield f"swarmd does not run the IPAM plugin {ipam}: create the network without it"
     if "dsr" in (network.get("Options") or {}):
         yield "swarmd nodes reject tasks in a network with the option dsr: create it without that"
-    if network.get("EnableIPv6") or any(one.version == 6 for one in _subnets(network)):
-        yield f"tasks on swarmd nodes get only IPv4 addresses: use those, or {_KEEP_STOCK_NODE}"
+    if network.get("EnableIPv6"):
+        yield (
+            "swarmd nodes give only IPv4 addresses, and reject new tasks in a network with IPv6: "
+            f"create it without --ipv6, or {_KEEP_STOCK_NODE}"
+        )
     for local in (one for one in swarm.networks if one.get("Scope") == "local"):
         for subnet in _subnets(network):
             if any(subnet.overlaps(other) for other in _subnets(local)):

@@ -44,6 +44,10 @@ class NodeLocalNetworks:
                 )
         return OverlayFacts(ports, config.dns_servers, ingress)
 
+    async def report_subnets(self) -> None:
+        """Return when the managers know which subnets this host and its engine use now."""
+        await self._network.report_subnets()
+
     async def gossip(self, network_id: str, *, verbose: bool) -> Json:
         """Return the fields `Peers` and, if `verbose`, `Services` of a network's inspection."""
         try:

@@ -97,6 +97,10 @@ class LocalNetworks(Protocol):
         """Return the facts of the task or attached container `key`; None without an overlay."""
         ...
 
+    async def report_subnets(self) -> None:
+        """Return when the managers know which subnets this host and its engine use now."""
+        ...
+
     async def gossip(self, network_id: str, *, verbose: bool) -> Json:
         """Return the fields `Peers` and, if `verbose`, `Services` of a network's inspection."""
         ...

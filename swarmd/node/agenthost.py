@@ -120,7 +120,7 @@ class AgentHost:
         tls_info = self.certificate.tls_info()
         description = await describe(tls_info, self._deps.engine, self._deps.hostname)
         if network := self._deps.network:
-            network.describe(description)
+            await network.describe(description)
         return description
 
     def on_managers(self, managers: Sequence[api.WeightedPeer]) -> None:

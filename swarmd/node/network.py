@@ -10,14 +10,14 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 
 from swarmd import api
 from swarmd.base.aio import Tasks, race, until
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError, Unavailable
-from swarmd.cluster.model.networks import is_overlay
-from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, swarmd_version
+from swarmd.cluster.model.networks import ipv6_problem, is_overlay
+from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, SUBNETS_LABEL, swarmd_version
 from swarmd.cluster.store import Store, View
 from swarmd.http.errors import HTTPError
 from swarmd.manager.manager import Manager
@@ -26,6 +26,7 @@ from swarmd.node.netcheck import check_request, nodes_without_overlay
 from swarmd.node.netservice import OTHER_VERSION, ServiceProcess
 from swarmd.node.servicenames import follow_services
 from swarmd.node.statedir import NodeSettings
+from swarmd.node.subnets import LocalSubnets
 from swarmd.rpc.address import split
 from swarmd.worker.agent import Agent
 from swarmd.worker.executor.client import EngineConnector
@@ -78,6 +79,7 @@ class NodeNetwork:
         self.client = process.client
         self.endpoints = Endpoints(self.client, self.why_unusable)
         self.tasks = TaskNetworks(engine, self.endpoints)
+        self._subnets = LocalSubnets(engine)
         self._store: Store | None = None  # of this node's manager
         self.relay: ManagerGossip | None = None
         """This manager's part in the gossip, while the service does not have the port."""
@@ -85,6 +87,7 @@ class NodeNetwork:
 
     def _reset(self) -> None:
         self.node = api.Node()
+        self._agent: Agent | None = None
         self.status: DataplaneStatus | None = None
         """What the service said last; None while it is away."""
         self._keys: Sequence[api.EncryptionKey] = ()
@@ -121,6 +124,9 @@ class NodeNetwork:
         """Return what an operator should know, such as a program to install."""
         why = self.why_unusable() if self._has_engine else ""
         found = ["" if why.startswith(TURNED_OFF) else why]
+        networks = [attachment.network for attachment in self.node.attachments]
+        found += self._subnets.warnings(networks)
+        found += map(ipv6_problem, networks if self.uses_service else ())
         if self.relay is not None:
             found.append(self.relay.warning())
         if self.status is not None:
@@ -165,8 +171,20 @@ class NodeNetwork:
         ]
         return found + await self.client.check(request)
 
-    def describe(self, description: api.NodeDescription) -> None:
-        """Add the driver `overlay` to a node's description, or a label that says why not.
+    async def used_subnets(self) -> frozenset[IPv4Network]:
+        """Return the subnets that overlay networks should avoid on this node."""
+        if self._obstacle():
+            return frozenset()
+        await self._subnets.refresh()
+        return self._subnets.reported
+
+    async def report_subnets(self) -> None:
+        """Return when the managers know the subnets that this node uses now, or after a timeout."""
+        if self._agent is not None and self.uses_service:
+            await self._agent.publish_description()
+
+    async def describe(self, description: api.NodeDescription) -> None:
+        """Add the driver `overlay` and the used subnets to a node's description, or why not.
 
         Schedulers, stock ones too, place a task only on nodes with the drivers of its networks.
         """
@@ -180,6 +198,8 @@ class NodeNetwork:
         elif present:
             engine.plugins.add(type="Network", name="overlay")
             engine.plugins.sort(key=lambda plugin: (plugin.type, plugin.name))
+            if subnets := await self.used_subnets():
+                engine.labels[SUBNETS_LABEL] = ",".join(map(str, sorted(subnets)))
 
     def on_node(self, node: api.Node) -> None:
         """Take this node's addresses in the networks, and the VXLAN port, from its object."""
@@ -203,8 +223,8 @@ class NodeNetwork:
 
     async def run(self, settings: Callable[[], NodeSettings], agent: Agent) -> None:
         """Supervise the service until cancelled; it goes on afterwards."""
-        self._settings, self._sent = settings, None
         agent.run_in_sessions(partial(follow_services, self._on_services))
+        self._settings, self._sent, self._agent = settings, None, agent
         self._failure = "; ".join(requirements.missing_requirements())
         if not self._failure or self._process.was_there:
             self._be_patient()

@@ -20,6 +20,7 @@ from swarmd import api
 from swarmd.base.aio import SerialExecutor, Tasks, cancel_and_wait, first_of
 from swarmd.base.backoff import Backoff
 from swarmd.base.errors import FailedPrecondition, SwarmError, Unauthenticated, Unavailable
+from swarmd.cluster.allocator.networks import first_subnet
 from swarmd.cluster.ca.errors import InvalidKEK
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.managers import Remote
@@ -223,6 +224,8 @@ class SwarmNode:
                 create_cluster, self._files, keys, options, self._deps.clock, self._deps.entropy
             )
         )
+        if network := self._deps.network:
+            start = replace(start, ingress_subnet=first_subnet(start, await network.used_subnets()))
         await self._settled(self._start_membership(keys, start))
         await self._registered()
         await self._change_settings(settings)

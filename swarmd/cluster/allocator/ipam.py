@@ -8,18 +8,21 @@ See docs/reference/behaviour.md#networks.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from functools import lru_cache
+from bisect import bisect_right
+from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import lru_cache, partial
 from ipaddress import (
     IPv4Address,
     IPv4Network,
     IPv6Address,
     IPv6Network,
+    collapse_addresses,
     ip_address,
     ip_interface,
     ip_network,
 )
 from itertools import chain, filterfalse
+from operator import attrgetter
 from typing import TypeAlias
 
 from msgspec import Struct
@@ -105,6 +108,31 @@ def parse_pools(pools: tuple[str, ...]) -> tuple[IPv4Network, ...]:
         except ValueError:
             continue
     return tuple(found)
+
+
+def free_subnet(
+    pools: Sequence[IPv4Network],
+    bits: int,
+    after: int,
+    taken: Callable[[IPv4Network], Iterable[Subnet]],
+    avoided: Collection[IPv4Network],
+) -> IPv4Network | None:
+    """Return the result of `next_subnet`, if possible outside the `avoided` subnets.
+
+    If those leave nothing, the widest of them are ignored first: a VPN may route the whole pool,
+    but a narrow subnet is really in use. So no node can keep a network from getting a subnet.
+    """
+    relevant = {subnet for subnet in avoided if any(map(subnet.overlaps, pools))}
+
+    def obstacles(merged: list[IPv4Network], subnet: IPv4Network) -> list[Subnet]:
+        index = bisect_right(merged, subnet.broadcast_address, key=attrgetter("network_address"))
+        return [*taken(subnet), *filter(subnet.overlaps, merged[max(index - 1, 0) : index])]
+
+    for length in sorted({subnet.prefixlen for subnet in relevant}):
+        merged = sorted(collapse_addresses(s for s in relevant if s.prefixlen >= length))
+        if found := next_subnet(pools, bits, after, partial(obstacles, merged)):
+            return found
+    return next_subnet(pools, bits, after, taken)
 
 
 def next_subnet(

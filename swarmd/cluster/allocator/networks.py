@@ -5,21 +5,23 @@ See docs/reference/behaviour.md#networks.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network, ip_interface
 
 from swarmd import api
 from swarmd.cluster.allocator.allocations import OVERLAY, VXLAN_OPTION, is_allocated, vxlan_ids
 from swarmd.cluster.allocator.ipam import (
     CannotAllocate,
+    free_subnet,
     parse_address,
     parse_pools,
     parse_subnet,
 )
-from swarmd.cluster.allocator.reservations import Reservations
+from swarmd.cluster.allocator.reservations import AddressPools, Reservations
 from swarmd.cluster.allocator.subnets import Block
-from swarmd.cluster.model.defaults import DEFAULT_POOL, SUBNET_BITS
+from swarmd.cluster.model.defaults import DEFAULT_POOL, SUBNET_BITS, ClusterStart, default_cluster
 from swarmd.cluster.model.networks import is_ingress
+from swarmd.cluster.model.nodes import local_subnets, parse_subnets
 from swarmd.cluster.store import edit
 
 DEFAULT_IPAM = "default"
@@ -43,24 +45,36 @@ def allocation_order(
     return sorted(ours, key=_creation)
 
 
-def pools_of(cluster: api.Cluster | None) -> tuple[Sequence[IPv4Network], int]:
-    """Return the cluster's default address pools, and the prefix length of subnets cut from them.
+def pools_of(cluster: api.Cluster | None, nodes: Iterable[api.Node]) -> AddressPools:
+    """Return the cluster's default address pools, with the subnets that the nodes use.
 
-    A configured length is used only together with a configured pool, as in a stock manager.
+    A configured prefix length is used only together with a configured pool, as in Docker Engine.
     """
+    avoided = {subnet for node in nodes for subnet in local_subnets(node)}
     pools = () if cluster is None else parse_pools(tuple(cluster.defaultAddressPool))
     if cluster is None or not pools:
-        return parse_pools((DEFAULT_POOL,)), SUBNET_BITS
-    return pools, cluster.subnetSize or SUBNET_BITS
+        return AddressPools(parse_pools((DEFAULT_POOL,)), SUBNET_BITS, avoided)
+    return AddressPools(pools, cluster.subnetSize or SUBNET_BITS, avoided)
 
 
-def allocate(
-    network: api.Network, reservations: Reservations, pools: Sequence[IPv4Network], bits: int
-) -> api.Network:
+def first_subnet(start: ClusterStart, avoided: Collection[IPv4Network]) -> str:
+    """Return the subnet for a new swarm's ingress network; "" if the allocator may choose it.
+
+    The allocator runs before the first node has reported the subnets that it uses, `avoided`.
+    """
+    pools = pools_of(default_cluster(start), ())
+    own_address = parse_subnets([start.node_addr])
+    usual, free = (
+        free_subnet(pools.subnets, pools.bits, -1, lambda s: filter(s.overlaps, own_address), used)
+        for used in ((), avoided)
+    )
+    return "" if free == usual else str(free)
+
+
+def allocate(network: api.Network, reservations: Reservations, pools: AddressPools) -> api.Network:
     """Return a copy of the network with subnets, gateways and driver state.
 
-    `reservations` records what is taken. `bits` is the prefix length of subnets cut from `pools`.
-    Raises CannotAllocate; then nothing has been taken.
+    `reservations` records what is taken. Raises CannotAllocate; then nothing has been taken.
     """
     draft = edit(network)
     driver = network.spec.driver_config.name or OVERLAY
@@ -74,7 +88,7 @@ def allocate(
         raise CannotAllocate(f"network driver {driver} not found")
     mark = reservations.mark()
     try:
-        _fill_ipam(draft, reservations, pools, bits)
+        _fill_ipam(draft, reservations, pools)
         _fill_driver(draft, reservations)
     except CannotAllocate:
         reservations.undo_to(mark)
@@ -82,9 +96,7 @@ def allocate(
     return draft
 
 
-def _fill_ipam(
-    draft: api.Network, reservations: Reservations, pools: Sequence[IPv4Network], bits: int
-) -> None:
+def _fill_ipam(draft: api.Network, reservations: Reservations, pools: AddressPools) -> None:
     name = draft.spec.ipam.driver.name or DEFAULT_IPAM
     if name != DEFAULT_IPAM:
         raise CannotAllocate(f"could not resolve IPAM driver {name}")
@@ -99,7 +111,7 @@ def _fill_ipam(
         # A stock leader's default shows among the options, but only if there are any.
         draft.ipam.driver.options.update({"com.docker.network.ipam.serial": "true", **options})
     for config in configs:
-        _fill_config(draft.id, config, reservations, pools, bits)
+        _fill_config(draft.id, config, reservations, pools)
     draft.ipam.configs.extend(configs)
 
 
@@ -114,8 +126,7 @@ def _fill_config(
     network_id: str,
     config: api.IPAMConfig,
     reservations: Reservations,
-    pools: Sequence[IPv4Network],
-    bits: int,
+    pools: AddressPools,
 ) -> None:
     asked = parse_subnet(config.subnet) if config.subnet else None
     if asked is None or int(asked.network_address) == 0:
@@ -123,7 +134,7 @@ def _fill_config(
             raise CannotAllocate("there is no default pool for IPv6")
         # Without a subnet, or with one like 0.0.0.0/26, a subnet of that size is taken from the
         # pools.
-        length = asked.prefixlen if asked is not None and asked.prefixlen else bits
+        length = asked.prefixlen if asked is not None and asked.prefixlen else pools.bits
         subnet = reservations.pool_subnet(pools, length)
         block = Block(subnet, None)
         config.subnet = str(subnet)

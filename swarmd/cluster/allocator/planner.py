@@ -149,13 +149,13 @@ class Allocator(Planner):
     def _networks(
         self, view: View, reservations: Reservations, failures: dict[str, str]
     ) -> list[Change]:
-        pools, bits = pools_of(view.cluster())
+        pools = pools_of(view.cluster(), view.all(api.Node) if self._waiting else ())
         changes: list[Change] = []
         for network in allocation_order(_found(view, self._waiting), self._ingress_of(view)):
             if len(changes) == CHANGES_PER_PLAN_MAX:
                 break
             try:
-                changes.append(_checked(allocate(network, reservations, pools, bits)))
+                changes.append(_checked(allocate(network, reservations, pools)))
             except CannotAllocate as error:
                 failures[network.id] = str(error)
         return changes

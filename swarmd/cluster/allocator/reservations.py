@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from ipaddress import IPv4Network
+
+from msgspec import Struct
 
 from swarmd import api
 from swarmd.cluster.allocator.allocations import VXLAN_IDS, Allocations, Cursors
@@ -13,8 +15,8 @@ from swarmd.cluster.allocator.ipam import (
     CannotAllocate,
     Span,
     Subnet,
+    free_subnet,
     next_number,
-    next_subnet,
 )
 from swarmd.cluster.allocator.subnets import Block, Subnets
 from swarmd.cluster.model.resources import Port
@@ -27,6 +29,14 @@ PORT_MAX = 65_535
 # Maximum entries in `Cursors.recent`. At the limit they are moved to `Cursors.addresses`, and the
 # entries of deleted networks are dropped.
 RECENT_MAX = 256
+
+
+class AddressPools(Struct, frozen=True):
+    """Where the subnets of networks that name none come from."""
+
+    subnets: Sequence[IPv4Network]
+    bits: int  # the prefix length of the subnets that are cut from them
+    avoided: Collection[IPv4Network] = ()  # in use on nodes, so given out last
 
 
 class Reservations:
@@ -66,15 +76,15 @@ class Reservations:
             recent = {}
         return Cursors(self._subnet, self._vxlan, self._port, positions, recent, dict(failures))
 
-    def pool_subnet(self, pools: Sequence[IPv4Network], bits: int) -> IPv4Network:
+    def pool_subnet(self, pools: AddressPools, bits: int) -> IPv4Network:
         """Return the next free subnet with prefix length `bits` from `pools`, without taking it.
 
         Subnets that contain a node's own address are left out: containers could not reach the node.
         Raises `CannotAllocate` if no subnet is free.
         """
         hosts = self._allocations.hosts
-        subnet = next_subnet(
-            pools,
+        subnet = free_subnet(
+            pools.subnets,
             bits,
             self._subnet,
             lambda subnet: [
@@ -82,6 +92,7 @@ class Reservations:
                 for blocks in (self._overlapping(subnet), hosts.overlapping(subnet))
                 for block in blocks
             ],
+            pools.avoided,
         )
         if subnet is None:
             raise CannotAllocate(

@@ -56,6 +56,7 @@ class ClusterStart(Confidential, frozen=True):
     availability: api.NodeSpec.Availability = api.NodeSpec.Availability.ACTIVE
     default_address_pool: Sequence[str] = ()
     subnet_size: int = 0
+    ingress_subnet: str = ""  # "": the first free one of the pool
     data_path_port: int = 0
     unlock_key: bytes = b""
     fips: bool = False
@@ -92,7 +93,7 @@ def ensure_started(tx: Creator, start: ClusterStart, new_id: Callable[[], str]) 
         node.status.addr = start.node_addr
         tx.create(node)
         if tx.named(api.Network, INGRESS_NAME) is None:
-            tx.create(ingress_network(new_id()))
+            tx.create(ingress_network(new_id(), start.ingress_subnet))
     ensure_predefined(tx, new_id)
     return fresh
 
@@ -201,13 +202,15 @@ def first_node(
     return node
 
 
-def ingress_network(id: str) -> api.Network:
-    """The routing mesh's network; the allocator adds its subnet and driver state."""
+def ingress_network(id: str, subnet: str = "") -> api.Network:
+    """The routing mesh's network. The allocator adds its driver state, and any missing subnet."""
     network = api.Network(id=id)
     network.spec.annotations.name = INGRESS_NAME
     network.spec.ingress = True
     network.spec.driver_config.SetInParent()
     network.spec.ipam.driver.SetInParent()
+    if subnet:
+        network.spec.ipam.configs.add(family=api.IPAMConfig.AddressFamily.IPV4, subnet=subnet)
     return network
 
 

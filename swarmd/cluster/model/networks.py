@@ -48,6 +48,27 @@ def is_overlay(network: api.Network) -> bool:
     return network.driver_state.name == "overlay"
 
 
+def wants_ipv6(spec: api.NetworkSpec) -> bool:
+    """True for an overlay network with `--ipv6` or an IPv6 subnet."""
+    has_subnet = any(":" in config.subnet for config in spec.ipam.configs)
+    return spec.driver_config.name in ("", "overlay") and (spec.ipv6_enabled or has_subnet)
+
+
+def ipv6_problem(network: api.Network) -> str:
+    """Return why a network's containers would lack their IPv6 addresses on this node, or "".
+
+    Only a Docker Engine manager creates such a network. Without `--ipv6`, Docker Engine gives no
+    addresses from an IPv6 subnet either.
+    """
+    if not (is_overlay(network) and network.spec.ipv6_enabled):
+        return ""
+    name = network.spec.annotations.name
+    return (
+        f"the overlay network {name} has IPv6, and swarmd nodes give containers only IPv4 "
+        "addresses: create it again without --ipv6, or keep its services on Docker Engine nodes"
+    )
+
+
 def copy_name(name: str, network_id: str, subnet: int = 0) -> str:
     """Return what the engine of a swarmd node calls its copy of a swarm network.
 

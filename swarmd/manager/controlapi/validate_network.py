@@ -13,6 +13,7 @@ from swarmd import api
 from swarmd.base.errors import InvalidArgument, PermissionDenied, Unimplemented
 from swarmd.cluster.model.defaults import PREDEFINED_LABEL
 from swarmd.cluster.model.names import node_name
+from swarmd.cluster.model.networks import wants_ipv6
 from swarmd.manager.controlapi.validate_names import check_dns_name
 
 BUILT_IN_DRIVERS = frozenset(("bridge", "host", "ipvlan", "macvlan", "overlay"))
@@ -40,6 +41,11 @@ def check_network_spec(spec: api.NetworkSpec) -> None:
         _check_driver(spec.driver_config, BUILT_IN_DRIVERS)
     if spec.HasField("ipam"):
         _check_ipam(spec.ipam)
+    if wants_ipv6(spec):
+        raise InvalidArgument(
+            "overlay networks have only IPv4 addresses: create the network without --ipv6 and "
+            "without IPv6 subnets. Published ports answer IPv6 clients all the same"
+        )
 
 
 def _check_driver(driver: api.Driver, built_in: frozenset[str]) -> None:

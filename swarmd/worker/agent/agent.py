@@ -123,6 +123,8 @@ class Agent:
         self._reopen = False
         self._stopping = False
         self._announced = asyncio.Event()
+        self._published: api.NodeDescription | None = None  # of the last registration
+        self._registered = asyncio.Event()
         self._session_id = ""
         self._backoff = 0.0
         self._error = ""  # error text of the last session; empty after a session was opened
@@ -143,6 +145,16 @@ class Agent:
     def redescribe(self) -> None:
         """Describe the node again, and open a new session if the description has changed."""
         self._recheck.set()
+
+    async def publish_description(self) -> None:
+        """Describe the node again, and wait until a manager has stored that description.
+
+        Gives up after `ANNOUNCE_SECONDS`, and at once if the last session has failed.
+        """
+        if await self._description() != self._published and not self._error:
+            self._registered.clear()
+            self.redescribe()
+            await until(self._registered, ANNOUNCE_SECONDS)
 
     async def call(self, method: str, request: Message) -> Any:
         """Call the manager of the current session. Raises `SwarmError`, also if there is none."""
@@ -244,6 +256,8 @@ class Agent:
             self._host.on_session(None)
             ready.set()
             opened.set()
+            self._published = description
+            self._registered.set()
             if is_stopping(description):
                 self._announced.set()
 

@@ -22,7 +22,7 @@ from swarmd import api
 from swarmd.base.aio import until
 from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.errors import NotFound, SwarmError
-from swarmd.cluster.model.networks import ATTACHMENT_LABEL, original_of
+from swarmd.cluster.model.networks import ATTACHMENT_LABEL, ipv6_problem, original_of
 from swarmd.http.errors import HTTPError, not_found
 from swarmd.http.jsonclient import segment
 from swarmd.worker.executor import standalone
@@ -278,6 +278,8 @@ class ContainerAttacher:
         task = self._tasks[task_id]
         if not is_supported(task.networks[0].network):
             raise TaskFailed(f"this node cannot connect containers to the swarm's network {target}")
+        if problem := ipv6_problem(task.networks[0].network):
+            raise TaskFailed(problem)
         return task
 
     async def _detach(self, task: api.Task) -> None:

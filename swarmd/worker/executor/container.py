@@ -15,6 +15,7 @@ from swarmd import api
 from swarmd.base import images
 from swarmd.base.timestamps import nanoseconds
 from swarmd.cluster.model.names import task_name
+from swarmd.cluster.model.networks import ipv6_problem, is_ingress
 from swarmd.gocompat.durations import SECOND
 from swarmd.worker.executor.networks import is_supported
 
@@ -312,6 +313,8 @@ def unsupported(task: api.Task) -> str:
         if not is_supported(network):
             name = network.spec.annotations.name
             return f"this node cannot connect containers to the swarm's network {name}"
+        if not is_ingress(network) and (problem := ipv6_problem(network)):
+            return problem
     if task.volumes or any(
         mount.type == api.Mount.Type.CLUSTER for mount in task.spec.container.mounts
     ):

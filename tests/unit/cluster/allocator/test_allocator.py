@@ -267,6 +267,29 @@ class TestNetworks:
             lab.settle()
         assert [lab.subnet(name)[0][0] for name in "ab"] == ["10.0.1.0/24", "10.0.4.0/24"]
 
+    @pytest.mark.parametrize(
+        ("reported", "expected"),
+        [
+            ("10.0.1.0/24,10.0.2.128/25", "10.0.3.0/24"),
+            ("10.0.0.0/16,192.168.0.0/16", "10.1.0.0/24"),
+            ("10.0.0.0/8,10.0.1.0/24", "10.0.2.0/24"),
+            ("10.0.0.0/9,10.128.0.0/9,10.0.0.0/22", "10.0.4.0/24"),
+            ("0.0.0.0/0,fd00::/8,,junk", "10.0.1.0/24"),
+        ],
+    )
+    def test_default_subnets_avoid_those_that_nodes_report(
+        self, lab: Lab, reported: str, expected: str
+    ) -> None:
+        lab.settle()
+        node = lab.store.view().get(api.Node, "n1")
+        assert node is not None
+        draft = edit(node)
+        draft.description.engine.labels["swarmd.subnets"] = reported
+        lab.change(lambda tx: tx.update(draft))
+        lab.network("new")
+        lab.settle()
+        assert lab.subnet("new")[0][0] == expected
+
     def test_freed_subnets_and_ids_are_used_late(self, lab: Lab) -> None:
         lab.network("one")
         lab.settle()

@@ -118,6 +118,15 @@ BAD_SPECS: list[tuple[dict[str, object], str, str]] = [
         "INVALID_ARGUMENT",
         "ipam configuration: subnet 10.0.0.0/24 does not contain gateway fd00::1",
     ),
+    *(
+        (
+            fields,
+            "INVALID_ARGUMENT",
+            "overlay networks have only IPv4 addresses: create the network without --ipv6 and "
+            "without IPv6 subnets. Published ports answer IPv6 clients all the same",
+        )
+        for fields in ({"ipv6_enabled": True}, ipam(subnet="fd00:1::/64"))
+    ),
 ]
 
 
@@ -142,8 +151,9 @@ async def test_bad_specs(fields: dict[str, object], code: str, text: str) -> Non
         {"ipam": {"driver": {"name": "Default"}}},
         ipam(subnet="10.9.0.0/24", range="10.9.0.128/25", gateway="10.9.0.1"),
         ipam(subnet="10.9.0.7/24"),
-        ipam(subnet="fd00:1::/64", gateway="fd00:1::1"),
-        {"attachable": True, "internal": True, "ipv6_enabled": True},
+        ipam(subnet="fd00:1::/64", gateway="fd00:1::1") | {"driver_config": {"name": "macvlan"}},
+        {"attachable": True, "internal": True},
+        {"driver_config": {"name": "bridge"}, "ipv6_enabled": True},
     ],
 )
 async def test_good_specs_are_stored_unallocated(fields: dict[str, object]) -> None:
