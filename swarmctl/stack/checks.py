@@ -41,8 +41,9 @@ def check_stack(stack: Stack) -> None:
         if count > 1:
             report.refuse("services", f"{count} services would have the name {name}")
     for name, network in stack.networks.items():
-        if not _FILE_NAME.fullmatch(name):
-            report.refuse(f"network {name}", f"a name consists of {_NAME_RULE}")
+        if not _NAME.fullmatch(name):
+            text = f"a name consists of {_NAME_RULE}. Give the network another one with `name:`"
+            report.refuse(f"network {name}", text)
         for pool in network.get("IPAM", {}).get("Config", ()):
             if not _is_pool(pool):
                 report.refuse(f"network {name}", f"invalid subnet, range or gateway in {pool}")

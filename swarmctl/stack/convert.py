@@ -66,10 +66,6 @@ def _network(context: Context, key: str, name: str, entry: Json) -> Json:
         options = {each: value for each, value in options.items() if ".network.bridge." not in each}
     ipam, pools = entry.get("ipam") or {}, []
     for pool in ipam.get("config") or ():
-        if driver == "overlay" and ":" in pool.get("subnet", ""):
-            text = f"{pool['subnet']} is ignored: overlay networks of a stack have IPv4 only"
-            context.report.warn(f"networks.{key}.ipam.config", text)
-            continue
         fields = {"Subnet": "subnet", "IPRange": "ip_range", "Gateway": "gateway"}
         pools.append(omit_empty({field: pool.get(each) for field, each in fields.items()}))
     return omit_empty(
@@ -80,6 +76,7 @@ def _network(context: Context, key: str, name: str, entry: Json) -> Json:
             "Options": options,
             "Internal": entry.get("internal"),
             "Attachable": entry.get("attachable"),
+            "EnableIPv6": entry.get("enable_ipv6"),
             "Labels": context.labels(entry.get("labels")),
             "IPAM": omit_empty(
                 {"Driver": ipam.get("driver"), "Options": ipam.get("options"), "Config": pools}

@@ -50,7 +50,8 @@ CONVERTED = frozenset(
         *_keys("configs.*", "content environment external file labels name template_driver"),
         *_keys("secrets.*", "driver driver_opts environment external file labels name"),
         *_keys("secrets.*", "template_driver"),
-        *_keys("networks.*", "attachable driver driver_opts external internal labels name"),
+        *_keys("networks.*", "attachable driver driver_opts enable_ipv6 external internal"),
+        *_keys("networks.*", "labels name"),
         *_keys("networks.*.ipam", "driver options"),
         *_keys("networks.*.ipam.config.*", "gateway ip_range subnet"),
         *_keys("volumes.*", "driver driver_opts external labels name"),
@@ -109,7 +110,7 @@ _REASONS = {
     "the node chooses the order and the names of a task's interfaces": _service(
         "gw_priority interface_name priority", "networks.*"
     ),
-    "overlay networks of a stack have IPv4 only": _keys("networks.*", "enable_ipv4 enable_ipv6"),
+    "networks of a swarm always have IPv4": _keys("networks.*", "enable_ipv4"),
     "tasks have no hooks: use the entrypoint, or a service that others wait on to complete": (
         _service("post_start pre_start pre_stop")
     ),

@@ -121,6 +121,12 @@ def _network_steps(stack: Stack, stored: Stored) -> Iterator[Step]:
                 stack.report.refuse(
                     path, f"is declared as external, but could not be found: {advice}"
                 )
+        elif old is None and _is_ipv6_overlay(wanted):
+            text = (
+                "overlay networks have only IPv4 addresses: remove `enable_ipv6` and the IPv6 "
+                "subnets. Published ports answer IPv6 clients all the same"
+            )
+            stack.report.refuse(path, text)
         elif old is None:
             yield Step("create", "network", name, wanted, details=_lines({}, wanted))
         elif changed := _network_changes(old, wanted):
@@ -134,16 +140,23 @@ def used_networks(stack: Stack) -> set[str]:
     return {network["Target"] for task in tasks for network in task.get("Networks", ())}
 
 
-def _network_changes(old: Json, wanted: Json) -> list[str]:
-    def subnets(network: Json) -> set[str]:
-        return {pool.get("Subnet") for pool in (network.get("IPAM") or {}).get("Config") or ()}
+def _subnets(network: Json) -> set[str]:
+    return {pool.get("Subnet", "") for pool in (network.get("IPAM") or {}).get("Config") or ()}
 
+
+def _is_ipv6_overlay(network: Json) -> bool:
+    has_subnet = any(":" in subnet for subnet in _subnets(network))
+    return network["Driver"] == "overlay" and ("EnableIPv6" in network or has_subnet)
+
+
+def _network_changes(old: Json, wanted: Json) -> list[str]:
     same = {
         "driver": old.get("Driver") in ("", wanted["Driver"]),  # "" until it is allocated
         "setting `internal`": bool(old.get("Internal")) == ("Internal" in wanted),
         "setting `attachable`": bool(old.get("Attachable")) == ("Attachable" in wanted),
+        "setting `enable_ipv6`": bool(old.get("EnableIPv6")) == ("EnableIPv6" in wanted),
         "driver_opts": wanted.get("Options", {}).items() <= (old.get("Options") or {}).items(),
-        "subnets": subnets(wanted) <= subnets(old),
+        "subnets": _subnets(wanted) <= _subnets(old),
         "labels": stack_of(old) != stack_of(wanted) or old["Labels"] == wanted["Labels"],
     }
     return [name for name, equal in same.items() if not equal]
@@ -278,6 +291,8 @@ def _service_steps(
     if old is not None and old["Spec"]["Mode"].keys() != spec["Mode"].keys():
         yield Step("remove", "service", name, old=old, details=["a service cannot change its mode"])
         old = None
+    if spec["Mode"] == {"Replicated": {}}:  # the file states no scale
+        spec["Mode"] = old["Spec"]["Mode"] if old else {"Replicated": {"Replicas": 1}}
     if old is None:
         yield Step("create", "service", name, spec, details=_lines({}, spec))
         return

@@ -304,7 +304,7 @@ class ServiceConverter:
             return {"ReplicatedJob": {"MaxConcurrent": count, "TotalCompletions": count}}
         if mode != "replicated":
             self._refuse("deploy.mode", "expected replicated, global, replicated-job or global-job")
-        return {"Replicated": {"Replicas": count}}
+        return {"Replicated": {} if replicas is None else {"Replicas": count}}
 
     def _dependencies(self) -> Iterator[labels.Dependency]:
         implied = (*self._service.get("links", ()), *self._service.get("volumes_from", ()))

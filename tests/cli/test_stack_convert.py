@@ -17,6 +17,7 @@ from swarmctl.stack import compose, keys
 from swarmctl.stack.checks import check_stack
 from swarmctl.stack.compose import Json, Project, Source
 from swarmctl.stack.convert import Stack, convert
+from swarmctl.stack.plan import Stored, plan
 from tests.harness.lab.compose import FIXTURES, is_compose_older, require_compose
 
 FOLDER = FIXTURES / "compose"
@@ -156,6 +157,23 @@ def test_a_stack_may_have_a_name_that_compose_refuses() -> None:
 def test_what_cannot_work_is_refused_by_name(service: Json, error: str) -> None:
     [line] = with_service(**service).report.errors
     assert line.startswith(error)
+
+
+@pytest.mark.parametrize(
+    ("network", "error"),
+    [
+        ({"enable_ipv6": True}, "remove `enable_ipv6`"),
+        ({"driver": "bridge", "ipam": {"config": [{"subnet": "fd00::/64"}]}}, "IPv6 subnets"),
+        ({"name": "meet.jitsi"}, "another one with `name:`"),
+    ],
+)
+def test_a_network_that_managers_refuse_stops_the_plan(network: Json, error: str) -> None:
+    services = {"a": {"image": "busybox", "networks": {"back": None}}}
+    networks = {"back": {"name": "all_back"} | network}
+    stack = converted({"name": "all", "services": services, "networks": networks})
+    plan(stack, Stored())
+    [line] = stack.report.errors
+    assert error in line
 
 
 def test_a_key_that_the_api_version_lacks_is_named() -> None:

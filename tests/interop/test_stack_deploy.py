@@ -141,3 +141,54 @@ def test_the_check_of_a_case_passes(lab: Lab, name: str) -> None:
     assert f"Stack {name} is up to date" in done.stdout
     wait_until("it has ended", lambda: lab.tasks(f"{name}_check")[0]["Status"]["State"] in ENDED)
     assert output(lab, name) == "PASS\n"
+
+
+def deploy_with(lab: Lab, program: str, path: Path, stack: str) -> None:
+    words = ("stack", "deploy", "--resolve-image=never", "-c", str(path), stack)
+    done = lab.manager.docker(*words) if program == "docker" else ctl(lab, *words, "--detach")
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize(("program", "number"), [("docker", 1), ("swarmctl", 2)])
+def test_a_deploy_may_follow_the_removal_at_once(
+    lab: Lab, tmp_path: Path, program: str, number: int
+) -> None:
+    """The old task still has the subnet and the ports, and the new one gets no second attempt."""
+    stack, path = f"again{number}", tmp_path / "compose.yaml"
+    service = {
+        "image": "busybox",
+        "command": ["sleep", "999"],
+        "stop_grace_period": "5s",
+        "ports": [f"810{number}:80", {"mode": "host", "published": 8200 + number, "target": 80}],
+        "deploy": {
+            "placement": {"constraints": ["node.hostname==m"]},
+            "restart_policy": {"condition": "none"},
+        },
+    }
+    network = {"ipam": {"config": [{"subnet": f"10.30.{number}.0/24"}]}}
+    model = {"version": "3.8", "services": {"app": service}, "networks": {"default": network}}
+    path.write_text(json.dumps(model))
+    deploy_with(lab, program, path, stack)
+    lab.wait_running(f"{stack}_app")
+    lab.manager.docker("stack", "rm", stack)
+    deploy_with(lab, program, path, stack)
+    lab.wait_running(f"{stack}_app")
+
+
+@pytest.mark.parametrize("program", ["docker", "swarmctl"])
+def test_a_deploy_keeps_the_scale_unless_the_file_states_one(
+    lab: Lab, tmp_path: Path, program: str
+) -> None:
+    path, name = tmp_path / "compose.yaml", f"{program}_app"
+
+    def scale_after_deploy(**settings: int) -> int:
+        nowhere = {"placement": {"constraints": ["node.hostname==none"]}}
+        service = {"image": "busybox", "deploy": nowhere | settings}
+        path.write_text(json.dumps({"version": "3.8", "services": {"app": service}}))
+        deploy_with(lab, program, path, program)
+        return int(lab.get(f"/services/{name}")["Spec"]["Mode"]["Replicated"]["Replicas"])
+
+    assert scale_after_deploy() == 1
+    assert scale_after_deploy(replicas=3) == 3
+    assert scale_after_deploy() == 3
+    assert scale_after_deploy(replicas=1) == 1

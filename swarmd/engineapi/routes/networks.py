@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from aiohttp import web
@@ -64,10 +64,14 @@ _IN_USE = re.compile(r"network [0-9A-Za-z]+ is in use")
 
 
 async def list_networks(context: Context, call: RestCall) -> web.StreamResponse:
-    """Return the cluster's networks, if a manager responds, and the engine's other networks."""
+    """Return the cluster's networks and the engine's own.
+
+    If no manager responds, the cluster's networks that are in use on this node stand in.
+    """
     wanted = NetworkFilter(call.filters())
-    networks = {one.network.id: one.network for one in _attachments(context)}
-    networks |= {network.id: network for network in await _cluster_networks(context)}
+    cluster = await _cluster_networks(context)
+    in_use = (attachment.network for attachment in _attachments(context))
+    networks = {network.id: network for network in in_use} if cluster is None else cluster
     out = [
         network_json(network, call.version, listed=True)
         for network in networks.values()
@@ -78,7 +82,7 @@ async def list_networks(context: Context, call: RestCall) -> web.StreamResponse:
             local = await context.engine.get_json(call.request.raw_path)
         except Unreachable:  # without the engine, the cluster's networks are still shown
             local = []
-        shown = {one["Id"]: one for one in map(as_original, local or [])}
+        shown = {one["Id"]: one for one in _existing(map(as_original, local or []), cluster)}
         out += [one for id, one in shown.items() if id not in networks]
     return call.replies.json(out)
 
@@ -87,13 +91,25 @@ def _attachments(context: Context) -> Sequence[api.NetworkAttachment]:
     return context.networks.attachments() if context.networks is not None else ()
 
 
-async def _cluster_networks(context: Context) -> list[api.Network]:
-    # A node that cannot reach a manager still lists its own networks.
+def _existing(networks: Iterable[Json], cluster: Mapping[str, api.Network] | None) -> list[Json]:
+    """Leave out networks that the swarm has removed: a node keeps one until its tasks have stopped.
+
+    `docker stack deploy` would take such a network for its own, and not create a new one.
+    """
+    return [
+        network
+        for network in networks
+        if cluster is None or network.get("Scope") != "swarm" or network["Id"] in cluster
+    ]
+
+
+async def _cluster_networks(context: Context) -> dict[str, api.Network] | None:
+    """Return the cluster's networks by id; None on a worker, or if no manager responds."""
     try:
         reply = await context.control().list_networks()
     except (SwarmError, HTTPError):
-        return []
-    return [network for network in reply.networks if not is_predefined(network)]
+        return None
+    return {network.id: network for network in reply.networks if not is_predefined(network)}
 
 
 async def _local_networks(engine: EngineClient | None) -> list[Json]:
@@ -122,10 +138,9 @@ async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
     if found is not None and (found.id.startswith(term) or scope == "swarm"):
         chosen: str | api.Network = found.id if found.id in local_ids else found
     else:
-        cluster = {network.id: network for network in await _cluster_networks(context)}
-        if scope not in ("", "swarm"):
-            cluster = {}
-        names = {network["Id"]: str(network["Name"]) for network in local}
+        known = await _cluster_networks(context)
+        cluster = known if known and scope in ("", "swarm") else {}
+        names = {network["Id"]: str(network["Name"]) for network in _existing(local, known)}
         names |= {key: network.spec.annotations.name for key, network in cluster.items()}
         id = _unique(
             names, term, "{count} matches found based on {by}: network {term} is ambiguous"
@@ -204,12 +219,20 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
         created = await _create_local(context.engine, call, fields.text("Driver"))
         if isinstance(created, dict):
             call.subject = Subject("network", str(created.get("Id", "")), name)
+        await _report_subnets(context)
         return call.replies.json(created, 201)
     await _check_create(context, fields, name, unique=_wants_unique(call, fields))
     spec = network_spec(fields)
+    await _report_subnets(context)
     reply = await context.control().create_network(spec=spec)
     call.subject = subject_of(reply.network)
     return call.replies.json({"Id": reply.network.id, "Warning": ""}, 201)
+
+
+async def _report_subnets(context: Context) -> None:
+    # Nodes report by themselves too, but a script creates its next network sooner.
+    if context.networks is not None:
+        await context.networks.report_subnets()
 
 
 async def _create_local(engine: EngineClient, call: RestCall, driver: str) -> Any:
@@ -286,14 +309,14 @@ async def remove(context: Context, call: RestCall) -> web.StreamResponse:
     Raises `HTTPError` (404) if neither has it.
     """
     local = await _local_networks(context.engine)
-    cluster = await _cluster_networks(context)
+    cluster = await _cluster_networks(context) or {}
     names = {
         network["Id"]: str(network["Name"])
         for network in local
         # The engine's copy of the routing mesh never matches by name.
         if network["Id"].startswith(call.ident) or not network.get("Ingress")
     }
-    names |= {network.id: network.spec.annotations.name for network in cluster}
+    names |= {network.id: network.spec.annotations.name for network in cluster.values()}
     ambiguous = "network {term} is ambiguous ({count} matches found based on {by})"
     id = _unique(names, call.ident, ambiguous)
     call.subject = Subject("network", id, names[id])
@@ -349,7 +372,7 @@ def _prunable(network: api.Network, filters: Filters, until: int | None) -> bool
 
 async def _prune_cluster(context: Context, filters: Filters, until: int | None) -> list[str]:
     out: list[str] = []
-    for network in await _cluster_networks(context):
+    for network in (await _cluster_networks(context) or {}).values():
         if not _prunable(network, filters, until):
             continue
         try:

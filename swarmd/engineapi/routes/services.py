@@ -8,7 +8,7 @@ from swarmd import api
 from swarmd.base import images
 from swarmd.base.entropy import base36
 from swarmd.base.errors import NotFound, SwarmError
-from swarmd.base.labels import IMAGE_LABEL
+from swarmd.base.labels import IMAGE_LABEL, NAMESPACE_LABEL
 from swarmd.cluster.access.principal import Role
 from swarmd.cluster.model.tasksocket import apply_socket_label, check_socket_label
 from swarmd.cluster.scheduler.why import Verdict, verdicts
@@ -17,6 +17,7 @@ from swarmd.engineapi.call import RestCall, Subject, subject_of
 from swarmd.engineapi.context import Context, why_no_manager
 from swarmd.engineapi.control import ControlClient
 from swarmd.engineapi.convert.common import Json
+from swarmd.engineapi.convert.fields import Fields
 from swarmd.engineapi.convert.service import (
     mode_word,
     service_json,
@@ -219,6 +220,7 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     service = call.target or await find(control, SERVICE, call.ident)
     call.subject = subject_of(service)
     _limit_socket(spec, service.spec)
+    _keep_scale(fields, spec, service.spec)
     _drop_false_image_label(call, spec)
     _carry_auth(call, spec, service)
     warnings = [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
@@ -231,6 +233,14 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
         rollback=rollback,
     )
     return call.replies.json({"Warnings": warnings or None})
+
+
+def _keep_scale(fields: Fields, spec: api.ServiceSpec, current: api.ServiceSpec) -> None:
+    """Keep the scale of a stack's service if the request has none, as for a file without one."""
+    stated = fields.child("Mode").child("Replicated").maybe_number("Replicas", "uint64")
+    is_replicated = spec.HasField("replicated") and current.HasField("replicated")
+    if stated is None and is_replicated and NAMESPACE_LABEL in spec.annotations.labels:
+        spec.replicated.replicas = current.replicated.replicas
 
 
 def _carry_auth(call: RestCall, spec: api.ServiceSpec, service: api.Service) -> None:

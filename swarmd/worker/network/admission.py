@@ -111,7 +111,8 @@ def _check_distinct(network: Network, other: Network) -> None:
                     f"the network {other.name} on this node"
                 )
             if subnet.cidr.overlaps(taken.cidr):
-                error = Unavailable if subnet.automatic else InvalidArgument
+                is_replaced = subnet.automatic or other.name == network.name
+                error = Unavailable if is_replaced else InvalidArgument
                 raise error(
                     f"the subnet {subnet.cidr} of the network {network.name} overlaps {taken.cidr} "
                     f"of the network {other.name}, which is in use on this node"
