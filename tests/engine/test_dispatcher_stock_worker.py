@@ -134,6 +134,7 @@ def a_task(node_id: str, secret: api.Secret, config: api.Config, command: str) -
     container.configs.add(config_id=config.id, config_name="conf", file=shown)
     host = api.Network(id="hostnetwork")
     host.spec.annotations.name = "host"
+    host.spec.annotations.labels["com.docker.swarm.predefined"] = "true"
     host.spec.driver_config.name = "host"
     host.driver_state.name = "host"
     task.networks.add(network=host)
