@@ -4,7 +4,7 @@ VENV   ?= .venv
 BIN    := $(VENV)/bin
 PROTOS := $(sort $(wildcard proto/swarmd/api/pb/*.proto))
 
-.PHONY: help setup lock up down cluster cluster-down check test test-extended test-all test-fast check-lowest check-newest nightly proto man ui screenshots bench clean
+.PHONY: help setup lock up down cluster cluster-down check test test-extended test-all test-fast test-debian check-lowest check-newest nightly proto man ui screenshots bench clean
 .DEFAULT_GOAL := help
 
 help: ## List the targets
@@ -96,6 +96,16 @@ test-all: ## Every test but the nightly ones, in about half an hour
 test-fast: setup ## The unit tests, in about a minute; needs neither root nor Docker
 	$(BIN)/pytest -q -n auto -m 'not slow and not engine and not netns' tests/unit
 
+SUITE ?= trixie
+# The tests of what depends on the system's Python and OpenSSL, and one swarm with each of its engines.
+SYSTEM_TESTS := tests/interop/test_tour.py tests/wire tests/interop/test_daemon_tcp.py tests/cli/test_cli_connect.py \
+                tests/unit/base/test_tls.py tests/unit/classic/test_tls.py tests/unit/cluster/ca \
+                tests/unit/manager/caserver tests/unit/rpc
+
+test-debian: ## The TLS and wire tests and the tour, with the programs of Debian 13 or of SUITE=sid (root)
+	scripts/debian.sh $(SUITE) python -m compileall -q swarmd swarmctl
+	SWARMD_REQUIRE_ENGINE=1 scripts/debian.sh $(SUITE) pytest -q -n $(WORKERS) --dist worksteal $(SYSTEM_TESTS)
+
 # An environment of its own for each, as an installation in the wild may have it.
 WITH ?= $(PYTHON)
 check-lowest: RESOLUTION := lowest-direct
@@ -113,7 +123,7 @@ KILLS     ?= 200
 SEED      ?= $(shell date +%Y%m%d)
 
 # Arguments for the simulator in NIGHTLY, as "--start 50000".
-nightly: setup ## Long tests: other draws, 12000 simulated Raft groups; histories and kills of real ones, pauses, partitions (root, dockerd, podman, qemu)
+nightly: setup ## Long tests: other draws, 12000 simulated Raft groups; histories and kills of real ones, pauses, partitions; all tests on newer Debians (root, dockerd, podman, qemu)
 	$(BIN)/pytest -q -n auto --hypothesis-profile=nightly tests/property tests/unit
 	nice $(BIN)/python -m tests.sim.nightly $(NIGHTLY)
 	$(BIN)/python -m tests.harness.faults.histories --runs $(HISTORIES) --seed $(SEED)
@@ -121,6 +131,9 @@ nightly: setup ## Long tests: other draws, 12000 simulated Raft groups; historie
 	$(BIN)/python -m tests.harness.faults.histories --runs 3 --seed $(SEED) --managers 2 --engines 1 --seconds 60
 	$(BIN)/python -m tests.harness.faults.kills --kills $(KILLS) --seed $(SEED)
 	SWARMD_REQUIRE_ENGINE=1 $(BIN)/pytest -q -rP tests/nightly/nightly_*.py
+	$(MAKE) test-debian SUITE=sid
+	SWARMD_REQUIRE_ENGINE=1 scripts/debian.sh trixie make test-all
+	SWARMD_REQUIRE_ENGINE=1 scripts/debian.sh sid make test-all
 
 man: setup ## Write the manual pages from the programs' help
 	$(BIN)/python scripts/manpages.py docs/man </dev/null
