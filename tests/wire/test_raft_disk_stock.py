@@ -30,6 +30,7 @@ from swarmd.manager.raft.wal.disk import SNAPSHOT_DIR, WAL_DIR
 from swarmd.manager.raft.wal.frames import SnapshotMark
 from swarmd.manager.raft.wal.wal import Wal
 from tests.harness.lab.engines import Engine, require_engine, wait_until
+from tests.harness.waiting import eventually
 
 pytestmark = pytest.mark.engine
 NEW_KEY = bytes(range(32))
@@ -220,8 +221,14 @@ async def test_take_over_and_hand_back(state: Stock) -> None:
                 return tx.update(mine)
 
             await committer.update(change)
-    names = [path.name for path in (state.path / "raft" / SNAPSHOT_DIR).iterdir()]
-    assert len(names) == 1 and names[0].endswith(".snap")
+
+        def only_the_last_snapshot_is_left() -> bool:
+            files = list((state.path / "raft" / SNAPSHOT_DIR).iterdir())
+            if [path.suffix for path in files] != [".snap"]:
+                return False
+            return node.applied_index() - int(files[0].stem.partition("-")[2], 16) < 20
+
+        await eventually(only_the_last_snapshot_is_left)  # they are written in the background
 
     def check(engine: Engine) -> None:
         label = "{{index .Spec.Labels "
