@@ -23,6 +23,7 @@ _TYPES = ("Log", "Network", "Volume", "Authorization")
 # The network drivers that the executor supports. Schedulers, including stock ones, place a task
 # only on nodes with the drivers of its networks. `NodeNetwork` adds overlay where it works.
 NETWORKS = ("bridge", "host", "null")
+_OPTIONAL_NETWORKS = ("ipvlan", "macvlan")  # only if the engine lists them
 # Maximum bytes of the engine's labels that are sent to managers; further labels are left out.
 LABELS_BYTES_MAX = 64 << 10
 # Maximum bytes of the engine's whole description. Beyond it, the node is described without an
@@ -113,7 +114,9 @@ def description_of(info: dict[str, Any]) -> api.NodeDescription:
             found.labels[name] = value
     plugins = info.get("Plugins") or {}
     for kind in _TYPES:
-        names = NETWORKS if kind == "Network" else plugins.get(kind) or []
+        names = plugins.get(kind) or []
+        if kind == "Network":
+            names = sorted([*NETWORKS, *(name for name in _OPTIONAL_NETWORKS if name in names)])
         if "k8s-file" in names:  # Podman's, which accepts Docker's usual name for it, too
             names = [*names, "json-file"]
         for name in names:

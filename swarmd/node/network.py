@@ -127,6 +127,7 @@ class NodeNetwork:
         networks = [attachment.network for attachment in self.node.attachments]
         found += self._subnets.warnings(networks)
         found += map(ipv6_problem, networks if self.uses_service else ())
+        found.append(self.tasks.dns.warning)
         if self.relay is not None:
             found.append(self.relay.warning())
         if self.status is not None:

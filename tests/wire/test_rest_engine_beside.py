@@ -63,7 +63,7 @@ async def test_an_engine_that_starts_later_is_found(
             found = await described.describe()
             assert found is not None and found.engine.engine_version == "20.10"
             networks = [one.name for one in found.engine.plugins if one.type == "Network"]
-            assert networks == ["bridge", "host", "null"]  # overlay needs an engine in a swarm
+            assert networks == ["bridge", "host", "macvlan", "null"]  # overlay is the service's
             named, counted = found.resources.generic
             assert named.named_resource_spec.value == "u1"
             assert counted.discrete_resource_spec.value == 3

@@ -15,7 +15,10 @@ _INTERNAL_LABEL = "com.docker.swarm.internal"
 ATTACHMENT_LABEL = "swarmd.attachment"
 REQUESTED_LABEL = "swarmd.attachment.requested"
 _SUFFIX = r"\.swarmd-([0-9a-z]{25})(-[0-9]+)?"
-_COPY = re.compile(f"(.+){_SUFFIX}")
+# Docker Engine gives a container the default route, and its published ports, by the network whose
+# name sorts first. With this prefix a copy of an overlay network takes them from no other network.
+OVERLAY_COPY_PREFIX = "zzz-overlay."
+_COPY = re.compile(f"(?:{re.escape(OVERLAY_COPY_PREFIX)})?(.+){_SUFFIX}")
 
 
 def is_ingress(network: api.Network) -> bool:
@@ -69,19 +72,26 @@ def ipv6_problem(network: api.Network) -> str:
     )
 
 
+def is_supported(network: api.Network) -> bool:
+    """True for a network that the engine of a swarmd node can connect containers to."""
+    drivers = ("bridge", "ipvlan", "macvlan", "overlay")
+    return is_predefined(network) or network.driver_state.name in drivers
+
+
 def copy_name(name: str, network_id: str, subnet: int = 0) -> str:
     """Return what the engine of a swarmd node calls its copy of a swarm network.
 
     An overlay network has a copy for each subnet. The name marks a copy, because an engine refuses
     labels together with `--config-from`. It also keeps the copy apart from a local network, and
-    from an earlier swarm network, of the same name.
+    from an earlier swarm network, of the same name. That of an overlay network also gets
+    `OVERLAY_COPY_PREFIX`.
     """
     return f"{name}.swarmd-{network_id}" + (f"-{subnet}" if subnet else "")
 
 
 def without_copy_names(text: str) -> str:
     """Return an engine's error text with the names that the user knows the networks by."""
-    return re.sub(_SUFFIX, "", text)
+    return re.sub(_SUFFIX, "", text).replace(OVERLAY_COPY_PREFIX, "")
 
 
 def original_of(local_name: str) -> tuple[str, str] | None:

@@ -17,12 +17,19 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from google.protobuf.message import Message
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.aio import until
 from swarmd.base.entropy import SystemEntropy, new_id
 from swarmd.base.errors import NotFound, SwarmError
-from swarmd.cluster.model.networks import ATTACHMENT_LABEL, ipv6_problem, original_of
+from swarmd.cluster.model.networks import (
+    ATTACHMENT_LABEL,
+    ipv6_problem,
+    is_supported,
+    original_of,
+    without_copy_names,
+)
 from swarmd.http.errors import HTTPError, not_found
 from swarmd.http.jsonclient import segment
 from swarmd.worker.executor import standalone
@@ -30,23 +37,23 @@ from swarmd.worker.executor.base import Container, Phase, TaskFailed
 from swarmd.worker.executor.client import EngineConnector
 from swarmd.worker.executor.container import task_of
 from swarmd.worker.executor.copies import NetworkCopies
+from swarmd.worker.executor.dns import ContainerDns, redirect_script
 from swarmd.worker.executor.endpoints import Endpoints
 from swarmd.worker.executor.networks import (
     Json,
     LocalEndpoint,
-    is_supported,
+    interface_fault,
     node_endpoints,
-    overlay_endpoints,
 )
-from swarmd.worker.executor.overlay import SHORT_ID_LENGTH
 from swarmd.worker.executor.ownership import task_by_name
+from swarmd.worker.network.protocol import TaskConfig
 
 log = logging.getLogger(__name__)
 
 CallManager = Callable[[str, Message], Awaitable[Any]]
 ASSIGNMENT_TIMEOUT_SECONDS = 20.0
 SETTLE_INTERVAL_SECONDS = 30.0
-_ACTIONS = ("start", "die", "died", "destroy", "remove", "rename")
+_ACTIONS = ("start", "die", "died", "destroy", "remove", "rename", "connect", "disconnect")
 ATTACH_FAILED = (
     "attaching to network failed, make sure your network options are correct and check manager logs"
 )
@@ -60,12 +67,18 @@ class ContainerAttacher:
     """The attachments of this node. Implements `engineapi.Attacher`."""
 
     def __init__(
-        self, engine: EngineConnector, endpoints: Endpoints, copies: NetworkCopies
+        self,
+        engine: EngineConnector,
+        endpoints: Endpoints,
+        copies: NetworkCopies,
+        dns: ContainerDns,
     ) -> None:
         self._engine = engine
         self._calls = engine.calls
         self._endpoints = endpoints
         self._copies = copies
+        self._dns = dns
+        self._keys_by_id: dict[str, str] = {}  # the events of networks name only a container's id
         self._call_manager: CallManager | None = None
         self._tasks: dict[str, api.Task] = {}  # as assigned, by id
         self._released: set[str] = set()  # detached, but still assigned
@@ -116,10 +129,13 @@ class ContainerAttacher:
             self._mark(_key(task))
 
     def on_event(self, event: Json) -> None:
-        """Note an event of any container."""
+        """Note an event of any container or network."""
         if self._tasks and event.get("Action") in _ACTIONS:
             actor = event.get("Actor") or {}
-            key = (actor.get("Attributes") or {}).get(ATTACHMENT_LABEL) or actor.get("ID")
+            attributes = actor.get("Attributes") or {}
+            id = attributes.get("container") if event.get("Type") == "network" else None
+            id = id or actor.get("ID") or ""
+            key = attributes.get(ATTACHMENT_LABEL) or self._keys_by_id.get(id, id)
             if key in self._keys():
                 self._mark(key)
 
@@ -140,9 +156,8 @@ class ContainerAttacher:
         tasks = {}
         async with self._changing(key):
             for name, settings in named.items():
-                if target := _swarm_target(name, local):
-                    with suppress(NotFound):  # the engine says so
-                        tasks[name] = await self._attach(key, target, settings)
+                if task := await self._attach_any(key, name, local or [], settings):
+                    tasks[name] = task
             if not tasks:
                 yield None
                 return
@@ -157,9 +172,14 @@ class ContainerAttacher:
                 name: standalone.with_user_settings(found[_network_id(task)], named[name])
                 for name, task in tasks.items()
             }
+            has_bridge = any(
+                name not in endpoints or not endpoints[name].interface for name in named
+            )
+            has_overlay = any(endpoint.interface for endpoint in endpoints.values())
+            dns = await self._dns.for_creation(has_bridge=has_bridge) if has_overlay else None
             with self._copies.pinned(list(endpoints.values())):
                 await self._copies.ensure(list(endpoints.values()))
-                yield standalone.create_request(body, key, endpoints)
+                yield standalone.create_request(body, key, endpoints, dns)
 
     async def start(self, container: str, start: Callable[[], Awaitable[object]]) -> bool:
         """Call `start` once a container has its addresses. False if it is in no swarm network."""
@@ -169,50 +189,55 @@ class ContainerAttacher:
         key = standalone.key_of(info)
         async with self._changing(key):
             await self._start(key, await self._inspect(info["Id"]) or info, start)
+            with suppress(SwarmError):  # but the client is told if its names cannot work
+                await self._settle(key)
         return True
 
     async def connect(self, network: str, container: str, settings: Json) -> bool:
         """Connect a container to a network. False if that is not the swarm's.
 
-        Raises `HTTPError`: 404 for an unknown container, 403 if it is already connected.
+        For a container that does not run, this replaces its settings in that network. Raises
+        `HTTPError`: 404 for an unknown container, 409 if it runs and is already connected.
         """
-        target = _swarm_target(network, await self._calls().get("/networks"))
-        if not target:
+        local = await self._calls().get("/networks") or []
+        if not standalone.swarm_targets(network, local):
             return False
         info = await self._inspect(container)
         if info is None:
             raise not_found(f"No such container: {container}")
         key = standalone.key_of(info)
         async with self._changing(key):
-            others = self._of(key)
-            try:
-                task = await self._attach(key, target, settings)
-            except NotFound:
+            info = await self._inspect(info["Id"]) or info
+            task = self._reusable(key, info, network, settings)
+            task = task or await self._attach_any(key, network, local, settings)
+            if task is None:
                 return False
-            network_id, name = _network_id(task), task.networks[0].network.spec.annotations.name
+            network_id = _network_id(task)
             if network_id in standalone.copies_of(info):
-                await self._detach(task)
-                text = f"endpoint with name {info['Name'][1:]} already exists in network {name}"
-                raise HTTPError(HTTPStatus.FORBIDDEN, text)
+                await self._copies.disconnect(info["Id"], _replaceable_copy(info, network_id))
+                info = await self._inspect(info["Id"]) or info
+            others = [other for other in self._of(key) if _network_id(other) != network_id]
             macs = {network_id: standalone.own_mac(settings)}
             found = await self._require(key, [*others, task], info, macs)
             endpoint = standalone.with_user_settings(found[network_id], settings)
             await self._copies.start(info, [endpoint], partial(asyncio.sleep, 0))
-            if endpoint.interface and key == info["Id"] and not _is_task(info):
-                text = "%s was created without an overlay network: it cannot resolve names of %s"
-                log.warning(text, info["Name"][1:], name)
+            for former in self._of(key):
+                if former is not task and _network_id(former) == network_id:
+                    await self._detach(former)
+            await self._verify(info["Id"], [endpoint])
+            with suppress(SwarmError):  # but the client is told if its names cannot work
+                await self._settle(key)
         return True
 
     async def disconnect(self, network: str, container: str) -> bool:
         """Disconnect a container from a network. False if it is in no such network of the swarm."""
         info = await self._inspect(container)
-        for network_id, (copy, _) in standalone.copies_of(info).items() if info else ():
-            named = network in (copy, (original_of(copy) or [""])[0])
-            if info and (named or network_id.startswith(network)):
-                async with self._changing(standalone.key_of(info)):
-                    await self._copies.disconnect(info["Id"], copy)
-                return True
-        return False
+        network_id = standalone.find_copy(info, network) if info else None
+        if info is None or network_id is None:
+            return False
+        async with self._changing(standalone.key_of(info)):
+            await self._copies.disconnect(info["Id"], standalone.copies_of(info)[network_id][0])
+        return True
 
     async def settle(self) -> None:
         """Give back the addresses of containers that have just ended, without further delay."""
@@ -224,6 +249,8 @@ class ContainerAttacher:
         for one in await self._calls().get("/containers/json") or []:
             for copy, _ in standalone.copies_of(one).values():
                 await self._copies.disconnect(one["Id"], copy)
+            if standalone.copies_of(one) and (info := await self._inspect(one["Id"])):
+                await self._dns.redirect(standalone.key_of(info), info, "")
 
     # Parts
 
@@ -250,6 +277,28 @@ class ContainerAttacher:
                     self._mark(key)  # in case the client goes away now
                     with suppress(SwarmError, HTTPError):
                         await self._settle(key)
+
+    def _reusable(self, key: str, info: Json, network: str, settings: Json) -> api.Task | None:
+        """Return the attachment that a container has to `network`, if it suits `settings`."""
+        network_id = standalone.find_copy(info, network)
+        if network_id is None:
+            return None
+        _replaceable_copy(info, network_id)
+        wanted = set(standalone.static_addresses(settings))
+        for task in self._of(key):
+            held = {address.partition("/")[0] for address in task.networks[0].addresses}
+            if _network_id(task) == network_id and wanted <= held:
+                return task
+        return None
+
+    async def _attach_any(
+        self, key: str, name: str, local: Sequence[Json], settings: Json
+    ) -> api.Task | None:
+        """Attach to the swarm's network that the user calls `name`; None if there is none."""
+        for target in standalone.swarm_targets(name, local):
+            with suppress(NotFound):
+                return await self._attach(key, target, settings)
+        return None
 
     async def _attach(self, key: str, target: str, settings: Json) -> api.Task:
         """Ask for an attachment and wait for it. Raises `NotFound` if there is no such network."""
@@ -306,10 +355,38 @@ class ContainerAttacher:
         """Put a container into the network service. Returns its endpoints by network id."""
         found = node_endpoints(task.networks[0].network for task in tasks)
         if config := standalone.container_config(key, tasks, info, macs, starting=starting):
+            config = await self._with_engine_settings(config, info)
             result = await self._endpoints.require(config)
-            dialect = await self._engine.dialect()
-            found += overlay_endpoints(config, result, podman=dialect.is_podman)
+            found += await self._copies.overlay_endpoints(config, result)
         return {(original_of(one.name) or ("", ""))[1]: one for one in found}
+
+    async def _with_engine_settings(self, config: TaskConfig, info: Json | None) -> TaskConfig:
+        """Add what decides where the container's look-ups of outside names go."""
+        if info is None or config.dns_redirected:
+            return config
+        other_egress = False
+        if all(attachment.network.internal for attachment in config.attachments):
+            joined = info["NetworkSettings"].get("Networks") or {}
+            overlays = {attachment.network.id for attachment in config.attachments}
+            other_egress = any(
+                network["Name"] in joined
+                and not network.get("Internal")
+                and (original_of(network["Name"]) or ("", ""))[1] not in overlays
+                for network in await self._calls().get("/networks") or []
+            )
+        servers = (await self._dns.engine_defaults()).servers
+        return replace(config, engine_dns_servers=servers, other_egress=other_egress)
+
+    async def _verify(self, container_id: str, endpoints: Sequence[LocalEndpoint]) -> None:
+        """Raise `TaskFailed` if a running container lacks its addresses.
+
+        MACs are not compared. Engine 28.0 to 29.2 draws its own for a network that is connected
+        after the creation, and `_settle` publishes whichever the container has.
+        """
+        info = await self._inspect(container_id)
+        interfaces = [endpoint.interface for endpoint in endpoints if endpoint.interface]
+        if info and (fault := interface_fault(info, interfaces, macs=False)):
+            raise TaskFailed(fault)
 
     async def _start(self, key: str, info: Json, start: Callable[[], Awaitable[object]]) -> None:
         held = {_network_id(t): t for t in self._of(key) if standalone.is_needed(t, info)}
@@ -323,9 +400,11 @@ class ContainerAttacher:
         for id, endpoint in (await self._require(key, tasks, info, macs, starting=True)).items():
             copy, settings = requested[id]
             endpoints.append(standalone.with_user_settings(endpoint, settings))
-            if id not in held:  # Podman would not tell that it has the old address
+            # Podman would not tell that it has the old address.
+            if id not in held or copy != endpoint.name:
                 await self._copies.disconnect(info["Id"], copy)
         await self._copies.start(await self._inspect(info["Id"]) or info, endpoints, start)
+        await self._verify(info["Id"], endpoints)
 
     async def _attach_again(self, key: str, copy: str) -> api.Task:
         """Attach to the original of `copy` or, if that was removed, to a network of its name."""
@@ -351,7 +430,7 @@ class ContainerAttacher:
         tasks = self._of(key)
         kept = [task for task in tasks if info and standalone.is_needed(task, info)]
         if config := standalone.container_config(key, kept, info, {}):
-            await self._endpoints.update(config)
+            await self._endpoints.update(await self._with_engine_settings(config, info))
         else:
             await self._endpoints.delete(key)
         for task in tasks:
@@ -359,7 +438,18 @@ class ContainerAttacher:
                 await self._detach(task)
         if len(kept) < len(tasks) or info is None:
             await self._copies.remove_unused()
+        self._keys_by_id = {id: known for id, known in self._keys_by_id.items() if known != key}
+        if info and kept:
+            self._keys_by_id[info["Id"]] = key
+        await self._redirect_dns(key, info)
         return info if kept else None
+
+    async def _redirect_dns(self, key: str, info: Json | None) -> None:
+        """Lead a container's look-ups to the resolver, unless it was created to ask there."""
+        if info is None or key not in self._endpoints.wanted:
+            await self._dns.redirect(key, info, "")
+        elif applied := self._endpoints.applied(key):
+            await self._dns.redirect(key, info, redirect_script(*applied, info))
 
     async def _restart(self, key: str, info: Json) -> None:
         """Start, once, a container that the engine failed to restart without our devices."""
@@ -399,13 +489,10 @@ def _is_task(info: Json) -> bool:
     return bool(task_id) and str(info["Name"]).endswith(task_id)
 
 
-def _swarm_target(name: str, local: Sequence[Json] | None) -> str:
-    """Return under which name or id to ask the managers for a network; "" if the engine has it."""
-    found = next((one for one in local or () if one["Name"] == name), None)
-    found = found or next((one for one in local or () if one["Id"].startswith(name)), None)
-    if found is None:
-        return name
-    if original := original_of(found["Name"]):
-        return original[1]
-    # A short name such as "db" may begin an id by chance.
-    return name if found["Name"] != name and len(name) < SHORT_ID_LENGTH else ""
+def _replaceable_copy(info: Json, network_id: str) -> str:
+    """Return the name of a container's copy of a network. Raises `HTTPError` if it is in use."""
+    copy, _ = standalone.copies_of(info)[network_id]
+    if info["State"].get("Running"):
+        text = f"{info['Name'][1:]} is already attached to network {without_copy_names(copy)}"
+        raise HTTPError(HTTPStatus.CONFLICT, text)
+    return copy

@@ -41,9 +41,10 @@ class EngineConnector:
         if known := self._dialects.get(path):
             return known
         head, _ = await self.calls().client.call("GET", "/_ping")
-        version = tuple(map(int, re.findall(r"\d+", head.header("Api-Version") or "")))
-        is_podman = head.header("Libpod-API-Version") is not None
-        dialect = PodmanDialect(min(version, PODMAN_API_VERSION)) if is_podman else Dialect(version)
+        version = _numbers(head.header("Api-Version") or "")
+        dialect = Dialect(version)
+        if head.header("Libpod-API-Version") is not None:
+            dialect = PodmanDialect(min(version, PODMAN_API_VERSION))
         if head.status == HTTPStatus.OK:  # an error page of a proxy does not describe the engine
             self._dialects[path] = dialect
         return dialect
@@ -51,6 +52,10 @@ class EngineConnector:
     def forget_dialect(self) -> None:
         """Note that the engine was away. It may have been upgraded or replaced meanwhile."""
         self._dialects.clear()
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    return tuple(map(int, re.findall(r"\d+", version)))
 
 
 class ContainerNotFound(TaskFailed):

@@ -15,9 +15,8 @@ from swarmd import api
 from swarmd.base import images
 from swarmd.base.timestamps import nanoseconds
 from swarmd.cluster.model.names import task_name
-from swarmd.cluster.model.networks import ipv6_problem, is_ingress
+from swarmd.cluster.model.networks import ipv6_problem, is_ingress, is_supported
 from swarmd.gocompat.durations import SECOND
-from swarmd.worker.executor.networks import is_supported
 
 Json = dict[str, Any]
 LABEL = "com.docker.swarm"

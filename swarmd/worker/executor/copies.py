@@ -19,7 +19,8 @@ from swarmd.http.jsonclient import segment
 from swarmd.worker.executor.client import EngineConnector
 from swarmd.worker.executor.container import task_of
 from swarmd.worker.executor.endpoints import Endpoints
-from swarmd.worker.executor.networks import Json, LocalEndpoint
+from swarmd.worker.executor.networks import Json, LocalEndpoint, overlay_endpoints
+from swarmd.worker.network.protocol import TaskConfig, TaskResult
 
 log = logging.getLogger(__name__)
 
@@ -51,6 +52,13 @@ class NetworkCopies:
             yield
         finally:
             self._pinned -= names
+
+    async def overlay_endpoints(
+        self, config: TaskConfig, result: TaskResult
+    ) -> list[LocalEndpoint]:
+        """Return a container's endpoints in the copies of its overlay networks."""
+        existing = {network["Name"] for network in await self._copies()}
+        return overlay_endpoints(config, result, await self._engine.dialect(), existing)
 
     async def ensure(self, endpoints: Sequence[LocalEndpoint]) -> dict[str, str]:
         """Create those of the networks that the engine lacks. Returns the copies' ids by name."""
@@ -104,6 +112,9 @@ class NetworkCopies:
                     await start()
                 except HTTPError as error:
                     late = asyncio.get_running_loop().time() > deadline
+                    if _lacks_first_copy(info, error):
+                        await self._start_with_placeholder(info, start)
+                        return
                     if overlays and not renewed and _is_stale(error):
                         renewed = await self._remove_stale(overlays, error)
                     elif overlays and not late and _is_address_taken(error):
@@ -113,6 +124,18 @@ class NetworkCopies:
                     info = await self._calls().get(f"/containers/{segment(info['Id'])}/json")
                 else:
                     return
+
+    async def _start_with_placeholder(
+        self, info: Json, start: Callable[[], Awaitable[object]]
+    ) -> None:
+        """Start a container whose first network is gone: Engine 28 still looks for its name."""
+        name = info["HostConfig"]["NetworkMode"]
+        async with self._lock:
+            await self._calls().post("/networks/create", {"Name": name, "ConfigOnly": True})
+            try:
+                await start()
+            finally:
+                await self._calls().delete(f"/networks/{segment(name)}")
 
     async def remove_unused(self) -> None:
         """Remove the copies that no container needs. A failure is logged; the next call retries."""
@@ -128,7 +151,7 @@ class NetworkCopies:
                 "/containers/json", all=True, filters={"network": [name]}
             )
             # Ended containers do not hold an overlay network, whose subnet another one may get.
-            if network.get("Driver") == "macvlan":
+            if _is_overlay_copy(network):
                 holders = [one for one in users or [] if one["State"] not in ("exited", "created")]
             else:
                 holders = users
@@ -189,11 +212,18 @@ class NetworkCopies:
         except HTTPError as error:
             name, _ = original_of(request["Name"]) or (request["Name"], "")
             text = f"creating network {name} failed: {error.message}"
-            if request["Driver"] == "macvlan" and any(words in text for words in _SUBNET_TAKEN):
+            if _is_overlay_copy(request) and any(words in text for words in _SUBNET_TAKEN):
                 subnet = request["IPAM"]["Config"][0]["Subnet"]
                 text += f": another network of this node's engine uses {subnet}; remove one of them"
             status = HTTPStatus.BAD_REQUEST if error.status < 500 else error.status
             raise HTTPError(status, text) from error
+
+
+def _is_overlay_copy(network: Json) -> bool:
+    """True for the copy of an overlay network, and for the request that creates one."""
+    configured = (network.get("ConfigFrom") or {}).get("Network")
+    pools = (network.get("IPAM") or {}).get("Config")
+    return network.get("Driver") == "macvlan" and bool(pools) and not configured
 
 
 def _is_current(found: Json, wanted: LocalEndpoint, network_id: str) -> bool:
@@ -207,6 +237,11 @@ def _is_current(found: Json, wanted: LocalEndpoint, network_id: str) -> bool:
 
 def _is_address_taken(error: HTTPError) -> bool:
     return any(words in error.message for words in _ADDRESS_TAKEN)
+
+
+def _lacks_first_copy(info: Json, error: HTTPError) -> bool:
+    is_copy = original_of(info["HostConfig"].get("NetworkMode") or "") is not None
+    return is_copy and "network matching network mode" in error.message
 
 
 def _is_stale(error: HTTPError) -> bool:

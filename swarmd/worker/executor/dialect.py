@@ -6,6 +6,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec import Struct
 
 from swarmd import api
@@ -20,6 +22,11 @@ PODMAN_API_VERSION = (1, 41)
 # Settings of runc and crun, such as commands that systemd runs on the host, and those of Podman and
 # its hooks, such as a checkpoint that brings its own capabilities (CVE-2026-94603).
 _RUNTIME_ANNOTATIONS = ("org.systemd.", "run.oci.", "io.podman.", "io.containers.")
+# The options of an endpoint that have an effect: the first API version and release with each.
+_ENDPOINT_OPTIONS = {
+    "com.docker.network.endpoint.sysctls": ((1, 46), "27"),
+    "com.docker.network.endpoint.ifname": ((1, 48), "28"),
+}
 
 
 class Dialect(Struct, frozen=True):
@@ -32,6 +39,8 @@ class Dialect(Struct, frozen=True):
     """Whether each line of a log begins with its attributes, when these are requested."""
     ended_containers_hold_networks = False
     """Whether ended containers must be disconnected before their network can be removed."""
+    resolves_on_host = False
+    """Whether the resolver of a named bridge asks from the host, which has no route to overlays."""
 
     @property
     def creates_with_all_networks(self) -> bool:
@@ -41,6 +50,25 @@ class Dialect(Struct, frozen=True):
         ignore the MAC address when a network is connected later.
         """
         return self.api_version >= (1, 44)
+
+    def macvlan_options(self, parent: str, mode: str) -> dict[str, str]:
+        """Return the driver options for the copy of an overlay network."""
+        return {"parent": parent, "macvlan_mode": mode}
+
+    def network_admin_settings(self) -> Json:
+        """Return the fields of a HostConfig with which a container may write /proc/sys/net."""
+        options = ["label=disable", "apparmor=unconfined"]
+        return {"CapAdd": ["NET_ADMIN"], "ReadonlyPaths": [], "SecurityOpt": options}
+
+    def check_endpoint_options(self, options: Iterable[str]) -> None:
+        """Raise `TaskFailed` for an option of an attachment that this engine would ignore."""
+        for option in options:
+            api_version, release = _ENDPOINT_OPTIONS.get(option, ((), ""))
+            if release and (self.is_podman or self.api_version < api_version):
+                raise TaskFailed(
+                    f"the network option {option} needs Docker Engine {release} or newer on this "
+                    "node: remove the option, or upgrade the engine"
+                )
 
     def repository(self, image: images.ImageReference) -> str:
         """Return the name by which `image` is pulled, without its tag or digest."""
@@ -69,6 +97,16 @@ class PodmanDialect(Dialect, frozen=True):
     is_podman = True
     has_log_details = False
     ended_containers_hold_networks = True
+    resolves_on_host = True
+
+    def network_admin_settings(self) -> Json:
+        """Podman has an option of its own in the place of `ReadonlyPaths`."""
+        options = ["label=disable", "apparmor=unconfined", "unmask=ALL"]
+        return {"CapAdd": ["NET_ADMIN"], "SecurityOpt": options}
+
+    def macvlan_options(self, parent: str, mode: str) -> dict[str, str]:
+        """Podman has another name for the mode."""
+        return {"parent": parent, "mode": mode}
 
     def repository(self, image: images.ImageReference) -> str:
         """Return the name with its registry, because Podman has no fixed default registry."""

@@ -60,6 +60,10 @@ class Endpoints:
         """Return a task's host-mode ports with the numbers that they have got."""
         return self._applied[task_id][1].host_ports if task_id in self._applied else ()
 
+    def applied(self, task_id: str) -> tuple[TaskConfig, TaskResult] | None:
+        """Return a task as the service holds it; None if it does not, or if that is unknown."""
+        return self._applied.get(task_id)
+
     async def require(self, config: TaskConfig) -> TaskResult:
         """Add or change a task and wait until that is in force. Raises `TaskFailed`."""
         before = self.wanted.get(config.id)

@@ -108,7 +108,7 @@ class EngineExecutor:
             on_exit.callback(self._engine.forget_dialect)
             calls = self._calls()
             # No label filter: Podman sends no events for a label without a value.
-            filters = {"type": ["container"]}
+            filters = {"type": ["container", "network"]}
             # Request events from now on, so that none is lost before the engine reads the request.
             target = calls.target("/events", filters=filters, since=int(self._clock.now()))
             self._followed_at = self._clock.now() if self._followed_at is not None else 0.0
@@ -156,6 +156,7 @@ class EngineExecutor:
                     check_api_socket(self._api_sockets, task, info)
                 elif wanted and not seen.exit_code:
                     seen = replace(seen, stopped=await self._was_stopped(info))
+                self._networks.verify(task, info)
             return await self._networks.observe(task, partial(self._spec, task), seen)
 
     async def prepare(self, task: api.Task, payloads: Payloads) -> None:
@@ -192,7 +193,8 @@ class EngineExecutor:
                 await create_volumes(calls, spec)
                 async with self._networks.prepared(task, spec) as endpoints:
                     connect_all = dialect.creates_with_all_networks
-                    body = with_networks(body, endpoints, connect_all=connect_all)
+                    dns = await self._networks.dns_for_creation(task)
+                    body = with_networks(body, endpoints, connect_all=connect_all, dns=dns)
                     await uninterrupted(self._create(task, body), CREATE_GRACE_SECONDS)
         except EngineConflict:
             if await self._container(task) is None:

@@ -2,14 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.cluster.model.networks import copy_name, is_overlay, is_predefined
+from swarmd.cluster.model.networks import (
+    OVERLAY_COPY_PREFIX,
+    copy_name,
+    is_overlay,
+    is_predefined,
+    original_of,
+    without_copy_names,
+)
+from swarmd.worker.executor.base import TaskFailed
+from swarmd.worker.executor.dialect import Dialect
 from swarmd.worker.network.protocol import ContainerInterface, TaskConfig, TaskResult
+from swarmd.worker.network.resolvconf import SEARCH_DOMAIN, ResolvConf
 
 Json = dict[str, Any]
 
@@ -22,11 +33,6 @@ class LocalEndpoint(Struct, frozen=True):
     settings: Json = {}  # the container's EndpointSettings
     interface: ContainerInterface | None = None  # for an overlay network
     embedded_dns: bool = True  # whether the engine's resolver is asked first, as in Docker
-
-
-def is_supported(network: api.Network) -> bool:
-    """True for a network that an engine outside the swarm can connect containers to."""
-    return is_predefined(network) or is_overlay(network) or network.driver_state.name == "bridge"
 
 
 def node_endpoints(networks: Iterable[api.Network]) -> list[LocalEndpoint]:
@@ -42,13 +48,14 @@ def node_endpoints(networks: Iterable[api.Network]) -> list[LocalEndpoint]:
 
 
 def overlay_endpoints(
-    config: TaskConfig, result: TaskResult, *, podman: bool
+    config: TaskConfig, result: TaskResult, dialect: Dialect, existing: Collection[str] = ()
 ) -> list[LocalEndpoint]:
     """Return the endpoints in macvlan networks on the devices that the network service made.
 
     They are not `Internal`, whatever the overlay network is: some engines would forward no names.
+    `existing` names the engine's networks: a copy from before `OVERLAY_COPY_PREFIX` stays in use.
     """
-    found = []
+    found, podman = [], dialect.is_podman
     for attachment, interface in zip(config.connected, result.interfaces, strict=True):
         network = attachment.network
         cidrs = [subnet.cidr for subnet in network.subnets]
@@ -56,12 +63,12 @@ def overlay_endpoints(
         pool = {"Subnet": str(interface.subnet), "Gateway": str(interface.gateway)}
         if not podman:  # a container that is started on the engine by hand gets no address
             pool["IPRange"] = f"{interface.gateway}/32"
-        mode = "mode" if podman else "macvlan_mode"
+        name = copy_name(network.name, network.id, number)
         request: Json = {
-            "Name": copy_name(network.name, network.id, number),
+            "Name": name if name in existing else OVERLAY_COPY_PREFIX + name,
             "CheckDuplicate": True,
             "Driver": "macvlan",
-            "Options": {"parent": interface.parent, mode: interface.macvlan_mode},
+            "Options": dialect.macvlan_options(interface.parent, interface.macvlan_mode),
             "IPAM": {"Config": [pool]},
         }
         # Always with a MAC: since version 28 the engine would draw one that no peer knows.
@@ -71,13 +78,67 @@ def overlay_endpoints(
     return found
 
 
+def with_options(endpoint: LocalEndpoint, task: api.Task, dialect: Dialect) -> LocalEndpoint:
+    """Add the `driver-opt`s of the task's attachment to its endpoint.
+
+    Raises `TaskFailed` for what the engine would ignore.
+    """
+    name = without_copy_names(endpoint.name)
+    if dialect.is_podman and "ConfigFrom" in (endpoint.create or {}):
+        raise TaskFailed(
+            f"the network {name} has --config-from, which Podman lacks: run the service on nodes "
+            "with Docker Engine"
+        )
+    for attachment in task.networks:
+        options = dict(attachment.driver_attachment_opts)
+        if options and attachment.network.spec.annotations.name == name:
+            dialect.check_endpoint_options(options)
+            return replace(endpoint, settings=endpoint.settings | {"DriverOpts": options})
+    return endpoint
+
+
+def interface_fault(
+    info: Json, interfaces: Iterable[ContainerInterface], *, macs: bool = True
+) -> str:
+    """Return how a running container's overlay interfaces differ from `interfaces`; or "".
+
+    `info` is its inspection. Without `macs` only the addresses are compared.
+    """
+    present = {
+        original[1]: (original[0], settings or {})
+        for name, settings in ((info.get("NetworkSettings") or {}).get("Networks") or {}).items()
+        if (original := original_of(name))
+    }
+    for interface in interfaces if info["State"].get("Running") else ():
+        if interface.network_id not in present:
+            return f"the container is not connected to the network {interface.network_id}"
+        name, found = present[interface.network_id]
+        compared = [("address", found.get("IPAddress"), str(interface.address))]
+        if macs:
+            compared.append(("MAC address", found.get("MacAddress"), interface.mac))
+        for what, given, wanted in compared:
+            if (given or "").lower() != wanted:
+                return (
+                    f"the engine gave the container the {what} {given or '(none)'} instead of "
+                    f"{wanted} in the network {name}, so no other "
+                    "container could reach it"
+                )
+    return ""
+
+
 def with_networks(
-    body: Json, endpoints: Sequence[LocalEndpoint], *, connect_all: bool = False
+    body: Json,
+    endpoints: Sequence[LocalEndpoint],
+    *,
+    connect_all: bool = False,
+    dns: ResolvConf | None,
 ) -> Json:
     """Return the body of POST /containers/create for a container in the networks of `endpoints`.
 
     Without `connect_all` it names only the first, and the others must be connected before the
     start. With an overlay network the network service resolves names and publishes ports.
+    `dns` is what the engine gives containers by default. With None the container keeps all that,
+    and is redirected after its start.
     """
     if not endpoints:
         return body
@@ -89,13 +150,29 @@ def with_networks(
         configs = {endpoint.name: endpoint.settings for endpoint in named}
         body["NetworkingConfig"] = {"EndpointsConfig": configs}
     if gateways := [one.interface.gateway for one in endpoints if one.interface]:
-        host |= {"Dns": [str(gateways[0])], "PortBindings": {}}
-        options = host.get("DnsOptions") or []
-        if not (all(one.embedded_dns for one in endpoints) or any("ndots:" in o for o in options)):
-            host["DnsOptions"] = [*options, "ndots:0"]  # or search domains would come first
+        host["PortBindings"] = {}
+        if dns is not None:
+            embedded = all(endpoint.embedded_dns for endpoint in endpoints)
+            host |= {"Dns": [str(gateways[0])]} | _search_settings(host, dns, embedded=embedded)
         if len(endpoints) > 1:
             host["Sysctls"] = _multihomed_sysctls(host) | (host.get("Sysctls") or {})
     return body
+
+
+def _search_settings(host: Json, defaults: ResolvConf, *, embedded: bool) -> Json:
+    """Return the fields of the HostConfig with which a name without a dot reaches the resolver."""
+    options = list(host.get("DnsOptions") or defaults.options)
+    ndots = [option for option in options if option.startswith("ndots:")]
+    if not embedded:  # without the option, search domains would come first
+        return {} if ndots else {"DnsOptions": [*options, "ndots:0"]}
+    # Docker's resolver forwards no such name once ndots is set, even to its own default of 0.
+    if not ndots:
+        return {}
+    if ndots[-1] == "ndots:0":
+        others = [option for option in options if option not in ndots]
+        return {"DnsOptions": others or ["timeout:5"]}  # the default; none would be the engine's
+    search = host.get("DnsSearch") or defaults.search
+    return {"DnsSearch": [*(d for d in search if d not in (".", SEARCH_DOMAIN)), SEARCH_DOMAIN]}
 
 
 def _multihomed_sysctls(host: Json) -> Json:
@@ -127,7 +204,7 @@ def network_request(network: api.Network) -> Json:
         "EnableIPv6": spec.ipv6_enabled,
     }
     if spec.network:
-        body["ConfigFrom"] = {"Network": spec.network}
+        body |= {"ConfigFrom": {"Network": spec.network}, "Labels": {}}  # it would refuse labels
     if ipam.driver.name or ipam.configs:
         body["IPAM"] = {
             "Driver": ipam.driver.name,

@@ -123,6 +123,9 @@ def task_config(
             if started or port.publish_mode != _HOST
         ),
         dns_servers=tuple(spec.dns_config.nameservers),
+        other_egress=any(
+            not (is_overlay(one.network) or one.network.spec.internal) for one in task.networks
+        ),
         client_address=label.lower() not in ("false", "0") and len(overlays) == len(task.networks),
     )
 

@@ -18,10 +18,12 @@ from swarmd.cluster.model.networks import (
     REQUESTED_LABEL,
     is_overlay,
     original_of,
+    without_copy_names,
 )
 from swarmd.worker.executor.networks import Json, LocalEndpoint, with_networks
 from swarmd.worker.executor.overlay import SHORT_ID_LENGTH, task_attachment
 from swarmd.worker.network.protocol import Port, TaskConfig, TaskState, mac_of
+from swarmd.worker.network.resolvconf import ResolvConf
 
 _ENGINE_MODES = ("", "default", "bridge", "host", "none")
 
@@ -55,10 +57,13 @@ def with_user_settings(endpoint: LocalEndpoint, settings: Json) -> LocalEndpoint
     return replace(endpoint, settings=endpoint.settings | own)
 
 
-def create_request(body: Json, key: str, endpoints: Mapping[str, LocalEndpoint]) -> Json:
+def create_request(
+    body: Json, key: str, endpoints: Mapping[str, LocalEndpoint], dns: ResolvConf | None
+) -> Json:
     """Return the request `body` with copies in the place of the swarm's networks that it names.
 
-    `key` is what the managers know the container by, since it has no id yet.
+    `key` is what the managers know the container by, since it has no id yet. `dns` is as for
+    `with_networks`.
     """
     host = body.get("HostConfig") or {}
     given = (body.get("NetworkingConfig") or {}).get("EndpointsConfig") or {}
@@ -67,7 +72,7 @@ def create_request(body: Json, key: str, endpoints: Mapping[str, LocalEndpoint])
     requested = {name: host.get(name) for name in ("Dns", "PortBindings")}
     labels = {ATTACHMENT_LABEL: key, REQUESTED_LABEL: json.dumps(requested)}
     mode = host.get("NetworkMode") or ""
-    changed = with_networks(body, list(endpoints.values()))["HostConfig"] | {
+    changed = with_networks(body, list(endpoints.values()), dns=dns)["HostConfig"] | {
         "NetworkMode": endpoints[mode].name if mode in endpoints else mode,
     }
     return body | {
@@ -172,8 +177,47 @@ def container_config(
         task_aliases=tuple(dict.fromkeys(filter(None, aliases))),
         ports=tuple(_ports(info, requested)) if publishes else (),
         dns_servers=tuple(requested.get("Dns") or ()),
+        dns_redirected=not told_gateways(info),
         client_address=alone,
     )
+
+
+def told_gateways(info: Json) -> list[IPv4Address]:
+    """Return the gateway that swarmd made the container's DNS server at its creation, if any."""
+    servers = info["HostConfig"].get("Dns") or []
+    if servers == (_requested(info).get("Dns") or []):
+        return []
+    with suppress(ValueError):
+        return [IPv4Address(server) for server in servers]
+    return []
+
+
+def swarm_targets(name: str, local: Sequence[Json]) -> list[str]:
+    """Return under which names or ids to ask the managers for a network, in this order.
+
+    `local` lists the engine's networks. An exact name wins over any id, and the engine gets `name`
+    if the managers know none of the targets.
+    """
+    for network in local:
+        if name in (network["Name"], network["Id"]):
+            original = original_of(network["Name"])
+            return [original[1]] if original else []
+    originals = filter(None, (original_of(network["Name"]) for network in local))
+    by_prefix = {id for _, id in originals if id.startswith(name) and id != name}
+    return [name, *by_prefix] if len(by_prefix) == 1 and len(name) >= SHORT_ID_LENGTH else [name]
+
+
+def find_copy(info: Json, reference: str) -> str | None:
+    """Return the id of the container's swarm network with this name, or else this id."""
+    copies = copies_of(info)
+    for network_id, (copy, _) in copies.items():
+        if reference in (copy, without_copy_names(copy), network_id):
+            return network_id
+    if len(reference) < SHORT_ID_LENGTH or reference in (
+        info["NetworkSettings"].get("Networks") or ()
+    ):
+        return None
+    return next((network_id for network_id in copies if network_id.startswith(reference)), None)
 
 
 def _requested(info: Json) -> Json:

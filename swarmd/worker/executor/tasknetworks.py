@@ -8,14 +8,24 @@ from contextlib import asynccontextmanager
 from msgspec.structs import replace
 
 from swarmd import api
+from swarmd.cluster.model.networks import is_predefined
+from swarmd.http.jsonclient import segment
 from swarmd.worker.executor.attachments import ContainerAttacher
-from swarmd.worker.executor.base import Container, Health, Phase
+from swarmd.worker.executor.base import Container, Health, Phase, TaskFailed
 from swarmd.worker.executor.client import EngineConnector
 from swarmd.worker.executor.copies import NetworkCopies
+from swarmd.worker.executor.dns import ContainerDns, redirect_script
 from swarmd.worker.executor.endpoints import Endpoints
-from swarmd.worker.executor.networks import Json, LocalEndpoint, node_endpoints, overlay_endpoints
+from swarmd.worker.executor.networks import (
+    Json,
+    LocalEndpoint,
+    interface_fault,
+    node_endpoints,
+    with_options,
+)
 from swarmd.worker.executor.overlay import has_overlay, port_status, task_config
-from swarmd.worker.network.protocol import TaskState
+from swarmd.worker.network.protocol import TaskConfig, TaskState
+from swarmd.worker.network.resolvconf import ResolvConf
 
 RUNNING = api.TaskState.RUNNING
 
@@ -30,7 +40,8 @@ class TaskNetworks:
         self._engine = engine
         self.endpoints = endpoints
         self.copies = NetworkCopies(engine, endpoints)
-        self.attachments = ContainerAttacher(engine, endpoints, self.copies)
+        self.dns = ContainerDns(engine)
+        self.attachments = ContainerAttacher(engine, endpoints, self.copies, self.dns)
 
     @asynccontextmanager
     async def prepared(
@@ -49,8 +60,34 @@ class TaskNetworks:
         info: Json,
         start: Callable[[], Awaitable[object]],
     ) -> None:
-        """Call `start` once the container, whose inspection is `info`, has all its networks."""
+        """Call `start` once the container, whose inspection is `info`, has all its networks.
+
+        Raises `TaskFailed` if the engine then gives it another address or MAC than it was asked to.
+        """
         await self.copies.start(info, await self._require(task, spec), start)
+        if applied := self.endpoints.applied(task.id):
+            info = await self._engine.calls().get(f"/containers/{segment(info['Id'])}/json")
+            self.verify(task, info)
+            await self.dns.redirect(task.id, info, redirect_script(*applied, info))
+            self.dns.forget(task.id)  # a task is started once, and keeps its networks
+
+    def verify(self, task: api.Task, info: Json) -> None:
+        """Raise `TaskFailed` if the task's container runs without its addresses or MACs."""
+        applied = self.endpoints.applied(task.id)
+        ending = max(task.desired_state, task.status.state) > RUNNING
+        if applied and not ending and (fault := interface_fault(info, applied[1].interfaces)):
+            raise TaskFailed(fault)
+
+    async def dns_for_creation(self, task: api.Task) -> ResolvConf | None:
+        """Return `dns` for `with_networks`; None if the container keeps the engine's settings."""
+        if not has_overlay(task):
+            return None
+        networks = (attachment.network for attachment in task.networks)
+        has_bridge = any(
+            network.driver_state.name == "bridge" and not is_predefined(network)
+            for network in networks
+        )
+        return await self.dns.for_creation(has_bridge=has_bridge)
 
     async def observe(
         self,
@@ -70,7 +107,7 @@ class TaskNetworks:
         draining = known is not None and known.state is TaskState.DRAINING
         if not (ending or draining or seen.health is Health.UNHEALTHY):
             state = TaskState.PREPARED if seen.health is Health.PENDING else TaskState.SERVING
-            await self.endpoints.update(task_config(task, await spec(), state, seen.id))
+            await self.endpoints.update(await self._config(task, await spec(), state, seen.id))
         return replace(seen, ports=port_status(self.endpoints.host_ports(task.id)))
 
     async def release(self, task_id: str) -> None:
@@ -87,8 +124,19 @@ class TaskNetworks:
     async def _require(self, task: api.Task, spec: api.ContainerSpec) -> list[LocalEndpoint]:
         found = node_endpoints(one.network for one in task.networks)
         if has_overlay(task):
-            config = task_config(task, spec, TaskState.PREPARED)
+            config = await self._config(task, spec, TaskState.PREPARED)
             result = await self.endpoints.require(config)
-            dialect = await self._engine.dialect()
-            found += overlay_endpoints(config, result, podman=dialect.is_podman)
-        return found
+            found += await self.copies.overlay_endpoints(config, result)
+        dialect = await self._engine.dialect()
+        return [with_options(endpoint, task, dialect) for endpoint in found]
+
+    async def _config(
+        self, task: api.Task, spec: api.ContainerSpec, state: TaskState, container_id: str = ""
+    ) -> TaskConfig:
+        config = task_config(task, spec, state, container_id)
+        if self.endpoints.why_unusable():
+            return config
+        dns = await self.dns_for_creation(task)
+        if dns is None:
+            return replace(config, dns_redirected=True)
+        return replace(config, engine_dns_servers=dns.servers)

@@ -294,8 +294,9 @@ class NetworkCheck:
             upstreams = names.scope_of(task).upstreams
             if upstreams is None:
                 users[self._resolver.host_resolvers()] = "this host's /etc/resolv.conf"
-            elif upstreams:
-                users.setdefault(upstreams, f"--dns of {task.service_name or task.container_name}")
+            elif upstreams and not task.dns_redirected:
+                own = f"--dns of {task.service_name or task.container_name}"
+                users.setdefault(upstreams, own if task.dns_servers else "the engine's option dns")
         query = dns.message.make_query(".", "NS").to_wire()
         responses = await self._each(lambda one: self._resolver.ask_upstreams(one, query), users)
         return [

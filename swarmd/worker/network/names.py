@@ -7,7 +7,7 @@ names. Follows libnetwork's resolver.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, ip_address
@@ -26,8 +26,10 @@ from dns.rdtypes.ANY.PTR import PTR
 from msgspec import Struct
 
 from swarmd.base.entropy import Entropy, pick
-from swarmd.worker.network.protocol import NamedService, TaskConfig
+from swarmd.cluster.model.networks import without_copy_names
+from swarmd.worker.network.protocol import RETURN_PORTS, NamedService, TaskConfig
 from swarmd.worker.network.records import NetworkRecords
+from swarmd.worker.network.resolvconf import SEARCH_DOMAIN, ResolvConf
 
 TTL_SECONDS = 600
 UPSTREAMS_MAX = 3
@@ -85,6 +87,7 @@ class Upstream(Struct, frozen=True):
 
     address: str
     in_overlay: bool = False
+    port: int = 53
 
 
 class NameScope(Struct, frozen=True, cache_hash=True):
@@ -118,12 +121,20 @@ class Forward(Struct, frozen=True):
 
 def scope_of(task: TaskConfig) -> NameScope:
     """Return a task's scope. With only internal networks, no query of it leaves them."""
-    ranked = sorted(task.attachments, key=lambda one: one.rank)
+    # Within one rank in Docker's order.
+    ranked = sorted(task.attachments, key=lambda a: (a.rank, a.network.internal, a.network.name))
     networks = [one.network for one in ranked if not one.network.ingress]
     subnets = tuple(subnet.cidr for network in networks for subnet in network.subnets)
-    has_egress = any(not one.network.internal for one in task.attachments)
+    named = tuple((network.id, network.name) for network in networks)
+    return NameScope(named, subnets, _upstreams(task, subnets))
+
+
+def _upstreams(task: TaskConfig, subnets: Sequence[IPv4Network]) -> tuple[Upstream, ...] | None:
+    if task.dns_redirected:
+        return tuple(Upstream(str(task.connected[0].address), True, port) for port in RETURN_PORTS)
+    has_egress = task.other_egress or any(not one.network.internal for one in task.attachments)
     upstreams = []
-    for text in task.dns_servers:
+    for text in task.dns_servers or task.engine_dns_servers:
         with suppress(ValueError):
             address = ip_address(text)
             address = getattr(address, "ipv4_mapped", None) or address
@@ -132,21 +143,13 @@ def scope_of(task: TaskConfig) -> NameScope:
             is_own = address.is_loopback or address.is_unspecified or "%" in text
             if not is_own and (in_overlay or has_egress):
                 upstreams.append(Upstream(str(address), in_overlay))
-    return NameScope(
-        tuple((network.id, network.name) for network in networks),
-        subnets,
-        None if has_egress and not upstreams else tuple(upstreams[:UPSTREAMS_MAX]),
-    )
+    return None if has_egress and not upstreams else tuple(upstreams[:UPSTREAMS_MAX])
 
 
 def host_resolvers(resolv_conf: str) -> tuple[Upstream, ...]:
     """Return the servers in the text of resolv.conf(5); without any, the local one, like libc."""
-    found = []
-    for words in map(str.split, resolv_conf.splitlines()):
-        if len(words) > 1 and words[0] == "nameserver":
-            with suppress(ValueError):
-                found.append(Upstream(str(ip_address(words[1]))))
-    return tuple(found[:UPSTREAMS_MAX]) or (Upstream("127.0.0.1"),)
+    servers = ResolvConf.parse(resolv_conf).servers[:UPSTREAMS_MAX]
+    return tuple(map(Upstream, servers or ["127.0.0.1"]))
 
 
 def _find(
@@ -181,12 +184,14 @@ def respond(
     if question.rdclass == RdataClass.IN:
         if (address := _reversed(name)) and any(address in one for one in scope.subnets):
             return _respond_reverse(response, address, scope, zones)
-        if found := _find(name, scope, zones):
+        # The engine's reverse names end with the name of its copy, and programs pass them on.
+        plain_name = without_copy_names(name).removesuffix(f".{SEARCH_DOMAIN}")
+        if found := _find(plain_name, scope, zones):
             own_name, addresses = found
             if question.rdtype in _LOCAL_TYPES or "." not in own_name.removeprefix("tasks."):
                 udp_bytes = min(max(query.payload, _PLAIN_UDP_BYTES), _EDNS_MAX_BYTES)
                 return _respond_addresses(response, addresses, _TCP_MAX_BYTES if tcp else udp_bytes)
-    if scope.upstreams == ():
+    if scope.upstreams == () or name.endswith(f".{SEARCH_DOMAIN}"):
         return _finish(response, Rcode.NXDOMAIN)
     return Forward(_finish(response, Rcode.SERVFAIL).head)
 

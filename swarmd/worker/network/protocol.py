@@ -34,6 +34,8 @@ SERVICE_VERSION = f"{VERSION}+{COMMIT}"
 DEFAULT_VXLAN_PORT = 4789
 DEFAULT_GOSSIP_PORT = 7946
 DEFAULT_MANAGER_PORT = 2377
+# Where a container with `dns_redirected` passes queries on to the servers of its resolv.conf.
+RETURN_PORTS = (15353, 15354, 15355)
 # Within `service_directory`. The service cannot unmount it: whoever started the service does.
 ROUTER_MOUNT = Path("state/router.ns")
 
@@ -186,13 +188,17 @@ class TaskConfig(Struct, frozen=True):
     id: Id
     state: TaskState
     container_name: str
-    # Within one rank, in the order in which names are looked up.
     attachments: Annotated[tuple[Attachment, ...], Meta(min_length=1)]
     service_id: str = ""
     service_name: str = ""
     task_aliases: tuple[str, ...] = ()  # further names of this container, such as its short id
     ports: tuple[Port, ...] = ()
-    dns_servers: tuple[str, ...] = ()  # addresses from `--dns`; empty for the host's resolvers
+    dns_servers: tuple[str, ...] = ()  # addresses from `--dns`; empty for the engine's
+    engine_dns_servers: tuple[str, ...] = ()  # the engine's option `dns`; empty for the host's
+    # The container was not told to ask the resolver. Rules in its namespace lead its queries there,
+    # and the resolver sends those for other names back to it, at `RETURN_PORTS`.
+    dns_redirected: bool = False
+    other_egress: bool = False  # it is also in a network of the engine that is not internal
     # Whether the task sees the client's address through the mesh. Must be False for a container
     # whose default route may lead elsewhere than to us, such as one that also has a bridge network.
     client_address: bool = True
@@ -227,6 +233,7 @@ class TaskResult(Struct, frozen=True):
         ContainerInterface, ...
     ]  # one for each of `TaskConfig.connected`, in that order
     host_ports: tuple[Port, ...] = ()  # the host-mode ports, each with its published number
+    node_address: IPv4Address | None = None  # the router's, in the network of the first interface
 
 
 class MemberStatus(Struct, frozen=True):

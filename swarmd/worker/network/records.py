@@ -105,7 +105,9 @@ def own_records(
     def add_peer(network: Network, holder: str, ip: IPv4Address, mac: str, keeps: bool) -> str:
         # With the owner in the key, no record of an earlier name of this node can hide a new one.
         host = node.data_path_address
-        key = hashlib.sha256(f"{owner} {holder} {network.id} {ip} {host}".encode()).hexdigest()
+        # Another MAC makes another record, since Docker Engines do not follow a changed one.
+        text = f"{owner} {holder} {network.id} {ip} {host}" + ("" if mac == mac_of(ip) else mac)
+        key = hashlib.sha256(text.encode()).hexdigest()
         peers.setdefault(network.id, []).append(PeerRecord(ip, mac, host, True, keeps, owner, key))
         return key
 

@@ -48,6 +48,8 @@ CONNECTION_IDLE_SECONDS = 10.0
 # asked while the one before may still respond.
 FORWARD_TIMEOUT_SECONDS = 3.8
 NEXT_UPSTREAM_SECONDS = 1.0
+# For a query that is sent back to the engine's resolver, which may try three servers.
+RETURN_TIMEOUT_SECONDS = 12.0
 # Datagrams read for one forwarded query. Reading does not yield while more of them wait.
 STRAY_RESPONSES_MAX = 8
 RESOLV_CONF_SECONDS = 2.0  # how long the file is not read again
@@ -343,9 +345,11 @@ class Resolver:
     ) -> bytes | None:
         """Return the first response that is no SERVFAIL or REFUSED; None if none comes in time."""
         waiting = list(upstreams)
+        returns = any(upstream.port != PORT for upstream in waiting)
+        timeout = RETURN_TIMEOUT_SECONDS if returns else FORWARD_TIMEOUT_SECONDS
         asked: set[asyncio.Task[bytes | None]] = set()
         with suppress(TimeoutError):
-            async with asyncio.timeout(FORWARD_TIMEOUT_SECONDS), Tasks() as tasks:
+            async with asyncio.timeout(timeout), Tasks() as tasks:
                 while waiting or asked:
                     if waiting:
                         asked.add(tasks.spawn(self._ask(waiting.pop(0), query, tcp), "dns-ask"))
@@ -369,7 +373,7 @@ class Resolver:
                 sock = socket.socket(family, kind)
             with sock:
                 sock.setblocking(False)
-                await loop.sock_connect(sock, (upstream.address, PORT))
+                await loop.sock_connect(sock, (upstream.address, upstream.port))
                 await loop.sock_sendall(sock, len(query).to_bytes(2, "big") * tcp + query)
                 for _ in range(1 if tcp else STRAY_RESPONSES_MAX):
                     response = await (

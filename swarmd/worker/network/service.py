@@ -144,7 +144,10 @@ class NetworkService:
         if self._failure:
             raise Unavailable(self._failure)
         host_ports = tuple(port for port in task.ports if port.mode == "host")
-        return TaskResult(container_interfaces(self._layout, task), host_ports)
+        attachments = self.config.node.attachments if self.config.node else ()
+        first = task.connected[0].network.id
+        address = next((own.address for own in attachments if own.network.id == first), None)
+        return TaskResult(container_interfaces(self._layout, task), host_ports, address)
 
     async def delete_task(self, task_id: str) -> None:
         """Remove a task, and all that only it needed."""

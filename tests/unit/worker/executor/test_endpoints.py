@@ -6,7 +6,7 @@ import asyncio
 from ipaddress import IPv4Address
 from types import SimpleNamespace
 from typing import Any, cast
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -20,6 +20,7 @@ from swarmd.worker.executor.overlay import MTU_OPTION, VNI_OPTION, network_of, t
 from swarmd.worker.executor.tasknetworks import TaskNetworks
 from swarmd.worker.network.names import scope_of
 from swarmd.worker.network.protocol import TaskConfig, TaskResult, TaskState
+from swarmd.worker.network.resolvconf import ResolvConf
 from tests.harness.virtual import run_virtual
 
 S = api.TaskState
@@ -116,7 +117,7 @@ def test_an_unusable_network_is_named(option: str, value: str) -> None:
 def test_a_container_is_no_router_between_its_networks(host: Any, forwarding: str | None) -> None:
     interface = cast(Any, SimpleNamespace(gateway="10.0.1.1"))
     endpoints = [LocalEndpoint(name, interface=interface) for name in ("front", "back")]
-    sysctls = with_networks({"HostConfig": host}, endpoints)["HostConfig"]["Sysctls"]
+    sysctls = with_networks({"HostConfig": host}, endpoints, dns=None)["HostConfig"]["Sysctls"]
     assert sysctls.get("net.ipv4.ip_forward") == forwarding
 
 
@@ -157,9 +158,9 @@ async def test_a_task_serves_only_while_it_is_sound(
 
     service = FakeService()
     await service.endpoints.require(task_config(task, SPEC, TaskState.PREPARED))
-    await TaskNetworks(cast(Any, Mock(calls=lambda: service)), service.endpoints).observe(
-        task, spec, seen
-    )
+    networks = TaskNetworks(cast(Any, Mock(calls=lambda: service)), service.endpoints)
+    networks.dns = Mock(for_creation=AsyncMock(return_value=ResolvConf()))
+    await networks.observe(task, spec, seen)
     assert service.states() == wanted
 
 

@@ -1,0 +1,205 @@
+"""Joins the network service's resolver with the engine's DNS (docs/decisions/0083-names.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from swarmd.http.errors import HTTPError, Unreachable
+from swarmd.worker.executor.client import EngineConnector
+from swarmd.worker.executor.dialect import Dialect
+from swarmd.worker.executor.helper import HelperContainer
+from swarmd.worker.executor.networks import Json
+from swarmd.worker.executor.standalone import told_gateways
+from swarmd.worker.network.protocol import RETURN_PORTS, TaskConfig, TaskResult
+from swarmd.worker.network.resolvconf import SEARCH_DOMAIN, ResolvConf
+
+log = logging.getLogger(__name__)
+
+RETRY_SECONDS = 300.0
+_PRINT_RESOLV_CONF = 'while read -r line || [ "$line" ]; do echo "$line"; done </etc/resolv.conf'
+
+# The container can write its resolv.conf, so only digits and dots are taken from there. Docker's
+# resolver at 127.0.0.11 really listens on random ports. Podman's servers are outside the container.
+_REDIRECT = """
+port_of() {{
+  while read -r _ local remote _; do
+    case $local-$remote in 0B00007F:*-00000000:0000 | 7F00000B:*-00000000:0000)
+      echo $((0x${{local#*:}})); return
+    esac
+  done </proc/net/$1
+  echo 53
+}}
+rules= forwards=
+set -- {return_ports}
+while read -r word server _; do
+  [ "$word" = nameserver ] && [ $# != 0 ] || continue
+  case $server in "" | *[!0-9.]*) continue; esac
+  for protocol in udp tcp; do
+    port=53
+    if [ $server = 127.0.0.11 ]; then port=$(port_of $protocol); else forwards=1; fi
+    rules="$rules
+      add rule ip swarmd ask ip daddr $server $protocol dport 53 dnat to {gateway}
+      add rule ip swarmd back ip saddr {node} $protocol dport $1 dnat to $server:$port"
+  done
+  shift
+done </etc/resolv.conf
+read -r forwarding </proc/sys/net/ipv4/ip_forward || true  # dash finds no end of line there
+if [ "$forwards" ] && [ $forwarding = 0 ]; then
+  rules="$rules
+    add chain ip swarmd forward {{ type filter hook forward priority 0; policy drop; }}
+    add rule ip swarmd forward ct status dnat accept"
+fi
+nft "{chains}$rules"
+{route_localnet}
+if [ "$forwards" ]; then echo 1 >/proc/sys/net/ipv4/ip_forward; fi
+"""
+# Empty chains, which redirect nothing. `guard` makes up for route_localnet.
+_CHAINS = """
+add table ip swarmd
+add chain ip swarmd guard { type filter hook prerouting priority -300; }
+add chain ip swarmd ask { type nat hook output priority -101; }
+add chain ip swarmd back { type nat hook prerouting priority -101; }
+add chain ip swarmd source { type nat hook postrouting priority 99; }
+flush chain ip swarmd guard
+flush chain ip swarmd ask
+flush chain ip swarmd back
+flush chain ip swarmd source
+add rule ip swarmd guard meta iiftype != loopback ip daddr 127.0.0.0/8 drop
+add rule ip swarmd guard meta iiftype != loopback ip saddr 127.0.0.0/8 drop
+add rule ip swarmd source ct status dnat meta l4proto { 6, 17 } th dport 53 masquerade
+"""
+_ROUTE_LOCALNET = "echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet"
+_TO_PORT_53 = "meta l4proto { 6, 17 } th dport 53"
+
+
+def redirect_script(config: TaskConfig, result: TaskResult, info: Json) -> str:
+    """Return the script that leads a container's look-ups to the resolver; "" if they go there.
+
+    `info` is the container's inspection.
+    """
+    interface = result.interfaces[0]
+    if not config.dns_redirected:
+        action = f"{_TO_PORT_53} dnat to {interface.gateway}"
+        rules = "".join(
+            f"add rule ip swarmd ask ip daddr {server} {action}\n"
+            for server in _servers_to_bypass(result, info)
+        )
+        return f'nft "{_CHAINS}{rules}"\n{_ROUTE_LOCALNET}' if rules else ""
+    script = _REDIRECT.format(
+        chains=_CHAINS,
+        route_localnet=_ROUTE_LOCALNET,
+        gateway=interface.gateway,
+        node=result.node_address,
+        return_ports=" ".join(map(str, RETURN_PORTS)),
+    )
+    # The node's address may be in another subnet, and the default route is another network's.
+    others = (s.cidr for s in config.connected[0].network.subnets if s.cidr != interface.subnet)
+    return script + "".join(f"ip route replace {cidr} via {interface.gateway}\n" for cidr in others)
+
+
+def _servers_to_bypass(result: TaskResult, info: Json) -> list[str]:
+    """Return the servers that no longer serve a container that was told to ask the resolver."""
+    gateways = {interface.gateway for interface in result.interfaces}
+    found = [str(told) for told in told_gateways(info) if told not in gateways]  # it has left there
+    # With the option ndots, Docker's resolver fails programs that use no search domain, such as
+    # nginx. It is still needed for the names of a container's other networks.
+    networks = info["NetworkSettings"].get("Networks") or {}
+    only_overlays = len(networks) == len(result.interfaces)
+    if only_overlays and SEARCH_DOMAIN in (info["HostConfig"].get("DnsSearch") or ()):
+        found.append("127.0.0.11")
+    return found
+
+
+class ContainerDns:
+    """What only a helper container can find out, or change, about the DNS of containers."""
+
+    def __init__(self, engine: EngineConnector) -> None:
+        self._engine = engine
+        self._helper = HelperContainer(engine)
+        self._asking = asyncio.Lock()
+        self._defaults = ResolvConf()
+        self._asked: Dialect | None = None  # a new object after each restart of the engine
+        self._retry_at = math.inf
+        # By the container's key: its run, the engine's run, and the script.
+        self._redirects: dict[str, tuple[str, Dialect, str]] = {}
+        self.warning = ""
+        """Why the engine's DNS servers are unknown; empty if they are known."""
+
+    async def for_creation(self, *, has_bridge: bool) -> ResolvConf | None:
+        """Return `dns` for `with_networks`. `has_bridge`: the container has a named bridge."""
+        if has_bridge and (await self._engine.dialect()).resolves_on_host:
+            return None
+        return await self.engine_defaults()
+
+    async def engine_defaults(self) -> ResolvConf:
+        """Return what the engine gives containers; without servers if these are the host's.
+
+        The API does not tell that, so a container is asked. Raises `Unreachable`.
+        """
+        async with self._asking:
+            dialect, now = await self._engine.dialect(), asyncio.get_running_loop().time()
+            if dialect is self._asked and now < self._retry_at:
+                return self._defaults
+            try:
+                found = ResolvConf.parse(await self._helper.run(_PRINT_RESOLV_CONF, "host"))
+            except Unreachable:
+                raise
+            except HTTPError as error:
+                self.warning = (
+                    "containers in overlay networks may ask this host's DNS servers, not those "
+                    f"of the engine's option `dns`, which cannot be read: {error.message}"
+                )
+                log.warning("%s", self.warning)
+                self._retry_at = now + RETRY_SECONDS
+            else:
+                # The resolver follows changes of the host's file by itself.
+                is_hosts = found.servers == _host_servers()
+                self._defaults = replace(found, servers=()) if is_hosts else found
+                self.warning, self._retry_at = "", math.inf
+            self._asked = dialect
+            return self._defaults
+
+    async def redirect(self, key: str, info: Json | None, script: str) -> None:
+        """Apply a `redirect_script` to the container whose inspection is `info`, if it runs.
+
+        An empty script takes an earlier one back. Raises `HTTPError`.
+        """
+        if info is None or not info["State"].get("Running") or info["State"].get("Restarting"):
+            self._redirects.pop(key, None)
+            return
+        started, dialect = info["State"].get("StartedAt", ""), await self._engine.dialect()
+        known = self._redirects.get(key)
+        if known is None and not script:
+            return
+        if known and (known[0], known[2]) == (started, script) and known[1] is dialect:
+            return
+        try:
+            mode = f"container:{info['Id']}"
+            await self._helper.run(script or f'nft "{_CHAINS}"', mode)
+        except Unreachable:
+            raise
+        except HTTPError as error:
+            path = f"/containers/{info['Id']}/json"
+            if not (await self._engine.calls().get(path))["State"].get("Running"):
+                return  # it has ended meanwhile
+            text = f"{info['Name'][1:]} cannot look up names of overlay networks: {error.message}"
+            raise HTTPError(error.status, text) from error
+        self._redirects[key] = started, dialect, script
+        if not script:
+            self.forget(key)
+
+    def forget(self, key: str) -> None:
+        """Note that a container has ended."""
+        self._redirects.pop(key, None)
+
+
+def _host_servers() -> tuple[str, ...]:
+    try:
+        return ResolvConf.parse(Path("/etc/resolv.conf").read_text(errors="replace")).servers
+    except OSError:
+        return ()

@@ -1,0 +1,83 @@
+"""Runs a shell script of swarmd in a short-lived container, with the host's own programs.
+
+Neither swarmd nor the network service may enter a container, but the engine may. The helper's image
+is empty, so nothing is pulled, and no program of a user's image runs with its privileges.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from contextlib import suppress
+from http import HTTPStatus
+
+from swarmd.http.errors import HTTPError
+from swarmd.worker.executor.client import EngineConnector
+from swarmd.worker.executor.container import Json
+
+NAME = "swarmd-helper"
+IMAGE = f"localhost/{NAME}:latest"
+_EMPTY_TAR = bytes(10240)
+_PROGRAM_DIRECTORIES = tuple(filter(os.path.isdir, ("/usr", "/bin", "/sbin", "/lib", "/lib64")))
+
+
+class HelperContainer:
+    """Runs one script at a time, and leaves neither a container nor an image behind."""
+
+    def __init__(self, engine: EngineConnector) -> None:
+        self._engine = engine
+        self._calls = engine.calls
+        self._lock = asyncio.Lock()
+
+    async def run(self, script: str, network_mode: str) -> str:
+        """Run `script` in the network "host" or "container:ID", and return its output.
+
+        In a container's network it may change rules, routes and sysctls. Raises `HTTPError` if the
+        engine refuses, or if the script fails.
+        """
+        request: Json = {
+            "Image": IMAGE,
+            "Cmd": ["/bin/sh", "-ec", script],
+            "Env": ["PATH=/usr/sbin:/usr/bin:/sbin:/bin"],
+            "Tty": True,  # so that the log is plain text
+            "HostConfig": {
+                "NetworkMode": network_mode,
+                "Binds": [f"{path}:{path}:ro" for path in _PROGRAM_DIRECTORIES],
+                "CapDrop": ["ALL"],
+                # Whatever the engine's defaults are.
+                "Init": False,
+                "LogConfig": {"Type": "json-file"},
+                "SecurityOpt": ["label=disable"],
+                "UsernsMode": "host",
+            },
+        }
+        if network_mode != "host":
+            request["HostConfig"] |= (await self._engine.dialect()).network_admin_settings()
+        async with self._lock:
+            calls, path = self._calls(), f"/containers/{NAME}"
+            await self._remove()  # after a crash
+            try:
+                target = calls.target("/images/create", fromSrc="-", repo=IMAGE)
+                await self._text("POST", target, _EMPTY_TAR)
+                await calls.post("/containers/create", request, name=NAME)
+                await calls.post(f"{path}/start")
+                status = (await calls.post(f"{path}/wait"))["StatusCode"]
+                output = await self._text("GET", calls.target(f"{path}/logs", stdout=1, stderr=1))
+            finally:
+                await self._remove()
+        if status:
+            text = f"the container {NAME} ended with code {status}: {output.strip()[:400]}"
+            raise HTTPError(HTTPStatus.INTERNAL_SERVER_ERROR, text)
+        return output
+
+    async def _text(self, method: str, target: str, archive: bytes = b"") -> str:
+        client = self._calls().client
+        head, data = await client.call(method, target, archive, "application/x-tar" * bool(archive))
+        if head.status >= HTTPStatus.BAD_REQUEST:
+            client.decode(head, data)
+        return data.decode(errors="replace")
+
+    async def _remove(self) -> None:
+        for path in (f"/containers/{NAME}", f"/images/{IMAGE}"):
+            with suppress(HTTPError):  # it is not there, or the next run removes it
+                await self._calls().delete(path, force=1)
