@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from swarmd import api
 from swarmd.engineapi.call import encode_item
 from swarmd.engineapi.convert.common import Json
-from swarmd.engineapi.convert.task import task_json, task_spec_json
+from swarmd.engineapi.convert.task import task_json
 
 # Maximum number of stored texts, of about 1 KiB each. At the limit the half that was not used
 # recently is dropped.
@@ -37,27 +37,24 @@ class TaskJsonCache:
 
     async def of(self, tasks: Iterable[api.Task], version: tuple[int, int]) -> Sequence[bytes]:
         """Return the tasks as a JSON array, in pieces, in the form of this API version."""
-        specs: dict[bytes, Json] = {}
+        shared: dict[Any, Json] = {}
         pieces = [b"["]
         for number, task in enumerate(tasks, 1):
             if number % TASKS_PER_ITERATION == 0:
                 await asyncio.sleep(0)
-            pieces += (self.each(task, version, specs), b",")
+            pieces += (self.each(task, version, shared), b",")
         if len(pieces) > 1:
             pieces.pop()  # the last comma
         return [*pieces, b"]\n"]
 
-    def each(self, task: api.Task, version: tuple[int, int], specs: dict[bytes, Json]) -> bytes:
-        """Return one task as JSON.
-
-        `specs` caches converted specs: pass the same dict, empty at first, for all tasks of a list.
-        """
+    def each(self, task: api.Task, version: tuple[int, int], shared: dict[Any, Json]) -> bytes:
+        """Return one task as JSON. `shared` is as for `task_json`."""
         meta = task.meta
         changed = meta.updated_at
         state = (task.id, meta.version.index, changed.seconds, changed.nanos, version)
         text = self._young.get(state)
         if text is None:
-            text = self._old.get(state) or _text(task, version, specs)
+            text = self._old.get(state) or encode_item(task_json(task, version, shared))
             self._keep(state, text)
         return text
 
@@ -65,15 +62,3 @@ class TaskJsonCache:
         if len(self._young) >= TEXTS_MAX // 2:
             self._old, self._young = self._young, {}
         self._young[state] = text
-
-
-def _text(task: api.Task, version: tuple[int, int], specs: dict[bytes, Json]) -> bytes:
-    """Return the JSON of one task.
-
-    `specs` has the specs converted so far, because most tasks of a service have the same one.
-    """
-    data = task.spec.SerializeToString()
-    spec = specs.get(data)
-    if spec is None:
-        spec = specs[data] = task_spec_json(task.spec)
-    return encode_item(task_json(task, version, spec))

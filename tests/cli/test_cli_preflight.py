@@ -10,7 +10,7 @@ from swarmctl.commands import preflight
 from swarmd import api
 from swarmd.base.programs import PROGRAMS
 from swarmd.engineapi.convert.fields import Fields
-from swarmd.engineapi.convert.task import task_spec
+from swarmd.engineapi.convert.task import TASK_SPEC
 from swarmd.worker.executor.container import unsupported
 from swarmd.worker.executor.fields import ineffective
 from tests.cli.conftest import Run
@@ -158,6 +158,6 @@ def test_it_stops_what_the_executor_rejects_and_nothing_else(
 ) -> None:
     found = service(**container)
     swarm = preflight.SwarmSnapshot({}, [node(version=f"{engine}.0.0")], [], [found], [], [], [])
-    task = api.Task(spec=task_spec(Fields(found["Spec"]["TaskTemplate"], "swarm.TaskSpec")))
+    task = api.Task(spec=TASK_SPEC.read(Fields(found["Spec"]["TaskTemplate"], "swarm.TaskSpec")))
     rejected = unsupported(task) or ineffective(task, (1, api_version))
     assert any(preflight.obstacles(swarm)) == bool(rejected)

@@ -5,39 +5,86 @@ from __future__ import annotations
 import base64
 
 from swarmd import api
-from swarmd.base.timestamps import duration, nanoseconds
+from swarmd.base.timestamps import duration
 from swarmd.cluster.admission import DENY, permanent_tokens
 from swarmd.engineapi import texts
-from swarmd.engineapi.convert.common import (
-    Json,
-    annotations_json,
-    numbers,
-    put,
-    put_map,
-    start,
-    words,
-)
+from swarmd.engineapi.convert.codecs import PEM, PLAIN_DURATION, Codec, enum
+from swarmd.engineapi.convert.common import Json, numbers, put
 from swarmd.engineapi.convert.fields import Fields
 from swarmd.engineapi.convert.issuer import issuer
-from swarmd.engineapi.errors import bad_request
-from swarmd.gocompat.strconv import quote
+from swarmd.engineapi.convert.parts import ANNOTATIONS, META
+from swarmd.engineapi.convert.table import Field, Table
 from swarmd.gocompat.times import ZERO_TIME
 
-_protocol_word = words(api.ExternalCA.CAProtocol)
-_PROTOCOLS = numbers(api.ExternalCA.CAProtocol)
 
-
-def cluster_json(cluster: api.Cluster) -> Json:
-    """Return a cluster without its join tokens, as /info shows it."""
-    out = start(cluster)
-    out["Spec"] = _spec(cluster.spec)
-    root = cluster.root_ca
-    out["TLSInfo"] = _tls_info(root)
-    out["RootRotationInProgress"] = root.HasField("root_rotation")
-    out["DefaultAddrPool"] = list(cluster.defaultAddressPool) or None
-    out["SubnetSize"] = cluster.subnetSize
-    out["DataPathPort"] = cluster.VXLANUDPPort
+def _tls_info(root: api.RootCA) -> Json:
+    out: Json = {}
+    put(out, "TrustRoot", root.ca_cert.decode("utf-8", "replace"))
+    wanted = root.root_rotation.ca_cert if root.HasField("root_rotation") else root.ca_cert
+    found = issuer(wanted)
+    if found is not None:
+        out["CertIssuerSubject"] = base64.b64encode(found[0]).decode()
+        out["CertIssuerPublicKey"] = base64.b64encode(found[1]).decode()
     return out
+
+
+_PROTOCOL = enum(numbers(api.ExternalCA.CAProtocol), "invalid protocol: {quoted}", default=None)
+_EXTERNAL_CA = Table(
+    api.ExternalCA,
+    Field("Protocol", "protocol", _PROTOCOL),
+    Field("URL", "url", always=True),
+    Field("Options", "options"),
+    Field("CACert", "ca_cert", PEM, always=True),
+)
+# The signing certificate is left out: a client that sends it back without its key would make the
+# update fail.
+_CA_CONFIG = Table(
+    api.CAConfig,
+    Field("NodeCertExpiry", "node_cert_expiry", PLAIN_DURATION),
+    Field("ExternalCAs", "external_cas", _EXTERNAL_CA),
+    Field("ForceRotate", "force_rotate"),
+)
+_ORCHESTRATION = Table(
+    api.OrchestrationConfig,
+    Field("TaskHistoryRetentionLimit", "task_history_retention_limit", always=True),
+)
+_RAFT = Table(
+    api.RaftConfig,
+    Field("SnapshotInterval", "snapshot_interval"),
+    Field("KeepOldSnapshots", "keep_old_snapshots", always=True),
+    Field("LogEntriesForSlowFollowers", "log_entries_for_slow_followers"),
+    Field("ElectionTick", "election_tick", always=True),
+    Field("HeartbeatTick", "heartbeat_tick", always=True),
+)
+_DISPATCHER = Table(
+    api.DispatcherConfig, Field("HeartbeatPeriod", "heartbeat_period", PLAIN_DURATION)
+)
+_ENCRYPTION = Table(
+    api.EncryptionConfig, Field("AutoLockManagers", "auto_lock_managers", always=True)
+)
+# This table only shows. A request changes a spec instead of replacing it: see `merge_spec`.
+_SPEC = Table(
+    api.ClusterSpec,
+    *ANNOTATIONS,
+    Field("Orchestration", "orchestration", _ORCHESTRATION, always=True),
+    Field("Raft", "raft", _RAFT, always=True),
+    Field("Dispatcher", "dispatcher", _DISPATCHER, always=True),
+    Field("CAConfig", "ca_config", _CA_CONFIG, always=True),
+    Field("TaskDefaults", show=lambda spec: {}),  # Docker Engine never shows them
+    Field("EncryptionConfig", "encryption_config", _ENCRYPTION, always=True),
+)
+_CLUSTER = Table(
+    api.Cluster,
+    *META,
+    Field("Spec", "spec", _SPEC, always=True),
+    Field("TLSInfo", "root_ca", Codec(_tls_info), always=True),
+    Field("RootRotationInProgress", show=lambda cluster: cluster.root_ca.HasField("root_rotation")),
+    Field("DefaultAddrPool", "defaultAddressPool", null=True),
+    Field("SubnetSize", "subnetSize", always=True),
+    Field("DataPathPort", "VXLANUDPPort", always=True),
+)
+
+cluster_json = _CLUSTER.show  # without the join tokens, as /info shows it
 
 
 def swarm_json(cluster: api.Cluster) -> Json:
@@ -72,57 +119,6 @@ def empty_cluster_json() -> Json:
         "SubnetSize": 0,
         "DataPathPort": 0,
     }
-
-
-def _tls_info(root: api.RootCA) -> Json:
-    out: Json = {}
-    put(out, "TrustRoot", root.ca_cert.decode("utf-8", "replace"))
-    wanted = root.root_rotation.ca_cert if root.HasField("root_rotation") else root.ca_cert
-    found = issuer(wanted)
-    if found is not None:
-        out["CertIssuerSubject"] = base64.b64encode(found[0]).decode()
-        out["CertIssuerPublicKey"] = base64.b64encode(found[1]).decode()
-    return out
-
-
-def _spec(spec: api.ClusterSpec) -> Json:
-    out = annotations_json(spec.annotations)
-    out["Orchestration"] = {
-        "TaskHistoryRetentionLimit": spec.orchestration.task_history_retention_limit
-    }
-    raft: Json = {}
-    put(raft, "SnapshotInterval", spec.raft.snapshot_interval)
-    raft["KeepOldSnapshots"] = spec.raft.keep_old_snapshots
-    put(raft, "LogEntriesForSlowFollowers", spec.raft.log_entries_for_slow_followers)
-    raft["ElectionTick"] = spec.raft.election_tick
-    raft["HeartbeatTick"] = spec.raft.heartbeat_tick
-    out["Raft"] = raft
-    dispatcher: Json = {}
-    put(dispatcher, "HeartbeatPeriod", nanoseconds(spec.dispatcher.heartbeat_period))
-    out["Dispatcher"] = dispatcher
-    out["CAConfig"] = _ca_config(spec.ca_config)
-    # Stock engines never show the task defaults, not even when they are set.
-    out["TaskDefaults"] = {}
-    out["EncryptionConfig"] = {"AutoLockManagers": spec.encryption_config.auto_lock_managers}
-    return out
-
-
-def _ca_config(config: api.CAConfig) -> Json:
-    # The signing certificate is left out: a client that sends it back without its key would make
-    # the update fail.
-    out: Json = {}
-    put(out, "NodeCertExpiry", nanoseconds(config.node_cert_expiry))
-    if config.external_cas:
-        out["ExternalCAs"] = [_external_ca(ca) for ca in config.external_cas]
-    put(out, "ForceRotate", config.force_rotate)
-    return out
-
-
-def _external_ca(ca: api.ExternalCA) -> Json:
-    out: Json = {"Protocol": _protocol_word(ca.protocol), "URL": ca.url}
-    put_map(out, "Options", ca.options)
-    out["CACert"] = ca.ca_cert.decode("utf-8", "replace")
-    return out
 
 
 def merge_forced(fields: Fields, base: api.ClusterSpec) -> api.ClusterSpec:
@@ -202,13 +198,4 @@ def _merge_ca(fields: Fields, config: api.CAConfig) -> None:
     if key:
         config.signing_ca_key = key.encode()
     config.force_rotate = fields.number("ForceRotate", "uint64")
-    for item in fields.children("ExternalCAs"):
-        protocol = item.text("Protocol")
-        number = _PROTOCOLS.get(protocol.lower())
-        if number is None:
-            raise bad_request(f"invalid protocol: {quote(protocol)}")
-        ca = config.external_cas.add()
-        ca.protocol = number
-        ca.url = item.text("URL")
-        ca.options.update(item.mapping("Options"))
-        ca.ca_cert = item.text("CACert").encode()
+    config.external_cas.extend(_EXTERNAL_CA.read_all(fields, "ExternalCAs"))

@@ -1,4 +1,4 @@
-"""Convert values that many objects have: times, durations, versions, annotations, enum words."""
+"""Convert values that many objects have: times, versions, maps, enum words."""
 
 from __future__ import annotations
 
@@ -30,49 +30,13 @@ def version_json(version: api.Version) -> Json:
 
 def sorted_map(values: Mapping[str, str]) -> dict[str, str]:
     """Return the map with its keys in order, as Go prints maps."""
-    return {key: values[key] for key in sorted(values)}
+    return {key: values[key] for key in sorted(values)} if values else {}
 
 
 def put(target: Json, key: str, value: Any) -> None:
     """Set `key` in `target` unless `value` is empty, like Go's omitempty."""
     if value:
         target[key] = value
-
-
-def put_map(target: Json, key: str, values: Mapping[str, str]) -> None:
-    """Set `key` in `target` to a map of strings unless the map is empty."""
-    if values:
-        target[key] = sorted_map(values)
-
-
-def start(obj: Any) -> Json:
-    """Return the fields that begin every object's JSON: ID, Version, CreatedAt, UpdatedAt."""
-    meta = obj.meta
-    return {
-        "ID": obj.id,
-        "Version": version_json(meta.version),
-        "CreatedAt": time_text(meta.created_at),
-        "UpdatedAt": time_text(meta.updated_at),
-    }
-
-
-def annotations_json(annotations: api.Annotations) -> Json:
-    """Return Name unless empty, and Labels, which are ``{}`` when there are none."""
-    out: Json = {}
-    name = annotations.name
-    if name:
-        out["Name"] = name
-    labels = annotations.labels
-    out["Labels"] = sorted_map(labels) if labels else {}
-    return out
-
-
-def driver_json(driver: api.Driver) -> Json:
-    """Return Name and Options of a driver, each unless empty."""
-    out: Json = {}
-    put(out, "Name", driver.name)
-    put_map(out, "Options", driver.options)
-    return out
 
 
 def words(enum: EnumTypeWrapper) -> Callable[[int], str]:
@@ -85,6 +49,6 @@ def words(enum: EnumTypeWrapper) -> Callable[[int], str]:
     return word
 
 
-def numbers(enum: EnumTypeWrapper) -> dict[str, Any]:
-    """Return an enum's numbers by lower-case name."""
-    return {name.lower(): number for name, number in enum.items()}
+def numbers(enum: EnumTypeWrapper, prefix: str = "") -> dict[str, Any]:
+    """Return an enum's numbers by word: `ON_FAILURE` is `on-failure`. `prefix` is cut off."""
+    return {name.removeprefix(prefix).lower().replace("_", "-"): n for name, n in enum.items()}

@@ -13,13 +13,11 @@ from swarmd import api
 from swarmd.base.timestamps import nanoseconds
 from swarmd.engineapi.backend import ObjectChange
 from swarmd.engineapi.convert.common import Json, words
-from swarmd.engineapi.convert.node import (
-    availability_word,
-    reachability_word,
-    role_word,
-    state_word,
-)
 
+_role_word = words(api.NodeRole)
+_availability_word = words(api.NodeSpec.Availability)
+_state_word = words(api.NodeStatus.State)
+_reachability_word = words(api.RaftMemberStatus.Reachability)
 _update_word = words(api.UpdateStatus.UpdateState)
 _Shown = api.Node | api.Service | api.Network | api.Secret | api.Config
 
@@ -76,18 +74,18 @@ def _node_changes(node: api.Node, old: api.Node) -> dict[str, str]:
 
     changed(
         "availability",
-        availability_word(old.spec.availability),
-        availability_word(node.spec.availability),
+        _availability_word(old.spec.availability),
+        _availability_word(node.spec.availability),
     )
-    changed("role", role_word(old.role), role_word(node.role))
-    changed("state", state_word(old.status.state), state_word(node.status.state))
+    changed("role", _role_word(old.role), _role_word(node.role))
+    changed("state", _state_word(old.status.state), _state_word(node.status.state))
     if node.HasField("manager_status") and old.HasField("manager_status"):
         was, now = old.manager_status, node.manager_status
         changed("leader", str(was.leader).lower(), str(now.leader).lower())
         changed(
             "reachability",
-            reachability_word(was.reachability),
-            reachability_word(now.reachability),
+            _reachability_word(was.reachability),
+            _reachability_word(now.reachability),
         )
     return out
 

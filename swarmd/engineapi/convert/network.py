@@ -6,17 +6,10 @@ from collections.abc import Mapping
 
 from swarmd import api
 from swarmd.cluster.model.networks import is_ingress
-from swarmd.engineapi.convert.common import (
-    Json,
-    annotations_json,
-    driver_json,
-    put,
-    put_map,
-    sorted_map,
-    start,
-    time_text,
-)
+from swarmd.engineapi.convert.common import Json, put, sorted_map, time_text
 from swarmd.engineapi.convert.fields import Fields
+from swarmd.engineapi.convert.parts import ANNOTATIONS, DRIVER, META
+from swarmd.engineapi.convert.table import Field, Table
 from swarmd.engineapi.errors import HTTPError
 from swarmd.gocompat.cidr import parse_cidr
 
@@ -24,6 +17,14 @@ from swarmd.gocompat.cidr import parse_cidr
 _ENABLE_IPV4 = (1, 48)
 _CONTAINERS_MAP = (1, 52)
 _UINT64_MAX = (1 << 64) - 1
+
+_IPAM_CONFIG = Table(
+    api.IPAMConfig,
+    Field("Subnet", "subnet"),
+    Field("IPRange", "range"),
+    Field("Gateway", "gateway"),
+    Field("AuxiliaryAddresses", show=lambda config: sorted_map(config.reserved) or None),
+)
 
 
 def network_json(network: api.Network, version: tuple[int, int], *, listed: bool = False) -> Json:
@@ -73,17 +74,8 @@ def _ipam(network: api.Network) -> Json:
     return {
         "Driver": ipam.driver.name,
         "Options": sorted_map(ipam.driver.options) or None,
-        "Config": [_ipam_config(config) for config in ipam.configs],
+        "Config": [_IPAM_CONFIG.show(config) for config in ipam.configs],
     }
-
-
-def _ipam_config(config: api.IPAMConfig) -> Json:
-    out: Json = {}
-    put(out, "Subnet", config.subnet)
-    put(out, "IPRange", config.range)
-    put(out, "Gateway", config.gateway)
-    put_map(out, "AuxiliaryAddresses", config.reserved)
-    return out
 
 
 def check_subnets(fields: Fields) -> None:
@@ -122,51 +114,44 @@ def network_spec(fields: Fields) -> api.NetworkSpec:
     if ipam is not None:
         spec.ipam.driver.name = ipam.text("Driver") or "default"
         spec.ipam.driver.options.update(ipam.mapping("Options"))
-        for item in ipam.children("Config"):
-            spec.ipam.configs.add(
-                subnet=item.text("Subnet"),
-                range=item.text("IPRange"),
-                gateway=item.text("Gateway"),
-            )
+        spec.ipam.configs.extend(_IPAM_CONFIG.read_all(ipam, "Config"))
     source = fields.maybe_child("ConfigFrom")
     if source is not None:
         spec.network = source.text("Network")
     return spec
 
 
-def attached_json(attachment: api.NetworkAttachment) -> Json:
-    """Return a task's attachment to a network: the whole network and the task's addresses."""
-    network = attachment.network
-    spec = annotations_json(network.spec.annotations)
-    if network.spec.HasField("driver_config"):
-        spec["DriverConfiguration"] = driver_json(network.spec.driver_config)
-    put(spec, "IPv6Enabled", network.spec.ipv6_enabled)
-    put(spec, "Internal", network.spec.internal)
-    put(spec, "Attachable", network.spec.attachable)
-    put(spec, "Ingress", is_ingress(network))
+def _attached_spec_json(network: api.Network) -> Json:
+    out = _ATTACHED_SPEC.show(network.spec)
+    put(out, "Ingress", is_ingress(network))
     if network.spec.HasField("ipam"):
-        spec["IPAMOptions"] = _ipam_options(network.spec.ipam)
+        out["IPAMOptions"] = _IPAM_OPTIONS.show(network.spec.ipam)
     if network.spec.network:
-        spec["ConfigFrom"] = {"Network": network.spec.network}
-    spec["Scope"] = "swarm"
-    shown = start(network)
-    shown["Spec"] = spec
-    shown["DriverState"] = driver_json(network.driver_state)
-    if network.HasField("ipam"):
-        shown["IPAMOptions"] = _ipam_options(network.ipam)
-    out: Json = {"Network": shown}
-    put(out, "Addresses", list(attachment.addresses))
-    return out
+        out["ConfigFrom"] = {"Network": network.spec.network}
+    return out | {"Scope": "swarm"}
 
 
-def _ipam_options(ipam: api.IPAMOptions) -> Json:
-    out: Json = {"Driver": driver_json(ipam.driver)}
-    configs = []
-    for config in ipam.configs:
-        shown: Json = {}
-        put(shown, "Subnet", config.subnet)
-        put(shown, "Range", config.range)
-        put(shown, "Gateway", config.gateway)
-        configs.append(shown)
-    put(out, "Configs", configs)
-    return out
+# Within a task, a network has another form than at /networks.
+_RANGE = Table(
+    api.IPAMConfig, Field("Subnet", "subnet"), Field("Range", "range"), Field("Gateway", "gateway")
+)
+_IPAM_OPTIONS = Table(
+    api.IPAMOptions,
+    Field("Driver", "driver", DRIVER, always=True),
+    Field("Configs", "configs", _RANGE),
+)
+_ATTACHED_SPEC = Table(
+    api.NetworkSpec,
+    *ANNOTATIONS,
+    Field("DriverConfiguration", "driver_config", DRIVER),
+    Field("IPv6Enabled", "ipv6_enabled"),
+    Field("Internal", "internal"),
+    Field("Attachable", "attachable"),
+)
+ATTACHED_NETWORK = Table(
+    api.Network,
+    *META,
+    Field("Spec", show=_attached_spec_json),
+    Field("DriverState", "driver_state", DRIVER, always=True),
+    Field("IPAMOptions", "ipam", _IPAM_OPTIONS),
+)

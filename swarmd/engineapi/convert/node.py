@@ -2,157 +2,82 @@
 
 from __future__ import annotations
 
-import base64
-from typing import Any
-
 from swarmd import api
-from swarmd.engineapi.convert.common import (
-    Json,
-    annotations_json,
-    numbers,
-    put,
-    put_map,
-    start,
-    words,
-)
+from swarmd.engineapi.convert.codecs import PEM, enum
+from swarmd.engineapi.convert.common import numbers
 from swarmd.engineapi.convert.fields import Fields
-from swarmd.engineapi.errors import bad_request
-from swarmd.gocompat.strconv import quote
-
-role_word = words(api.NodeRole)
-availability_word = words(api.NodeSpec.Availability)
-state_word = words(api.NodeStatus.State)
-reachability_word = words(api.RaftMemberStatus.Reachability)
-_ROLES = numbers(api.NodeRole)
-_AVAILABILITIES = numbers(api.NodeSpec.Availability)
+from swarmd.engineapi.convert.parts import (
+    ANNOTATIONS,
+    META,
+    PLATFORM,
+    RESOURCES,
+)
+from swarmd.engineapi.convert.table import Field, Table
 
 
-def node_json(node: api.Node) -> Json:
-    """Return a node as GET /nodes shows it. Role is the desired role, as in stock engines."""
-    out = start(node)
-    spec = node.spec
-    view = annotations_json(spec.annotations)
-    view["Role"] = role_word(spec.desired_role)
-    view["Availability"] = availability_word(spec.availability)
-    out["Spec"] = view
-    out["Description"] = _description(node.description)
-    status = node.status
-    shown: Json = {"State": state_word(status.state)}
-    put(shown, "Message", status.message)
-    put(shown, "Addr", status.addr)
-    out["Status"] = shown
-    if node.HasField("manager_status"):
-        out["ManagerStatus"] = _manager_status(node.manager_status)
-    return out
+def _drop_empty_annotations(fields: Fields, spec: api.NodeSpec) -> None:
+    if not spec.annotations.ListFields():
+        spec.ClearField("annotations")
 
 
-def _manager_status(status: api.ManagerStatus) -> Json:
-    out: Json = {}
-    put(out, "Leader", status.leader)
-    out["Reachability"] = reachability_word(status.reachability)
-    put(out, "Addr", status.addr)
-    return out
+_ROLE = enum(numbers(api.NodeRole), "invalid Role: {quoted}", default=None)
+_AVAILABILITY = enum(
+    numbers(api.NodeSpec.Availability), "invalid Availability: {quoted}", default=None
+)
+# The membership is not in the JSON and stays zero, as Docker Engine sends it.
+_SPEC = Table(
+    api.NodeSpec,
+    *ANNOTATIONS,
+    Field("Role", "desired_role", _ROLE),
+    Field("Availability", "availability", _AVAILABILITY),
+    finish=_drop_empty_annotations,
+)
+_PLUGIN = Table(api.PluginDescription, Field("Type", "type"), Field("Name", "name"))
+_ENGINE = Table(
+    api.EngineDescription,
+    Field("EngineVersion", "engine_version"),
+    Field("Labels", "labels"),
+    Field("Plugins", "plugins", _PLUGIN),
+)
+_TLS_INFO = Table(
+    api.NodeTLSInfo,
+    Field("TrustRoot", "trust_root", PEM),
+    Field("CertIssuerSubject", "cert_issuer_subject"),
+    Field("CertIssuerPublicKey", "cert_issuer_public_key"),
+)
+_TOPOLOGY = Table(api.Topology, Field("Segments", "segments"))
+_CSI_INFO = Table(
+    api.NodeCSIInfo,
+    Field("PluginName", "plugin_name"),
+    Field("NodeID", "node_id"),
+    Field("MaxVolumesPerNode", "max_volumes_per_node"),
+    Field("AccessibleTopology", "accessible_topology", _TOPOLOGY),
+)
+_DESCRIPTION = Table(
+    api.NodeDescription,
+    Field("Hostname", "hostname"),
+    Field("Platform", "platform", PLATFORM, always=True),
+    Field("Resources", "resources", RESOURCES, always=True),
+    Field("Engine", "engine", _ENGINE, always=True),
+    Field("TLSInfo", "tls_info", _TLS_INFO, always=True),
+    Field("CSIInfo", "csi_info", _CSI_INFO),
+)
+_STATUS = Table(
+    api.NodeStatus, Field("State", "state"), Field("Message", "message"), Field("Addr", "addr")
+)
+_MANAGER_STATUS = Table(
+    api.ManagerStatus,
+    Field("Leader", "leader"),
+    Field("Reachability", "reachability"),
+    Field("Addr", "addr"),
+)
+_NODE = Table(
+    api.Node,
+    *META,
+    Field("Spec", "spec", _SPEC, always=True),
+    Field("Description", "description", _DESCRIPTION, always=True),
+    Field("Status", "status", _STATUS, always=True),
+    Field("ManagerStatus", "manager_status", _MANAGER_STATUS),
+)
 
-
-def _description(description: api.NodeDescription) -> Json:
-    out: Json = {}
-    put(out, "Hostname", description.hostname)
-    platform: Json = {}
-    put(platform, "Architecture", description.platform.architecture)
-    put(platform, "OS", description.platform.os)
-    out["Platform"] = platform
-    out["Resources"] = resources_json(description.resources)
-    out["Engine"] = _engine(description.engine)
-    out["TLSInfo"] = _tls_info(description.tls_info)
-    if description.csi_info:
-        out["CSIInfo"] = [_csi(info) for info in description.csi_info]
-    return out
-
-
-def _engine(engine: api.EngineDescription) -> Json:
-    out: Json = {}
-    put(out, "EngineVersion", engine.engine_version)
-    put_map(out, "Labels", engine.labels)
-    if engine.plugins:
-        out["Plugins"] = [_plugin(plugin) for plugin in engine.plugins]
-    return out
-
-
-def _plugin(plugin: api.PluginDescription) -> Json:
-    out: Json = {}
-    put(out, "Type", plugin.type)
-    put(out, "Name", plugin.name)
-    return out
-
-
-def _tls_info(info: api.NodeTLSInfo) -> Json:
-    out: Json = {}
-    put(out, "TrustRoot", info.trust_root.decode("utf-8", "replace"))
-    put(out, "CertIssuerSubject", base64.b64encode(info.cert_issuer_subject).decode())
-    put(out, "CertIssuerPublicKey", base64.b64encode(info.cert_issuer_public_key).decode())
-    return out
-
-
-def _csi(info: api.NodeCSIInfo) -> Json:
-    out: Json = {}
-    put(out, "PluginName", info.plugin_name)
-    put(out, "NodeID", info.node_id)
-    put(out, "MaxVolumesPerNode", info.max_volumes_per_node)
-    if info.HasField("accessible_topology"):
-        topology: Json = {}
-        put_map(topology, "Segments", info.accessible_topology.segments)
-        out["AccessibleTopology"] = topology
-    return out
-
-
-def resources_json(resources: api.Resources) -> Json:
-    """Return CPUs, memory and generic resources, each unless empty."""
-    out: Json = {}
-    put(out, "NanoCPUs", resources.nano_cpus)
-    put(out, "MemoryBytes", resources.memory_bytes)
-    if resources.generic:
-        out["GenericResources"] = generic_json(resources.generic)
-    return out
-
-
-def generic_json(resources: Any) -> list[Json]:
-    """Return generic resources as JSON: named ones like `gpu=id1`, and amounts like `ssd=3`."""
-    out: list[Json] = []
-    for resource in resources:
-        which = resource.WhichOneof("resource")
-        if which == "named_resource_spec":
-            named: Json = {}
-            put(named, "Kind", resource.named_resource_spec.kind)
-            put(named, "Value", resource.named_resource_spec.value)
-            out.append({"NamedResourceSpec": named})
-        elif which == "discrete_resource_spec":
-            discrete: Json = {}
-            put(discrete, "Kind", resource.discrete_resource_spec.kind)
-            put(discrete, "Value", resource.discrete_resource_spec.value)
-            out.append({"DiscreteResourceSpec": discrete})
-    return out
-
-
-def node_spec(fields: Fields) -> api.NodeSpec:
-    """Return the NodeSpec from POST /nodes/{id}/update, which must have a role and an availability.
-
-    Membership is not in the JSON and stays zero, as stock engines send it. Raises `HTTPError` (400)
-    for an unknown role or availability.
-    """
-    role = fields.text("Role")
-    availability = fields.text("Availability")
-    number = _ROLES.get(role.lower())
-    if number is None:
-        raise bad_request(f"invalid Role: {quote(role)}")
-    drain = _AVAILABILITIES.get(availability.lower())
-    if drain is None:
-        raise bad_request(f"invalid Availability: {quote(availability)}")
-    spec = api.NodeSpec()
-    spec.desired_role = number
-    spec.availability = drain
-    name = fields.text("Name")
-    if name:
-        spec.annotations.name = name
-    for key, value in fields.mapping("Labels").items():
-        spec.annotations.labels[key] = value
-    return spec
+node_json, node_spec = _NODE.show, _SPEC.read

@@ -2,84 +2,62 @@
 
 from __future__ import annotations
 
-import base64
-
 from swarmd import api
-from swarmd.engineapi.convert.common import Json, numbers, put, words
+from swarmd.engineapi.convert.codecs import Codec, enum
+from swarmd.engineapi.convert.common import Json, numbers
 from swarmd.engineapi.convert.fields import Fields
-from swarmd.engineapi.convert.secret import read_base64
+from swarmd.engineapi.convert.table import Field, Table
 from swarmd.engineapi.errors import bad_request
 
-_seccomp_word = words(api.Privileges.SeccompOpts.SeccompMode)
-_apparmor_word = words(api.Privileges.AppArmorOpts.AppArmorMode)
-_SECCOMP = numbers(api.Privileges.SeccompOpts.SeccompMode)
-_APPARMOR = numbers(api.Privileges.AppArmorOpts.AppArmorMode)
-_SELINUX = (("User", "user"), ("Role", "role"), ("Type", "type"), ("Level", "level"))
+_Seccomp, _AppArmor = api.Privileges.SeccompOpts, api.Privileges.AppArmorOpts
 
 
-def privileges_json(privileges: api.Privileges) -> Json:
-    """Return the privileges as JSON. CredentialSpec and SELinuxContext are null when unset."""
-    out: Json = {"CredentialSpec": None, "SELinuxContext": None}
-    if privileges.HasField("credential_spec"):
-        spec = privileges.credential_spec
-        out["CredentialSpec"] = {
-            "Config": spec.config,
-            "File": spec.file,
-            "Registry": spec.registry,
-        }
-    if privileges.HasField("selinux_context"):
-        context = privileges.selinux_context
-        shown: Json = {"Disable": context.disable}
-        shown |= {name: getattr(context, field) for name, field in _SELINUX}
-        out["SELinuxContext"] = shown
-    if privileges.HasField("seccomp"):
-        seccomp: Json = {"Mode": _seccomp_word(privileges.seccomp.mode)}
-        put(seccomp, "Profile", base64.b64encode(privileges.seccomp.profile).decode())
-        out["Seccomp"] = seccomp
-    if privileges.HasField("apparmor"):
-        out["AppArmor"] = {"Mode": _apparmor_word(privileges.apparmor.mode)}
-    out["NoNewPrivileges"] = privileges.no_new_privileges
-    return out
+def _show_credential(spec: api.Privileges.CredentialSpec) -> Json:
+    return {"Config": spec.config, "File": spec.file, "Registry": spec.registry}
 
 
-def fill_privileges(fields: Fields, privileges: api.Privileges) -> None:
-    """Copy the privileges of a request into `privileges`.
-
-    Unknown modes count as default, as in stock engines.
-    """
-    privileges.SetInParent()
-    credential = fields.maybe_child("CredentialSpec")
-    if credential is not None:
-        _fill_credential(credential, privileges.credential_spec)
-    selinux = fields.maybe_child("SELinuxContext")
-    if selinux is not None:
-        privileges.selinux_context.SetInParent()
-        privileges.selinux_context.disable = selinux.flag("Disable")
-        for name, field in _SELINUX:
-            setattr(privileges.selinux_context, field, selinux.text(name))
-    seccomp = fields.maybe_child("Seccomp")
-    if seccomp is not None:
-        privileges.seccomp.SetInParent()
-        privileges.seccomp.mode = _SECCOMP.get(seccomp.text("Mode"), 0)
-        privileges.seccomp.profile = read_base64(seccomp.text("Profile"))
-    apparmor = fields.maybe_child("AppArmor")
-    if apparmor is not None:
-        privileges.apparmor.SetInParent()
-        privileges.apparmor.mode = _APPARMOR.get(apparmor.text("Mode"), 0)
-    privileges.no_new_privileges = fields.flag("NoNewPrivileges")
-
-
-def _fill_credential(fields: Fields, spec: api.Privileges.CredentialSpec) -> None:
-    given = [(field, fields.text(field.capitalize())) for field in ("config", "file", "registry")]
-    given = [(field, text) for field, text in given if text]
+def _read_credential(parent: Fields, name: str) -> dict[str, str] | None:
+    """A credential spec must have exactly one of its three sources."""
+    if (fields := parent.maybe_child(name)) is None:
+        return None
+    sources = ("config", "file", "registry")
+    given = {source: text for source in sources if (text := fields.text(source.capitalize()))}
     if not given:
         text = 'must either provide "file", "registry", or "config" for credential spec'
         raise bad_request(f"invalid CredentialSpec: {text}")
     if len(given) > 1:
-        names = [f'"{field}"' for field, _ in given]
+        names = [f'"{source}"' for source in given]
         first = names[0] if len(names) == 2 else ", ".join(names[:-1]) + ","
         raise bad_request(
             f"invalid CredentialSpec: cannot specify both {first} and {names[-1]} credential specs"
         )
-    ((field, text),) = given
-    setattr(spec, field, text)
+    return given
+
+
+_SELINUX = Table(
+    api.Privileges.SELinuxContext,
+    Field("Disable", "disable", always=True),
+    Field("User", "user", always=True),
+    Field("Role", "role", always=True),
+    Field("Type", "type", always=True),
+    Field("Level", "level", always=True),
+)
+# Unknown modes count as the default, as in Docker Engine.
+_SECCOMP = Table(
+    _Seccomp,
+    Field("Mode", "mode", enum(numbers(_Seccomp.SeccompMode), exact=True)),
+    Field("Profile", "profile"),
+)
+_APPARMOR = Table(
+    _AppArmor, Field("Mode", "mode", enum(numbers(_AppArmor.AppArmorMode), exact=True))
+)
+PRIVILEGES = Table(
+    api.Privileges,
+    Field(
+        "CredentialSpec", "credential_spec", Codec(_show_credential, _read_credential), null=True
+    ),
+    Field("SELinuxContext", "selinux_context", _SELINUX, null=True),
+    Field("Seccomp", "seccomp", _SECCOMP, since=(1, 44)),
+    Field("AppArmor", "apparmor", _APPARMOR, since=(1, 44)),
+    Field("NoNewPrivileges", "no_new_privileges", always=True, since=(1, 44)),
+)

@@ -2,53 +2,34 @@
 
 from __future__ import annotations
 
-import struct
+from copy import deepcopy
 
-from google.protobuf.message import Message
+from google.protobuf.duration_pb2 import Duration
 
 from swarmd import api
 from swarmd.base.labels import JOB_SIZE_LABEL
-from swarmd.base.timestamps import duration, nanoseconds
+from swarmd.base.timestamps import duration
 from swarmd.cluster.model.jobs import job_size
-from swarmd.engineapi.convert.common import (
-    Json,
-    annotations_json,
-    put,
-    start,
-    time_text,
-    version_json,
-    words,
-)
-from swarmd.engineapi.convert.endpoint import (
-    endpoint_json,
-    endpoint_spec_json,
-    fill_endpoint,
-)
+from swarmd.engineapi.convert.codecs import PLAIN_DURATION, Codec, enum
+from swarmd.engineapi.convert.common import Json, numbers, sorted_map, time_text, words
+from swarmd.engineapi.convert.endpoint import ENDPOINT, ENDPOINT_SPEC
 from swarmd.engineapi.convert.fields import Fields
-from swarmd.engineapi.convert.task import fill_network, task_spec, task_spec_json
+from swarmd.engineapi.convert.parts import (
+    META,
+)
+from swarmd.engineapi.convert.table import Field, Table
+from swarmd.engineapi.convert.task import NETWORK_CONFIG, TASK_SPEC
 from swarmd.engineapi.errors import bad_request
 
-_update_word = words(api.UpdateStatus.UpdateState)
-_FAILURE_ACTIONS = {
-    "pause": api.UpdateConfig.FailureAction.PAUSE,
-    "continue": api.UpdateConfig.FailureAction.CONTINUE,
-    "rollback": api.UpdateConfig.FailureAction.ROLLBACK,
-}
-_ORDERS = {
-    "stop-first": api.UpdateConfig.UpdateOrder.STOP_FIRST,
-    "start-first": api.UpdateConfig.UpdateOrder.START_FIRST,
-}
-_FAILURE_WORDS = {number: word for word, number in _FAILURE_ACTIONS.items()}
-_ORDER_WORDS = {number: word for word, number in _ORDERS.items()}
 _MODES = (
     ("Replicated", "replicated"),
     ("Global", "global"),
     ("ReplicatedJob", "replicated_job"),
     ("GlobalJob", "global_job"),
 )
-_FLOAT = struct.Struct("f")
 _JOBS_SINCE = (1, 41)
 _TASK_NETWORKS_ONLY_SINCE = (1, 44)
+_update_word = words(api.UpdateStatus.UpdateState)
 
 
 def mode_word(spec: api.ServiceSpec) -> str:
@@ -56,67 +37,24 @@ def mode_word(spec: api.ServiceSpec) -> str:
     return (spec.WhichOneof("mode") or "").replace("_", "-")
 
 
-def service_json(service: api.Service) -> Json:
-    """Return a service: current and previous spec, endpoint, and the state of its update."""
-    out = start(service)
-    out["Spec"] = spec_json(service.spec)
-    if service.HasField("previous_spec"):
-        out["PreviousSpec"] = spec_json(service.previous_spec)
-    out["Endpoint"] = endpoint_json(service.endpoint)
-    if service.HasField("update_status"):
-        out["UpdateStatus"] = _update_status_json(service.update_status)
-    if service.HasField("job_status"):
-        out["JobStatus"] = {
-            "JobIteration": version_json(service.job_status.job_iteration),
-            "LastExecution": time_text(service.job_status.last_execution),
-        }
-    return out
-
-
-def status_json(status: api.ListServiceStatusesResponse.ServiceStatus) -> Json:
-    """Return the task counts of a service for GET /services?status=true."""
-    return {
-        "RunningTasks": status.running_tasks,
-        "DesiredTasks": status.desired_tasks,
-        "CompletedTasks": status.completed_tasks,
-    }
-
-
-def _update_status_json(status: api.UpdateStatus) -> Json:
-    out: Json = {}
-    if status.state != api.UpdateStatus.UpdateState.UNKNOWN:
-        out["State"] = _update_word(status.state)
-    if status.started_at.seconds:
-        out["StartedAt"] = time_text(status.started_at)
-    if status.completed_at.seconds:
-        out["CompletedAt"] = time_text(status.completed_at)
-    put(out, "Message", status.message)
-    return out
-
-
-def spec_json(spec: api.ServiceSpec) -> Json:
-    """Return a service spec as JSON."""
-    out = annotations_json(spec.annotations)
+def _labels_json(spec: api.ServiceSpec) -> Json:
+    labels = sorted_map(spec.annotations.labels)
     if spec.HasField("replicated_job"):
-        out["Labels"].pop(JOB_SIZE_LABEL, None)  # it is shown in the mode
-    template = api.TaskSpec()
-    template.CopyFrom(spec.task)
-    if not template.networks:
+        labels.pop(JOB_SIZE_LABEL, None)  # it is shown in the mode
+    return labels
+
+
+def _template_json(spec: api.ServiceSpec) -> Json:
+    template = spec.task
+    if spec.networks and not template.networks:
         # Services created by very old clients have their networks outside of the task template.
+        template = deepcopy(template)
         template.networks.extend(spec.networks)
-    task = task_spec_json(template)
-    if spec.task.HasField("container"):
-        task["Runtime"] = "container"
-    elif spec.task.HasField("generic"):
-        task["Runtime"] = spec.task.generic.kind
-    out["TaskTemplate"] = task
-    out["Mode"] = _mode_json(spec)
-    if spec.HasField("update"):
-        out["UpdateConfig"] = _update_config_json(spec.update)
-    if spec.HasField("rollback"):
-        out["RollbackConfig"] = _update_config_json(spec.rollback)
-    if spec.HasField("endpoint"):
-        out["EndpointSpec"] = endpoint_spec_json(spec.endpoint)
+    out = TASK_SPEC.show(template)
+    if template.HasField("container"):
+        out["Runtime"] = "container"
+    elif template.HasField("generic"):
+        out["Runtime"] = template.generic.kind
     return out
 
 
@@ -129,45 +67,88 @@ def _mode_json(spec: api.ServiceSpec) -> Json:
     return {name: {} for name, field in _MODES if spec.HasField(field)}
 
 
-def _update_config_json(config: api.UpdateConfig) -> Json:
-    out: Json = {"Parallelism": config.parallelism}
-    put(out, "Delay", nanoseconds(config.delay))
-    put(out, "FailureAction", _FAILURE_WORDS.get(config.failure_action))
-    put(out, "Monitor", nanoseconds(config.monitor))
-    out["MaxFailureRatio"] = short_float(config.max_failure_ratio)
-    out["Order"] = _ORDER_WORDS.get(config.order, "")
-    return out
+def _read_monitor(fields: Fields, name: str) -> Duration | None:
+    """A period of 0 is stored as unset, which means the default."""
+    return duration(nanos) if (nanos := fields.number(name)) else None
 
 
-def short_float(value: float) -> float | int:
-    """Return a 32-bit float with as few digits as needed. Whole numbers have no decimal point."""
-    if value == int(value):
-        return int(value)
-    tries = (float(f"{value:.{digits}g}") for digits in range(1, 9))
-    return next((short for short in tries if _FLOAT.pack(short) == _FLOAT.pack(value)), value)
+_FAILURE_ACTION = enum(
+    numbers(api.UpdateConfig.FailureAction),
+    "unrecognized update failure action {text}",
+    exact=True,
+    unknown=lambda number: None,
+)
+_ORDER = enum(
+    numbers(api.UpdateConfig.UpdateOrder),
+    "unrecognized update order {text}",
+    exact=True,
+    unknown=lambda number: "",
+)
+_UPDATE_CONFIG = Table(
+    api.UpdateConfig,
+    Field("Parallelism", "parallelism", always=True),
+    Field("Delay", "delay", PLAIN_DURATION),
+    Field("FailureAction", "failure_action", _FAILURE_ACTION),
+    Field("Monitor", "monitor", Codec(PLAIN_DURATION.show, _read_monitor)),
+    Field("MaxFailureRatio", "max_failure_ratio", always=True),
+    Field("Order", "order", _ORDER),
+)
+_SPEC = Table(
+    api.ServiceSpec,
+    Field("Name", "annotations.name"),
+    Field("Labels", "annotations.labels", show=_labels_json),
+    Field("TaskTemplate", "task", TASK_SPEC, always=True, show=_template_json),
+    Field("Mode", show=_mode_json),  # read by `_fill_mode`, which needs the API version
+    Field("UpdateConfig", "update", _UPDATE_CONFIG),
+    Field("RollbackConfig", "rollback", _UPDATE_CONFIG),
+    Field("EndpointSpec", "endpoint", ENDPOINT_SPEC),
+)
+_TIME_IF_SET = Codec(lambda stamp: time_text(stamp) if stamp.seconds else None)
+_UPDATE_STATUS = Table(
+    api.UpdateStatus,
+    Field("State", "state", Codec(lambda state: _update_word(state) if state else None)),
+    Field("StartedAt", "started_at", _TIME_IF_SET),
+    Field("CompletedAt", "completed_at", _TIME_IF_SET),
+    Field("Message", "message"),
+)
+_JOB_STATUS = Table(
+    api.JobStatus,
+    Field("JobIteration", "job_iteration", always=True),
+    Field("LastExecution", "last_execution", always=True),
+)
+_SERVICE = Table(
+    api.Service,
+    *META,
+    Field("Spec", "spec", _SPEC, always=True),
+    Field("PreviousSpec", "previous_spec", _SPEC),
+    Field("Endpoint", "endpoint", ENDPOINT, always=True),
+    Field("UpdateStatus", "update_status", _UPDATE_STATUS),
+    Field("JobStatus", "job_status", _JOB_STATUS),
+)
+_TASK_COUNTS = Table(
+    api.ListServiceStatusesResponse.ServiceStatus,
+    Field("RunningTasks", "running_tasks", always=True),
+    Field("DesiredTasks", "desired_tasks", always=True),
+    Field("CompletedTasks", "completed_tasks", always=True),
+)
+
+service_json, spec_json, status_json = _SERVICE.show, _SPEC.show, _TASK_COUNTS.show
 
 
 def service_spec(fields: Fields, version: tuple[int, int], spare_name: str) -> api.ServiceSpec:
-    """Return the service spec of a request with API `version`.
+    """Return the service spec of a request with API `version`. Raises `HTTPError`.
 
     A service without a name gets `spare_name`.
     """
-    spec = api.ServiceSpec(task=task_spec(fields.child("TaskTemplate")))
-    spec.annotations.name = fields.text("Name") or spare_name
-    spec.annotations.labels.update(fields.mapping("Labels"))
+    spec = _SPEC.read(fields)
+    spec.annotations.name = spec.annotations.name or spare_name
     if version < _TASK_NETWORKS_ONLY_SINCE and not spec.task.networks:
-        for item in fields.children("Networks"):
-            fill_network(item, spec.task.networks.add())
-    for name, config in (("UpdateConfig", spec.update), ("RollbackConfig", spec.rollback)):
-        given = fields.maybe_child(name)
-        if given is not None:
-            _fill_update_config(given, config)
-    endpoint = fields.maybe_child("EndpointSpec")
-    if endpoint is not None:
-        fill_endpoint(endpoint, spec.endpoint)
+        spec.task.networks.extend(NETWORK_CONFIG.read_all(fields, "Networks"))
     _fill_mode(fields.child("Mode"), spec, version)
-    _blank_newer(spec, version)
-    _check_swap(spec)
+    _drop_newer(spec.task, version)
+    resources = spec.task.resources
+    if resources.HasField("swap_bytes") and not resources.limits.memory_bytes:
+        raise bad_request("memory swap provided, but no memory-limit was set")
     return spec
 
 
@@ -194,57 +175,21 @@ def _fill_mode(fields: Fields, spec: api.ServiceSpec, version: tuple[int, int]) 
         spec.replicated.replicas = 1 if count is None else count
 
 
-def _fill_update_config(fields: Fields, config: api.UpdateConfig) -> None:
-    action, order = fields.text("FailureAction"), fields.text("Order")
-    if action and action not in _FAILURE_ACTIONS:
-        raise bad_request(f"unrecognized update failure action {action}")
-    if order and order not in _ORDERS:
-        raise bad_request(f"unrecognized update order {order}")
-    config.SetInParent()
-    config.parallelism = fields.number("Parallelism", "uint64")
-    config.delay.CopyFrom(duration(fields.number("Delay")))
-    config.max_failure_ratio = fields.real("MaxFailureRatio")
-    monitor = fields.number("Monitor")
-    if monitor:
-        config.monitor.CopyFrom(duration(monitor))
-    config.failure_action = _FAILURE_ACTIONS[action or "pause"]
-    config.order = _ORDERS[order or "stop-first"]
+def _drop_newer(task: api.TaskSpec, version: tuple[int, int]) -> None:
+    """Remove what is newer than this API version (moby swarm/helpers.go).
 
-
-def _check_swap(spec: api.ServiceSpec) -> None:
-    resources = spec.task.resources
-    if resources.HasField("swap_bytes") and not resources.limits.memory_bytes:
-        raise bad_request("memory swap provided, but no memory-limit was set")
-
-
-def _blank_newer(spec: api.ServiceSpec, version: tuple[int, int]) -> None:
-    """Remove fields that are newer than this API version (moby swarm/helpers.go)."""
-    container = spec.task.container
-    if version < (1, 52):
-        _clear(spec.task, "resources", "swap_bytes", "memory_swappiness")
+    Most such fields have `since` in their table. The others are here.
+    """
+    TASK_SPEC.drop_newer(task, version)
+    container = task.container
     if version < (1, 46):
-        container.oom_score_adj = 0
         for mount in container.mounts:
             if mount.HasField("tmpfs_options"):
                 mount.tmpfs_options.options = "null"
-    if version < (1, 44):
-        _clear(container, "privileges", "seccomp", "apparmor", "no_new_privileges")
-        _clear(container, "healthcheck", "start_interval")
     if version < (1, 41):
-        for field in ("capability_add", "capability_drop", "ulimits", "pidsLimit"):
-            container.ClearField(field)
+        container.pidsLimit = 0
     if version < (1, 40):
-        container.ClearField("sysctls")
-        _clear(spec.task, "placement", "max_replicas")
-        if container.HasField("privileges"):
-            _clear(container.privileges, "credential_spec", "config")
+        if container.privileges.credential_spec.HasField("config"):
+            container.privileges.credential_spec.ClearField("config")
         if any(config.HasField("runtime") for config in container.configs):
             raise bad_request("invalid Config: either File or Runtime should be set")
-
-
-def _clear(parent: Message, name: str, *fields: str) -> None:
-    # Only in a message that is present, because writing to an absent one would create it.
-    if parent.HasField(name):
-        child = getattr(parent, name)
-        for field in fields:
-            child.ClearField(field)

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Iterator, Sequence
+from typing import Any
 
 from aiohttp import web
 from multidict import CIMultiDict
@@ -132,10 +133,10 @@ async def _write(response: web.StreamResponse, lines: bytes) -> bool:
 
 
 def _lines(context: Context, changes: Sequence[TaskChange], version: tuple[int, int]) -> bytes:
-    specs: dict[bytes, Json] = {}
+    shared: dict[Any, Json] = {}
     return b"".join(
         b'{"Action":"%b","Task":%b}\n'
-        % (change.action.encode(), context.task_texts.each(change.task, version, specs))
+        % (change.action.encode(), context.task_texts.each(change.task, version, shared))
         for change in changes
     )
 

@@ -14,19 +14,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmd import api
+from swarmd.engineapi.convert.codecs import read_base64, short_float
 from swarmd.engineapi.convert.fields import Fields
 from swarmd.engineapi.convert.secret import (
-    read_base64,
     secret_json,
     secret_spec,
 )
 from swarmd.engineapi.convert.service import (
     mode_word,
     service_spec,
-    short_float,
     spec_json,
 )
-from swarmd.engineapi.convert.task import task_json, task_spec
+from swarmd.engineapi.convert.task import TASK_SPEC, task_json
 from swarmd.engineapi.errors import HTTPError
 from swarmd.engineapi.routes.logs import log_line
 from tests.unit.engineapi.test_convert import stamp, with_meta
@@ -99,7 +98,7 @@ def attachment_of(body: Any) -> api.NetworkAttachment:
 def task_of(body: Any) -> api.Task:
     """Return the stored task that belongs to a recorded body."""
     task: api.Task = with_meta(api.Task(), body)
-    task.spec.CopyFrom(task_spec(Fields(body["Spec"], "TaskSpec")))
+    task.spec.CopyFrom(TASK_SPEC.read(Fields(body["Spec"], "TaskSpec")))
     task.service_id, task.slot = body["ServiceID"], body.get("Slot", 0)
     task.node_id = body.get("NodeID", "")
     status = body["Status"]
