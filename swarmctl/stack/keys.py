@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+from swarmctl.commands.service.settings import SETTINGS
+
 
 @dataclass
 class Report:
@@ -56,11 +58,11 @@ CONVERTED = frozenset(
         *_keys("networks.*.ipam.config.*", "gateway ip_range subnet"),
         *_keys("volumes.*", "driver driver_opts external labels name"),
         *_service("build cap_add cap_drop command container_name cpu_period cpu_quota cpus dns"),
-        *_service("dns_opt dns_search entrypoint environment extra_hosts group_add hostname image"),
-        *_service("init ipc isolation labels links mem_limit mem_reservation mem_swappiness"),
-        *_service("memswap_limit network_mode oom_score_adj pid pids_limit platform privileged"),
-        *_service("read_only restart scale security_opt shm_size stdin_open stop_grace_period"),
-        *_service("stop_signal sysctls tmpfs tty ulimits user volumes_from working_dir"),
+        *_service("dns_opt dns_search entrypoint environment extra_hosts group_add image init ipc"),
+        *_service("labels links mem_limit mem_reservation mem_swappiness memswap_limit"),
+        *_service("network_mode pid pids_limit platform privileged restart scale security_opt"),
+        *_service("shm_size stdin_open stop_grace_period sysctls tmpfs ulimits volumes_from"),
+        *(f"services.*.{setting.key}" for setting in SETTINGS),
         *_service(_FILE, "configs.*"),
         *_service(_FILE, "secrets.*"),
         *_service("config file registry", "credential_spec"),

@@ -14,6 +14,7 @@ from typing import Any
 
 from swarmctl import images
 from swarmctl.commands.service.extensions import set_privileges
+from swarmctl.commands.service.settings import SETTINGS
 from swarmctl.commands.service.spec import capabilities, omit_empty
 from swarmctl.stack.compose import Json, seccomp_path
 from swarmctl.stack.context import PREDEFINED_NETWORKS, Context
@@ -23,18 +24,7 @@ from swarmd.base.labels import IMAGE_LABEL
 from swarmd.gocompat.durations import parse_duration
 from swarmd.gocompat.template import Struct, Template, TemplateError
 
-_COPIED = {
-    "Hostname": "hostname",
-    "Dir": "working_dir",
-    "User": "user",
-    "Groups": "group_add",
-    "StopSignal": "stop_signal",
-    "TTY": "tty",
-    "OpenStdin": "stdin_open",
-    "ReadOnly": "read_only",
-    "Isolation": "isolation",
-    "Sysctls": "sysctls",
-}
+_COPIED = {"Groups": "group_add", "OpenStdin": "stdin_open", "Sysctls": "sysctls"}
 _DNS = {"Nameservers": "dns", "Search": "dns_search", "Options": "dns_opt"}
 _HEALTH_TIMES = {"Interval": "interval", "Timeout": "timeout", "StartPeriod": "start_period"}
 _RESTART = {"no": "none", "always": "any", "unless-stopped": "any", "on-failure": "on-failure"}
@@ -152,7 +142,11 @@ class ServiceConverter:
                 "Ulimits": [
                     _ulimit(*entry) for entry in sorted(service.get("ulimits", {}).items())
                 ],
-                "OomScoreAdj": self._supported("oom_score_adj", 46) and service["oom_score_adj"],
+                **{
+                    setting.field: service.get(setting.key)
+                    for setting in SETTINGS
+                    if setting.since is None or self._supported(setting.key, setting.since[1])
+                },
             }
         )
         if "init" in service:

@@ -30,6 +30,7 @@ from swarmctl.commands.service.paramtypes import (
     ULIMIT,
     WORDS,
 )
+from swarmctl.commands.service.settings import SETTINGS
 from swarmctl.options import Decorator, Options, combine, complete_words
 from swarmctl.paramtypes import DURATION, INT, LABEL, UINT, Parsed
 
@@ -90,16 +91,17 @@ _CHOICES = {
     "update-order": _ORDERS,
 }
 # Minimum API version of flags that some supported daemons do not know.
-SINCE = {"health-start-interval": (1, 44), "oom-score-adj": (1, 46)}
+SINCE = {"health-start-interval": (1, 44)} | {
+    setting.flag: setting.since for setting in SETTINGS if setting.since
+}
 
 DETACH: Row = ("detach", BOOL, "Exit immediately instead of waiting for the service to converge")
 QUIET: Row = ("quiet", BOOL, "Suppress progress output")
 _INIT = "Use an init inside each service container to forward signals and reap processes"
-_OOM: Row = ("oom-score-adj", INT, "Tune host's OOM preferences (-1000 to 1000)")
 _COMMON: tuple[Row, ...] = (
     DETACH,
     QUIET,
-    _OOM,
+    *((setting.flag, setting.type, setting.help) for setting in SETTINGS),
     ("cap-add", LIST, "Add Linux capabilities"),
     ("cap-drop", LIST, "Drop Linux capabilities"),
     ("credential-spec", CREDENTIALS, "Credential spec for managed service account (Windows only)"),
@@ -128,9 +130,7 @@ _COMMON: tuple[Row, ...] = (
         "(ms|s|m|h)",
     ),
     ("health-timeout", POSITIVE, "Maximum time to allow one check to run (ms|s|m|h)"),
-    ("hostname", STRING, "Container hostname"),
     ("init", BOOL, _INIT),
-    ("isolation", STRING, "Service container isolation mode"),
     ("limit-cpu", CPUS, "Limit CPUs"),
     ("limit-memory", BYTES, "Limit Memory"),
     ("limit-pids", INT, "Limit maximum number of processes"),
@@ -143,7 +143,6 @@ _COMMON: tuple[Row, ...] = (
         BOOL,
         "Do not query the registry to resolve image digest and supported platforms",
     ),
-    ("read-only", BOOL, "Mount the container's root filesystem as read only"),
     ("replicas", UINT, "Number of tasks"),
     ("replicas-max-per-node", UINT, "Maximum number of tasks per node"),
     ("reserve-cpu", CPUS, "Reserve CPUs"),
@@ -183,8 +182,6 @@ _COMMON: tuple[Row, ...] = (
         DURATION,
         "Time to wait before force killing a container (ns|us|ms|s|m|h)",
     ),
-    ("stop-signal", STRING, "Signal to stop the container"),
-    ("tty", BOOL, "Allocate a pseudo-TTY"),
     ("update-delay", DURATION, "Delay between updates (ns|us|ms|s|m|h)"),
     ("update-failure-action", STRING, 'Action on update failure ("pause", "continue", "rollback")'),
     ("update-max-failure-ratio", FLOAT, "Failure rate to tolerate during an update"),
@@ -199,9 +196,7 @@ _COMMON: tuple[Row, ...] = (
         UINT,
         "Maximum number of tasks updated simultaneously (0 to update all at once)",
     ),
-    ("user", STRING, "Username or UID (format: <name|uid>[:<group|gid>])"),
     ("with-registry-auth", BOOL, "Send registry authentication details to swarm agents"),
-    ("workdir", STRING, "Working directory inside the container"),
 )
 _CREATE: tuple[Row, ...] = (
     ("config", CONFIG, "Specify configurations to expose to the service"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from swarmctl.commands.service.settings import SETTINGS
 from swarmctl.schemas import DRIVER, DURATION, MAYBE_DURATION, META, Shape
 from swarmd.gocompat.times import ZERO_TIME
 
@@ -20,14 +21,14 @@ _FILE = {"Name": "", "UID": "", "GID": "", "Mode": 0}
 _CONTAINER = _pointer(
     "swarm.ContainerSpec",
     {
-        **dict.fromkeys(("Image", "Hostname", "Dir", "User", "StopSignal", "Isolation"), ""),
+        **{setting.field: setting.zero for setting in SETTINGS},
+        "Image": "",
         **{name: [] for name in ("Command", "Args", "Env", "Groups", "Hosts")},
         **{name: [] for name in ("CapabilityAdd", "CapabilityDrop")},
-        **dict.fromkeys(("TTY", "OpenStdin", "ReadOnly"), False),
+        "OpenStdin": False,
         "Labels": {},
         "Sysctls": {},
         "Init": None,
-        "OomScoreAdj": 0,
         "StopGracePeriod": MAYBE_DURATION,
         "Privileges": _pointer("swarm.Privileges", {"NoNewPrivileges": False}),
         "Mounts": [

@@ -6,6 +6,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from swarmctl.commands.service.settings import SETTINGS
 from swarmctl.errors import CliError
 from swarmctl.options import Options
 from swarmctl.paramtypes import pairs
@@ -239,23 +240,16 @@ def _container(options: Options, args: list[str]) -> Spec:
             "Labels": pairs(options["container-label"]),
             "Command": options["entrypoint"],
             "Args": args[1:],
-            "Hostname": options["hostname"],
             "Env": environment(options),
-            "Dir": options["workdir"],
-            "User": options["user"],
             "Groups": options["group"],
-            "StopSignal": options["stop-signal"],
-            "TTY": options["tty"],
-            "ReadOnly": options["read-only"],
             "Mounts": options["mount"],
             "Healthcheck": health(options),
             "Hosts": options["host"],
-            "Isolation": options["isolation"],
             "Sysctls": pairs(options["sysctl"]),
             "CapabilityAdd": added,
             "CapabilityDrop": dropped,
             "Ulimits": ulimits(options["ulimit"]),
-            "OomScoreAdj": options["oom-score-adj"],
+            **{setting.field: options[setting.flag] for setting in SETTINGS},
         }
     )
     if options["stop-grace-period"] is not None:

@@ -6,22 +6,15 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from swarmctl.commands.service import spec
+from swarmctl.commands.service.settings import SETTINGS
 from swarmctl.commands.service.spec import Spec, omit_empty
 from swarmctl.errors import CliError
 from swarmctl.options import Options
 from swarmctl.paramtypes import pairs
 
 Resolve = Callable[[str], str]
-_STRINGS = {
-    "image": "Image",
-    "workdir": "Dir",
-    "user": "User",
-    "hostname": "Hostname",
-    "isolation": "Isolation",
-    "stop-signal": "StopSignal",
-    "tty": "TTY",
-    "read-only": "ReadOnly",
-    "oom-score-adj": "OomScoreAdj",
+_REPLACED = {"image": "Image", "args": "Args", "entrypoint": "Command"} | {
+    setting.flag: setting.field for setting in SETTINGS
 }
 _LIMITS = {"limit-cpu": "NanoCPUs", "limit-memory": "MemoryBytes", "limit-pids": "Pids"}
 _RESERVATIONS = {"reserve-cpu": "NanoCPUs", "reserve-memory": "MemoryBytes"}
@@ -64,16 +57,13 @@ def change_service(options: Options, service: Spec, resolve: Resolve) -> None:
 
 
 def _container(options: Options, container: Spec) -> None:
-    for flag, field in _STRINGS.items():
+    for flag, field in _REPLACED.items():
         if flag in options.changed:
             put(container, field, options[flag])
     if "init" in options.changed:
         container["Init"] = options["init"]
     if "stop-grace-period" in options.changed:
         container["StopGracePeriod"] = options["stop-grace-period"]
-    for flag, field in (("args", "Args"), ("entrypoint", "Command")):
-        if flag in options.changed:
-            put(container, field, options[flag])
     _labels(options, container, "container-label", "Labels")
     _labels(options, container, "sysctl", "Sysctls")
     put(container, "Env", _environment(options, container.get("Env") or []))
