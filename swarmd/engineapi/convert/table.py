@@ -105,14 +105,14 @@ class Table(Generic[M]):
 
     def drop_newer(self, message: M, version: tuple[int, int]) -> None:
         """Clear the fields that a client of API `version` cannot know, also in nested messages."""
+        present: dict[str, Any] = {field.name: value for field, value in message.ListFields()}
         for row in self._rows:
             if version < row.since:
                 message.ClearField(row.path)
-            elif isinstance(row.codec, Table):
-                for field, value in message.ListFields():
-                    if field.name == row.path:
-                        for child in value if field.is_repeated else [value]:
-                            row.codec.drop_newer(child, version)
+            elif isinstance(row.codec, Table) and row.path in present:
+                value = present[row.path]
+                for child in [value] if isinstance(value, Message) else value:
+                    row.codec.drop_newer(child, version)
 
 
 def _descriptor(message: type[Message], path: str) -> Any:
