@@ -195,7 +195,9 @@ def test_task_waits_for_an_address_that_a_container_still_holds(lab: Lab) -> Non
 
 def test_task_is_told_that_the_engine_uses_its_subnet(lab: Lab) -> None:
     subnet = "192.168.78.0/24"
-    lab.engines["w"].docker("network", "create", f"--subnet={subnet}", "mine")
+    # A bridge would give the host an address, which the network service may notice first.
+    macvlan = ("--driver=macvlan", "--opt=parent=eth0", f"--subnet={subnet}")
+    lab.engines["w"].docker("network", "create", *macvlan, "mine")
     lab.manager.docker("network", "create", "--driver=overlay", f"--subnet={subnet}", "clash")
     lab.service("clash", "--network=clash", "--restart-condition=none")
     state, error = outcome(lab, "clash")
