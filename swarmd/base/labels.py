@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Mapping
+from ipaddress import ip_address
 from typing import Any, NamedTuple
 
 NAMESPACE_LABEL = "com.docker.stack.namespace"  # docker's own: the name of an object's stack
@@ -32,10 +33,14 @@ SOCKET_LABEL = "swarmd.socket"
 LIMITED_SOCKET_LABEL = "swarmd.socket-limited"
 """With the value `true`: of such a service's containers, and of engines that can run them."""
 LIMITED_SOCKET_CONSTRAINT = f"engine.labels.{LIMITED_SOCKET_LABEL}==true"
+PORT_ADDRESSES_LABEL = "swarmd.port-addresses"
+"""Of a container spec: see `bound_ports_of`. With the value `true`: of engines that obey it."""
+PORT_ADDRESSES_CONSTRAINT = f"engine.labels.{PORT_ADDRESSES_LABEL}==true"
 TOKENS_FOR_ADMINS = "only-admins-may-read-join-tokens"  # what others get in their place
 DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 
 _DEPENDENCY = re.compile(rf"([\w-]+)(?::({'|'.join(CONDITIONS)}))?(:optional)?", re.ASCII)
+_BOUND_PORT = re.compile(r"\[?([0-9a-fA-F:.]+)\]?:([0-9]{1,5}):([0-9]{1,5})/(tcp|udp|sctp)")
 _CDI_DEVICE = re.compile(r"[\w.-]+/[\w.-]+=[\w.:-]+", re.ASCII)
 _DEVICE = re.compile(r"(/[^:]*)(?::(/[^:]*))?(?::([rwm]{1,3}))?")
 _NO_NEW_PRIVILEGES = re.compile(r"no-new-privileges([:=]true)?")
@@ -80,6 +85,46 @@ def dependency_labels(dependencies: Iterable[Dependency]) -> dict[str, str]:
     """Return the service labels that say `dependencies`."""
     text = ",".join(sorted(map(str, dependencies)))
     return {DEPENDS_ON_LABEL: text} if text else {}
+
+
+class BoundPort(NamedTuple):
+    """A published port that is open on one address of a host. `published` 0 stands for any."""
+
+    address: str
+    published: int
+    target: int
+    protocol: str
+
+    def __str__(self) -> str:
+        host = f"[{self.address}]" if ":" in self.address else self.address
+        return f"{host}:{self.published}:{self.target}/{self.protocol}"
+
+
+def bound_ports_of(labels: Mapping[str, str]) -> list[BoundPort]:
+    """Return the ports that the labels of a container spec limit to an address.
+
+    The label lists `ADDRESS:PUBLISHED:TARGET/PROTOCOL`, with commas. Raises ValueError.
+    """
+    text, ports = labels.get(PORT_ADDRESSES_LABEL, ""), []
+    for entry in text.split(",") if text else ():
+        try:
+            found = _BOUND_PORT.fullmatch(entry.strip())
+            if found is None:
+                raise ValueError("expected ADDRESS:PUBLISHED:TARGET/PROTOCOL")
+            address = str(ip_address(found[1]))
+        except ValueError as error:
+            raise ValueError(f"invalid label {PORT_ADDRESSES_LABEL}: {entry!r}: {error}") from None
+        ports.append(BoundPort(address, int(found[2]), int(found[3]), found[4]))
+    return ports
+
+
+def share_an_address(first: list[str], second: list[str]) -> bool:
+    """Whether two ports on these addresses have one in common. An empty list stands for all."""
+    return not (first and second) or any(
+        ours == theirs or ((":" in ours) == (":" in theirs) and {ours, theirs} & {"0.0.0.0", "::"})
+        for ours in first
+        for theirs in second
+    )
 
 
 def privilege_labels(privileges: Mapping[str, Any]) -> dict[str, str]:

@@ -30,10 +30,9 @@ class NodeLocalNetworks:
         if config is None:
             return None
         ports = [
-            PublishedPort(
-                one.protocol, one.target, one.published, str(one.host_address or "0.0.0.0")
-            )
-            for one in self._network.endpoints.host_ports(key)
+            PublishedPort(port.protocol, port.target, port.published, address)
+            for port in self._network.endpoints.host_ports(key)
+            for address in ([port.host_address] if port.host_address else ["0.0.0.0", "::"])
         ]
         ingress = None
         for one in config.attachments:

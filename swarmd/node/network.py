@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
 
 from swarmd import api
 from swarmd.base.aio import Tasks, race, until
@@ -31,7 +32,7 @@ from swarmd.rpc.address import split
 from swarmd.worker.agent import Agent
 from swarmd.worker.executor.client import EngineConnector
 from swarmd.worker.executor.endpoints import Endpoints
-from swarmd.worker.executor.overlay import node_attachment
+from swarmd.worker.executor.overlay import default_mtu_of, node_attachment
 from swarmd.worker.executor.tasknetworks import TaskNetworks
 from swarmd.worker.network import protocol, requirements
 from swarmd.worker.network.protocol import (
@@ -54,6 +55,8 @@ NO_ENGINE = "this node has no container engine: run the check on a node that run
 GRACE_SECONDS = 30.0
 RETRY_SECONDS = 1.0
 STATUS_INTERVAL_SECONDS = 5.0
+# The engine's API does not tell its default options for networks.
+ENGINE_CONFIG = Path("/etc/docker/daemon.json")
 
 
 class NodeNetwork:
@@ -269,6 +272,7 @@ class NodeNetwork:
                 await self.client.put_node(config)
                 self._sent = config
             await self.endpoints.sync(restarted=restarted)
+            self.endpoints.note_broken(status.broken_tasks)
             self._failure = ""
         except SwarmError as error:
             failure = error.message
@@ -288,10 +292,12 @@ class NodeNetwork:
         advertise = next(filter(None, map(_ipv4, known)), None)
         if not node.id or not self._keys or advertise is None:
             return None
-        attachments = []
+        attachments, mtu = [], 0
+        with suppress(OSError):
+            mtu = default_mtu_of(ENGINE_CONFIG.read_bytes())
         for one in node.attachments:
             with suppress(ValueError):  # its tasks are rejected with the reason
-                attachments += [node_attachment(one)] if is_overlay(one.network) else []
+                attachments += [node_attachment(one, mtu)] if is_overlay(one.network) else []
         return NodeConfig(
             node_id=node.id,
             advertise_address=advertise,

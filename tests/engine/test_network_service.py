@@ -251,7 +251,7 @@ def test_host_mode_ports(lab: ServiceLab, outside: Host) -> None:
     ports = (
         Port("tcp", PORT, 0, "host"),
         Port("udp", PORT, 9000, "host"),
-        Port("tcp", PORT, 9001, "host", host_address=IPv4Address("127.0.0.1")),
+        Port("tcp", PORT, 9001, "host", host_address="127.0.0.1"),
     )
     config = task("one", at(FRONT, "10.0.1.10"), ports=ports)
     a.start(config)

@@ -155,7 +155,8 @@ def test_docker_run_joins_an_attachable_network(lab: Lab) -> None:
         return lab.inside("s", "web", script).stdout.split() == [outside] * 2 == ["solo"] * 2
 
     wait_until("a stock task and the host's port reach it", responds)
-    assert node.docker("port", "one").stdout == "80/tcp -> 0.0.0.0:8099\n"
+    listed = node.docker("port", "one").stdout.replace("[::]", "::").splitlines()
+    assert listed == ["80/tcp -> 0.0.0.0:8099", "80/tcp -> :::8099"]
     node.docker("stop", "-t=0", "one")
     wait_until("its address is given back", lambda: not attachments(lab))
     node.docker("start", "one")

@@ -149,18 +149,20 @@ class TableEvent(_message.Message):
     def __init__(self, type: _Optional[_Union[TableEvent.Type, str]] = ..., l_time: _Optional[int] = ..., node_name: _Optional[str] = ..., network_id: _Optional[str] = ..., table_name: _Optional[str] = ..., key: _Optional[str] = ..., value: _Optional[bytes] = ..., residual_reap_time: _Optional[int] = ...) -> None: ...
 
 class EndpointRecord(_message.Message):
-    __slots__ = ("name", "service_name", "service_id", "virtual_ip", "endpoint_ip", "ingress_ports", "aliases", "task_aliases", "service_disabled")
+    __slots__ = ("name", "service_name", "service_id", "virtual_ip", "endpoint_ip", "ingress_ports", "aliases", "task_aliases", "service_disabled", "bound_ports")
     class Port(_message.Message):
-        __slots__ = ("name", "protocol", "target_port", "published_port")
+        __slots__ = ("name", "protocol", "target_port", "published_port", "host_address")
         NAME_FIELD_NUMBER: _ClassVar[int]
         PROTOCOL_FIELD_NUMBER: _ClassVar[int]
         TARGET_PORT_FIELD_NUMBER: _ClassVar[int]
         PUBLISHED_PORT_FIELD_NUMBER: _ClassVar[int]
+        HOST_ADDRESS_FIELD_NUMBER: _ClassVar[int]
         name: str
         protocol: int
         target_port: int
         published_port: int
-        def __init__(self, name: _Optional[str] = ..., protocol: _Optional[int] = ..., target_port: _Optional[int] = ..., published_port: _Optional[int] = ...) -> None: ...
+        host_address: str
+        def __init__(self, name: _Optional[str] = ..., protocol: _Optional[int] = ..., target_port: _Optional[int] = ..., published_port: _Optional[int] = ..., host_address: _Optional[str] = ...) -> None: ...
     NAME_FIELD_NUMBER: _ClassVar[int]
     SERVICE_NAME_FIELD_NUMBER: _ClassVar[int]
     SERVICE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -170,6 +172,7 @@ class EndpointRecord(_message.Message):
     ALIASES_FIELD_NUMBER: _ClassVar[int]
     TASK_ALIASES_FIELD_NUMBER: _ClassVar[int]
     SERVICE_DISABLED_FIELD_NUMBER: _ClassVar[int]
+    BOUND_PORTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     service_name: str
     service_id: str
@@ -179,7 +182,8 @@ class EndpointRecord(_message.Message):
     aliases: _containers.RepeatedScalarFieldContainer[str]
     task_aliases: _containers.RepeatedScalarFieldContainer[str]
     service_disabled: bool
-    def __init__(self, name: _Optional[str] = ..., service_name: _Optional[str] = ..., service_id: _Optional[str] = ..., virtual_ip: _Optional[str] = ..., endpoint_ip: _Optional[str] = ..., ingress_ports: _Optional[_Iterable[_Union[EndpointRecord.Port, _Mapping]]] = ..., aliases: _Optional[_Iterable[str]] = ..., task_aliases: _Optional[_Iterable[str]] = ..., service_disabled: _Optional[bool] = ...) -> None: ...
+    bound_ports: _containers.RepeatedCompositeFieldContainer[EndpointRecord.Port]
+    def __init__(self, name: _Optional[str] = ..., service_name: _Optional[str] = ..., service_id: _Optional[str] = ..., virtual_ip: _Optional[str] = ..., endpoint_ip: _Optional[str] = ..., ingress_ports: _Optional[_Iterable[_Union[EndpointRecord.Port, _Mapping]]] = ..., aliases: _Optional[_Iterable[str]] = ..., task_aliases: _Optional[_Iterable[str]] = ..., service_disabled: _Optional[bool] = ..., bound_ports: _Optional[_Iterable[_Union[EndpointRecord.Port, _Mapping]]] = ...) -> None: ...
 
 class PeerRecord(_message.Message):
     __slots__ = ("endpoint_ip", "endpoint_mac", "tunnel_endpoint_ip", "is_swarmd", "keeps_client_address")

@@ -8,7 +8,7 @@ import socket
 from typing import Protocol
 
 from swarmd import COMMIT, VERSION, api
-from swarmd.base.labels import LIMITED_SOCKET_LABEL
+from swarmd.base.labels import LIMITED_SOCKET_LABEL, PORT_ADDRESSES_LABEL
 from swarmd.cluster.model.nodes import VERSION_LABEL
 
 NANO = 1_000_000_000
@@ -68,6 +68,7 @@ async def describe(
     build = "" if COMMIT == "dev" else f"+{COMMIT}"  # tells two builds of one version apart
     description.engine.labels[VERSION_LABEL] = VERSION + build
     description.engine.labels[LIMITED_SOCKET_LABEL] = "true"
+    description.engine.labels[PORT_ADDRESSES_LABEL] = "true"
     if tls_info is not None:
         description.tls_info.CopyFrom(tls_info)
     return description

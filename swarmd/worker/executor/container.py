@@ -13,9 +13,11 @@ from typing import Any
 
 from swarmd import api
 from swarmd.base import images
+from swarmd.base.labels import bound_ports_of
 from swarmd.base.timestamps import nanoseconds
 from swarmd.cluster.model.names import task_name
 from swarmd.cluster.model.networks import ipv6_problem, is_ingress, is_supported
+from swarmd.cluster.model.ports import host_addresses
 from swarmd.gocompat.durations import SECOND
 
 Json = dict[str, Any]
@@ -104,7 +106,7 @@ def host_config(
         "GroupAdd": list(spec.groups),
         "Mounts": _mounts(spec, files),
         "ReadonlyRootfs": spec.read_only,
-        "PortBindings": _port_bindings(ports),
+        "PortBindings": _port_bindings(task, ports),
         "Sysctls": dict(spec.sysctls),
         "CapAdd": list(spec.capability_add),
         "CapDrop": list(spec.capability_drop),
@@ -155,10 +157,13 @@ def _resources(task: api.Task, spec: api.ContainerSpec) -> Json:
     return found
 
 
-def _port_bindings(ports: Iterable[api.PortConfig]) -> Json:
+def _port_bindings(task: api.Task, ports: Iterable[api.PortConfig]) -> Json:
     bindings: Json = {}
     for port in ports:
-        bindings.setdefault(_port(port), []).append({"HostPort": str(port.published_port or "")})
+        binding = {"HostPort": str(port.published_port or "")}
+        addresses = host_addresses(port, task.spec, task.endpoint.spec)
+        bound = [binding | {"HostIp": address} for address in addresses]
+        bindings.setdefault(_port(port), []).extend(bound or [binding])
     return bindings
 
 
@@ -307,6 +312,10 @@ def unsupported(task: api.Task) -> str:
     """Return why an engine outside a swarm cannot run `task`; "" if it can."""
     if task.spec.WhichOneof("runtime") != "container":
         return "this node runs containers only"
+    try:  # a stock manager stores the label unchecked
+        bound_ports_of(task.spec.container.labels)
+    except ValueError as error:
+        return str(error)
     for attachment in task.networks:
         network = attachment.network
         if not is_supported(network):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from weakref import WeakValueDictionary
@@ -41,6 +41,9 @@ class Endpoints:
         self._client = client
         self.why_unusable = why_unusable
         self.wanted: dict[str, TaskConfig] = {}
+        self.broken: Mapping[str, str] = {}
+        """Why a task's container has lost a network for good, by the task's id."""
+        self.on_broken: Callable[[str], None] = lambda task_id: None
         self._applied: dict[str, tuple[TaskConfig, TaskResult]] = {}
         self._unsent: set[str] = set()
         self._drained_at: dict[str, float] = {}
@@ -63,6 +66,12 @@ class Endpoints:
     def applied(self, task_id: str) -> tuple[TaskConfig, TaskResult] | None:
         """Return a task as the service holds it; None if it does not, or if that is unknown."""
         return self._applied.get(task_id)
+
+    def note_broken(self, reasons: Mapping[str, str]) -> None:
+        """Take `DataplaneStatus.broken_tasks`, and call `on_broken` for each of them."""
+        self.broken = reasons
+        for task_id in reasons:
+            self.on_broken(task_id)
 
     async def require(self, config: TaskConfig) -> TaskResult:
         """Add or change a task and wait until that is in force. Raises `TaskFailed`."""

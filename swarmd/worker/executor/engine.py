@@ -112,6 +112,7 @@ class EngineExecutor:
             # Request events from now on, so that none is lost before the engine reads the request.
             target = calls.target("/events", filters=filters, since=int(self._clock.now()))
             self._followed_at = self._clock.now() if self._followed_at is not None else 0.0
+            self._networks.endpoints.on_broken = changed
             changed("")
             async with aclosing(calls.lines("GET", target)) as events:
                 async for event in events:

@@ -5,6 +5,7 @@ All raise `ValueError`, with a text for the user, for an object that describes n
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Address, IPv4Network, ip_interface, ip_network
 from typing import Literal
@@ -14,6 +15,7 @@ from swarmd.base.errors import InvalidArgument
 from swarmd.base.labels import CLIENT_ADDRESS_LABEL, NAMESPACE_LABEL
 from swarmd.cluster.model.names import task_name
 from swarmd.cluster.model.networks import is_ingress, is_overlay
+from swarmd.cluster.model.ports import host_addresses
 from swarmd.worker.network import protocol
 from swarmd.worker.network.protocol import (
     Attachment,
@@ -28,6 +30,7 @@ from swarmd.worker.network.protocol import (
 VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 MTU_OPTION = "com.docker.network.driver.mtu"
 SHORT_ID_LENGTH = 12
+_DEFAULT_MTU_RANGE = range(576, 65536)
 _HOST = api.PortConfig.PublishMode.HOST
 _TRANSPORTS: dict[int, protocol.Transport] = {
     api.PortConfig.Protocol.TCP: "tcp",
@@ -41,9 +44,10 @@ def has_overlay(task: api.Task) -> bool:
     return any(is_overlay(one.network) for one in task.networks)
 
 
-def network_of(network: api.Network) -> Network:
+def network_of(network: api.Network, default_mtu: int = 0) -> Network:
     """Return an overlay network with its IPv4 subnets, each with the VXLAN id allocated for it.
 
+    `default_mtu` counts if the network has no such option.
     Raises `ValueError` if it has no such subnet, or if its MTU is not a number.
     """
     name, options = network.spec.annotations.name, network.driver_state.options
@@ -51,7 +55,7 @@ def network_of(network: api.Network) -> Network:
     vnis = [int(vni) for vni in options.get(VNI_OPTION, "").split(",") if vni.isdecimal()]
     if not configs or len(vnis) < len(configs):
         raise ValueError(f"the network {name} has no IPv4 subnet with a VXLAN id")
-    mtu = options.get(MTU_OPTION, "0")
+    mtu = options.get(MTU_OPTION, str(default_mtu))
     if not mtu.isdecimal():
         raise ValueError(f"the network {name} has the MTU {mtu!r}, which is not a number")
     automatic = not any(one.subnet for one in network.spec.ipam.configs)
@@ -74,9 +78,18 @@ def network_of(network: api.Network) -> Network:
         raise ValueError(f"the network {name} has an unusable value: {error.message}") from error
 
 
-def node_attachment(attachment: api.NetworkAttachment) -> NodeAttachment:
-    """Return the node's own address in a network."""
-    return NodeAttachment(network_of(attachment.network), _address(attachment))
+def node_attachment(attachment: api.NetworkAttachment, default_mtu: int = 0) -> NodeAttachment:
+    """Return the node's own address in a network. The devices get their MTU from this."""
+    return NodeAttachment(network_of(attachment.network, default_mtu), _address(attachment))
+
+
+def default_mtu_of(daemon_json: bytes) -> int:
+    """Return the MTU that an engine's daemon.json sets for overlay networks; 0 if it sets none."""
+    try:
+        mtu = int(json.loads(daemon_json)["default-network-opts"]["overlay"][MTU_OPTION])
+    except (ValueError, LookupError, TypeError):
+        return 0
+    return mtu if mtu in _DEFAULT_MTU_RANGE else 0
 
 
 def task_attachment(
@@ -118,9 +131,10 @@ def task_config(
         service_name=task.service_annotations.name,
         task_aliases=tuple(filter(None, (container_id[:SHORT_ID_LENGTH], spec.hostname))),
         ports=tuple(
-            _port(port, task.status.port_status.ports)
+            _port(port, address or None, task.status.port_status.ports)
             for port in task.endpoint.ports
             if started or port.publish_mode != _HOST
+            for address in host_addresses(port, task.spec, task.endpoint.spec) or [""]
         ),
         dns_servers=tuple(spec.dns_config.nameservers),
         other_egress=any(
@@ -144,13 +158,14 @@ def port_status(ports: Iterable[Port]) -> tuple[api.PortConfig, ...]:
     )
 
 
-def _port(port: api.PortConfig, reported: Sequence[api.PortConfig]) -> Port:
+def _port(port: api.PortConfig, address: str | None, reported: Sequence[api.PortConfig]) -> Port:
     """Convert a port. One that this node chose keeps the number that the task has reported."""
     key = (port.protocol, port.target_port)
     chosen = [one.published_port for one in reported if (one.protocol, one.target_port) == key]
     published = port.published_port or (chosen[0] if len(chosen) == 1 else 0)
     mode: Literal["host", "ingress"] = "host" if port.publish_mode == _HOST else "ingress"
-    return Port(_TRANSPORTS.get(port.protocol, "tcp"), port.target_port, published, mode, port.name)
+    transport = _TRANSPORTS.get(port.protocol, "tcp")
+    return Port(transport, port.target_port, published, mode, port.name, address)
 
 
 def _address(attachment: api.NetworkAttachment) -> IPv4Address:

@@ -234,8 +234,6 @@ def _ports(info: Json, requested: Json) -> Iterator[Port]:
     for name, found in bindings.items():
         target, _, transport = name.partition("/")
         for one in found or ():
-            host = one.get("HostIp") or "0.0.0.0"
-            if ":" not in host:  # overlay networks have no IPv6
-                address = None if host == "0.0.0.0" else IPv4Address(host)
-                published = int((one.get("HostPort") or "0").partition("-")[0])
-                yield Port(transport or "tcp", int(target), published, "host", "", address)
+            address = (one.get("HostIp") or "").strip("[]") or None
+            published = int((one.get("HostPort") or "0").partition("-")[0])
+            yield Port(transport or "tcp", int(target), published, "host", "", address)

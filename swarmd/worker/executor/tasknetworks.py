@@ -103,6 +103,8 @@ class TaskNetworks:
             if ending or (seen is not None and seen.phase is Phase.ENDED):
                 await self.release(task.id)
             return seen
+        if not ending and (reason := self.endpoints.broken.get(task.id)):
+            raise TaskFailed(reason)
         known = self.endpoints.wanted.get(task.id)
         draining = known is not None and known.state is TaskState.DRAINING
         if not (ending or draining or seen.health is Health.UNHEALTHY):

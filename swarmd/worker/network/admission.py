@@ -50,25 +50,25 @@ def check_ports(task: TaskConfig, others: Iterable[TaskConfig], mesh: Collection
     Raises `InvalidArgument` for a conflict, or `Unavailable` if the task that holds the port is
     draining.
     """
-    holders = {
-        HostPort(port.protocol, port.published): other
-        for other in others
-        for port in other.ports
-        if port.mode == "host"
-    }
-    seen = set()
+    holders: dict[int, list[tuple[HostPort, TaskConfig]]] = {}
+    for other in others:
+        for port in other.ports:
+            if port.mode == "host":
+                holders.setdefault(port.published, []).append((HostPort.of(port), other))
+    seen: dict[int, list[HostPort]] = {}
     for port in task.ports:
         if not port.published:
             continue
-        key = HostPort(port.protocol, port.published)
-        if holder := holders.get(key):
-            error = Unavailable if holder.state is TaskState.DRAINING else InvalidArgument
-            raise error(f"port {key} is already in use by {holder.container_name} on this host")
-        if port.mode == "host" and key in mesh:
+        key = HostPort.of(port)
+        for held, holder in holders.get(key.number, ()):
+            if key.overlaps(held):
+                error = Unavailable if holder.state is TaskState.DRAINING else InvalidArgument
+                raise error(f"port {key} is already in use by {holder.container_name} on this host")
+        if port.mode == "host" and any(map(key.overlaps, mesh)):
             raise InvalidArgument(f"port {key} is already in use by a service in the routing mesh")
-        if key in seen:
+        if any(map(key.overlaps, seen.setdefault(key.number, []))):
             raise InvalidArgument(f"port {key} is published twice")
-        seen.add(key)
+        seen[key.number].append(key)
 
 
 def _check_options(network: Network) -> None:

@@ -2,26 +2,61 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from ipaddress import IPv4Address
+import zlib
+from collections.abc import Collection, Iterable
+from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from msgspec import Struct
 
-from swarmd.worker.network.protocol import Subnet, TaskConfig, Transport
+from swarmd.worker.network.protocol import Port, Subnet, TaskConfig, Transport
+from swarmd.worker.network.records import IngressPort
 from swarmd.worker.network.topology import Overlay, RemotePeer
 
 _ZONES_COUNT = 65535
+_PORTS_COUNT = 65535
+_ANY_IPV4, _ANY_IPV6 = IPv4Address(0), IPv6Address(0)
 
 
 class HostPort(Struct, frozen=True):
-    """A port of the host, on one of its addresses or on all."""
+    """A port of the host. Without an address it is on all addresses, of IPv4 and of IPv6."""
 
     protocol: Transport
     number: int
-    address: IPv4Address | None = None
+    address: IPv4Address | IPv6Address | None = None
+
+    @classmethod
+    def of(cls, port: Port | IngressPort) -> HostPort:
+        """Return the port of the host on which a task's port is published."""
+        address = ip_address(port.host_address) if port.host_address else None
+        return cls(port.protocol, port.published, address)
 
     def __str__(self) -> str:
-        return f"{f'{self.address}:' if self.address else ''}{self.number}/{self.protocol}"
+        host = f"[{self.address}]" if isinstance(self.address, IPv6Address) else self.address
+        return f"{f'{host}:' if host else ''}{self.number}/{self.protocol}"
+
+    def _in_family(self, address: IPv4Address | IPv6Address) -> HostPort | None:
+        if self.address is None:
+            return HostPort(self.protocol, self.number, address)
+        return self if self.address.version == address.version else None
+
+    @property
+    def ipv4(self) -> HostPort | None:
+        """Return the part that the firewall translates, which has an address."""
+        return self._in_family(_ANY_IPV4)
+
+    @property
+    def ipv6(self) -> HostPort | None:
+        """Return the part that the proxy serves, which has an address."""
+        return self._in_family(_ANY_IPV6)
+
+    def overlaps(self, other: HostPort) -> bool:
+        """True if a packet could be meant for both ports."""
+        if (self.protocol, self.number) != (other.protocol, other.number):
+            return False
+        ours, theirs = self.address, other.address
+        if ours is None or theirs is None or ours == theirs:
+            return True
+        return ours.version == theirs.version and (ours.is_unspecified or theirs.is_unspecified)
 
 
 # An address and a port.
@@ -53,12 +88,19 @@ def listening_address(task: TaskConfig) -> str:
     return str(task.connected[0].address)
 
 
-def virtual_services(overlay: Overlay) -> dict[IPv4Address, VirtualService]:
-    """Return the virtual IPs of a network. The ingress network has none that anything uses."""
+def virtual_services(
+    overlay: Overlay, former: Iterable[IPv4Address] = ()
+) -> dict[IPv4Address, VirtualService]:
+    """Return the virtual IPs of a network. The ingress network has none that anything uses.
+
+    Those of `former` are included, without backends, until a container has their address.
+    """
     found: dict[IPv4Address, VirtualService] = {}
     if overlay.network.ingress:
         return found
-    for address in (*overlay.virtual_ips, *(record.virtual_ip for record in overlay.endpoints)):
+    unused = (address for address in former if address not in overlay.remote)
+    recorded = (record.virtual_ip for record in overlay.endpoints)
+    for address in (*unused, *overlay.virtual_ips, *recorded):
         if address is None or address in overlay.local or address == overlay.balancer:
             continue
         subnet = overlay.network.subnet_of(address)
@@ -76,34 +118,62 @@ def published_ports(
     """Return the ports that the host should pass to the router, each with its targets, if any.
 
     A task on another node is reached at its ingress address and the published port, as stock nodes
-    expect. A host-mode port keeps its number against a mesh port that is published later.
+    expect. No two of the ports overlap. A host-mode port keeps its place against a mesh port that
+    is published later, and during an update a narrower mesh port wins over a wider one.
     """
     mesh: dict[HostPort, list[Target]] = {}
     for overlay in overlays:
         if overlay.network.ingress:
             _add_mesh_ports(overlay, mesh)
-    own: dict[HostPort, list[Target]] = {}
-    for task in tasks:
-        for port in task.ports:
-            if port.mode == "host":
-                mesh.pop(HostPort(port.protocol, port.published), None)
-                key = HostPort(port.protocol, port.published, port.host_address)
-                own[key] = [(listening_address(task), port.target)]
-    return mesh | own
+    own = {
+        HostPort.of(port): [(listening_address(task), port.target)]
+        for task in tasks
+        for port in task.ports
+        if port.mode == "host"
+    }
+    found: dict[HostPort, list[Target]] = {}
+    by_number: dict[int, list[HostPort]] = {}
+    for port, targets in (*own.items(), *sorted(mesh.items(), key=lambda item: _width(item[0]))):
+        rivals = by_number.setdefault(port.number, [])
+        if not any(map(port.overlaps, rivals)):
+            rivals.append(port)
+            found[port] = targets
+    return found
+
+
+def _width(port: HostPort) -> int:
+    return 2 if port.address is None else int(port.address.is_unspecified)
+
+
+def router_ports(ports: Collection[HostPort]) -> dict[HostPort, int]:
+    """Return the port of the router's uplink to which the host passes each published port.
+
+    The router does not see which address was asked, and one number may be published on several. So
+    a port with an address gets a number of its own, from a hash: it stays while others come and go.
+    """
+    numbers = {port: port.number for port in ports if port.address is None}
+    taken = {(port.protocol, port.number) for port in numbers}
+    for port in sorted((port for port in ports if port.address is not None), key=str):
+        first = zlib.crc32(str(port).encode())
+        candidates = (1 + (first + step) % _PORTS_COUNT for step in range(_PORTS_COUNT))
+        if number := next((n for n in candidates if (port.protocol, n) not in taken), 0):
+            numbers[port] = number
+            taken.add((port.protocol, number))
+    return numbers
 
 
 def _add_mesh_ports(overlay: Overlay, mesh: dict[HostPort, list[Target]]) -> None:
     for endpoint in overlay.local.values():
         for own in endpoint.task.ports:
             if own.mode == "ingress" and own.published:
-                mesh[HostPort(own.protocol, own.published)] = []
+                mesh[HostPort.of(own)] = []
     for record in overlay.endpoints:
         for port in record.ports:
-            mesh[HostPort(port.protocol, port.published)] = []
+            mesh[HostPort.of(port)] = []
     for record in overlay.backends():
         local = overlay.local.get(record.ip)
         for port in record.ports:
-            mesh[HostPort(port.protocol, port.published)].append(
+            mesh[HostPort.of(port)].append(
                 (listening_address(local.task), port.target)
                 if local
                 else (str(record.ip), port.published)

@@ -145,6 +145,7 @@ class Kernel:
     def __init__(self, layout: Layout, host: NetworkNamespace, router: NetworkNamespace) -> None:
         self.facts = listings.HostNetworking()
         self.device_errors: dict[str, str] = {}  # why a wanted device does not exist, by name
+        self.created_devices: set[str] = set()  # whoever reads this clears it
         self.firewall_warning = ""
         self._layout = layout
         self._host = _NamespaceApplier(host, [f"ip {layout.table}"])
@@ -152,7 +153,7 @@ class Kernel:
         self._applied: KernelState | None = None  # None if the kernel may hold something else
         self._refreshed = False
         self._translations: set[Translation] = set()
-        self._udp_ports: set[int] = set()
+        self._udp_ports: dict[tuple[str, int], int] = {}
         self._can_encrypt = False
 
     @property
@@ -293,6 +294,7 @@ class Kernel:
             self.device_errors[device.name] = str(error)
             return
         _APPLIED.labels("ip").inc()
+        self.created_devices.add(device.name)
         applier = self._host if device.name in wanted.host.devices else self._router
         applier.found.devices[device.name] = Device(device.name, "", device.mtu, up=False)
         if device.peer:
@@ -328,13 +330,13 @@ class Kernel:
         for flow in stale:
             await self._delete_flows(router.namespace, flow)
         self._translations, router.replaced_table = wanted.translations, False
-        if ports := (self._udp_ports ^ wanted.udp_ports) | (
-            wanted.udp_ports if host.replaced_table else set()
-        ):
-            own = {str(address.ip) for _, address in self.facts.addresses}
+        changed = {port for port, _ in self._udp_ports.items() ^ wanted.udp_ports.items()}
+        if changed or (host.replaced_table and wanted.udp_ports):
+            own = {str(self.uplink_address), *(str(a.ip) for _, a in self.facts.addresses)}
             for flow in await self._udp_flows(host.namespace):
-                wrong = (flow.backend != flow.destination) != (flow.port in wanted.udp_ports)
-                if wrong and flow.port in ports and flow.destination in own:
+                ports = {(flow.destination, flow.port), ("0.0.0.0", flow.port)}
+                missed = flow.backend == flow.destination and ports & wanted.udp_ports.keys()
+                if flow.destination in own and (missed or ports & changed):
                     await self._delete_flows(host.namespace, flow)
         self._udp_ports, host.replaced_table = wanted.udp_ports, False
 

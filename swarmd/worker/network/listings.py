@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from ipaddress import IPv4Interface
 from typing import Any
 
 from msgspec import Struct
 
 from swarmd.worker.network.objects import (
+    Connection,
     Device,
     DeviceAddress,
     ForwardingEntry,
@@ -36,6 +37,7 @@ _POLICY = re.compile(
     rf"(?:\s+tmpl {_ESP})?"
 )
 _FLOW = re.compile(r"src=\S+ dst=(\S+) sport=\d+ dport=(\d+) .*?src=(\S+)")
+_CONNECTION = re.compile(r" (\w+) src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+) .*?src=(\S+)")
 
 
 class HostNetworking(Struct, frozen=True):
@@ -111,6 +113,15 @@ def parse_flows(output: str) -> set[Translation]:
         Translation(destination, int(port), backend)
         for destination, port, backend in _FLOW.findall(output)
     }
+
+
+def parse_connections(output: str, backends: Container[str]) -> list[Connection]:
+    """Return the connections to `backends` that `conntrack -L -p tcp` lists."""
+    return [
+        Connection((client, int(sport)), (address, int(dport)), backend, state == "ESTABLISHED")
+        for state, client, address, sport, dport, backend in _CONNECTION.findall(output)
+        if backend in backends
+    ]
 
 
 def _documents(output: str) -> list[Any]:

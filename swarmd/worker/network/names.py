@@ -132,7 +132,7 @@ def scope_of(task: TaskConfig) -> NameScope:
 def _upstreams(task: TaskConfig, subnets: Sequence[IPv4Network]) -> tuple[Upstream, ...] | None:
     if task.dns_redirected:
         return tuple(Upstream(str(task.connected[0].address), True, port) for port in RETURN_PORTS)
-    has_egress = task.other_egress or any(not one.network.internal for one in task.attachments)
+    has_egress = task.other_egress or task.has_egress
     upstreams = []
     for text in task.dns_servers or task.engine_dns_servers:
         with suppress(ValueError):

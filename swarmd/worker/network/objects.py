@@ -199,6 +199,15 @@ class Translation(Struct, frozen=True):
     backend: str
 
 
+class Connection(Struct, frozen=True):
+    """A TCP connection that the router has sent on to `backend`. Ends are (address, port)."""
+
+    client: tuple[str, int]
+    destination: tuple[str, int]  # as the client named it
+    backend: str
+    established: bool
+
+
 class KernelState(Struct):
     """All that a node wants of the kernel."""
 
@@ -207,4 +216,5 @@ class KernelState(Struct):
     keys: dict[SecurityAssociation, bytes] = {}
     # UDP has no end of a connection, so flows that match none of these must be deleted.
     translations: set[Translation] = set()
-    udp_ports: set[int] = set()  # that the host sends to the router
+    # The router's port for each address ("0.0.0.0" for all) and UDP port that the host sends there.
+    udp_ports: dict[tuple[str, int], int] = {}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from ipaddress import IPv4Address
 
 from swarmd.worker.network import rules
 from swarmd.worker.network.balancing import (
@@ -10,10 +11,12 @@ from swarmd.worker.network.balancing import (
     HostPort,
     Target,
     entry_nodes,
+    router_ports,
     virtual_services,
 )
 from swarmd.worker.network.ipsec import ENCRYPTED_SOURCE_PORT, add_encryption
 from swarmd.worker.network.layout import ROUTER_UPLINK, Layout, gateway_device, mesh_device
+from swarmd.worker.network.listings import HostNetworking
 from swarmd.worker.network.objects import (
     ROUTER_NAMESPACE,
     VETH_PEER,
@@ -35,6 +38,7 @@ from swarmd.worker.network.protocol import (
 )
 from swarmd.worker.network.topology import Overlay, container_mtu
 
+_PLAIN_HOST = HostNetworking()
 _UPLINK_MTU = 1500
 _MARKED_PRIORITY = 100
 _LOCAL_PRIORITY = 200
@@ -61,12 +65,14 @@ def plan(
     tasks: Collection[TaskConfig],
     overlays: Sequence[Overlay],
     ports: Mapping[HostPort, Sequence[Target]],
-    engine_bridges: Collection[str] = (),
+    host: HostNetworking = _PLAIN_HOST,
+    former_virtual_ips: Collection[IPv4Address] = (),
 ) -> KernelState:
     """Return the wanted state of the host's namespace and of the router's.
 
-    `ports` are those of `published_ports` that no other program uses. `engine_bridges` names the
-    devices of the engine's bridge networks, which overlay containers must not reach.
+    `ports` are those of `published_ports` that no other program uses. `host` has the host's own
+    subnets, and the engine's bridge networks, which overlay containers must not reach. The router
+    goes on answering for `former_virtual_ips`, so that their clients' packets get a reset.
     """
     state = KernelState()
     if not overlays:
@@ -79,7 +85,7 @@ def plan(
         for subnet in overlay.network.subnets:
             _add_subnet(state, layout, node, overlay, subnet)
         _add_neighbours(state, layout, overlay)
-        services = virtual_services(overlay)
+        services = virtual_services(overlay, former_virtual_ips)
         router_rules.add_virtual_services(overlay, services)
         state.router.entries.update(
             DeviceAddress(gateway_device(service.subnet), f"{address!s}/32")
@@ -87,11 +93,12 @@ def plan(
         )
     for task in tasks:
         router_rules.add_task(task)
-    router_rules.add_ports(ports)
+    numbers = router_ports(ports)
+    router_rules.add_ports(ports, numbers)
     add_encryption(state, layout.owner, node, overlays)
     _add_sysctls(state, layout)
 
-    host_table = rules.host_table(layout, node, overlays, ports, engine_bridges)
+    host_table = rules.host_table(layout, node, overlays, numbers, host)
     state.host.tables[host_table.name] = host_table
     router_table = router_rules.table(node, overlays, entries)
     state.router.tables[router_table.name] = router_table
@@ -99,7 +106,11 @@ def plan(
         mesh_table = rules.mesh_table(mesh)
         state.router.tables[mesh_table.name] = mesh_table
     state.translations = router_rules.translations
-    state.udp_ports = {port.number for port in ports if port.protocol == "udp"}
+    state.udp_ports = {
+        (str(part.address), port.number): number
+        for port, number in numbers.items()
+        if port.protocol == "udp" and (part := port.ipv4)
+    }
     return state
 
 

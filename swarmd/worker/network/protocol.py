@@ -17,7 +17,7 @@ Decoding validates every value, so nothing that reaches a command is free text.
 from __future__ import annotations
 
 import enum
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, ip_address
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 
@@ -171,7 +171,13 @@ class Port(Struct, frozen=True):
     published: Annotated[int, Meta(ge=0, le=65535)]
     mode: Literal["ingress", "host"] = "ingress"
     name: str = ""
-    host_address: IPv4Address | None = None  # `docker run -p ADDRESS:...`; None for all addresses
+    # As in `docker run -p ADDRESS:...`. "0.0.0.0" and "::" stand for all addresses of one family,
+    # and None for all of both.
+    host_address: str | None = None
+
+    def __post_init__(self) -> None:
+        if self.host_address is not None:
+            ip_address(self.host_address)
 
 
 class TaskState(enum.Enum):
@@ -211,6 +217,11 @@ class TaskConfig(Struct, frozen=True):
         ingress network only if it has no other overlay network.
         """
         return tuple(a for a in self.attachments if not a.network.ingress) or self.attachments
+
+    @property
+    def has_egress(self) -> bool:
+        """False if the container is in internal networks only. A published port changes nothing."""
+        return any(not attachment.network.internal for attachment in self.connected)
 
 
 class ContainerInterface(Struct, frozen=True):
@@ -278,6 +289,7 @@ class DataplaneStatus(Struct, frozen=True):
     problems: tuple[str, ...] = ()  # sentences for the user: what is missing or fails, what to do
     members: tuple[MemberStatus, ...] = ()
     networks: dict[str, NetworkStatus] = {}  # by id
+    broken_tasks: dict[str, str] = {}  # by id: why the task's container has lost a network for good
 
 
 class ExpectedService(Struct, frozen=True):

@@ -59,6 +59,7 @@ class IngressPort(Struct, frozen=True, order=True):
     protocol: Transport
     target: int
     published: int
+    host_address: str = ""  # the one address on which nodes open it; "" for all
 
 
 class EndpointRecord(Struct, frozen=True):
@@ -139,7 +140,7 @@ def _own_endpoint(task: TaskConfig, attachment: Attachment, owner: str, key: str
         service_id=task.service_id,
         virtual_ip=attachment.virtual_ip,
         ports=tuple(
-            IngressPort(port.protocol, port.target, port.published)
+            IngressPort(port.protocol, port.target, port.published, port.host_address or "")
             for port in ports
             if port.mode == "ingress" and port.published
         ),
@@ -172,18 +173,21 @@ def encode_endpoint(record: EndpointRecord) -> bytes:
         service_id=record.service_id,
         virtual_ip=str(record.virtual_ip or _NO_ADDRESS),
         endpoint_ip=str(record.ip),
-        ingress_ports=[
-            networkdb.EndpointRecord.Port(
-                protocol=_PROTOCOLS.index(port.protocol),
-                target_port=port.target,
-                published_port=port.published,
-            )
-            for port in record.ports
-        ],
+        ingress_ports=[_encode_port(port) for port in record.ports if not port.host_address],
+        bound_ports=[_encode_port(port) for port in record.ports if port.host_address],
         aliases=record.aliases,
         task_aliases=record.task_aliases,
         service_disabled=record.disabled,
     ).SerializeToString()
+
+
+def _encode_port(port: IngressPort) -> networkdb.EndpointRecord.Port:
+    return networkdb.EndpointRecord.Port(
+        protocol=_PROTOCOLS.index(port.protocol),
+        target_port=port.target,
+        published_port=port.published,
+        host_address=port.host_address,
+    )
 
 
 def parse_record(
@@ -224,8 +228,13 @@ def _endpoint(raw: networkdb.EndpointRecord, key: str, owner: str) -> EndpointRe
         service_id=raw.service_id,
         virtual_ip=None if raw.virtual_ip in ("", _NO_ADDRESS) else _unicast(raw.virtual_ip),
         ports=tuple(
-            IngressPort(_PROTOCOLS[port.protocol], port.target_port, port.published_port)
-            for port in raw.ingress_ports
+            IngressPort(
+                _PROTOCOLS[port.protocol],
+                port.target_port,
+                port.published_port,
+                port.host_address and _host_address(port.host_address),
+            )
+            for port in (*raw.ingress_ports, *raw.bound_ports)
             if 0 <= port.protocol < len(_PROTOCOLS)
             and 0 < port.target_port < 65536
             and 0 < port.published_port < 65536
@@ -241,6 +250,12 @@ def _endpoint(raw: networkdb.EndpointRecord, key: str, owner: str) -> EndpointRe
 def _names(names: Iterable[str]) -> tuple[str, ...]:
     """Managers do not check aliases, and one that is no name must not cost a task its record."""
     return tuple(name for name in names if _NAME.fullmatch(name))
+
+
+def _host_address(text: str) -> str:
+    if "%" in text:
+        raise ValueError("the zone of an IPv6 address is free text")
+    return str(ip_address(text))
 
 
 def _unicast(text: str) -> IPv4Address:

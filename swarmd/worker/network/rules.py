@@ -18,16 +18,27 @@ from swarmd.worker.network.balancing import (
     listening_address,
 )
 from swarmd.worker.network.layout import ROUTER_UPLINK, Layout, gateway_device, mesh_device
+from swarmd.worker.network.listings import HostNetworking
 from swarmd.worker.network.objects import NftChain, NftSet, NftTable, Translation
 from swarmd.worker.network.protocol import NodeConfig, TaskConfig
 from swarmd.worker.network.topology import Overlay
 
 # Leads to the uplink whatever the destination, even if another overlay on this node has it.
 EGRESS_MARK = 1
+# A container's packet for another subnet of one of its networks, which it has sent by its default
+# route in another network. Docker gives the container a route for each subnet; we cannot.
+_DETOUR_MARK = 2
+# The router's own packets with this mark pass neither conntrack nor NAT.
+UNTRACKED_MARK = 3
+
+# The host's address in Docker's docker_gwbridge, unless the host has other use for that subnet.
+# Stack files name it to reach the host, as for the engine's metrics.
+_GWBRIDGE = IPv4Address("172.18.0.1")
 
 # Numbers, because nft looks names up in /etc/protocols, which small systems lack.
 _PROTOCOL_NUMBERS = {"tcp": 6, "udp": 17, "sctp": 132}
 _TRANSPORTS = "meta l4proto { 6, 17, 132 }"
+_CLAMP_MSS = "tcp flags syn / syn,rst tcp option maxseg size set rt mtu"
 _PORT = "inet_proto . inet_service"
 _UPLINK = f'"{ROUTER_UPLINK}"'
 _ROUTER_SETS = {
@@ -36,7 +47,9 @@ _ROUTER_SETS = {
     "egress": "ipv4_addr",  # local containers that may reach the outside
     "hidden_clients": "ipv4_addr",  # local containers that are not to see the client's address
     "direct_peers": "ipv4_addr",  # remote tasks to which the mesh keeps the client's address
+    "detours": "ipv4_addr . ipv4_addr",  # a local container, and a subnet that it has no route to
     "virtual_ips": "ifname . ipv4_addr : verdict",
+    "detour_virtual_ips": "ipv4_addr : verdict",  # those of networks with several subnets
     "published_ports": f"{_PORT} : verdict",
     "mesh_targets": f"ipv4_addr . {_PORT} : ipv4_addr . inet_service",
 }
@@ -56,7 +69,7 @@ class RouterRules:
         connected = task.connected
         addresses = dict.fromkeys((str(attachment.address) for attachment in connected), "")
         self._elements["local_addresses"] |= addresses
-        if any(not attachment.network.internal for attachment in task.attachments):
+        if task.has_egress:
             self._elements["egress"] |= addresses
         if not task.client_address:
             self._elements["hidden_clients"] |= addresses
@@ -67,6 +80,9 @@ class RouterRules:
             # A reply leaves by the container's default route, whichever address it comes from.
             for address in addresses:
                 self._elements["containers"][f"{sender} . {address}"] = ""
+                for other in attachment.network.subnets:
+                    if other != subnet and len(connected) > 1:
+                        self._elements["detours"][f"{address} . {other.cidr.network_address}"] = ""
         for attachment in task.attachments:
             if attachment.network.ingress:
                 self._add_mesh_targets(task, str(attachment.address))
@@ -94,22 +110,26 @@ class RouterRules:
             self._chains[chain] = _round_robin([f"dnat to {b}" for b in service.backends])
             for device in devices:
                 self._elements["virtual_ips"][f'"{device}" . {address}'] = f"goto {chain}"
+            if len(overlay.network.subnets) > 1:
+                self._elements["detour_virtual_ips"][address] = f"goto {chain}"
             self.translations.update(Translation(address, 0, b) for b in service.backends)
 
-    def add_ports(self, ports: Mapping[HostPort, Sequence[Target]]) -> None:
+    def add_ports(
+        self, ports: Mapping[HostPort, Sequence[Target]], router_ports: Mapping[HostPort, int]
+    ) -> None:
         """Balance what the host passes in. A port without targets refuses connections."""
         router = str(self._layout.router_address)
-        for port, targets in ports.items():
-            if not targets:
+        for port, own in router_ports.items():
+            if not (targets := ports[port]):
                 continue
             protocol = _PROTOCOL_NUMBERS[port.protocol]
-            chain = f"port-{port.protocol}-{port.number}"
+            chain = f"port-{port.protocol}-{own}"
             self._chains[chain] = _round_robin(
                 [f"meta l4proto {protocol} dnat to {ip}:{number}" for ip, number in targets]
             )
-            self._elements["published_ports"][f"{protocol} . {port.number}"] = f"goto {chain}"
+            self._elements["published_ports"][f"{protocol} . {own}"] = f"goto {chain}"
             if port.protocol == "udp":
-                self.translations.update(Translation(router, port.number, ip) for ip, _ in targets)
+                self.translations.update(Translation(router, own, ip) for ip, _ in targets)
 
     def table(
         self, node: NodeConfig, overlays: Sequence[Overlay], entries: Sequence[EntryNode]
@@ -122,12 +142,15 @@ class RouterRules:
                     for address, peer in overlay.remote.items()
                     if peer.record.keeps_client_address
                 }
+        host = str(self._layout.host_address)
+        self.translations.update(Translation(gateway, 0, host) for gateway in _gateways(overlays))
         chains = {
             **self._chains,
+            **_hop_compensation(),
             **_source_checks(overlays, entries),
             **_reply_routing(overlays, entries),
             **_translation(self._layout, overlays),
-            **_filters(node, overlays),
+            **_filters(self._layout, node, overlays),
         }
         sets = {name: NftSet(kind, self._elements[name]) for name, kind in _ROUTER_SETS.items()}
         return NftTable("ip swarmd", chains, sets)
@@ -146,16 +169,45 @@ def _round_robin(actions: Sequence[str]) -> NftChain:
     )
 
 
+def _hop_compensation() -> dict[str, NftChain]:
+    """Return the chain `raise-ttl`, which adds the one that forwarding takes.
+
+    Docker has only the host between a container and the outside, and a cloud's metadata service
+    counts on that. nftables cannot add, so there is a rule for each value, in groups of 16.
+    """
+    groups = {first: f"raise-ttl-from-{first}" for first in range(0, 256, 16)}
+    chains = {
+        name: _chain(
+            *(
+                f"ip ttl {ttl} ip ttl set {ttl + 1} return"
+                for ttl in range(first, first + 16)
+                if 0 < ttl < 255
+            )
+        )
+        for first, name in groups.items()
+    }
+    verdicts = {str(first): f"goto {name}" for first, name in groups.items()}
+    return chains | {"raise-ttl": _chain(_with("ip ttl & 0xf0 vmap {}", verdicts))}
+
+
 def _source_checks(
     overlays: Sequence[Overlay], entries: Sequence[EntryNode]
 ) -> dict[str, NftChain]:
     """Drop forged source addresses before conntrack sees them, and mark what leaves a network."""
-    chains, by_device = {}, {'"lo"': "accept", _UPLINK: "accept"}
+    by_device = {'"lo"': "accept", _UPLINK: "goto from-uplink"}
+    chains = {"from-uplink": _chain("jump raise-ttl", "accept")}
     for overlay in overlays:
         subnets = _subnets([overlay])
         name = f"from-{overlay.network.subnets[0].vni}"
         rules = [
-            f"ip daddr != {subnets} meta mark set {EGRESS_MARK}",
+            f"ip daddr != {subnets} meta mark set {EGRESS_MARK} jump raise-ttl",
+            *(
+                f"ip daddr {subnet.cidr} ip saddr . ip daddr & {subnet.cidr.netmask} @detours "
+                f"meta mark set {_DETOUR_MARK}"
+                for other in _with_several_subnets(overlays)
+                if other is not overlay
+                for subnet in other.network.subnets
+            ),
             "iifname . ether saddr . ip saddr @containers accept",
         ]
         if not overlay.network.ingress:
@@ -194,6 +246,9 @@ def _reply_routing(
             hook=_hook("filter", "prerouting", -150),
         ),
         "mark-own-replies": _chain(restore, hook=_hook("route", "output", -150)),
+        "skip-conntrack": _chain(
+            f"meta mark {UNTRACKED_MARK} notrack", hook=_hook("filter", "output", -300)
+        ),
     }
 
 
@@ -210,11 +265,18 @@ def _translation(layout: Layout, overlays: Sequence[Overlay]) -> dict[str, NftCh
     unroutable = [*_cidrs(overlays), str(layout.host_address)]
     destination = _chain(
         f"{_TRANSPORTS} iifname . ip daddr vmap @virtual_ips",
+        f"meta mark {_DETOUR_MARK} {_TRANSPORTS} ip daddr vmap @detour_virtual_ips",
         f"iifname {_UPLINK} meta l4proto . th dport vmap @published_ports",
         _with(
             "iifname {} dnat ip addr . port to "
             "ip daddr . meta l4proto . th dport map @mesh_targets",
             mesh,
+        ),
+        # In Docker a container's default gateway is the host. Only the resolver is the router's.
+        _with(
+            "iifname . ip daddr {} ip saddr @egress meta l4proto {{ 6, 17 }} th dport != 53 "
+            f"dnat to {layout.host_address}",
+            [f"{device} . {gateway}" for gateway, device in _gateways(overlays).items()],
         ),
         hook=_hook("nat", "prerouting", -100),
     )
@@ -222,6 +284,16 @@ def _translation(layout: Layout, overlays: Sequence[Overlay]) -> dict[str, NftCh
         f"oifname {_UPLINK} snat to {layout.router_address}",
         # The router's own connections would take a gateway's address, which every node has.
         _with("fib saddr type local snat to oifname map {}", sources | mesh_sources),
+        # A detour comes with the address of another network, to which no reply would find its way.
+        *(
+            _with(
+                "oifname {} ip saddr != {} ip saddr @local_addresses "
+                f"snat to {overlay.balancer}",
+                _gateway_devices([overlay]),
+                _cidrs([overlay]),
+            )
+            for overlay in _with_several_subnets(overlays)
+        ),
         "ct status ! dnat accept",
         _with(
             f"oifname {{}} ip saddr != {layout.host_address} ip daddr @direct_peers accept", mesh
@@ -237,7 +309,7 @@ def _translation(layout: Layout, overlays: Sequence[Overlay]) -> dict[str, NftCh
     return {"choose-backend": destination, "choose-own-backend": own, "choose-source": source_chain}
 
 
-def _filters(node: NodeConfig, overlays: Sequence[Overlay]) -> dict[str, NftChain]:
+def _filters(layout: Layout, node: NodeConfig, overlays: Sequence[Overlay]) -> dict[str, NftChain]:
     """Forward only what was translated, what stays in its network, and egress."""
     within_network = [
         f"{one} . {other}"
@@ -247,15 +319,21 @@ def _filters(node: NodeConfig, overlays: Sequence[Overlay]) -> dict[str, NftChai
         for other in _gateway_devices([overlay])
         if one != other
     ]
-    gateways = [str(s.gateway) for overlay in overlays for s in overlay.network.subnets]
+    gateways = _gateways(overlays)
     containers = _gateway_devices(overlays)
     forward = _chain(
+        f"meta mark {_DETOUR_MARK} meta mark set 0 accept",
         # The route is chosen, and the tunnel's own route in the host must not see the mark.
         "meta mark set 0",
         # A container could wrap a frame for any network in VXLAN itself, and send it to a node:
         # also as a reply, since masquerading lets a container there send from that port.
         f"oifname {_UPLINK} udp dport {node.vxlan_port} reject",
-        "tcp flags syn / syn,rst tcp option maxseg size set rt mtu",
+        _CLAMP_MSS,
+        # For traceroute, too, the host is the gateway.
+        _with(
+            f"icmp type time-exceeded ip saddr {layout.host_address} ip saddr set oifname map {{}}",
+            {device: gateway for gateway, device in gateways.items()},
+        ),
         # Between subnets each direction passes another host's router, so conntrack sees only half.
         _with("iifname . oifname {} accept", within_network),
         "ct state established,related accept",
@@ -273,7 +351,7 @@ def _filters(node: NodeConfig, overlays: Sequence[Overlay]) -> dict[str, NftChai
             "iifname {} ip saddr @local_addresses ip daddr {} "
             "meta l4proto {{ 6, 17 }} th dport 53 accept",
             containers,
-            gateways,
+            list(gateways),
         ),
         _with("iifname {} icmp type echo-request accept", containers),
         _with(
@@ -304,28 +382,34 @@ def host_table(
     layout: Layout,
     node: NodeConfig,
     overlays: Sequence[Overlay],
-    ports: Collection[HostPort],
-    engine_bridges: Collection[str],
+    router_ports: Mapping[HostPort, int],
+    host: HostNetworking,
 ) -> NftTable:
     """Return the host's table: published ports, egress, and the guards of encrypted networks."""
     uplink, router = f'"{layout.uplink}"', layout.router_address
-    bridges = [f'"{name}"' for name in engine_bridges]
+    bridges = [f'"{name}"' for name in host.engine_bridges]
     tunnel = f"udp dport {node.vxlan_port} jump peers-only"
     hosts = {str(peer.record.host): "" for one in overlays for peer in one.remote.values()}
+    has_gwbridge_subnet = any(_GWBRIDGE in address.network for _, address in host.addresses)
+    to_ports = "dnat ip addr . port to meta l4proto . th dport map @ports"
     everywhere, bound = {}, {}
-    for port in ports:
+    for port, number in router_ports.items():
         key = f"{_PROTOCOL_NUMBERS[port.protocol]} . {port.number}"
-        if port.address is None:
-            everywhere[key] = ""
-        else:
-            bound[f"{port.address} . {key}"] = ""
+        if port.address is None or port.address == IPv4Address(0):
+            everywhere[key] = f"{router} . {number}"
+        elif port.address.version == 4:
+            bound[f"{port.address} . {key}"] = f"{router} . {number}"
     chains = {
+        "as-host": _chain(to_ports, f"dnat to {layout.host_address}"),
         "publish": _chain(
-            f"meta l4proto . th dport @ports fib daddr type local dnat to {router}",
-            f"ip daddr . meta l4proto . th dport @bound_ports dnat to {router}",
+            "fib daddr type != local return",
+            to_ports,
+            "dnat ip addr . port to ip daddr . meta l4proto . th dport map @bound_ports",
         ),
         "publish-to-others": _chain(
-            "ip daddr != 127.0.0.0/8 jump publish", hook=_hook("nat", "prerouting", -101)
+            "ip daddr != 127.0.0.0/8 jump publish",
+            "" if has_gwbridge_subnet else f"iifname {uplink} ip daddr {_GWBRIDGE} goto as-host",
+            hook=_hook("nat", "prerouting", -101),
         ),
         "publish-to-host": _chain("jump publish", hook=_hook("nat", "output", -101)),
         "hide-source": _chain(
@@ -347,6 +431,9 @@ def host_table(
         ),
         "filter-forward": _chain(
             _with(f"iifname {{}} oifname != {{}} {tunnel}", bridges, bridges),
+            # The host's own MTU may be smaller than a container's, and ICMP does not always arrive.
+            f"iifname {uplink} {_CLAMP_MSS}",
+            f"oifname {uplink} {_CLAMP_MSS}",
             "ct state established,related accept",
             f"iifname {uplink} ct state invalid drop",
             "ct status dnat accept",
@@ -367,8 +454,8 @@ def host_table(
         )
     sets = {
         "peer_hosts": NftSet("ipv4_addr", hosts),
-        "ports": NftSet(_PORT, everywhere),
-        "bound_ports": NftSet(f"ipv4_addr . {_PORT}", bound),
+        "ports": NftSet(f"{_PORT} : ipv4_addr . inet_service", everywhere),
+        "bound_ports": NftSet(f"ipv4_addr . {_PORT} : ipv4_addr . inet_service", bound),
     }
     return NftTable(f"ip {layout.table}", chains, sets)
 
@@ -399,6 +486,15 @@ def _cidrs(overlays: Iterable[Overlay]) -> list[str]:
 
 def _subnets(overlays: Iterable[Overlay]) -> str:
     return _literal(_cidrs(overlays))
+
+
+def _with_several_subnets(overlays: Iterable[Overlay]) -> list[Overlay]:
+    return [o for o in overlays if len(o.network.subnets) > 1 and not o.network.ingress]
+
+
+def _gateways(overlays: Iterable[Overlay]) -> dict[str, str]:
+    """Return the quoted name of each gateway's device, by the gateway's address."""
+    return {str(s.gateway): f'"{gateway_device(s)}"' for o in overlays for s in o.network.subnets}
 
 
 def _gateway_devices(overlays: Iterable[Overlay]) -> list[str]:

@@ -33,6 +33,8 @@ class SavedConfig:
         for path in sorted(directory.glob("task-*.json"), key=lambda p: p.stat().st_mtime_ns):
             if task := self._read(path, TaskConfig):
                 self.tasks[task.id] = task
+        # Why a task's container has lost a network for good, by the task's id.
+        self.broken = self._read(directory / "broken.json", dict[str, str]) or {}
         instance = self._read(directory / "instance.json", str)
         self.is_new = not (instance and self.node and self._complete)  # swarmd must tell all again
         self.instance = self._new_instance() if self.is_new or not instance else instance
@@ -47,8 +49,15 @@ class SavedConfig:
         self._write(f"task-{task.id}.json", task)
         self.tasks[task.id] = task
 
+    def set_broken(self, task_id: str, reason: str) -> None:
+        """Note why a task has lost a network, or with "" that it has all again."""
+        if self.broken.get(task_id, "") != reason:
+            self.broken = {id: why for id, why in (self.broken | {task_id: reason}).items() if why}
+            self._write("broken.json", self.broken)
+
     def delete_task(self, task_id: str) -> None:
         """Remove a task, if it is known."""
+        self.set_broken(task_id, "")
         if self.tasks.pop(task_id, None):
             (self._directory / f"task-{task_id}.json").unlink(missing_ok=True)
 
@@ -56,7 +65,7 @@ class SavedConfig:
         """Forget all, and begin a new instance."""
         for path in self._directory.glob("*.json"):
             path.unlink()
-        self.node, self.tasks = None, {}
+        self.node, self.tasks, self.broken = None, {}, {}
         self.instance = self._new_instance()
 
     def _new_instance(self) -> str:

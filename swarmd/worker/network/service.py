@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import logging
 import os
+from collections.abc import Iterable
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -14,8 +16,9 @@ from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import InvalidArgument, SwarmError, Unavailable
 from swarmd.worker.network import admission, topology
-from swarmd.worker.network.balancing import HostPort, published_ports
+from swarmd.worker.network.balancing import HostPort, Target, published_ports, router_ports
 from swarmd.worker.network.check import NetworkCheck
+from swarmd.worker.network.egress import EgressCheck
 from swarmd.worker.network.inspection import network_status
 from swarmd.worker.network.kernel import Kernel
 from swarmd.worker.network.layout import Layout
@@ -34,8 +37,11 @@ from swarmd.worker.network.protocol import (
     Port,
     TaskConfig,
     TaskResult,
+    TaskState,
 )
+from swarmd.worker.network.proxy import Ipv6Proxy
 from swarmd.worker.network.requirements import missing_programs
+from swarmd.worker.network.resets import ConnectionResets
 from swarmd.worker.network.resolver import Resolver
 from swarmd.worker.network.saved import SavedConfig
 
@@ -63,6 +69,11 @@ class NetworkService:
         self._router = router
         self._kernel = Kernel(layout, host, router)
         self._ports = PortHolder()
+        self._proxy = Ipv6Proxy()
+        self._resets = ConnectionResets(router)
+        self._egress = EgressCheck(host, router)
+        # The tasks as of the last pass: their containers may be on the devices that it left.
+        self._connected: list[TaskConfig] = []
         self._passing = asyncio.Lock()
         self._changed = asyncio.Event()  # since the last pass began
         self._failure = ""  # of the last pass
@@ -87,6 +98,7 @@ class NetworkService:
             self.config.clear()  # as after a reboot: no container can be on our devices
         elif self.config.is_new:
             self._adopting_until = _now() + ADOPTION_SECONDS
+        self._connected = _with_interfaces(self.config.tasks.values())
         self._changed.set()
 
     async def run(self) -> None:
@@ -132,6 +144,8 @@ class NetworkService:
         is_new = old is None or (old.attachments, old.ports) != (task.attachments, task.ports)
         if is_new:
             task = self._admit(task, old)
+        if old and old.state is TaskState.SERVING and task.state is TaskState.PREPARED:
+            self.config.set_broken(task.id, "")  # it has stopped, and starts with new interfaces
         if task != old:
             self.config.put_task(task)
             self._changed.set()
@@ -167,6 +181,7 @@ class NetworkService:
             self._has_left = True
             self.member.leave()
             self.config.clear()
+            await self._proxy.serve_only(())
             self._ports.hold_only(())
             try:
                 await self._kernel.refresh()
@@ -188,6 +203,7 @@ class NetworkService:
                 network_id: network_status(self.member.members(network_id), found)
                 for network_id, found in records.items()
             },
+            broken_tasks=self.config.broken,
         )
 
     async def check(self, request: CheckRequest) -> list[Finding]:
@@ -199,6 +215,8 @@ class NetworkService:
         found = [Finding("fault", text) for text in self.status().problems]
         tasks = list(self.config.tasks.values())
         check = NetworkCheck(request, node, tasks, self.member, self.resolver, self._router)
+        if self._kernel.uplink_address:
+            found += await self._egress.run(self._layout, self._kernel.facts.addresses)
         return found + await check.run()
 
     def _require_member(self) -> None:
@@ -225,12 +243,15 @@ class NetworkService:
         return replace(task, ports=tuple(self._hold(port) for port in task.ports))
 
     def _hold(self, port: Port) -> Port:
-        if port.mode == "ingress" and not port.published:
-            return port
-        address = port.host_address if port.mode == "host" else None
-        wanted = HostPort(port.protocol, port.published, address)
+        wanted = HostPort.of(port)
+        if port.mode == "ingress":
+            # Another node may have the port's address, and an update may just be removing that.
+            narrower = (other for other in self._mesh_ports if other.address)
+            if not wanted.number or wanted.address or any(map(wanted.overlaps, narrower)):
+                return port
+            wanted = wanted.ipv4 or wanted  # as on the nodes without a task, IPv6 may be taken
         try:
-            return replace(port, published=self._ports.acquire(wanted).number)
+            return replace(port, published=self._ports.acquire(wanted))
         except OSError as error:
             raise InvalidArgument(describe_failure(wanted, error)) from error
 
@@ -268,6 +289,11 @@ class NetworkService:
             *(self._device_problem(own.network) for own in (node.attachments if node else ())),
             *(f"the kernel rejected a change: {error}" for error in self._kernel.errors[:3]),
             *self._port_problems,
+            *(
+                f"{task.container_name} must be restarted: {reason}"
+                for task_id, reason in self.config.broken.items()
+                if (task := self.config.tasks.get(task_id)) and not task.service_id
+            ),
         ]
         return [problem for problem in found if problem]
 
@@ -304,26 +330,74 @@ class NetworkService:
         self.member.update(node, tasks)
         records = self.member.records()
         overlays = topology.overlays(node, tasks, records)
-        ports = published_ports(overlays, tasks)
-        own = {(p.protocol, p.published) for t in tasks for p in t.ports if p.mode == "host"}
-        self._mesh_ports = {port for port in ports if (port.protocol, port.number) not in own}
         self._ports.reserve_for(node)
-        busy = self._ports.hold_only(ports)
-        self._port_problems = [describe_failure(port, error) for port, error in busy.items()]
-        ports = {port: targets for port, targets in ports.items() if port not in busy}
-        bridges = self._kernel.facts.engine_bridges
-        wanted = plan(self._layout, node, tasks, overlays, ports, bridges)
+        ports = await self._hold_ports(published_ports(overlays, tasks), tasks)
+        await self._resets.find(overlays, began)
+        host, former = self._kernel.facts, self._resets.destinations
+        wanted = plan(self._layout, node, tasks, overlays, ports, host, former)
         try:
             await self._kernel.apply(wanted, spare_devices=began < self._adopting_until)
         finally:
+            self._note_broken_tasks()
             await self.resolver.update(node, tasks, records)
+        self._connected = _with_interfaces(tasks)
+        await self._resets.reset()
+        await self._serve_ipv6(ports)
         _PASS_SECONDS.observe(_now() - began)
+
+    async def _hold_ports(
+        self, ports: dict[HostPort, list[Target]], tasks: Iterable[TaskConfig]
+    ) -> dict[HostPort, list[Target]]:
+        """Hold these ports and no others. Returns those that the host can pass to the router."""
+        own = {HostPort.of(port) for task in tasks for port in task.ports if port.mode == "host"}
+        self._mesh_ports = ports.keys() - own
+        await self._proxy.serve_only({port.ipv6 for port, targets in ports.items() if targets})
+        failed = self._ports.hold_only(ports)
+        self._port_problems = [
+            describe_failure(part, error)
+            for part, error in failed.items()
+            if error.errno != errno.EADDRNOTAVAIL or part in own
+        ]
+        # A program that has only the IPv6 part of a port does not take the IPv4 part away.
+        return {p: targets for p, targets in ports.items() if (p.ipv4 or p) not in failed}
+
+    async def _serve_ipv6(self, ports: dict[HostPort, list[Target]]) -> None:
+        router = str(self._layout.router_address)
+        failed = await self._proxy.serve(
+            {
+                part: (holder, (router, number))
+                for port, number in router_ports(ports).items()
+                if ports[port] and (part := port.ipv6) and (holder := self._ports.socket_of(part))
+            }
+        )
+        self._port_problems += [describe_failure(part, error) for part, error in failed.items()]
+
+    def _note_broken_tasks(self) -> None:
+        """A device that is deleted takes the containers' interfaces along; a new one has none."""
+        lost = self._kernel.created_devices
+        for task in self._connected if lost else ():
+            for attachment in task.connected:
+                network = attachment.network
+                subnet = network.subnet_of(attachment.address)
+                device = self._layout.lower_device(network, subnet) if subnet else ""
+                if device in lost and task.id in self.config.tasks:
+                    self.config.set_broken(
+                        task.id,
+                        f"the container has lost its interface in the network {network.name}, "
+                        f"because the device {device} was deleted from the host",
+                    )
+        self._kernel.created_devices.clear()
 
     def _log_new_problems(self) -> None:
         problems = set(self._problems()) - {self.member.error, self.resolver.error}  # log their own
         for problem in sorted(problems - self._logged):
             log.warning("%s", problem)
         self._logged = problems
+
+
+def _with_interfaces(tasks: Iterable[TaskConfig]) -> list[TaskConfig]:
+    """Return the tasks that may run: a plain container is prepared only while it is stopped."""
+    return [task for task in tasks if task.service_id or task.state is TaskState.SERVING]
 
 
 def _with_chosen_ports(task: TaskConfig, old: TaskConfig | None) -> TaskConfig:

@@ -78,10 +78,10 @@ def task(name: str, *attachments: Attachment, **fields: Any) -> TaskConfig:
     return TaskConfig(id=name, container_name=name, attachments=attachments, **fields)
 
 
-def open_socket(host: Host, kind: int, timeout: float = 10) -> socket.socket:
-    """Return an IPv4 socket of `host`."""
+def open_socket(host: Host, kind: int, timeout: float = 10, ipv6: bool = False) -> socket.socket:
+    """Return a socket of `host`."""
     with host.inside():
-        made = socket.socket(socket.AF_INET, kind)
+        made = socket.socket(socket.AF_INET6 if ipv6 else socket.AF_INET, kind)
     made.settimeout(timeout)
     return made
 
@@ -98,7 +98,7 @@ def ask(
 ) -> tuple[str, str]:
     """Make one `exchange` on a new connection. Raises `OSError`."""
     kind = socket.SOCK_DGRAM if udp else socket.SOCK_STREAM
-    with open_socket(client, kind, timeout) as connection:
+    with open_socket(client, kind, timeout, ":" in address) as connection:
         connection.connect((address, port))
         return exchange(connection, 4000 if udp else 1)
 

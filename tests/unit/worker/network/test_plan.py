@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address
 from pathlib import Path
@@ -9,7 +10,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from swarmd import api
+from swarmd.api import networkdb
 from swarmd.base.errors import InvalidArgument, Unavailable
+from swarmd.worker.executor.overlay import MTU_OPTION, VNI_OPTION, default_mtu_of, node_attachment
 from swarmd.worker.network import admission, listings, protocol
 from swarmd.worker.network.balancing import HostPort, published_ports, virtual_services
 from swarmd.worker.network.changes import entry_changes, table_script
@@ -32,7 +36,15 @@ from swarmd.worker.network.protocol import (
     TaskState,
     mac_of,
 )
-from swarmd.worker.network.records import EndpointRecord, IngressPort, NetworkRecords, PeerRecord
+from swarmd.worker.network.records import (
+    ENDPOINT_TABLE,
+    EndpointRecord,
+    IngressPort,
+    NetworkRecords,
+    PeerRecord,
+    encode_endpoint,
+    parse_record,
+)
 from swarmd.worker.network.requirements import command_line
 from swarmd.worker.network.topology import Overlay, container_mtu, overlays
 from tests.harness.lab.dataplane import INGRESS, at, keys, overlay, task
@@ -76,6 +88,20 @@ def planned(node: NodeConfig = NODE, **records: NetworkRecords) -> KernelState:
 )
 def test_mtu_is_that_of_the_stock_driver(underlay: int, encrypted: bool, mtu: int) -> None:
     assert container_mtu(overlay("n", 1, underlay_mtu=underlay, encrypted=encrypted)) == mtu
+
+
+@pytest.mark.parametrize(
+    ("default", "own", "mtu"),
+    [("1400", None, 1400), ("1400", "1300", 1300), ("large", None, 1500), ("-1", None, 1500)],
+)
+def test_engine_sets_the_default_mtu(default: str, own: str | None, mtu: int) -> None:
+    attachment = api.NetworkAttachment(addresses=["10.0.1.2/24"])
+    attachment.network.id = "front"
+    attachment.network.ipam.configs.add(subnet="10.0.1.0/24", gateway="10.0.1.1")
+    options = {VNI_OPTION: "4097"} | ({MTU_OPTION: own} if own else {})
+    attachment.network.driver_state.options.update(options)
+    config = json.dumps({"default-network-opts": {"overlay": {MTU_OPTION: default}}}).encode()
+    assert node_attachment(attachment, default_mtu_of(config)).network.underlay_mtu == mtu
 
 
 def test_container_is_in_the_ingress_network_only_for_lack_of_another() -> None:
@@ -141,6 +167,16 @@ def test_mesh_sends_to_the_published_port_of_other_nodes_and_the_target_port_of_
     assert published_ports(views([own], ingress=records), [own]) == {
         HostPort("tcp", 8080): [("10.0.1.9", 80), ("10.0.0.10", 8080)]
     }
+
+
+def test_port_on_one_address_is_hidden_from_docker_engines() -> None:
+    ports = (IngressPort("tcp", 80, 8080), IngressPort("tcp", 81, 8081, "2001:db8::1"))
+    record = endpoint("10.0.0.10", ports=ports)
+    data = encode_endpoint(record)
+    known_to_docker = networkdb.EndpointRecord.FromString(data).ingress_ports
+    assert [port.published_port for port in known_to_docker] == [8080]
+    assert parse_record(ENDPOINT_TABLE, "", "", data) == record
+    assert parse_record(ENDPOINT_TABLE, "", "", data.replace(b"db8::1", b":1%a b")) is None
 
 
 def test_one_task_among_many_services_changes_one_chain() -> None:

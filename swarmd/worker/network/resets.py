@@ -1,0 +1,83 @@
+"""Resets the TCP connections that the router has sent on to a task that is gone.
+
+Conntrack repeats its first decision for as long as a connection lasts, so such a connection would
+hang until TCP gives up. Without its entry, the next packet goes to another task or to the router,
+and either responds with a reset.
+"""
+
+from __future__ import annotations
+
+import logging
+import socket
+from collections.abc import Iterable
+from contextlib import suppress
+from ipaddress import IPv4Address
+
+from swarmd.worker.network import listings
+from swarmd.worker.network.namespaces import KernelError, NetworkNamespace
+from swarmd.worker.network.objects import Connection
+from swarmd.worker.network.rules import UNTRACKED_MARK
+from swarmd.worker.network.topology import Overlay
+
+log = logging.getLogger(__name__)
+
+# How long the router keeps the virtual IP of a connection that it has reset. The address may have
+# gone with the service's last record, and a client whose ARP requests fail sends no packet.
+LINGER_SECONDS = 60.0
+
+
+class ConnectionResets:
+    """Each pass calls `find` before it plans, and `reset` once the new rules are in force."""
+
+    def __init__(self, router: NetworkNamespace) -> None:
+        self._router = router
+        self._addresses: set[IPv4Address] = set()  # of all containers, as of the last `find`
+        self._due: list[Connection] = []
+        self.destinations: dict[IPv4Address, float] = {}
+        """The addresses that clients of reset connections may still send to, and until when."""
+
+    async def find(self, overlays: Iterable[Overlay], now: float) -> None:
+        """Note the connections to containers that have lost their record since the last call.
+
+        A draining task keeps its record. Only a loss counts, never an absence: a process that has
+        just started may not know all records yet.
+        """
+        addresses = {ip for overlay in overlays for ip in (*overlay.local, *overlay.remote)}
+        gone, self._addresses = self._addresses - addresses, addresses
+        self.destinations = {ip: end for ip, end in self.destinations.items() if end > now}
+        if not gone:
+            return
+        try:
+            listing = await self._router.run("conntrack", "-L", "-p", "tcp", "--dst-nat")
+        except KernelError as error:
+            log.warning("connections to tasks that are gone cannot be reset: %s", error)
+            return
+        for connection in listings.parse_connections(listing, set(map(str, gone))):
+            self._due.append(connection)
+            if connection.established:
+                self.destinations[IPv4Address(connection.destination[0])] = now + LINGER_SECONDS
+
+    async def reset(self) -> None:
+        """Forget the connections that `find` has noted, and make their clients send a packet."""
+        due, self._due = self._due, []
+        for backend in {connection.backend for connection in due}:
+            selector = ("-p", "tcp", "--reply-src", backend, "--dst-nat")
+            with suppress(KernelError):  # it fails if they have expired meanwhile
+                await self._router.run("conntrack", "-D", *selector)
+        if established := [connection for connection in due if connection.established]:
+            await self._router.call(lambda: _prompt_clients(established))
+
+
+def _prompt_clients(connections: Iterable[Connection]) -> None:
+    """Send each client a SYN in the name of its server, to which it responds with an ACK.
+
+    That is RFC 5961's challenge, and the ACK gets the reset. A client that waits for a response
+    would otherwise send nothing. It works for virtual IPs; the host lets no such SYN out to a
+    client of the mesh.
+    """
+    for connection in connections:
+        with suppress(OSError), socket.socket() as sender:
+            sender.setblocking(False)
+            sender.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, UNTRACKED_MARK)
+            sender.bind(connection.destination)
+            sender.connect_ex(connection.client)
