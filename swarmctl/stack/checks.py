@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from swarmctl.commands.service import schedule
 from swarmctl.stack.compose import Json
 from swarmctl.stack.convert import Stack
+from swarmctl.stack.ports import duplicates, published_ports
 from swarmctl.versions import KINDS, references
 from swarmd.base import images
 
@@ -81,10 +82,8 @@ def _service_errors(spec: Json) -> Iterator[tuple[str, str]]:
             or port.get("PublishedPort", 0) > _PORT_MAX
         ):
             yield "ports", f"a port is a number from 1 to {_PORT_MAX}"
-    published = Counter(
-        f"{p['PublishedPort']}/{p['Protocol']}" for p in ports if "PublishedPort" in p
-    )
-    yield from (("ports", f"{port} is published twice") for port, n in published.items() if n > 1)
+    twice = duplicates(published_ports(spec))
+    yield from (("ports", f"{name} is published twice") for name in twice)
     actions = ("pause", "continue", "rollback")
     for field, name in (("UpdateConfig", "update_config"), ("RollbackConfig", "rollback_config")):
         if config := spec.get(field):

@@ -18,6 +18,7 @@ from swarmctl.stack.checks import check_stack
 from swarmctl.stack.compose import Json
 from swarmctl.stack.convert import Stack
 from swarmctl.stack.diff import differences
+from swarmctl.stack.ports import clashes, published_ports
 from swarmctl.versions import stack_of
 from swarmd.base.labels import VERSION_OF_LABEL, dependencies_of
 
@@ -227,20 +228,6 @@ def _old_versions(
         yield from (e for e in (found if name in renewed else found[:-1]) if e["ID"] not in current)
 
 
-def _ports(spec: Json) -> dict[str, str]:
-    """Return the mode of each published port, by `NUMBER/PROTOCOL`."""
-    ports = (spec.get("EndpointSpec") or {}).get("Ports") or ()
-    return {
-        f"{port['PublishedPort']}/{port['Protocol']}": port["PublishMode"]
-        for port in ports
-        if port.get("PublishedPort")
-    }
-
-
-def _clashes(ports: dict[str, str], others: dict[str, str]) -> list[str]:
-    return [port for port in ports if port in others and "ingress" in (ports[port], others[port])]
-
-
 def _order(stack: Stack, staying: dict[str, Json]) -> list[tuple[int, str]]:
     """Return (batch, key) of the services, each after its dependencies and its ports' old holders.
 
@@ -248,10 +235,11 @@ def _order(stack: Stack, staying: dict[str, Json]) -> list[tuple[int, str]]:
     """
     keys = {spec["Name"]: key for key, spec in stack.services.items()}
     held = {
-        name: _ports(each["Spec"]) | _ports({"EndpointSpec": each.get("Endpoint")})
+        name: published_ports(each["Spec"])
+        + published_ports(each["Spec"] | {"EndpointSpec": each.get("Endpoint")})
         for name, each in staying.items()
     }
-    wanted = held | {name: _ports(stack.services[key]) for name, key in keys.items()}
+    wanted = held | {name: published_ports(stack.services[key]) for name, key in keys.items()}
     graph: dict[str, list[str]] = {}
     for name, key in keys.items():
         try:
@@ -262,9 +250,9 @@ def _order(stack: Stack, staying: dict[str, Json]) -> list[tuple[int, str]]:
         for other in wanted if wanted[name] else ():
             if other == name:
                 continue
-            if ports := _clashes(wanted[name], wanted[other]):
+            if ports := clashes(wanted[name], wanted[other]):
                 stack.report.refuse(f"services.{key}.ports", f"{other} publishes {ports[0]}, too")
-            elif _clashes(wanted[name], held.get(other, {})):
+            elif clashes(wanted[name], held.get(other, [])):
                 graph[name].append(other)
     batches: dict[str, int] = {}
     try:

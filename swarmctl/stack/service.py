@@ -84,6 +84,10 @@ class ServiceConverter:
         if labels.SOCKET_LABEL in own:  # as the daemon does, so that a plan finds no difference
             task["ContainerSpec"]["Labels"][labels.LIMITED_SOCKET_LABEL] = "true"
             task["Placement"].setdefault("Constraints", []).append(labels.LIMITED_SOCKET_CONSTRAINT)
+        ports, bound = self._ports()
+        if bound:  # the constraint keeps the tasks off nodes that would open the ports everywhere
+            task["ContainerSpec"]["Labels"][labels.PORT_ADDRESSES_LABEL] = ",".join(map(str, bound))
+            task["Placement"].setdefault("Constraints", []).append(labels.PORT_ADDRESSES_CONSTRAINT)
         mode = self._mode()
         spec = {
             "Name": self._context.service_name(self._key),
@@ -91,7 +95,7 @@ class ServiceConverter:
             "TaskTemplate": task,
             "Mode": mode,
             "EndpointSpec": omit_empty(
-                {"Mode": self._deploy.get("endpoint_mode", "vip").lower(), "Ports": self._ports()}
+                {"Mode": self._deploy.get("endpoint_mode", "vip").lower(), "Ports": ports}
             ),
         }
         for field, name in (
@@ -340,37 +344,29 @@ class ServiceConverter:
         names = {alias for target, _, alias in links if target == self._key}
         return sorted((names | {self._service.get("container_name", "")}) - {"", self._key})
 
-    def _ports(self) -> list[Json]:
+    def _ports(self) -> tuple[list[Json], list[labels.BoundPort]]:
+        """Return the ports of the EndpointSpec, and those of them that are limited to addresses."""
         entries = self._service.get("ports", ())
         if entries and self._service.get("network_mode") in ("host", "none"):
             self._warn("ports", f"ignored with network_mode {self._service['network_mode']}")
-            return []
-        found: list[Json] = []
+            return [], []
+        addresses: dict[tuple[str, str, int, int, str], set[str]] = {}
         for entry in entries:
-            if not self._is_publishable(entry):
-                continue
+            text = (entry.get("host_ip") or "").strip("[]")
             first, _, last = str(entry.get("published") or 0).partition("-")
             for published in range(int(first), int(last or first) + 1):
-                port = {
-                    "Name": entry.get("name"),
-                    "Protocol": entry.get("protocol", "tcp").lower(),
-                    "TargetPort": entry.get("target"),
-                    "PublishedPort": published,
-                    "PublishMode": entry.get("mode", "ingress"),
-                }
-                if omit_empty(port) not in found:  # the same port for IPv4 and IPv6
-                    found.append(omit_empty(port))
-        return sorted(found, key=lambda port: int(port.get("PublishedPort", 0)))
-
-    def _is_publishable(self, port: Json) -> bool:
-        address = ipaddress.ip_address(port.get("host_ip", "0.0.0.0").strip("[]"))
-        start = f"a swarm cannot publish on {address} alone, so port {port.get('target')} is"
-        if address.is_loopback:
-            advice = "Remove the address to publish it to all who can reach a node"
-            self._warn("ports.host_ip", f"{start} not published. {advice}")
-        elif not address.is_unspecified:
-            self._warn("ports.host_ip", f"{start} published on all addresses")
-        return not address.is_loopback
+                protocol, mode = entry.get("protocol", "tcp").lower(), entry.get("mode", "ingress")
+                key = (entry.get("name", ""), protocol, entry.get("target", 0), published, mode)
+                addresses.setdefault(key, set()).add(text and str(ipaddress.ip_address(text)))
+        fields = ("Name", "Protocol", "TargetPort", "PublishedPort", "PublishMode")
+        ports = [omit_empty(dict(zip(fields, key, strict=True))) for key in addresses]
+        bound = {
+            labels.BoundPort(address, published, target, protocol)
+            for (_, protocol, target, published, _), named in addresses.items()
+            if "" not in named and not named >= {"0.0.0.0", "::"}
+            for address in named
+        }
+        return sorted(ports, key=lambda port: int(port.get("PublishedPort", 0))), sorted(bound)
 
     def _privileges(self, container: Json) -> Json:
         service = self._service

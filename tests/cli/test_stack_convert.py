@@ -129,7 +129,8 @@ def test_networks_and_files_of_the_stack() -> None:
     assert set(stack.networks) == {"all_back", "all_migrate_none"}
     assert stack.networks["all_migrate_none"]["Internal"]
     assert base64.b64decode(stack.files["config", "all_greeting"]["Data"]) == b"5$"
-    assert [p["TargetPort"] for p in at(stack.services, "web/EndpointSpec/Ports")] == [53, 80, 81]
+    ports = at(stack.services, "web/EndpointSpec/Ports")
+    assert [port["TargetPort"] for port in ports] == [53, 80, 81, 9000]
 
 
 def test_a_stack_may_have_a_name_that_compose_refuses() -> None:
@@ -259,3 +260,23 @@ def test_without_the_program_the_error_says_what_to_do(monkeypatch: pytest.Monke
     monkeypatch.setattr("shutil.which", lambda *args, **kwargs: None)
     with pytest.raises(CliError, match=r'(?s)Install the package.*"docker stack deploy" works'):
         compose.load(Source())
+
+
+@pytest.mark.parametrize(
+    ("addresses", "label"),
+    [
+        ([""], None),
+        (["0.0.0.0", "::"], None),
+        (["", "127.0.0.1"], None),
+        (["0.0.0.0"], "0.0.0.0:8080:80/tcp"),
+        (["192.168.50.2", "[::1]"], "192.168.50.2:8080:80/tcp,[::1]:8080:80/tcp"),
+    ],
+)
+def test_a_port_keeps_its_addresses(addresses: list[str], label: str | None) -> None:
+    ports = [{"host_ip": address, "published": "8080", "target": 80} for address in addresses]
+    spec = with_service(ports=ports).services["a"]
+    template = spec["TaskTemplate"]
+    assert [port["PublishedPort"] for port in spec["EndpointSpec"]["Ports"]] == [8080]
+    assert template["ContainerSpec"]["Labels"].get("swarmd.port-addresses") == label
+    constraint = "engine.labels.swarmd.port-addresses==true"
+    assert (constraint in template["Placement"].get("Constraints", ())) == bool(label)

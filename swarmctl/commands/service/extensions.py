@@ -129,6 +129,12 @@ def limitations(spec: Spec, nodes: Sequence[Spec]) -> Iterator[str]:
             f"no node allows {', '.join(needed)}, so no task starts. Start swarmd on a node with "
             f"{labels.ALLOW_FLAG} {','.join(needed)}; stock engines cannot run such tasks"
         )
+    if labels.PORT_ADDRESSES_LABEL in (container.get("Labels") or {}) and stock:
+        yield (
+            "no task starts: only swarmd can publish a port on one address. Remove the address"
+            if stock == nodes
+            else "a port has an address, so Docker Engine nodes run no task and do not open it"
+        )
     native = (container.get("Privileges") or {}).get("NoNewPrivileges")
     if "security-opt" in privileges and not needed and stock and not native:
         yield "security_opt no-new-privileges has no effect on the nodes that run a stock engine"

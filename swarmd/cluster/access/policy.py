@@ -57,7 +57,11 @@ _SERVICE_LABELS = frozenset(
     )
 )
 _CONTAINER_LABELS = frozenset(
-    (labels.LIMITED_SOCKET_LABEL, *(f"swarmd.{name}" for name in labels.PRIVILEGES))
+    (
+        labels.LIMITED_SOCKET_LABEL,
+        labels.PORT_ADDRESSES_LABEL,
+        *(f"swarmd.{name}" for name in labels.PRIVILEGES),
+    )
 )
 # What both Docker and Podman give a container, so that adding them after dropping all adds nothing.
 _DEFAULT_CAPABILITIES = frozenset(

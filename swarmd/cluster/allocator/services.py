@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from swarmd import api
 from swarmd.cluster.allocator.allocations import is_allocated, is_overlay
 from swarmd.cluster.allocator.ipam import CannotAllocate
-from swarmd.cluster.allocator.reservations import Reservations
+from swarmd.cluster.allocator.reservations import PORT_MAX, Reservations
+from swarmd.cluster.model.ports import host_addresses
 from swarmd.cluster.store import View, edit
 
 _INGRESS = api.PortConfig.PublishMode.INGRESS
@@ -72,7 +73,7 @@ def settle(
         endpoint.spec.CopyFrom(service.spec.endpoint)
     mark = reservations.mark()
     try:
-        endpoint.ports.extend(_ports(service.spec.endpoint, before, reservations))
+        endpoint.ports.extend(_ports(service.spec, before, reservations))
         if service.spec.endpoint.mode != _DNSRR:
             endpoint.virtual_ips.extend(_virtual_ips(networks, before, reservations))
     except CannotAllocate:
@@ -98,17 +99,18 @@ def _virtual_ips(
 
 
 def _ports(
-    spec: api.EndpointSpec, before: api.Endpoint, reservations: Reservations
+    spec: api.ServiceSpec, before: api.Endpoint, reservations: Reservations
 ) -> list[api.PortConfig]:
     """Return the service's ports with their published numbers, in the order of the spec.
 
     A port without a number in the spec keeps the one it was given before. Numbers that the service
-    already has may move from one of its ports to another.
+    already has may move from one of its ports to another. A port on one address may share its
+    number with others; the control API has compared their addresses.
     """
     former = [port for port in before.ports if port.publish_mode == _INGRESS]
     own = {(port.protocol, port.published_port) for port in former}
     ports, unnumbered = [], []
-    for wanted in spec.ports:
+    for wanted in spec.endpoint.ports:
         port = api.PortConfig()
         port.CopyFrom(wanted)
         ports.append(port)
@@ -119,7 +121,7 @@ def _ports(
             unnumbered.append(port)  # after the numbers that the spec names
         elif number in own:
             own.remove(number)
-        else:
+        elif port.published_port > PORT_MAX or not host_addresses(port, spec.task, spec.endpoint):
             reservations.take_port(*number)
     for port in unnumbered:
         kept = (old for old in former if _identity(old) == _identity(port))

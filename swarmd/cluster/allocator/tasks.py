@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from ipaddress import ip_network
 
 from swarmd import api
+from swarmd.base.labels import PORT_ADDRESSES_LABEL
 from swarmd.base.timestamps import seconds, timestamp
 from swarmd.cluster.allocator.allocations import NextAddresses, is_allocated, is_overlay
 from swarmd.cluster.allocator.ipam import CannotAllocate, parse_address
@@ -30,6 +31,9 @@ def admit(
     if service is not None:
         if service.HasField("endpoint"):
             draft.endpoint.CopyFrom(service.endpoint)
+            if _port_addresses(task.spec) != _port_addresses(service.spec.task):
+                # The task is older than an update, and would open the new ports on all addresses.
+                draft.endpoint.ClearField("ports")
         elif needs_endpoint(service):
             raise CannotAllocate("the service has no endpoint yet")
         else:
@@ -79,6 +83,10 @@ def refuse(task: api.Task, reason: str) -> api.Task:
     draft = edit(task)
     draft.status.err = reason
     return draft
+
+
+def _port_addresses(spec: api.TaskSpec) -> str:
+    return spec.container.labels.get(PORT_ADDRESSES_LABEL, "")
 
 
 def _attachments(

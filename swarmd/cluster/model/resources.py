@@ -8,6 +8,7 @@ from typing import TypeAlias
 from swarmd import api
 
 Port: TypeAlias = tuple[int, int]  # protocol, number
+HostPort: TypeAlias = tuple[int, int, str]  # protocol, number, address or "" for all
 
 
 class Free:

@@ -16,7 +16,7 @@ from swarmd.cluster.model import constraints
 from swarmd.cluster.model.extensions import permissions
 from swarmd.cluster.model.networks import is_overlay
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, lacks_engine
-from swarmd.cluster.model.resources import Port
+from swarmd.cluster.model.resources import HostPort
 from swarmd.cluster.scheduler.nodes import NodeInfo, host_ports
 from swarmd.cluster.scheduler.volumes import Volumes, cluster_mounts
 
@@ -48,7 +48,7 @@ class Demands(NamedTuple):
     """All that the filters read of a task: tasks with equal demands fit the same nodes."""
 
     reservations: bytes
-    ports: tuple[Port, ...]
+    ports: tuple[HostPort, ...]
     max_replicas: tuple[str, int] | None  # of a service
     plugins: tuple[tuple[str, str], ...]
     constraints: tuple[str, ...]

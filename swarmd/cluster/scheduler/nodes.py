@@ -10,7 +10,8 @@ from typing import TypeAlias
 
 from swarmd import api
 from swarmd.base.timestamps import seconds
-from swarmd.cluster.model.resources import Free, Port
+from swarmd.cluster.model.ports import host_addresses
+from swarmd.cluster.model.resources import Free, HostPort
 from swarmd.cluster.model.states import is_wanted
 from swarmd.cluster.store import View
 
@@ -27,14 +28,15 @@ Version: TypeAlias = tuple[str, int]  # a service and the version of its spec
 Joined: TypeAlias = tuple[float, str]  # when a node was created, and its id
 
 
-def host_ports(task: api.Task) -> list[Port]:
+def host_ports(task: api.Task) -> list[HostPort]:
     """The ports that a task occupies on its node: those published there with a fixed number."""
     if not (ports := task.endpoint.ports):
         return []
     return [
-        (port.protocol, port.published_port)
+        (port.protocol, port.published_port, address)
         for port in ports
         if port.publish_mode == _HOST and port.published_port
+        for address in host_addresses(port, task.spec, task.endpoint.spec) or [""]
     ]
 
 
@@ -90,7 +92,7 @@ class NodeInfo:
         """Names of the engine's plugins, by their type."""
         self.active = 0
         self.by_service: Counter[str] = Counter()
-        self.ports: Counter[Port] = Counter()
+        self.ports: Counter[HostPort] = Counter()
         self._failures: dict[Version, deque[float]] = former._failures if former else {}
 
     def put(self, task: api.Task) -> bool:
@@ -123,7 +125,7 @@ class NodeInfo:
             self.active += by
             self.by_service[task.service_id] += by
 
-    def holders(self, port: Port) -> list[api.Task]:
+    def holders(self, port: HostPort) -> list[api.Task]:
         """Return the tasks that occupy a port of this node."""
         return [t for t in self._tasks.values() if _weight(t)[0] and port in host_ports(t)]
 

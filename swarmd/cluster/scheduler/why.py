@@ -112,8 +112,8 @@ def _plugins(task: api.Task, info: NodeInfo) -> str:
 def _ports(task: api.Task, info: NodeInfo) -> str:
     return ", ".join(
         f"{number}/{api.PortConfig.Protocol.Name(protocol).lower()} by {slot_name(holder)}"
-        for protocol, number in host_ports(task)
-        for holder in info.holders((protocol, number))
+        for protocol, number, address in host_ports(task)
+        for holder in info.holders((protocol, number, address))
     )
 
 

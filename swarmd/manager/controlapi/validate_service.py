@@ -15,7 +15,7 @@ from swarmd.cluster.model.extensions import dependencies
 from swarmd.cluster.model.jobs import has_job_mode, job_size
 from swarmd.cluster.model.moves import parse_auto_rebalance
 from swarmd.cluster.model.networks import ingress_problem, is_ingress
-from swarmd.cluster.model.ports import port_conflict, port_key
+from swarmd.cluster.model.ports import host_addresses, port_conflict, port_key
 from swarmd.cluster.model.schedules import check_schedule
 from swarmd.cluster.model.tasksocket import check_socket_label
 from swarmd.cluster.store import View
@@ -49,11 +49,12 @@ def check_service_spec(spec: api.ServiceSpec) -> None:
             raise InvalidArgument("Jobs may not have an update config")
         _check_update(spec.update)
     if spec.HasField("endpoint"):
-        _check_endpoint(spec.endpoint)
+        _check_endpoint(spec.endpoint, spec.task)
     check_socket_label(spec)
     try:
         labels.dependencies_of(spec.annotations.labels)
         labels.privileges_of(spec.task.container.labels)
+        _check_port_addresses(spec.task)
         parse_auto_rebalance(spec.annotations.labels)
     except ValueError as error:
         raise InvalidArgument(str(error)) from None
@@ -111,8 +112,20 @@ def _check_update(update: api.UpdateConfig) -> None:
         )
 
 
-def _check_endpoint(endpoint: api.EndpointSpec) -> None:
-    taken: set[_Port] = set()
+def _check_port_addresses(task: api.TaskSpec) -> None:
+    constraint = labels.PORT_ADDRESSES_CONSTRAINT
+    if (
+        labels.bound_ports_of(task.container.labels)
+        and constraint not in task.placement.constraints
+    ):
+        raise InvalidArgument(
+            f"the label {labels.PORT_ADDRESSES_LABEL} needs the constraint {constraint}: a Docker "
+            "Engine would publish the ports on all addresses"
+        )
+
+
+def _check_endpoint(endpoint: api.EndpointSpec, task: api.TaskSpec) -> None:
+    taken: dict[_Port, list[list[str]]] = {}
     dnsrr = endpoint.mode == api.EndpointSpec.ResolutionMode.DNSRR
     for port in endpoint.ports:
         if dnsrr and port.publish_mode == _INGRESS:
@@ -121,9 +134,13 @@ def _check_endpoint(endpoint: api.EndpointSpec) -> None:
             )
         if port.published_port == 0:
             continue
-        if port_key(port) in taken:
+        addresses, rivals = (
+            host_addresses(port, task, endpoint),
+            taken.setdefault(port_key(port), []),
+        )
+        if any(labels.share_an_address(addresses, rival) for rival in rivals):
             raise InvalidArgument("EndpointSpec: duplicate published ports provided")
-        taken.add(port_key(port))
+        rivals.append(addresses)
 
 
 def check_networks(view: View, spec: api.ServiceSpec) -> None:

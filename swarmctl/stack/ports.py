@@ -1,0 +1,62 @@
+"""The published ports of a ServiceSpec, and which of them cannot be had together. Pure."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import NamedTuple
+
+from swarmctl.stack.compose import Json
+from swarmd.base.labels import BoundPort, bound_ports_of, share_an_address
+
+
+class PublishedPort(NamedTuple):
+    """A port with a fixed number. `name` is `NUMBER/PROTOCOL`; `addresses` is empty for all."""
+
+    name: str
+    mode: str
+    addresses: list[str]
+
+    def overlaps(self, other: PublishedPort) -> bool:
+        """Whether both have the same number and protocol on some address."""
+        return self.name == other.name and share_an_address(self.addresses, other.addresses)
+
+
+def published_ports(spec: Json) -> list[PublishedPort]:
+    """Return the ports of a ServiceSpec that have a number."""
+    container = (spec.get("TaskTemplate") or {}).get("ContainerSpec") or {}
+    bound: list[BoundPort] = []
+    with suppress(ValueError):  # managers refuse such a label, and nodes its tasks
+        bound = bound_ports_of(container.get("Labels") or {})
+    found = []
+    for port in (spec.get("EndpointSpec") or {}).get("Ports") or ():
+        if number := port.get("PublishedPort"):
+            key = (number, port.get("TargetPort"), port["Protocol"])
+            addresses = [entry.address for entry in bound if entry[1:] == key]
+            found.append(PublishedPort(f"{number}/{key[2]}", port["PublishMode"], addresses))
+    return found
+
+
+def clashes(ports: list[PublishedPort], others: list[PublishedPort]) -> list[str]:
+    """Return the names of those of one service's `ports` that another service's `others` rule out.
+
+    Two ports in host mode do not clash: the scheduler puts their tasks on different nodes.
+    """
+    names = {other.name for other in others}
+    return [
+        port.name
+        for port in ports
+        if port.name in names
+        and any(port.overlaps(other) and "ingress" in (port.mode, other.mode) for other in others)
+    ]
+
+
+def duplicates(ports: list[PublishedPort]) -> list[str]:
+    """Return the names of the ports that one service publishes twice."""
+    by_name: dict[str, list[PublishedPort]] = {}
+    found: dict[str, None] = {}
+    for port in ports:
+        earlier = by_name.setdefault(port.name, [])
+        if any(map(port.overlaps, earlier)):
+            found[port.name] = None
+        earlier.append(port)
+    return list(found)
