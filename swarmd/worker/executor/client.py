@@ -43,8 +43,8 @@ class EngineConnector:
         head, _ = await self.calls().client.call("GET", "/_ping")
         version = _numbers(head.header("Api-Version") or "")
         dialect = Dialect(version)
-        if head.header("Libpod-API-Version") is not None:
-            dialect = PodmanDialect(min(version, PODMAN_API_VERSION))
+        if (libpod := head.header("Libpod-API-Version")) is not None:
+            dialect = PodmanDialect(min(version, PODMAN_API_VERSION), _numbers(libpod))
         if head.status == HTTPStatus.OK:  # an error page of a proxy does not describe the engine
             self._dialects[path] = dialect
         return dialect

@@ -206,7 +206,7 @@ class NetworkCopies:
 
     async def _create(self, request: Json) -> str:
         try:
-            return str((await self._calls().post("/networks/create", request))["Id"])
+            return await (await self._engine.dialect()).create_network(self._calls(), request)
         except Unreachable:
             raise
         except HTTPError as error:

@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from swarmd import api
 from swarmd.base import images
+from swarmd.cluster.model.networks import OVERLAY_COPY_PREFIX
 from swarmd.http.errors import HTTPError
 from swarmd.http.jsonclient import JsonClient, segment
 from swarmd.worker.executor.base import TaskFailed
@@ -60,6 +61,10 @@ class Dialect(Struct, frozen=True):
         options = ["label=disable", "apparmor=unconfined"]
         return {"CapAdd": ["NET_ADMIN"], "ReadonlyPaths": [], "SecurityOpt": options}
 
+    async def create_network(self, calls: JsonClient, request: Json) -> str:
+        """Create a network from the body of `POST /networks/create`, and return its id."""
+        return str((await calls.post("/networks/create", request))["Id"])
+
     def check_endpoint_options(self, options: Iterable[str]) -> None:
         """Raise `TaskFailed` for an option of an attachment that this engine would ignore."""
         for option in options:
@@ -94,6 +99,9 @@ class Dialect(Struct, frozen=True):
 class PodmanDialect(Dialect, frozen=True):
     """How Podman's Docker-compatible API differs from Docker Engine's."""
 
+    release: tuple[int, ...] = ()
+    """Podman's own version, such as (5, 4, 2)."""
+
     is_podman = True
     has_log_details = False
     ended_containers_hold_networks = True
@@ -105,8 +113,25 @@ class PodmanDialect(Dialect, frozen=True):
         return {"CapAdd": ["NET_ADMIN"], "SecurityOpt": options}
 
     def macvlan_options(self, parent: str, mode: str) -> dict[str, str]:
-        """Podman has another name for the mode."""
-        return {"parent": parent, "mode": mode}
+        """Also rank the default route behind those of other networks, which have the metric 100."""
+        return {"parent": parent, "mode": mode} | (
+            {"metric": "200"} if self.release >= (5,) else {}
+        )
+
+    async def create_network(self, calls: JsonClient, request: Json) -> str:
+        """Use Podman's own API for the option `metric`, which the compatible one would drop."""
+        options = dict(request["Options"])
+        if not request["Name"].startswith(OVERLAY_COPY_PREFIX) or "metric" not in options:
+            return await super().create_network(calls, request)
+        [pool] = request["IPAM"]["Config"]
+        body = {
+            "name": request["Name"],
+            "driver": request["Driver"],
+            "network_interface": options.pop("parent"),
+            "options": options,
+            "subnets": [{"subnet": pool["Subnet"], "gateway": pool["Gateway"]}],
+        }
+        return str((await calls.post("/v4.0.0/libpod/networks/create", body))["id"])
 
     def repository(self, image: images.ImageReference) -> str:
         """Return the name with its registry, because Podman has no fixed default registry."""
