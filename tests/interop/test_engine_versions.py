@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -26,9 +25,10 @@ SECOND = 10**9
 TOUCH = "for dir in {}; do touch $dir/new 2>/dev/null && echo rw || echo ro; done"
 
 
-@contextmanager
-def swarm(*, podman: bool) -> Iterator[Lab]:
+@pytest.fixture(scope="module")
+def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
     """Run the worker `w`, and a manager without an engine, which accepts the newest API."""
+    podman = getattr(request.module, "USES_PODMAN", False)
     require_engine(*PROGRAMS, *(["podman"] if podman else []))
     with Lab() as lab:
         manager = lab.enter_context(Swarmd("m", lan=lab.lan))
@@ -36,12 +36,6 @@ def swarm(*, podman: bool) -> Iterator[Lab]:
         manager.docker("node", "update", "--availability=drain", "m")
         lab.node("w", podman=podman)
         yield lab
-
-
-@pytest.fixture(scope="module")
-def lab() -> Iterator[Lab]:
-    with swarm(podman=False) as made:
-        yield made
 
 
 @pytest.fixture
