@@ -57,6 +57,17 @@ def _setns(fd: int) -> None:
         raise OSError(number, os.strerror(number), "setns")
 
 
+@contextlib.contextmanager
+def network_of(pid: int) -> Iterator[None]:
+    """Move the calling thread to the network namespace of a process, for the block."""
+    with open("/proc/thread-self/ns/net") as before, open(f"/proc/{pid}/ns/net") as target:
+        _setns(target.fileno())
+        try:
+            yield
+        finally:
+            _setns(before.fileno())
+
+
 class Host:
     """One machine with its own network, mounts and host name. Use as a context manager."""
 
@@ -195,15 +206,8 @@ class Host:
         work. Do not await in the block, because other tasks of the thread would use this network
         too.
         """
-        before = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-        target = os.open(f"/proc/{self.holder}/ns/net", os.O_RDONLY)
-        try:
-            _setns(target)
+        with network_of(self.holder):
             yield
-        finally:
-            _setns(before)
-            os.close(before)
-            os.close(target)
 
     def plugged_into(self, switch: Host, port: str, ip: str) -> None:
         """Store the address of this host and its port at the switch. Called by `Lan`."""

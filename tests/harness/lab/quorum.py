@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, TypeAlias
 
 from tests.harness.lab.engines import Engine, wait_until
+from tests.harness.lab.process import DaemonProcess
 from tests.harness.lab.rest import Rest
 from tests.harness.lab.swarmds import Swarmd
 
@@ -77,7 +78,7 @@ def wait_leader(at: Node, *among: str, timeout: float = 60) -> str:
     return found
 
 
-def change(at: Node, *command: str) -> None:
+def change(at: DaemonProcess, *command: str) -> None:
     """Run `docker node ...`. Retries if the node changed between its read and its write."""
 
     def done() -> bool:
@@ -109,7 +110,7 @@ def containers(engine: Engine) -> list[str]:
     return sorted(engine.docker("inspect", "--format", shown, id).stdout.strip() for id in ids)
 
 
-def rest(at: Node, method: str, path: str, body: Any = None) -> Any:
+def rest(at: DaemonProcess, method: str, path: str, body: Any = None) -> Any:
     """Make one call of the REST API. Returns the decoded answer. Raises `ApiError` on an error."""
     with Rest(at.socket, 30) as client:
         return client.call(method, path, body)
