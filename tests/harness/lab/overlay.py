@@ -154,11 +154,13 @@ class Lab(ExitStack):
         node.docker("swarm", *command, "--advertise-addr", node.ip)
         self.nodes[node.name] = node
 
-    def service(self, name: str, *options: str, on: str = "", script: str = WEB) -> None:
+    def service(
+        self, name: str, *options: str, on: str = "", script: str = WEB, image: str = "busybox"
+    ) -> None:
         """Create a service that runs a shell script, on the host `on` if given. Does not wait."""
         place = ("--constraint", f"node.hostname=={on}") if on else ()
         fixed = ("--detach", "--no-resolve-image", "--stop-grace-period", "1s", "--name", name)
-        command = ("busybox", "sh", "-c", script)
+        command = (image, "sh", "-c", script)
         self.manager.docker("service", "create", *fixed, *place, *options, *command)
 
     def tasks(self, service: str) -> list[dict[str, Any]]:
