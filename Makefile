@@ -123,7 +123,7 @@ KILLS     ?= 200
 SEED      ?= $(shell date +%Y%m%d)
 
 # Arguments for the simulator in NIGHTLY, as "--start 50000".
-nightly: setup ## Long tests: other draws, 12000 simulated Raft groups; histories and kills of real ones, pauses, partitions; all tests on newer Debians (root, dockerd, podman, qemu)
+nightly: setup ## Long tests: other draws, 12000 simulated Raft groups; histories and kills of real ones, pauses, partitions; all tests on newer Debians (root, dockerd, podman, qemu, mmdebstrap)
 	$(BIN)/pytest -q -n auto --hypothesis-profile=nightly tests/property tests/unit
 	nice $(BIN)/python -m tests.sim.nightly $(NIGHTLY)
 	$(BIN)/python -m tests.harness.faults.histories --runs $(HISTORIES) --seed $(SEED)
