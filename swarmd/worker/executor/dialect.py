@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from msgspec import Struct
 
@@ -40,8 +40,6 @@ class Dialect(Struct, frozen=True):
     """Whether each line of a log begins with its attributes, when these are requested."""
     ended_containers_hold_networks = False
     """Whether ended containers must be disconnected before their network can be removed."""
-    resolves_on_host = False
-    """Whether the resolver of a named bridge asks from the host, which has no route to overlays."""
 
     @property
     def creates_with_all_networks(self) -> bool:
@@ -55,6 +53,13 @@ class Dialect(Struct, frozen=True):
     def macvlan_options(self, parent: str, mode: str) -> dict[str, str]:
         """Return the driver options for the copy of an overlay network."""
         return {"parent": parent, "macvlan_mode": mode}
+
+    def obeys_dns(self, own_servers: Sequence[str], *, has_bridge: bool) -> bool:
+        """Return True if a container's look-ups reach the server that its field `Dns` names.
+
+        `own_servers` are those that the engine is configured with.
+        """
+        return True
 
     def network_admin_settings(self) -> Json:
         """Return the fields of a HostConfig with which a container may write /proc/sys/net."""
@@ -105,7 +110,10 @@ class PodmanDialect(Dialect, frozen=True):
     is_podman = True
     has_log_details = False
     ended_containers_hold_networks = True
-    resolves_on_host = True
+
+    def obeys_dns(self, own_servers: Sequence[str], *, has_bridge: bool) -> bool:
+        """Podman asks its own servers first, and for a named bridge it asks from the host."""
+        return not (own_servers or has_bridge)
 
     def network_admin_settings(self) -> Json:
         """Podman has an option of its own in the place of `ReadonlyPaths`."""

@@ -132,9 +132,8 @@ class ContainerDns:
 
     async def for_creation(self, *, has_bridge: bool) -> ResolvConf | None:
         """Return `dns` for `with_networks`. `has_bridge`: the container has a named bridge."""
-        if has_bridge and (await self._engine.dialect()).resolves_on_host:
-            return None
-        return await self.engine_defaults()
+        defaults, dialect = await self.engine_defaults(), await self._engine.dialect()
+        return defaults if dialect.obeys_dns(defaults.servers, has_bridge=has_bridge) else None
 
     async def engine_defaults(self) -> ResolvConf:
         """Return what the engine gives containers; without servers if these are the host's.
@@ -158,7 +157,7 @@ class ContainerDns:
                 self._retry_at = now + RETRY_SECONDS
             else:
                 # The resolver follows changes of the host's file by itself.
-                is_hosts = found.servers == _host_servers()
+                is_hosts = [*dict.fromkeys(found.servers)] == [*dict.fromkeys(_host_servers())]
                 self._defaults = replace(found, servers=()) if is_hosts else found
                 self.warning, self._retry_at = "", math.inf
             self._asked = dialect
