@@ -6,7 +6,8 @@ Names begin with `swarmd_`. Metrics that stock engines have too keep the stock n
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from pathlib import Path
 
 from prometheus_client import (
     CollectorRegistry,
@@ -17,15 +18,34 @@ from prometheus_client import (
     disable_created_metrics,
     generate_latest,
 )
+from prometheus_client.core import CounterMetricFamily
+from prometheus_client.registry import Collector
 
 # Upper bounds in seconds, the defaults of the Go library.
 _STOCK_BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10)
+
+
+class _TrafficCollector(Collector):
+    """Exports the IP traffic of this process's network namespace, as Docker Engine 28 does."""
+
+    def collect(self) -> Iterator[CounterMetricFamily]:
+        try:
+            lines = Path("/proc/self/net/netstat").read_text().splitlines()
+            names, values = (line.split() for line in lines if line.startswith("IpExt:"))
+        except (OSError, ValueError):  # Some sandboxes do not have these counters.
+            return
+        counters = dict(zip(names, values, strict=False))
+        for direction, key in (("receive", "InOctets"), ("transmit", "OutOctets")):
+            name, text = f"process_network_{direction}_bytes", f"The kernel's counter {key}."
+            yield CounterMetricFamily(name, text, int(counters.get(key, 0)))
+
 
 # Do not export the creation time of each counter and histogram: no dashboard uses it.
 _disable: Callable[[], None] = disable_created_metrics
 _disable()
 registry = CollectorRegistry()
 ProcessCollector(registry=registry)
+registry.register(_TrafficCollector())
 
 
 def counter(name: str, text: str, *labels: str) -> Counter:
