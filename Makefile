@@ -62,7 +62,7 @@ down: ## End the daemon of `make up`; CLEAN=1 also removes its containers, netwo
 	  while kill -0 $$pid 2>/dev/null; do sleep 0.1; done; echo "swarmd ended"; \
 	else echo "swarmd does not run"; fi
 	@if [ -n "$(CLEAN)" ] && [ -d $(RUN) ]; then \
-	  find $(RUN) -mindepth 1 -maxdepth 1 ! -name cluster -exec rm -rf {} +; \
+	  find $(RUN) -mindepth 1 -maxdepth 1 ! -name cluster ! -name debian -exec rm -rf {} +; \
 	elif [ -d $(RUN)/net ]; then echo "Its containers and network service go on; make down CLEAN=1 removes them."; fi
 
 cluster: setup ## Three managers and two workers below .run/cluster/; as root with dockerd, with an example
