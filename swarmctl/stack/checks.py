@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from swarmctl.commands.service import schedule
 from swarmctl.stack.compose import Json
 from swarmctl.stack.convert import Stack
-from swarmctl.stack.ports import duplicates, published_ports
+from swarmctl.stack.ports import duplicates, published_ports, with_several_targets
 from swarmctl.versions import KINDS, references
 from swarmd.base import images
 
@@ -66,6 +66,16 @@ def _is_pool(pool: Json) -> bool:
     return all(each.ip in subnet for each in inner)
 
 
+def _shared_number_errors(spec: Json) -> Iterator[tuple[str, str]]:
+    published = published_ports(spec)
+    twice = duplicates(published)
+    yield from (("ports", f"{name} is published twice") for name in twice)
+    for name in with_several_targets(published):
+        if name not in twice:
+            text = f"{name} leads to several container ports, which the mesh cannot keep apart"
+            yield "ports", f"{text}: publish them under different numbers, or with `mode: host`"
+
+
 def _service_errors(spec: Json) -> Iterator[tuple[str, str]]:
     if not _NAME.fullmatch(spec["Name"]):
         yield "", f"{spec['Name']} is no valid name of a service: use {_NAME_RULE}"
@@ -82,8 +92,7 @@ def _service_errors(spec: Json) -> Iterator[tuple[str, str]]:
             or port.get("PublishedPort", 0) > _PORT_MAX
         ):
             yield "ports", f"a port is a number from 1 to {_PORT_MAX}"
-    twice = duplicates(published_ports(spec))
-    yield from (("ports", f"{name} is published twice") for name in twice)
+    yield from _shared_number_errors(spec)
     actions = ("pause", "continue", "rollback")
     for field, name in (("UpdateConfig", "update_config"), ("RollbackConfig", "rollback_config")):
         if config := spec.get(field):

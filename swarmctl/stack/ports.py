@@ -15,6 +15,7 @@ class PublishedPort(NamedTuple):
     name: str
     mode: str
     addresses: list[str]
+    target: int
 
     def overlaps(self, other: PublishedPort) -> bool:
         """Whether both have the same number and protocol on some address."""
@@ -32,7 +33,8 @@ def published_ports(spec: Json) -> list[PublishedPort]:
         if number := port.get("PublishedPort"):
             key = (number, port.get("TargetPort"), port["Protocol"])
             addresses = [entry.address for entry in bound if entry[1:] == key]
-            found.append(PublishedPort(f"{number}/{key[2]}", port["PublishMode"], addresses))
+            name = f"{number}/{key[2]}"
+            found.append(PublishedPort(name, port["PublishMode"], addresses, key[1]))
     return found
 
 
@@ -48,6 +50,15 @@ def clashes(ports: list[PublishedPort], others: list[PublishedPort]) -> list[str
         if port.name in names
         and any(port.overlaps(other) and "ingress" in (port.mode, other.mode) for other in others)
     ]
+
+
+def with_several_targets(ports: list[PublishedPort]) -> list[str]:
+    """Return the names of one service's mesh ports that lead to more than one container port."""
+    targets: dict[str, set[int]] = {}
+    for port in ports:
+        if port.mode == "ingress":
+            targets.setdefault(port.name, set()).add(port.target)
+    return [name for name, found in targets.items() if len(found) > 1]
 
 
 def duplicates(ports: list[PublishedPort]) -> list[str]:

@@ -280,3 +280,13 @@ def test_a_port_keeps_its_addresses(addresses: list[str], label: str | None) -> 
     assert template["ContainerSpec"]["Labels"].get("swarmd.port-addresses") == label
     constraint = "engine.labels.swarmd.port-addresses==true"
     assert (constraint in template["Placement"].get("Constraints", ())) == bool(label)
+
+
+@pytest.mark.parametrize(("mode", "is_refused"), [("ingress", True), ("host", False)])
+def test_a_mesh_port_has_one_target(mode: str, is_refused: bool) -> None:
+    ports = [
+        {"host_ip": "192.168.50.3", "published": "8080", "target": 80},
+        {"host_ip": "127.0.0.1", "published": "8080", "target": 81, "mode": mode},
+    ]
+    report = with_service(ports=ports).report
+    assert ("8080/tcp leads to several container ports" in str(vars(report))) == is_refused

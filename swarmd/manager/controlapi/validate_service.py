@@ -15,7 +15,7 @@ from swarmd.cluster.model.extensions import dependencies
 from swarmd.cluster.model.jobs import has_job_mode, job_size
 from swarmd.cluster.model.moves import parse_auto_rebalance
 from swarmd.cluster.model.networks import ingress_problem, is_ingress
-from swarmd.cluster.model.ports import host_addresses, port_conflict, port_key
+from swarmd.cluster.model.ports import host_addresses, port_conflict, port_key, ports_problem
 from swarmd.cluster.model.schedules import check_schedule
 from swarmd.cluster.model.tasksocket import check_socket_label
 from swarmd.cluster.store import View
@@ -54,7 +54,7 @@ def check_service_spec(spec: api.ServiceSpec) -> None:
     try:
         labels.dependencies_of(spec.annotations.labels)
         labels.privileges_of(spec.task.container.labels)
-        _check_port_addresses(spec.task)
+        _check_port_addresses(spec.task, spec.endpoint)
         parse_auto_rebalance(spec.annotations.labels)
     except ValueError as error:
         raise InvalidArgument(str(error)) from None
@@ -112,7 +112,9 @@ def _check_update(update: api.UpdateConfig) -> None:
         )
 
 
-def _check_port_addresses(task: api.TaskSpec) -> None:
+def _check_port_addresses(task: api.TaskSpec, endpoint: api.EndpointSpec) -> None:
+    if problem := ports_problem(endpoint.ports, task, endpoint):
+        raise InvalidArgument(problem)
     constraint = labels.PORT_ADDRESSES_CONSTRAINT
     if (
         labels.bound_ports_of(task.container.labels)

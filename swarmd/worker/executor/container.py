@@ -13,11 +13,10 @@ from typing import Any
 
 from swarmd import api
 from swarmd.base import images
-from swarmd.base.labels import bound_ports_of
 from swarmd.base.timestamps import nanoseconds
 from swarmd.cluster.model.names import task_name
 from swarmd.cluster.model.networks import ipv6_problem, is_ingress, is_supported
-from swarmd.cluster.model.ports import host_addresses
+from swarmd.cluster.model.ports import host_addresses, task_ports_problem
 from swarmd.gocompat.durations import SECOND
 
 Json = dict[str, Any]
@@ -312,10 +311,8 @@ def unsupported(task: api.Task) -> str:
     """Return why an engine outside a swarm cannot run `task`; "" if it can."""
     if task.spec.WhichOneof("runtime") != "container":
         return "this node runs containers only"
-    try:  # a stock manager stores the label unchecked
-        bound_ports_of(task.spec.container.labels)
-    except ValueError as error:
-        return str(error)
+    if problem := task_ports_problem(task):
+        return problem
     for attachment in task.networks:
         network = attachment.network
         if not is_supported(network):

@@ -15,7 +15,7 @@ from swarmd.base.errors import InvalidArgument
 from swarmd.base.labels import CLIENT_ADDRESS_LABEL, NAMESPACE_LABEL
 from swarmd.cluster.model.names import task_name
 from swarmd.cluster.model.networks import is_ingress, is_overlay
-from swarmd.cluster.model.ports import host_addresses
+from swarmd.cluster.model.ports import host_addresses, task_ports_problem
 from swarmd.worker.network import protocol
 from swarmd.worker.network.protocol import (
     Attachment,
@@ -122,6 +122,8 @@ def task_config(
     label = task.service_annotations.labels.get(CLIENT_ADDRESS_LABEL, "")
     stack = task.service_annotations.labels.get(NAMESPACE_LABEL, "")
     virtual_ips = task.endpoint.virtual_ips
+    # Such a task is rejected, unless an earlier version has already started it.
+    ports = () if task_ports_problem(task) else task.endpoint.ports
     return TaskConfig(
         id=task.id,
         state=state,
@@ -132,7 +134,7 @@ def task_config(
         task_aliases=tuple(filter(None, (container_id[:SHORT_ID_LENGTH], spec.hostname))),
         ports=tuple(
             _port(port, address or None, task.status.port_status.ports)
-            for port in task.endpoint.ports
+            for port in ports
             if started or port.publish_mode != _HOST
             for address in host_addresses(port, task.spec, task.endpoint.spec) or [""]
         ),
