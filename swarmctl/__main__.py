@@ -32,6 +32,7 @@ from swarmctl.commands import (
     update_address,
     user,
     version,
+    volume,
 )
 from swarmctl.commands.service.group import service
 from swarmctl.errors import CliError
@@ -41,7 +42,7 @@ from swarmctl.stack.commands import stack
 PROGRAM = "swarmctl"
 DOCKER_HINT = 'Type "swarmctl" in place of "docker", which may talk to another daemon.'
 # Without -H, docker would ask the engine, which is in no swarm and advises to start a second one.
-DOCKER_COMMANDS = ("container", "exec", "image", "logs", "ps", "run", "volume")
+DOCKER_COMMANDS = ("container", "exec", "image", "logs", "ps", "run")
 DOCKER_COMMAND_HINT = (
     "docker has that command. Let it talk to swarmd, which passes on what is for the engine:\n"
     "    docker -H unix:///run/swarmd/swarmd.sock ..."
@@ -131,6 +132,7 @@ for _command in (
     update_address.update_address,
     user.user,
     version.version,
+    volume.volume,
 ):
     cli.add_command(_command)
 

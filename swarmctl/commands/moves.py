@@ -143,6 +143,11 @@ def _count(number: int, noun: str) -> str:
 
 @click.command(cls=Command)
 @click.option("--detach", "-d", is_flag=True, help="Exit at once; the drain goes on.")
+@click.option(
+    "--leave-waiting",
+    is_flag=True,
+    help="Stop tasks whose volumes are on the node; they wait until it is active again.",
+)
 @click.option("--quiet", "-q", is_flag=True, help="Suppress progress output.")
 @click.option(
     "--timeout",
@@ -151,14 +156,22 @@ def _count(number: int, noun: str) -> str:
 )
 @click.argument("reference", metavar="NODE", shell_complete=complete_from(node_names))
 @pass_client
-def drain(client: Client, reference: str, timeout: int | None, detach: bool, quiet: bool) -> None:
+def drain(
+    client: Client,
+    reference: str,
+    timeout: int | None,
+    detach: bool,
+    leave_waiting: bool,
+    quiet: bool,
+) -> None:
     """Move all tasks off a node, a few at a time, and wait until it is empty.
 
     Making the node active again cancels the drain.
     """
     path = f"/swarmd{node_path(own_node(client, reference))}/drain"
+    request = {"Timeout": timeout} | ({"LeaveWaiting": True} if leave_waiting else {})
     with only_swarmd("drain a node step by step"):
-        reply = client.post(path, {"Timeout": timeout}).json()
+        reply = client.post(path, request).json()
     progress = _Progress(quiet=quiet)
     progress.warn(reply["Warnings"])
     if detach:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from typing import Any
@@ -28,8 +27,9 @@ from swarmctl.options import (
     pass_client,
     pass_options,
 )
-from swarmctl.output import Listing, echo, print_objects, stdin_text, warn
+from swarmctl.output import Listing, echo, print_objects, warn
 from swarmctl.paramtypes import CSV, FILTER, KEY_VALUE, LABEL, pairs
+from swarmctl.prompt import confirmed
 from swarmctl.schemas import NETWORK, typed
 from swarmd.gocompat.template import Struct, TemplateMethod
 from swarmd.gocompat.times import ZERO_TIME, show_time_string
@@ -281,7 +281,7 @@ def rm(client: Client, references: Sequence[str], force: bool) -> None:
     failed = False
     for name in references:
         path = path_of("network", name)
-        if _is_ingress(client, path) and not _confirmed(_INGRESS_WARNING):
+        if _is_ingress(client, path) and not confirmed(_INGRESS_WARNING):
             continue
         try:
             client.delete(path)
@@ -315,18 +315,12 @@ def _is_ingress(client: Client, path: str) -> bool:
 @pass_client
 def prune(client: Client, filters: Filters, force: bool) -> None:
     """Remove all unused networks."""
-    if not force and not _confirmed(_PRUNE_WARNING):
+    if not force and not confirmed(_PRUNE_WARNING):
         return
     query = filter_query(filters)
     names = client.post("/networks/prune", query=query).json().get("NetworksDeleted")
     if names:
         echo("\n".join(["Deleted Networks:", *names, ""]))
-
-
-def _confirmed(warning: str) -> bool:
-    sys.stdout.write(f"{warning}\nAre you sure you want to continue? [y/N] ")
-    sys.stdout.flush()
-    return stdin_text().lower() == "y" if sys.stdin else False
 
 
 network.add_command(check)

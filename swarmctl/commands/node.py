@@ -15,6 +15,7 @@ from swarmctl.commands.lookup import node_names, node_path, own_node, remove_eac
 from swarmctl.commands.moves import drain
 from swarmctl.commands.node_pretty import pretty_node
 from swarmctl.commands.task_table import Task, print_tasks, task_table_options
+from swarmctl.commands.volume import warn_of_bound_volumes
 from swarmctl.errors import CliError, raise_all
 from swarmctl.humanize import capitalised, natural_key
 from swarmctl.options import (
@@ -185,6 +186,8 @@ def update(client: Client, options: Options, reference: str) -> None:
         return True
 
     _change_nodes(client, [reference], change, str)
+    if options["availability"] == "drain":
+        warn_of_bound_volumes(client, reference, "drained")
 
 
 def _set_role(client: Client, references: Sequence[str], role: str, done: str) -> None:
@@ -238,7 +241,14 @@ def demote(client: Client, references: Sequence[str]) -> None:
 @pass_client
 def rm(client: Client, references: Sequence[str], force: bool) -> None:
     """Remove one or more nodes from the swarm."""
-    remove_each(client, "node", references, {"force": "1"} if force else None)
+    errors = []
+    for reference in references:
+        try:
+            remove_each(client, "node", [reference], {"force": "1"} if force else None)
+            warn_of_bound_volumes(client, reference, "removed")
+        except CliError as error:
+            errors.append(error)
+    raise_all(errors)
 
 
 @node.command()

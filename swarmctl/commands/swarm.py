@@ -29,7 +29,7 @@ from swarmctl.options import (
 )
 from swarmctl.output import echo, is_terminal, stdin_text, warn
 from swarmctl.paramtypes import CIDRS, DURATION, UINT32
-from swarmd.base.labels import TOKENS_FOR_ADMINS
+from swarmd.base.labels import TOKENS_FOR_ADMINS, VOLUME_BINDING_LABEL
 from swarmd.gocompat.durations import show_duration
 from swarmd.gocompat.strconv import quote
 
@@ -283,6 +283,13 @@ def leave(client: Client, force: bool) -> None:
     help="Age of join tokens, as a time (s|m|h), after which info reminds to rotate them; 0 "
     "for never.",
 )
+@click.option(
+    "--volume-binding",
+    type=click.Choice(["on", "off"]),
+    default="on",
+    show_default=True,
+    help="Keep tasks on the node that has their local volumes.",
+)
 @pass_options
 @pass_client
 def update(client: Client, options: Options) -> None:
@@ -299,6 +306,11 @@ def update(client: Client, options: Options) -> None:
         rotate = _set_permanent_tokens(client, spec, options["permanent-tokens"])
     if "token-rotation-interval" in options.changed:
         _label(client, spec, INTERVAL_LABEL, show_duration(options["token-rotation-interval"]))
+    if "volume-binding" in options.changed:
+        with only_swarmd("bind tasks to their volumes"):
+            client.get("/swarmd/volumes")
+        label = {VOLUME_BINDING_LABEL: options["volume-binding"]}
+        spec["Labels"] = (spec.get("Labels") or {}) | label
     update_swarm(client, swarm, rotate)
     echo("Swarm updated.")
     if spec["EncryptionConfig"]["AutoLockManagers"] and not locked_before:

@@ -9,6 +9,7 @@ from swarmctl.commands.service.spec import omit_empty
 from swarmctl.stack.compose import Json, Project
 from swarmctl.stack.context import PREDEFINED_NETWORKS, Context
 from swarmctl.stack.keys import Report, check_keys
+from swarmctl.stack.mounts import label_volume_groups
 from swarmctl.stack.service import ServiceConverter, isolated_network
 from swarmctl.versions import KINDS
 
@@ -43,6 +44,7 @@ def convert(project: Project, api_version: tuple[int, ...]) -> Stack:
         if service.get("network_mode") == "none":
             name = isolated_network(context, key)
             stack.networks[name] = _network(context, key, name, {"internal": True})
+    label_volume_groups(stack.services.values())
     used = {key for service in services.values() for key in service.get("networks") or ()}
     for key, entry in context.section("networks").items():
         name = context.object_name("networks", key)

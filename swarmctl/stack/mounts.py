@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from swarmctl.commands.service.spec import omit_empty
 from swarmctl.paramtypes import size
 from swarmctl.stack.compose import Json
 from swarmctl.stack.context import Context
+from swarmd.base.labels import VOLUME_GROUP_LABEL
 
 _RECURSIVE = {
     "disabled": "NonRecursive",
@@ -29,6 +32,37 @@ def mounts(context: Context, key: str) -> list[Json]:
         if all(mount["Target"] != other["Target"] for other in found):
             found.append(mount)
     return found
+
+
+def label_volume_groups(specs: Collection[Json]) -> None:
+    """Tell each service of the volumes that other services mount together with its own.
+
+    A backup service may mount the volumes of two others, but be created after them. Without the
+    label, the scheduler would by then have put these volumes on two nodes.
+    """
+    groups: dict[str, set[str]] = {}
+    for spec in specs:
+        group = {other for name in _single_volumes(spec) for other in groups.get(name, {name})}
+        groups |= dict.fromkeys(group, group)
+    for spec in specs:
+        own = _single_volumes(spec)
+        if others := {other for name in own for other in groups[name]} - own:
+            spec["Labels"][VOLUME_GROUP_LABEL] = ",".join(sorted(others))
+
+
+def _single_volumes(spec: Json) -> set[str]:
+    """Return the plain named volumes of a service that runs one task at a time."""
+    [(mode, size)] = (spec.get("Mode") or {"Replicated": {}}).items()
+    if mode.startswith("Global") or (size.get("Replicas") or size.get("MaxConcurrent") or 1) > 1:
+        return set()
+    return {
+        mount["Source"]
+        for mount in spec["TaskTemplate"]["ContainerSpec"].get("Mounts") or ()
+        if mount["Type"] == "volume"
+        and mount.get("Source")
+        and "{{" not in mount["Source"]
+        and not mount.get("VolumeOptions", {}).get("DriverConfig", {}).get("Options")
+    }
 
 
 def file_mode(value: int | str) -> int:

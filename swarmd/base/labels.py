@@ -22,6 +22,10 @@ DRAIN_LABEL = "swarmd.drain"  # of a node that is being drained: the deadline
 REBALANCE_LABEL = "swarmd.rebalance"  # of a service: `auto`, or for how long a node must be back
 SCHEDULE_LABEL = "swarmd.schedule"  # a cron expression; see `swarmd.base.schedule`
 JOB_SIZE_LABEL = "swarmd.job-size"  # see `swarmd.cluster.model.jobs.store_size`
+# With the value "off" on a volume, a service or the swarm, tasks are not bound to local volumes.
+VOLUME_BINDING_LABEL = "swarmd.volume-binding"
+# Of a service: volumes that it does not mount, but that must be on the node of its own volumes.
+VOLUME_GROUP_LABEL = "swarmd.volume-group"
 CONDITIONS = ("started", "healthy", "completed")
 PRIVILEGES = ("devices", "gpus", "ipc", "pid", "privileged", "security-opt")
 ALLOW_LABEL_PREFIX = "swarmd.allow."

@@ -32,6 +32,7 @@ from swarmd.daemon.objectmetrics import (
     schedule_metrics,
     service_metrics,
     user_metrics,
+    volume_metrics,
 )
 from swarmd.gossip.metrics import GossipMetrics
 from swarmd.manager.manager import Manager
@@ -161,6 +162,7 @@ def _of_manager(manager: Manager | None) -> Iterator[Metric]:
     yield from service_metrics(view)
     yield from schedule_metrics(view)
     yield from drain_metrics(view, SystemClock().now())
+    yield from volume_metrics(view)
     yield from user_metrics(view)
 
 

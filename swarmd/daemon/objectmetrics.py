@@ -5,6 +5,7 @@ Every manager exports them; docs/guide/monitoring.md says how queries count them
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 
 from prometheus_client.core import GaugeMetricFamily
@@ -15,10 +16,12 @@ from swarmd.base.schedule import schedule_of
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.access import users
 from swarmd.cluster.controllers.drain import Step, drains
+from swarmd.cluster.controllers.volumes import waiting_tasks
 from swarmd.cluster.model import schedules
 from swarmd.cluster.model.names import node_name
 from swarmd.cluster.model.states import has_ended
 from swarmd.cluster.orchestrator.updatestatus import PAUSED
+from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.cluster.store import View
 
 _FAILED = (api.TaskState.FAILED, api.TaskState.REJECTED)
@@ -60,6 +63,19 @@ def drain_metrics(view: View, now: float) -> Iterator[GaugeMetricFamily]:
         for step in Step:
             left.add_metric([*names, step.value], sum(one.step is step for one in drain.tasks))
     yield left
+
+
+def volume_metrics(view: View) -> Iterator[GaugeMetricFamily]:
+    """Yield the tasks that wait for a volume. `node` is empty if the operator has to choose."""
+    text = "Tasks that wait for the node of a local volume"
+    family = _family("volume_waiting_tasks", text, "volume", "node", "service")
+    bindings, counts = Bindings(view), Counter[tuple[str, str, str]]()
+    for task, need in waiting_tasks(view):
+        node = bindings.hostname(need.volume, *need.nodes) if len(need.nodes) == 1 else ""
+        counts[need.volume, node, task.service_annotations.name] += 1
+    for labels, count in counts.items():
+        family.add_metric(labels, count)
+    yield family
 
 
 def user_metrics(view: View) -> Iterator[GaugeMetricFamily]:

@@ -49,6 +49,7 @@ from swarmd.node.network import SUBJECT, TURNED_OFF, NodeNetwork
 from swarmd.node.statedir import StateDir
 from swarmd.node.swarm import SwarmNode
 from swarmd.node.swarmstate import LocalNodeState
+from swarmd.node.volumes import VolumeReport
 from swarmd.rpc.client import dial
 from swarmd.worker.agent.describe import host_description
 from swarmd.worker.executor import EngineConnector, EngineExecutor, MemoryFiles
@@ -195,6 +196,7 @@ def build(
         lambda: executor,
         network=network,
         requests=requests,
+        volumes=VolumeReport(client, clock, executor.task_volumes),
     )
     readdress = partial(at_start, config.advertise_addr, system_interfaces)
     node = SwarmNode(StateDir(config.state_dir / "swarm"), deps, readdress)

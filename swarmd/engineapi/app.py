@@ -50,6 +50,7 @@ from swarmd.engineapi.routes import (
     taskchanges,
     tokens,
     users,
+    volumes,
 )
 from swarmd.engineapi.routes.engine import pass_on
 from swarmd.engineapi.usersessions import UserSessions
@@ -76,6 +77,7 @@ _TABLES: tuple[Table, ...] = (
     gossip.ROUTES,
     tokens.ROUTES,
     moves.ROUTES,
+    volumes.ROUTES,
     users.ROUTES,
     audit.ROUTES,
     taskchanges.ROUTES,

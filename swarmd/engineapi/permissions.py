@@ -107,6 +107,10 @@ RULES: dict[tuple[str, str], Rule] = {
     ("POST", "/swarmd/rebalances"): _deploy("service-rebalance"),
     ("GET", "/swarmd/rebalances"): _read("rebalance-list"),
     ("DELETE", "/swarmd/services/{id}/rebalance"): _deploy("rebalance-cancel", SERVICE),
+    # The local volumes of all nodes. A release can cost any service its data.
+    ("GET", "/swarmd/volumes"): _read("volume-list"),
+    ("GET", "/swarmd/volumes/{id}"): _read("volume-inspect"),
+    ("POST", "/swarmd/volumes/{id}/release"): _admin("volume-release"),
     # Tasks
     ("GET", "/tasks"): _read("task-list"),
     ("GET", "/tasks/{id}"): _read("task-inspect"),

@@ -109,6 +109,7 @@ STOCK_LEADER = (
 NEEDS_SWARMD_LEADER = (
     "join tokens that expire",
     "dependencies between services",
+    "keeping tasks with their volumes",
     "drains without a gap",
     "rebalancing",
     "scheduled jobs",

@@ -121,6 +121,8 @@ class AgentHost:
         description = await describe(tls_info, self._deps.engine, self._deps.hostname)
         if network := self._deps.network:
             await network.describe(description)
+        if volumes := self._deps.volumes:
+            await volumes.describe(description)
         return description
 
     def on_managers(self, managers: Sequence[api.WeightedPeer]) -> None:

@@ -11,6 +11,7 @@ from swarmd.base.entropy import Entropy
 from swarmd.manager.audit.requestlog import RequestLog
 from swarmd.node.identity import Dial
 from swarmd.node.network import NodeNetwork
+from swarmd.node.volumes import VolumeReport
 from swarmd.worker.agent import LocalEngine
 from swarmd.worker.executor import Executor
 
@@ -28,3 +29,4 @@ class NodeDeps(Struct, frozen=True):
     tick_seconds: float = 1.0
     network: NodeNetwork | None = None
     requests: RequestLog | None = None  # other managers search it through this node's manager
+    volumes: VolumeReport | None = None

@@ -290,3 +290,21 @@ def test_a_mesh_port_has_one_target(mode: str, is_refused: bool) -> None:
     ]
     report = with_service(ports=ports).report
     assert ("8080/tcp leads to several container ports" in str(vars(report))) == is_refused
+
+
+def test_services_are_told_of_volumes_that_another_service_mounts_with_theirs() -> None:
+    def mounting(*names: str, **more: Any) -> Json:
+        volumes = [{"type": "volume", "source": name, "target": f"/{name}"} for name in names]
+        return {"image": "busybox", "volumes": volumes, **more}
+
+    services = {
+        "db": mounting("x"),
+        "app": mounting("y"),
+        "cache": mounting("z"),
+        "backup": mounting("x", "y"),
+        "agent": mounting("x", "z", deploy={"mode": "global"}),
+    }
+    volumes = {name: {"name": f"all_{name}"} for name in "xyz"}
+    specs = converted({"name": "all", "services": services, "volumes": volumes}).services
+    labels = {key: spec["Labels"].get("swarmd.volume-group") for key, spec in specs.items()}
+    assert labels == {"db": "all_y", "app": "all_x", "cache": None, "backup": None, "agent": None}

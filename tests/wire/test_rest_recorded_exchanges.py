@@ -102,6 +102,10 @@ async def test_recorded_exchange(tmp_path: Path, name: str) -> None:
             if reply.status == 201:
                 key = "ID" if "ID" in wanted else "Id"
                 replay.note_made(wanted[key], reply.json[key])
+                if name == "service-create-full":  # Docker Engine does not warn of volumes
+                    [warning] = reply.json["Warnings"]
+                    assert "each node has its own copy of the volume" in warning
+                    wanted = wanted | {"Warnings": [warning]}
                 assert list(reply.json) == list(wanted)
             elif name in NEW_KEYS and "UnlockKey" in (wanted or ()):
                 assert list(reply.json) == list(wanted) and reply.json != wanted

@@ -203,7 +203,7 @@ FOR_VIEWERS = """
 /tasks /tasks/{id} /tasks/{id}/logs /tasks/{id}/why /secrets /secrets/{id} /configs /configs/{id}
 /networks /networks/ /networks/{id} /swarmd/whoami /swarmd/address /swarmd/backup/recovery
 /swarmd/certificates /swarmd/gossip /swarmd/tasks/changes /swarmd/drains /swarmd/schedules
-/swarmd/stats /swarmd/services/{id}/audit /swarmd/rebalances
+/swarmd/stats /swarmd/services/{id}/audit /swarmd/rebalances /swarmd/volumes /swarmd/volumes/{id}
 """.split()  # noqa: SIM905
 FOR_DEPLOYERS = """
 service-create service-update service-remove secret-create secret-update secret-remove

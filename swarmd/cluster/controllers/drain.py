@@ -1,9 +1,10 @@
 """Drains: which tasks of a node are marked next, and what each of the others waits for.
 
 `node drain` pauses a node and stores the deadline in its label. When only tasks of global services
-are left, the node gets the availability DRAIN, which stops them. On a node that is given this
-availability directly, the orchestrator replaces most tasks at once. It leaves those of start-first
-services to this module, which marks them all, and stops those that are left at the default timeout.
+and tasks with bound volumes are left, the node gets the availability DRAIN, which stops them. On a
+node that is given this availability directly, the orchestrator replaces most tasks at once. It
+leaves those of start-first services to this module, which marks them all, and stops those that are
+left at the default timeout.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from swarmd.cluster.model.moves import (
 )
 from swarmd.cluster.orchestrator.tasks import is_down, is_job, is_start_first
 from swarmd.cluster.planning import PlanContext
+from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.cluster.scheduler.successors import uses_node
 from swarmd.cluster.store import View
 
@@ -38,7 +40,7 @@ class Step(StrEnum):
     MOVING = "moving"
     BLOCKED = "blocked"  # it stays until the timeout, unless something changes
     STOPPING = "stopping"
-    LAST = "last"  # of a global service
+    LAST = "last"  # of a global service, or bound to a volume on the node
 
 
 class TaskProgress(Struct, frozen=True):
@@ -115,12 +117,32 @@ def _step(
         return (Step.STOPPING, "") if at_once else (Step.LAST, "global services go last")
     if is_job(service.service) and not (timed_out and drain_deadline(node) is not None):
         return Step.BLOCKED, "a job's task stays until it has completed"
+    if (bound := Bindings(plan.view).requirement(task)) and bound.nodes <= {node.id}:
+        return _bound_step(plan, service, task, bound.volume, at_once)
     if timed_out:
         plan.mark(task, Mark(Cause.TIMEOUT))
         return Step.STOPPING, "the drain has timed out"
     runs = task.status.state == api.TaskState.RUNNING
     if at_once and not (runs and is_start_first(service.service)):
         return Step.STOPPING, ""
+    return _move_step(plan, node, service, task, at_once)
+
+
+def _bound_step(
+    plan: MovePlan, service: ServiceMoves, task: api.Task, volume: str, at_once: bool
+) -> tuple[Step, str]:
+    """A task that is bound to the node cannot move. It serves the others for as long as it can."""
+    if not at_once:
+        return Step.LAST, f"it stops last, and then waits for its volume {volume}"
+    if is_start_first(service.service):  # The orchestrator would wait for a replacement.
+        plan.mark(task, Mark(Cause.TIMEOUT))
+    return Step.STOPPING, ""
+
+
+def _move_step(
+    plan: MovePlan, node: api.Node, service: ServiceMoves, task: api.Task, at_once: bool
+) -> tuple[Step, str]:
+    runs = task.status.state == api.TaskState.RUNNING
     if (move := service.moves.get(task.id)) is not None:
         return _moving(service, move)
     if reason := service.why_stays(task):

@@ -16,6 +16,7 @@ from swarmd import api
 from swarmd.cluster.controllers.moving import MovePlan, ServiceMoves, hostname, is_live
 from swarmd.cluster.model.moves import REBALANCES, Cause, Mark, Rebalance, RebalanceState
 from swarmd.cluster.model.names import slot_name
+from swarmd.cluster.model.volumes import is_local
 from swarmd.cluster.planning import Delete, PlanContext, Update
 from swarmd.cluster.scheduler.balance import Placement, Relocation, plan_moves
 from swarmd.cluster.scheduler.successors import uses_node
@@ -23,8 +24,6 @@ from swarmd.cluster.store import View
 
 # A rebalance fails if no move has begun or ended for so many seconds beyond the update delay.
 STALL_SECONDS = 900.0
-# Values of the option `type` with which a volume of the driver `local` is not on its node.
-_NETWORK_FILE_SYSTEMS = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs")
 
 _Mount = api.Mount.Type
 _NEVER = api.RestartPolicy.RestartCondition.NONE
@@ -70,8 +69,7 @@ def local_data(spec: api.TaskSpec) -> str:
     """Name a mount whose data a task would leave behind on its node; "" if it has none."""
     for mount in spec.container.mounts:
         driver = mount.volume_options.driver_config
-        shared = driver.options.get("type") in _NETWORK_FILE_SYSTEMS
-        if mount.type == _Mount.VOLUME and driver.name in ("", "local") and not shared:
+        if mount.type == _Mount.VOLUME and is_local(driver.name, driver.options):
             return f"the local volume {mount.source or mount.target}"
         if mount.type == _Mount.BIND and not mount.readonly and not mount.source.endswith(".sock"):
             return f"the writable bind mount {mount.source}"
@@ -105,6 +103,8 @@ def advance(plan: MovePlan, rebalances: Sequence[tuple[api.Resource, Rebalance]]
 def _why_skipped(service: ServiceMoves, force: bool) -> str:
     if not service.service.spec.HasField("replicated"):
         return "only replicated services can be rebalanced"
+    if volume := service.bound_volume():
+        return f"its tasks stay with their volumes, such as {volume}"
     if force:
         return ""
     spec = service.service.spec.task

@@ -17,6 +17,8 @@ from swarmd.cluster.model.nodes import lacks_engine
 # reword them, and read them only through `obstacle_of`.
 WAITS_FOR_PREDECESSOR = "waiting for the task that it replaces to stop"  # the scheduler's message
 NO_ADDRESS = "no address is left in network "  # the allocator's error, before the network's name
+# The message of a task that a manager has rejected. Such a task may have been running.
+REJECTED_BY_ENFORCER = "task rejected by constraint enforcer"
 
 
 class Obstacle(Enum):
@@ -57,6 +59,12 @@ def has_ended(task: api.Task) -> bool:
     Until then it needs its addresses and attachments.
     """
     return task.status.state > api.TaskState.RUNNING
+
+
+def was_rejected_by_node(task: api.Task) -> bool:
+    """True if the task's node could not prepare it, so that its container never ran."""
+    status = task.status
+    return status.state == api.TaskState.REJECTED and status.message != REJECTED_BY_ENFORCER
 
 
 def is_wanted(task: api.Task) -> bool:

@@ -9,12 +9,12 @@ from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model import constraints
 from swarmd.cluster.model.nodes import lacks_engine
 from swarmd.cluster.model.resources import Free
-from swarmd.cluster.model.states import fits_same_tasks, has_ended, is_wanted
+from swarmd.cluster.model.states import REJECTED_BY_ENFORCER, fits_same_tasks, has_ended, is_wanted
 from swarmd.cluster.orchestrator.updatestatus import PAUSED, UNDER_WAY
 from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Key, Plan, PlanContext, Planner, Update
 from swarmd.cluster.store import Action, Event, View, edit
 
-MESSAGE = "task rejected by constraint enforcer"
+MESSAGE = REJECTED_BY_ENFORCER
 REASON = "assigned node no longer meets constraints"
 
 _State = api.TaskState

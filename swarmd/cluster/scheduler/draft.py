@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from swarmd import api
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, fits_same_tasks, is_wanted
-from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Change, Update
+from swarmd.cluster.model.volumes import BINDINGS, binding_key
+from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Change, Create, Together, Update
+from swarmd.cluster.scheduler.bindingchanges import store_binding
 from swarmd.cluster.scheduler.filters import Filter, filters_for, first_failing_filter
 from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy, Order, version_of
 from swarmd.cluster.scheduler.spread import Rank, Spread, levels_of
@@ -25,13 +27,15 @@ _State = api.TaskState
 
 
 class Draft:
-    """Collects the changes of one plan. Only `assign` and `explain` add to them.
+    """Collects the changes of one plan. Only `assign`, `explain` and `may_bind` add to them.
 
     A task is counted on its node as soon as it is assigned, so that the next tasks see what is
     still free. Only committed tasks may count after the plan, so the caller must `close` the draft.
     """
 
-    def __init__(self, view: View, occupancy: Occupancy, now: float) -> None:
+    def __init__(
+        self, view: View, occupancy: Occupancy, now: float, new_id: Callable[[], str]
+    ) -> None:
         self.view = view
         self.nodes = occupancy.nodes
         self.now = now
@@ -40,6 +44,10 @@ class Draft:
         self.checks = 0
         """How often a node was checked for a group of tasks. This is the cost of the plan."""
         self._volumes = Volumes(view)
+        self.bindings = self._volumes.local
+        self._bound: set[str] = set()  # the local volumes of the assigned tasks
+        self._new_id = new_id
+        self._is_registering = False
         self._timestamp = timestamp(now)
         self._order: Order | None = None
 
@@ -100,6 +108,19 @@ class Draft:
 
         return Spread(nodes, levels_of(task.spec.placement), rank_of, replicas)
 
+    def may_bind(self, volumes: list[str]) -> bool:
+        """False if a task with these local volumes must be left to the next plan.
+
+        The filters read only committed bindings, so one plan assigns one task for volumes that
+        belong together. The first such plan of a swarm only registers the kind of resources.
+        """
+        if self.view.named(api.Extension, BINDINGS.name) is not None:
+            return not self._bound or self._bound.isdisjoint(self.bindings.companions(volumes))
+        if not self._is_registering and (kind := BINDINGS.registration(self.view, self._new_id)):
+            self._is_registering = True
+            self.changes.append(Create(kind))
+        return False
+
     def assign(self, task: api.Task, info: NodeInfo) -> None:
         """Give `task` a node that has passed its filters. The draft must not be full."""
         changed = self._with_status(task, _State.ASSIGNED, CONFIRMED if task.node_id else ASSIGNED)
@@ -109,7 +130,11 @@ class Draft:
             changed.assigned_generic_resources.extend(info.free.pick(wanted))
         self._volumes.attach(changed, info.node)
         volumes = {use.id: self.view.get(api.Volume, use.id) for use in changed.volumes or ()}
-        self.changes.append(Update(changed, partial(_is_unchanged, info.node, volumes)))
+        is_unchanged = partial(_is_unchanged, info.node, volumes)
+        if local := self.bindings.volumes_of(task):
+            self.changes.append(self._with_bindings(changed, local, is_unchanged))
+        else:
+            self.changes.append(Update(changed, is_unchanged))
         self.assigned.append(changed)
         active_before = info.active
         info.put(changed)
@@ -135,6 +160,27 @@ class Draft:
                 )
             elif (status.err, status.message) != (reason, message):
                 self.changes.append(Update(self._with_status(task, status.state, message, reason)))
+
+    def _with_bindings(
+        self, task: api.Task, volumes: list[str], is_unchanged: Callable[[View], bool]
+    ) -> Together:
+        """Return the assignment of `task` and the bindings of its volumes as one change."""
+        service, bindings = self.view.get(api.Service, task.service_id), self.bindings
+        assert service is not None
+        read = {key: BINDINGS.find(self.view, key) for key in map(binding_key, volumes)}
+
+        def provided(view: View) -> bool:
+            same = all(BINDINGS.find(view, key) == resource for key, resource in read.items())
+            return same and is_unchanged(view)
+
+        changes: list[Create | Update] = [Update(task, provided)]
+        for volume in volumes:
+            if not bindings.is_shared(volume, task.node_id):
+                is_new = not bindings.locate(volume, service, task.slot)
+                binding = bindings.bind(volume, service, task.node_id, is_new=is_new)
+                changes += store_binding(self.view, binding, self._new_id)
+        self._bound.update(volumes)
+        return Together(tuple(changes))
 
     def _with_status(
         self, task: api.Task, state: api.TaskState, message: str, error: str = ""

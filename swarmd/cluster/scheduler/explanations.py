@@ -16,8 +16,13 @@ def no_node(filters: Sequence[Filter], rejections: Counter[Filter]) -> str:
     """Return a text like "no suitable node (insufficient resources on 2 nodes)".
 
     `rejections` counts the nodes that each of the `filters` has refused. The wording is that of
-    Docker Engine.
+    Docker Engine, unless a volume binds the task: then the text names the volume and the ways out.
     """
+    if filters and (binding := filters[0]).advice:
+        counted = [(check, rejections[check]) for check in filters[1:] if rejections[check]]
+        # The filter of the volume already says why its node is not ready.
+        reasons = explanation(item for item in counted if item[0].name != "ready")
+        return f"{binding.text}{f' ({reasons})' if reasons else ''}. {binding.advice}"
     reasons = explanation((check, rejections[check]) for check in filters if rejections[check])
     return f"{NO_NODE} ({reasons})" if reasons else NO_NODE
 

@@ -17,6 +17,7 @@ from swarmd.cluster.model.extensions import permissions
 from swarmd.cluster.model.networks import is_overlay
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, lacks_engine
 from swarmd.cluster.model.resources import HostPort
+from swarmd.cluster.scheduler.bindings import Requirement
 from swarmd.cluster.scheduler.nodes import NodeInfo, host_ports
 from swarmd.cluster.scheduler.volumes import Volumes, cluster_mounts
 
@@ -38,6 +39,8 @@ class Filter(Struct, frozen=True):
     text: str
     one: str
     many: str
+    advice: str = ""
+    """Only in the filter of a bound volume, whose `text` begins the reason of a waiting task."""
 
     def explain(self, count: int) -> str:
         """Return the text that says why `count` nodes were refused."""
@@ -94,6 +97,8 @@ def filters_for(task: api.Task, volumes: Volumes) -> list[Filter]:
     filters = [found for make in made if (found := make(task)) is not None]
     if mounts := cluster_mounts(task):
         filters.append(_volumes(mounts, volumes))
+    if requirement := volumes.local.requirement(task):
+        filters.insert(0, _binding(requirement))
     return filters
 
 
@@ -113,6 +118,15 @@ def explanation(rejections: Iterable[tuple[Filter, int]]) -> str:
 
 def _on_nodes(name: str, accepts: Check, text: str) -> Filter:
     return Filter(name, accepts, text, f"{text} on 1 node", f"{text} on {{}} nodes")
+
+
+def _binding(requirement: Requirement) -> Filter:
+    def accepts(info: NodeInfo) -> bool:
+        return info.node.id in requirement.nodes
+
+    text = requirement.reason
+    many = text.replace("{", "{{").replace("}", "}}")
+    return Filter("binding", accepts, text, text, many, requirement.advice)
 
 
 def _ready(task: api.Task) -> Filter:

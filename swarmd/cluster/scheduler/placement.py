@@ -27,6 +27,10 @@ class Placer:
         self._successors = Successors(draft)
         self.has_partial_reasons = False
         """True if the reason in some task names only the nodes that this plan has filled."""
+        self.has_bound_tasks = False
+        """True if a task with a bound volume was among the waiting ones."""
+        self.has_deferred = False
+        """True if such a task was left to the next plan."""
 
     def place(self, group: Sequence[api.Task]) -> None:
         """Assign nodes to equal tasks, and write the reason into those that get none.
@@ -41,13 +45,31 @@ class Placer:
         service = self._draft.view.get(api.Service, group[0].service_id)
         if group[0].service_id and service is None:
             return  # The service was removed, and its tasks will be removed too.
+        if not group[0].spec.container.mounts:
+            self._place_equal(group, service)
+            return
+        unbound = []
+        for task in group:  # Bound tasks are not equal: each slot may have its own volume.
+            if not (volumes := self._draft.bindings.volumes_of(task)):
+                unbound.append(task)
+                continue
+            self.has_bound_tasks = True
+            if not self._draft.is_full and self._draft.may_bind(volumes):
+                self._place_equal([task], service)
+            else:
+                self.has_deferred = True
+        self._place_equal(unbound, service)
+
+    def _place_equal(self, group: Sequence[api.Task], service: api.Service | None) -> None:
+        if self._draft.is_full:
+            return
         others: list[api.Task] = []
         for task in group:
             if target := _target_of(self._draft.view, task):
                 self._place_on_target(task, target)
             else:
                 others.append(task)
-        if service is not None and service.HasField("update_status"):
+        if others and service is not None and service.HasField("update_status"):
             others = self._successors.place(others)
         if others:
             self._place_anywhere(others)
@@ -77,7 +99,8 @@ class Placer:
     def _place_anywhere(self, tasks: Sequence[api.Task]) -> None:
         """Spread tasks over all nodes that pass their filters. This is the common case."""
         draft, demands = self._draft, demands_of(tasks[0])
-        if reason := self._refusals.get(demands):
+        is_bound = bool(draft.bindings.volumes_of(tasks[0]))  # `demands` does not say to where
+        if not is_bound and (reason := self._refusals.get(demands)):
             draft.explain(tasks, reason)
             return
         group = _Group(draft, tasks)
@@ -95,7 +118,7 @@ class Placer:
             reason = no_node(group.filters, group.filled)
         else:
             reason = no_node(group.filters, rejections)
-            if not fitting:
+            if not fitting and not is_bound:
                 self._refusals.add(demands, reason, tentative=bool(draft.assigned))
         draft.explain(group.waiting, reason)
 

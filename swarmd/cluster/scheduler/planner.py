@@ -8,6 +8,7 @@ from operator import attrgetter
 
 from swarmd import api
 from swarmd.cluster.model.states import has_ended, is_wanted
+from swarmd.cluster.model.volumes import BINDINGS
 from swarmd.cluster.planning import Key, Plan, PlanContext, Planner
 from swarmd.cluster.scheduler.dependencies import DependencyCheck
 from swarmd.cluster.scheduler.draft import Draft
@@ -37,7 +38,15 @@ class Scheduler(Planner):
     """
 
     name = "scheduler"
-    owns = {"Task.node_id", "Task.status", "Task.assigned_generic_resources", "Task.volumes"}
+    owns = {
+        "Task.node_id",
+        "Task.status",
+        "Task.assigned_generic_resources",
+        "Task.volumes",
+        "Extension",
+        "Resource",
+        "Resource.payload",
+    }
     quiet_seconds = 0.05  # as in Docker Engine
     burst_seconds = 0.1  # nodes can start the first tasks while others are created
 
@@ -47,6 +56,7 @@ class Scheduler(Planner):
         self._refusals = RefusalCache()
         # Lower-case names of the services that waited in the last plan, and of their dependencies.
         self._awaited: set[str] = set()
+        self._has_bound_tasks = False  # among those that waited in the last plan
 
     def all_keys(self, view: View) -> Iterable[Key]:
         """Return the planner's only key.
@@ -69,6 +79,10 @@ class Scheduler(Planner):
                 awaited = self._awaited and task.service_annotations.name.lower() in self._awaited
                 old = event.old if isinstance(event.old, api.Task) else None
                 return [KEY] if awaited or _needs_plan(event, task, old) else []
+            case api.Service() | api.Cluster() if self._has_bound_tasks:
+                return [KEY]
+            case api.Resource() as resource:
+                return [KEY] if self._has_bound_tasks and BINDINGS.includes(resource) else []
             case api.Service() as service:
                 return [KEY] if service.spec.annotations.name.lower() in self._awaited else []
             case api.Node() as node if deleted:
@@ -88,7 +102,7 @@ class Scheduler(Planner):
         A group is all waiting tasks of one service and spec. If the plan ends before the last
         group, its memo is the index of the group with which the next plan begins.
         """
-        draft = Draft(view, self._occupancy_of(view), context.now)
+        draft = Draft(view, self._occupancy_of(view), context.now, context.new_id)
         placer, dependencies = Placer(draft, self._refusals), DependencyCheck(view)
 
         def schedule(tasks: Sequence[api.Task]) -> None:
@@ -113,7 +127,8 @@ class Scheduler(Planner):
             draft.close()
             self._refusals.plan_ended()
         self._awaited = dependencies.names
-        if wake_at is None and placer.has_partial_reasons:
+        self._has_bound_tasks = placer.has_bound_tasks or resume_at is not None
+        if wake_at is None and (placer.has_partial_reasons or placer.has_deferred):
             wake_at = context.now + FULL_REASONS_SECONDS
         changes = tuple(draft.changes)
         return Plan(changes, wake_at=wake_at, memo=resume_at, reason="tasks wait for nodes")

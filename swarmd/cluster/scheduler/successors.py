@@ -87,6 +87,7 @@ class Successors:
     def _fits_instead_of(self, task: api.Task, old: api.Task) -> bool:
         """Call `fits_instead_of` once for equal tasks, because it reads all tasks of the node."""
         key = (version_of(task), version_of(old), old.node_id, *(use.id for use in old.volumes))
+        key += tuple(self._draft.bindings.volumes_of(task))
         if key not in self._fits:
             self._fits[key] = fits_instead_of(self._draft.view, task, old)
         return self._fits[key]

@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from swarmd import api
 from swarmd.cluster.model.states import has_ended
+from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.cluster.store import View
 
 _GROUP = "group:"
@@ -56,6 +57,8 @@ class Volumes:
         """The task with the id `without` does not count as a user."""
         self._without = without
         self._view = view
+        self.local = Bindings(view)
+        """The local volumes of the same view."""
 
     def choose(self, mounts: Sequence[api.Mount], node: api.Node) -> Choice:
         """Return the volumes that a task with these cluster mounts would get on a node."""

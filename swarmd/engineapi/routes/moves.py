@@ -29,13 +29,14 @@ from swarmd.cluster.controllers.rebalance import Preview, local_data, preview
 from swarmd.cluster.model import moves
 from swarmd.cluster.model.moves import DRAIN_TIMEOUT_SECONDS, REBALANCES, Rebalance, RebalanceState
 from swarmd.cluster.model.names import node_name, slot_name
+from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.engineapi.authorization import acting_for
 from swarmd.engineapi.call import RestCall, subject_of
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.convert.common import time_text
 from swarmd.engineapi.errors import HTTPError, bad_request, not_found
 from swarmd.engineapi.lookups import NODE, SERVICE, find
-from swarmd.engineapi.routes import Table
+from swarmd.engineapi.routes import Table, volumes
 from swarmd.gocompat.durations import SECOND
 
 # Rebalances are stored so many at a time, so that the leader plans them together.
@@ -44,6 +45,10 @@ WRITES_AT_ONCE = 64
 _CANNOT = (
     "the leader (node {}) is a stock manager or an older swarmd, which cannot {}. Nothing was "
     "changed. Let a swarmd manager lead, or use `{}`"
+)
+_BOUND_VOLUMES = (
+    "node {} has volumes whose tasks cannot run on another node: {}. Nothing was changed. With "
+    "`swarmctl node drain --leave-waiting`, these tasks stop and wait until it is active again"
 )
 _PAUSED_WARNING = (
     "the leader (node {}) is a stock manager or an older swarmd: no task moves until a swarmd "
@@ -56,9 +61,11 @@ _Availability = api.NodeSpec.Availability
 async def drain_node(context: Context, call: RestCall) -> web.StreamResponse:
     """Begin to drain a node. If that is under way, only a given timeout changes it.
 
-    Raises `HTTPError`: 400 for an invalid timeout, 409 under a leader that cannot move tasks.
+    Raises `HTTPError`: 400 for an invalid timeout, 409 under a leader that cannot move tasks, 412
+    if volumes bind services to the node and the request does not have `LeaveWaiting`.
     """
-    nanos = (await call.fields("swarmd.Drain")).maybe_number("Timeout")
+    fields = await call.fields("swarmd.Drain")
+    nanos = fields.maybe_number("Timeout")
     if nanos is not None and nanos < 0:
         raise bad_request("invalid timeout: give a duration such as 10m, or 0 for none")
     node = await find(context.control(), NODE, call.ident)
@@ -66,6 +73,10 @@ async def drain_node(context: Context, call: RestCall) -> web.StreamResponse:
     instead = f"swarmctl node update --availability drain {call.ident}"
     await _require_mover(context, "drain a node step by step", instead)
     now, deadline = context.clock.now(), moves.drain_deadline(node)
+    bound = ", ".join(volumes.bound_on(context, node))
+    is_under_way = moves.is_draining(node)
+    if bound and not is_under_way and not fields.flag("LeaveWaiting"):
+        raise HTTPError(412, _BOUND_VOLUMES.format(node_name(node), bound))
     if nanos is not None or deadline is None:
         deadline = now + (DRAIN_TIMEOUT_SECONDS if nanos is None else nanos / SECOND or math.inf)
         spec = deepcopy(node.spec)
@@ -75,6 +86,8 @@ async def drain_node(context: Context, call: RestCall) -> web.StreamResponse:
         control = context.control()
         await control.update_node(node_id=node.id, node_version=node.meta.version, spec=spec)
     left, warnings = _nanos_left(deadline, now), await _data_left_behind(context, node)
+    if bound:
+        warnings.insert(0, f"tasks with these volumes wait until the node is active again: {bound}")
     return call.replies.json({"NodeID": node.id, "TimeLeft": left, "Warnings": warnings})
 
 
@@ -84,9 +97,12 @@ def _nanos_left(deadline: float, now: float) -> int | None:
 
 async def _data_left_behind(context: Context, node: api.Node) -> list[str]:
     tasks = (await context.control().list_tasks(filters={"node_ids": [node.id]})).tasks
+    unbound = context.backend.read(
+        lambda view: [t for t in tasks if not Bindings(view).volumes_of(t)]
+    )
     return sorted(
         f"{slot_name(task)} has {data}, whose data does not move with it"
-        for task in tasks
+        for task in unbound
         if task.slot and is_live(task) and (data := local_data(task.spec))
     )
 

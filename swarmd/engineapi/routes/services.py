@@ -28,7 +28,7 @@ from swarmd.engineapi.convert.task import task_json
 from swarmd.engineapi.errors import HTTPError, plain
 from swarmd.engineapi.filters import SERVICE_KEYS, TASK_KEYS, task_filters
 from swarmd.engineapi.lookups import NETWORK, NODE, SERVICE, TASK, find, only_match
-from swarmd.engineapi.routes import Table, schedules
+from swarmd.engineapi.routes import Table, schedules, volumes
 from swarmd.engineapi.routes.distribution import AUTH_HEADER, pinned
 
 _STATUS_SINCE = (1, 41)
@@ -125,6 +125,7 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     if auth:
         spec.task.container.pull_options.registry_auth = auth
     warnings = [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
+    warnings += volumes.deploy_warnings(context, spec)
     reply = await control.create_service(spec=spec)
     call.subject = subject_of(reply.service)
     out: Json = {"ID": reply.service.id}
@@ -226,6 +227,8 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     warnings = [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
     rollback = _rollback(call.query.get("rollback", ""))
     call.audit.detail = "rollback" if rollback else ""
+    if not rollback:
+        warnings += volumes.deploy_warnings(context, spec, service.id)
     await control.update_service(
         service_id=service.id,
         service_version=api.Version(index=version),

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 
 from swarmd.cluster.allocator import Allocator
 from swarmd.cluster.controllers.autorebalance import AutoRebalancer
+from swarmd.cluster.controllers.binder import VolumeBinder
 from swarmd.cluster.controllers.cron import CronController
 from swarmd.cluster.controllers.keymanager import KeyManager
 from swarmd.cluster.controllers.mover import Mover
@@ -39,6 +40,7 @@ def control_loops(members: Callable[[], Sequence[Member]]) -> list[Planner]:
         Orphans(),
         CronController(),
         Orchestrator(),
+        VolumeBinder(),
         Scheduler(),
         ConstraintEnforcer(),
         TaskReaper(),

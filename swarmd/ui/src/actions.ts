@@ -217,11 +217,15 @@ async function removeNode(app: App, node: Node): Promise<void> {
 }
 
 /** Start swarmd's drain. Resolves to whether the user wants docker's instead, because the leader has no other. */
-async function drainGradually(app: App, node: Node): Promise<boolean> {
+async function drainGradually(app: App, node: Node, request: object = {}): Promise<boolean> {
   try {
-    const warnings = strings(await app.api.post(`/swarmd/nodes/${node.id}/drain`, {}), "Warnings");
+    const warnings = strings(await app.api.post(`/swarmd/nodes/${node.id}/drain`, request), "Warnings");
     app.tell([`${node.name} is being drained, a few tasks at a time.`, ...warnings.slice(0, 3).map(sentence)].join(" "));
   } catch (error) {
+    if (error instanceof Refused && error.status === 412) {
+      const question = `${sentence(error.message.split(". Nothing was changed")[0] ?? "")} Stop these tasks until it is active again?`;
+      return Boolean(await ask(question, "Drain")) && drainGradually(app, node, { LeaveWaiting: true });
+    }
     if (error instanceof Refused && [404, 409].includes(error.status)) {
       const question = `The leader cannot move tasks one by one. Stop all tasks of ${node.name} at once, and start them elsewhere?`;
       return Boolean(await ask(question, "Drain"));

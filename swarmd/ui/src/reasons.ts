@@ -180,6 +180,7 @@ function summary(cases: readonly Case[]): string {
 }
 
 const ADVICE: readonly (readonly [RegExp, string])[] = [
+  [/swarmctl volume release/, "The task stays with its data. swarmctl volume ls shows the copies on all nodes."],
   [
     /no such image|manifest|pull access/i,
     "Check the image's name. If its registry asks for a login, update the service with --with-registry-auth.",

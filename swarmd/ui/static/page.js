@@ -711,6 +711,7 @@ function summary(cases) {
   return rest.length > 0 ? `${first.reason} (${count(rest.length, "other reason")})` : first.reason;
 }
 var ADVICE = [
+  [/swarmctl volume release/, "The task stays with its data. swarmctl volume ls shows the copies on all nodes."],
   [
     /no such image|manifest|pull access/i,
     "Check the image's name. If its registry asks for a login, update the service with --with-registry-auth."
@@ -2853,11 +2854,15 @@ async function removeNode(app, node2) {
     app.tell(`Not removed: ${error instanceof Error ? error.message : String(error)}`);
   }
 }
-async function drainGradually(app, node2) {
+async function drainGradually(app, node2, request = {}) {
   try {
-    const warnings2 = strings(await app.api.post(`/swarmd/nodes/${node2.id}/drain`, {}), "Warnings");
+    const warnings2 = strings(await app.api.post(`/swarmd/nodes/${node2.id}/drain`, request), "Warnings");
     app.tell([`${node2.name} is being drained, a few tasks at a time.`, ...warnings2.slice(0, 3).map(sentence)].join(" "));
   } catch (error) {
+    if (error instanceof Refused && error.status === 412) {
+      const question = `${sentence(error.message.split(". Nothing was changed")[0] ?? "")} Stop these tasks until it is active again?`;
+      return Boolean(await ask2(question, "Drain")) && drainGradually(app, node2, { LeaveWaiting: true });
+    }
     if (error instanceof Refused && [404, 409].includes(error.status)) {
       const question = `The leader cannot move tasks one by one. Stop all tasks of ${node2.name} at once, and start them elsewhere?`;
       return Boolean(await ask2(question, "Drain"));

@@ -92,6 +92,8 @@ class EngineExecutor:
         self._clock = clock
         self._networks = networks or TaskNetworks(engine, Endpoints.without_service())
         self._api_sockets = api_sockets or {}
+        self.task_volumes: set[str] = set()
+        """The sources of all mounts that tasks have had since the start."""
         self._allowed_privileges = allowed_privileges
         # When the events were last asked for again, as after a restart of the engine; at first 0.
         self._followed_at: float | None = None
@@ -191,6 +193,7 @@ class EngineExecutor:
         try:
             with translated():
                 body = await dialect.adapt_create_request(calls, spec, body)
+                self.task_volumes.update(mount.source for mount in spec.mounts)
                 await create_volumes(calls, spec)
                 async with self._networks.prepared(task, spec) as endpoints:
                     connect_all = dialect.creates_with_all_networks

@@ -12,10 +12,44 @@ from swarmd.worker.executor.container import Json, volume_requests
 async def create_volumes(calls: JsonClient, spec: api.ContainerSpec) -> None:
     """Create the volumes of `spec`. The engine returns an existing volume unchanged.
 
-    Raises `TaskFailed` if an existing volume is not the one that a stack means, and `HTTPError`.
+    Raises `TaskFailed` if an existing volume is not the one that the spec means, and `HTTPError`.
     """
     for request in volume_requests(spec):
-        _check_stack_volume(request, await calls.post("/volumes/create", request) or {})
+        found = await calls.post("/volumes/create", request) or {}
+        _check_stack_volume(request, found)
+        _check_options(request, found)
+
+
+def _check_options(wanted: Json, found: Json) -> None:
+    """Refuse a volume that has another driver or other options than those that the spec states.
+
+    The error names no values, because options can contain passwords.
+    """
+    drivers = [(volume.get("Driver") or "").removesuffix(":latest") for volume in (wanted, found)]
+    own, other = _comparable(wanted["DriverOpts"]), _comparable(found.get("Options") or {})
+    if all(drivers) and drivers[0] != drivers[1]:
+        difference = f"the driver {drivers[1]}, not {drivers[0]}"
+    elif own and (other or drivers[1] == "local"):  # Plugins need not return their options.
+        # Podman adds options of its own, so only these three count if the spec lacks them.
+        keys = sorted(
+            key for key in {*own, "type", "device", "o"} if own.get(key) != other.get(key)
+        )
+        difference = f"other options ({', '.join(keys)})" if keys else ""
+    else:
+        return
+    if difference:
+        raise TaskFailed(
+            f"volume {wanted['Name']} on this node was created with {difference}, and the engine "
+            "cannot change a volume: give the service the volume's settings, use another name, or "
+            "remove the volume here"
+        )
+
+
+def _comparable(options: dict[str, str]) -> dict[str, str]:
+    """Leave out the two words of the option `o` that Podman does not store there."""
+    words = options.get("o", "").split(",")
+    kept = ",".join(word for word in words if word.partition("=")[0] not in ("noquota", "timeout"))
+    return {key: value for key, value in (options | {"o": kept}).items() if value}
 
 
 def _check_stack_volume(wanted: Json, found: Json) -> None:

@@ -140,6 +140,7 @@ class FakeEngine:
             return web.Response(text=json.dumps(line) + "\n")
         if path == "/volumes/create":
             made = {"Driver": "local", **json.loads(body)}
+            made["Options"] = made.get("DriverOpts") or None
             self.volumes[made["Name"]] = made
             return web.json_response(made, status=201)
         if parts[0] == "volumes" and request.method == "DELETE":

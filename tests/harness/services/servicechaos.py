@@ -45,7 +45,8 @@ class Size:
 
     `bad`: share of tasks that fail or end by themselves. `strict`: whether the store looks
     for objects that were edited in place, which takes long in large swarms. `moves`: whether
-    operators also drain nodes step by step, and rebalance services.
+    operators also drain nodes step by step, and rebalance services. `volumes`: whether services
+    have local volumes, some of them shared.
     """
 
     nodes: int = 6
@@ -61,6 +62,7 @@ class Size:
     converge_seconds: float = 90.0
     strict: bool = True
     moves: bool = False
+    volumes: bool = False
 
     @property
     def sure(self) -> int:
@@ -70,6 +72,9 @@ class Size:
 
 DEFAULT = Size()
 MOVES = Size(nodes=5, services=3, replicas=8, steps=24, bad=0.2, converge_seconds=240, moves=True)
+VOLUMES = Size(
+    nodes=4, services=5, replicas=3, steps=30, converge_seconds=240, moves=True, volumes=True
+)
 # Sizes with about 2,000 and about 20,000 tasks.
 MIDDLE = Size(
     nodes=100,
@@ -116,7 +121,7 @@ async def _run(seed: int, size: Size) -> int:
     async with simswarm.running(
         behaviour, seed, strict=size.strict, ingress=ingress, committer=simswarm.MergingCommitter
     ) as swarm:
-        watch = Invariants(swarm)
+        watch = Invariants(swarm, volumes=size.volumes)
         await swarm.set_history_limit(rng.choice((2, 5)))
         world = _World(swarm, behaviour, rng, size)
         await world.begin()
@@ -201,8 +206,27 @@ class _World:
             self._make_job(spec)
         else:
             self._make_service(spec)
+        if self._size.volumes:
+            self._add_volume(spec)
         with suppress(SwarmError):  # the name is taken
             await self._control.create_service(api.CreateServiceRequest(spec=spec), None)
+
+    def _add_volume(self, spec: api.ServiceSpec) -> None:
+        """Give a service a volume of its own, one for each slot, or one that others have, too."""
+        if spec.WhichOneof("mode") in ("global", "global_job"):
+            return
+        name = spec.annotations.name
+        per_slot = (f"{name}-{{{{.Task.Slot}}}}",) if spec.HasField("replicated") else ()
+        source = self._rng.choice((name, "shared", "shared", *per_slot))
+        spec.task.container.mounts.add(type="VOLUME", source=source, target="/data")
+        # With these, a service would get its own copy, or two slots could wait for the same node.
+        spec.task.ClearField("placement")
+        if source in per_slot:
+            spec.ClearField("endpoint")
+        if spec.HasField("replicated"):
+            self._choose_replicas(spec)
+        else:
+            spec.replicated_job.max_concurrent = 1
 
     def _make_job(self, spec: api.ServiceSpec) -> None:
         spec.task.restart.condition = api.RestartPolicy.RestartCondition.ON_FAILURE
@@ -244,6 +268,9 @@ class _World:
         has_port = any(port.publish_mode == _HOST for port in spec.endpoint.ports)
         per_node = 1 if has_port else spec.task.placement.max_replicas or self._size.replicas
         most = min(self._size.replicas, per_node * self._size.sure)
+        if any("{{" not in mount.source for mount in spec.task.container.mounts):
+            spec.replicated.replicas = self._rng.choice((0, 1, 1, 1))
+            return
         spec.replicated.replicas = self._rng.randint(0, most)
 
     async def disturb(self) -> None:
@@ -392,6 +419,8 @@ class _World:
         self._behaviour.calm = True
         self._calm_since = self._swarm.clock.monotonic()
         ids = [f"n{number}" for number in range(self._size.sure)]
+        if self._size.volumes:  # Tasks wait for the nodes that have their data.
+            ids = list(self._swarm.workers)
         await self._set_availability(ids, _Availability.ACTIVE)
         workers = [self._swarm.workers[id] for id in ids]
         await self._swarm.connect(*(worker for worker in workers if not worker.connected))

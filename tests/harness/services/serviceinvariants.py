@@ -39,7 +39,9 @@ class Invariants:
     take it for an error of its own and continue.
     """
 
-    def __init__(self, swarm: SimSwarm) -> None:
+    def __init__(self, swarm: SimSwarm, *, volumes: bool = False) -> None:
+        """`volumes` says that all mounts in the swarm are volumes that must be bound."""
+        self._volumes_are_bound = volumes
         self._swarm = swarm
         self._store = swarm.store
         self._held: Counter[Claim] = Counter()
@@ -49,6 +51,8 @@ class Invariants:
         self._broken: Broken | None = None
         self._in_turn: set[str] = set()  # ids of marked tasks that had to wait for their turn
         self._rebalanced: dict[str, set[int]] = {}  # by service, the slots of its last rebalance
+        self.data: dict[str, str] = {}
+        """By the name of a volume, the node on which a task has first started with it."""
         swarm.store.subscribe(self._watch)
 
     def check(self) -> None:
@@ -77,6 +81,7 @@ class Invariants:
                 _check_order(before, new)
                 if before.status.state < _State.RUNNING == new.status.state:
                     self._started[new.id] = self._swarm.clock.now()
+                    self._check_volumes(new)
                 if not before.id:
                     self._check_new(view, new, changed)
                 elif is_wanted(before) and not is_wanted(new):
@@ -93,6 +98,13 @@ class Invariants:
             self._check_node(view, task)
             if task.node_id not in changed and not _takes_tasks(view.get(api.Node, task.node_id)):
                 raise Broken(f"task {task.id} was given to {task.node_id}, which takes none")
+
+    def _check_volumes(self, task: api.Task) -> None:
+        """No task starts with a volume on another node. This does not read the stored bindings."""
+        for mount in task.spec.container.mounts if self._volumes_are_bound else ():
+            name = mount.source.replace("{{.Task.Slot}}", str(task.slot))
+            if (node := self.data.setdefault(name, task.node_id)) != task.node_id:
+                raise Broken(f"task {task.id} started on {task.node_id}, but {name} is on {node}")
 
     def _recount(self, event: Event) -> Iterable[Claim]:
         """Update which addresses, ports and CPUs are in use, after a change of an object.

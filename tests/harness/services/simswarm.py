@@ -19,6 +19,7 @@ from swarmd.base.entropy import Entropy, SeededEntropy
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.allocator import Allocator
 from swarmd.cluster.controllers.autorebalance import AutoRebalancer
+from swarmd.cluster.controllers.binder import VolumeBinder
 from swarmd.cluster.controllers.cron import CronController
 from swarmd.cluster.controllers.mover import Mover
 from swarmd.cluster.controllers.orphans import Orphans
@@ -318,6 +319,7 @@ class SimSwarm:
             Allocator(),
             CronController(),
             Orchestrator(),
+            VolumeBinder(),
             Scheduler(),
             ConstraintEnforcer(),
             TaskReaper(),

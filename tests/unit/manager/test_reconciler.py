@@ -878,7 +878,9 @@ def test_loops_that_do_not_see_tasks_have_nothing_to_do_for_them(planner: Planne
     cluster.spec.annotations.name = "default"
     cluster.root_ca.root_rotation.SetInParent()
     task = api.Task(id="t", service_id="s", node_id="n", desired_state=api.TaskState.REMOVE)
-    # Some loops follow only the tasks of a job with a history, or of a service on a draining node.
+    # Some loops follow only tasks with volumes, the tasks of a job with a history, or those of a
+    # service on a draining node.
+    task.spec.container.mounts.add(type="VOLUME", source="data", target="/data")
     extension = api.Extension(id="e", annotations=api.Annotations(name=schedules.HISTORIES.name))
     history = api.Resource(id="h", kind=schedules.HISTORIES.name)
     history.annotations.name = schedules.HISTORIES.resource_name("s")

@@ -1,0 +1,157 @@
+"""Local volumes as operators see them: the list, waiting tasks, warnings, and a release."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from swarmd import api
+from swarmd.base.errors import FailedPrecondition
+from swarmd.base.labels import VOLUME_BINDING_LABEL
+from swarmd.cluster.model import volumes
+from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, is_wanted
+from swarmd.cluster.model.volumes import BINDINGS, Binding, Copy
+from swarmd.cluster.orchestrator.tasks import is_start_first
+from swarmd.cluster.scheduler.bindings import (
+    Bindings,
+    Requirement,
+    bound_volumes,
+    concurrency,
+    holds_node,
+    is_per_slot,
+    local_sources,
+)
+from swarmd.cluster.store import View
+from swarmd.cluster.store.kinds import number
+
+
+class CopyStatus(Struct, frozen=True):
+    """A volume on one node.
+
+    `services` are the existing services that are bound to it, and `tasks` those that have it now.
+    """
+
+    node_id: str
+    hostname: str
+    node_state: str
+    is_bound: bool
+    services: list[str]
+    tasks: list[api.Task]
+
+
+def inventory(view: View) -> dict[str, list[CopyStatus]]:
+    """Return the copies of all local volumes that are bound or reported, by the volume's name."""
+    bindings = Bindings(view)
+    reported: defaultdict[str, list[str]] = defaultdict(list)
+    users: defaultdict[tuple[str, str], list[api.Task]] = defaultdict(list)
+    for node in view.all(api.Node):
+        for name in volumes.reported_volumes(node, volumes.LOCAL_VOLUMES_LABEL):
+            reported[name].append(node.id)
+        for task in filter(holds_node, view.by(api.Task, "node", node.id)):
+            for name in {*bindings.volumes_of(task), *local_sources(task.spec)}:
+                users[name, node.id].append(task)
+    found = {}
+    for name in sorted({*reported, *(binding.volume for _, binding in BINDINGS.all(view))}):
+        bound = {copy.node_id: copy.services for copy in bindings.get(name).copies}
+        found[name] = [
+            CopyStatus(
+                id,
+                bindings.hostname(name, id),
+                bindings.node_state(id),
+                bindings.is_enabled and id in bound,
+                [user for user in bound.get(id, ()) if _is_bound_to(view, user, name)],
+                users[name, id],
+            )
+            for id in dict.fromkeys((*bound, *reported[name]))
+        ]
+    return {name: copies for name, copies in found.items() if copies}
+
+
+def _is_bound_to(view: View, service_name: str, volume: str) -> bool:
+    service, bindings = view.named(api.Service, service_name), Bindings(view)
+    if service is None or not bindings.is_enabled:
+        return False
+    tasks = view.by(api.Task, "service", service.id)
+    return volume in bound_volumes(service, service.spec.task, 0) or any(
+        is_wanted(task) and volume in bindings.volumes_of(task) for task in tasks
+    )
+
+
+def waiting_tasks(view: View) -> list[tuple[api.Task, Requirement]]:
+    """Return the tasks for which the scheduler has found no node because of a volume."""
+    bindings, found = Bindings(view), []
+    for task in view.by(api.Task, "waiting", number(api.TaskState.PENDING)):
+        is_stuck = is_wanted(task) and task.status.message != WAITS_FOR_PREDECESSOR
+        requirement = bindings.requirement(task) if is_stuck and task.status.err else None
+        if requirement is not None and task.status.err.startswith(requirement.reason):
+            found.append((task, requirement))
+    return found
+
+
+def deploy_warnings(view: View, service: api.Service) -> Iterator[str]:
+    """Yield what the user should know about the local volumes of a service that is deployed."""
+    bindings, spec = Bindings(view), service.spec
+    name = spec.annotations.name
+    if not bindings.is_enabled or volumes.is_binding_off(spec.annotations.labels):
+        return
+    for source in local_sources(spec.task):
+        if concurrency(spec) > 1 and not is_per_slot(source):
+            yield (
+                f"{name} has several replicas, so each node has its own copy of the volume "
+                f"{source}, and a task that moves leaves its data behind. Put {{{{.Task.Slot}}}} "
+                f"into the volume's name, or set the label {VOLUME_BINDING_LABEL}=off if the data "
+                "may be lost"
+            )
+    names = bound_volumes(service, spec.task, 1)
+    if names and is_start_first(service):
+        yield (
+            f"{name} is updated start-first, so two tasks have the volume {names[0]} at once. That "
+            "can damage a database: use the update order stop-first"
+        )
+    requirement = bindings.requirement_of(service, names, 1) if names else None
+    if requirement and not any(bindings.allows(service, id) for id in requirement.nodes):
+        excluded = ", which its constraints exclude" if requirement.nodes else ""
+        yield f"{name} will wait: {requirement.reason}{excluded}. {requirement.advice}"
+    for volume in names:
+        copies = bindings.get(volume).copies
+        if copies and not bindings.locate(volume, service, 1):
+            yield (
+                f"{name} gets an empty copy of the volume {volume}, because its constraints "
+                f"exclude the node {copies[0].hostname}, where other services use that volume"
+            )
+
+
+def release(view: View, volume: str, target: api.Node | None) -> tuple[Binding, list[Copy]]:
+    """Return the binding of a volume after a release, and the copies that it gives up.
+
+    Those are the copies on nodes that take no tasks, or else all that no task uses. Their services
+    are bound to `target`, if there is one. Raises `FailedPrecondition` if nothing can be released.
+    """
+    bindings = Bindings(view)
+    binding, target_id = bindings.get(volume), target.id if target else ""
+    others = [copy for copy in binding.copies if copy.node_id != target_id]
+    idle = [copy for copy in others if not _is_in_use(view, volume, copy)]
+    released = [copy for copy in idle if bindings.node_state(copy.node_id) != "ready"] or idle
+    if others and not released:
+        raise FailedPrecondition(
+            f"volume {volume} is in use on node {others[0].hostname}. Scale "
+            f"{', '.join(others[0].services)} to 0 first"
+        )
+    if not released and target is None:
+        raise FailedPrecondition(f"volume {volume} is not bound. To choose its node, use --node")
+    copies = {copy.node_id: copy for copy in binding.copies if copy not in released}
+    if target is not None:
+        kept = copies.get(target.id, Copy(target.id, bindings.hostname(volume, target.id)))
+        moved = (service for copy in released for service in copy.services)
+        copies[target.id] = replace(kept, services=(*kept.services, *moved), tentative=False)
+    abandoned = {*binding.abandoned, *(copy.node_id for copy in released)} - {target_id}
+    changed = replace(binding, copies=tuple(copies.values()), abandoned=tuple(sorted(abandoned)))
+    return changed, released
+
+
+def _is_in_use(view: View, volume: str, copy: Copy) -> bool:
+    bindings, tasks = Bindings(view), view.by(api.Task, "node", copy.node_id)
+    return any(holds_node(task) and volume in bindings.volumes_of(task) for task in tasks)

@@ -1,0 +1,376 @@
+"""The rules that keep a task with its local volumes, through the scheduler and the binder."""
+
+from __future__ import annotations
+
+import itertools
+from typing import Any
+
+import pytest
+
+from swarmd import api
+from swarmd.base.errors import Conflict, FailedPrecondition
+from swarmd.cluster.controllers import volumes
+from swarmd.cluster.controllers.binder import VolumeBinder
+from swarmd.cluster.model.states import REJECTED_BY_ENFORCER
+from swarmd.cluster.model.volumes import BINDINGS, LOCAL_VOLUMES_LABEL, SHARED_VOLUMES_LABEL
+from swarmd.cluster.planning import Plan, make_possible
+from swarmd.cluster.scheduler import Scheduler
+from swarmd.cluster.scheduler.bindingchanges import store_binding
+from swarmd.cluster.scheduler.bindings import bound_volumes
+from swarmd.cluster.scheduler.planner import KEY
+from swarmd.cluster.scheduler.why import verdicts
+from swarmd.cluster.store import Batch, Object, edit
+from swarmd.daemon.objectmetrics import volume_metrics
+from tests.harness.services.layouts import a_node, a_service, tasks_on
+from tests.harness.services.planners import StoreCommitter, a_context, carry_out, store_of
+
+State = api.TaskState
+OFF = {"swarmd.volume-binding": "off"}
+
+
+def service(name: str, *sources: str, on: str = "", replicas: int = 1) -> api.Service:
+    made = a_service(name, replicas)
+    for source in sources:
+        made.spec.task.container.mounts.add(type="VOLUME", source=source, target=f"/{source}")
+    if on:
+        made.spec.task.placement.constraints.append(f"node.hostname=={on}")
+    return made
+
+
+def driver(name: str, **options: str) -> dict[str, Any]:
+    return {"volume_options": {"driver_config": {"name": name, "options": options}}}
+
+
+@pytest.mark.parametrize(
+    ("mount", "spec", "bound"),
+    [
+        ({}, {}, ["data"]),
+        ({"readonly": True}, {}, ["data"]),
+        (driver("local", type="none", o="bind", device="/srv"), {}, ["data"]),
+        (driver("local", type="nfs"), {}, []),
+        (driver("", type="other", o="rw,addr=10.0.0.1"), {}, []),
+        (driver("local", type="tmpfs"), {}, []),
+        (driver("sshfs"), {}, []),
+        ({"source": ""}, {}, []),
+        ({"type": "BIND"}, {}, []),
+        ({"volume_options": {"labels": OFF}}, {}, []),
+        ({}, {"annotations": {"labels": OFF}}, []),
+        ({}, {"global": {}}, []),
+        ({}, {"global_job": {}}, []),
+        ({}, {"replicated": {"replicas": 2}}, []),
+        ({}, {"replicated_job": {"max_concurrent": 1, "total_completions": 5}}, ["data"]),
+        ({}, {"replicated_job": {"max_concurrent": 2, "total_completions": 5}}, []),
+        ({"source": "d{{.Task.Slot}}"}, {"replicated": {"replicas": 3}}, ["d2"]),
+        ({"source": "{{.Service.Name}}-{{ .Task.Slot }}"}, {}, ["db-2"]),
+        ({"source": "{{.Service.Name}}"}, {"replicated": {"replicas": 3}}, []),
+        ({"source": "d{{.Task.ID}}"}, {}, []),
+        ({"source": "d{{.Node.Hostname}}"}, {}, []),
+        ({"source": "d{{.Nothing}}"}, {}, []),
+    ],
+)
+def test_which_volumes_are_bound(
+    mount: dict[str, Any], spec: dict[str, Any], bound: list[str]
+) -> None:
+    db = service("db")
+    db.spec.MergeFrom(api.ServiceSpec(**spec))
+    fields: dict[str, Any] = {"type": "VOLUME", "source": "data"} | mount
+    db.spec.task.container.mounts.add(**fields)
+    assert bound_volumes(db, db.spec.task, 2) == bound
+
+
+class Swarm:
+    """The nodes a, b and c. A task without a binding goes to the least busy one, a before b."""
+
+    def __init__(self, **reports: str) -> None:
+        self.store = store_of(api.Cluster(id="c", spec={"annotations": {"name": "default"}}))
+        self.committer, self.scheduler = StoreCommitter(self.store), Scheduler()
+        self._numbers, self._is_due = itertools.count(1), False
+        for id in "abc":
+            self.write(a_node(id))
+            self.report(id, reports.get(id, ""))
+        self.store.subscribe(self._on_batch)
+
+    def _on_batch(self, batch: Batch) -> None:
+        for event in batch.events:
+            self._is_due |= KEY in self.scheduler.keys_for(event, self.store.view())
+
+    def write(self, obj: Object) -> None:
+        self.committer.now(lambda tx: (tx.update if obj.HasField("meta") else tx.create)(obj))
+
+    def commit(self, plan: Plan) -> None:
+        assert not self.committer.now(lambda tx: make_possible(plan.changes, tx))
+
+    def settle(self) -> None:
+        """Let the scheduler plan when an event or a plan asks for it, and then the binder."""
+        for _ in range(10):
+            if self._is_due:
+                plan = self.scheduler.plan(self.store.view(), KEY, a_context(seed=self.number()))
+                self._is_due = plan.wake_at is not None
+                self.commit(plan)
+            for key in VolumeBinder().all_keys(self.store.view()):
+                context = a_context(seed=self.number())
+                self.commit(VolumeBinder().plan(self.store.view(), key, context))
+
+    def number(self) -> int:
+        return next(self._numbers)
+
+    def node(self, id: str) -> api.Node:
+        return edit(next(node for node in self.store.view().all(api.Node) if node.id == id))
+
+    def report(self, id: str, names: str, label: str = LOCAL_VOLUMES_LABEL) -> None:
+        node = self.node(id)
+        node.description.engine.labels[label] = names
+        self.write(node)
+
+    def lose(self, id: str) -> None:
+        node = self.node(id)
+        node.status.state = api.NodeStatus.State.DOWN
+        self.write(node)
+
+    def tasks(self, name: str) -> list[api.Task]:
+        return self.store.view().by(api.Task, "service", name)
+
+    def add(self, *services: api.Service, running_on: str = "") -> None:
+        """Create services with waiting tasks, or with tasks that another leader has placed."""
+        for made in services:
+            self.write(made)
+            for task in tasks_on(made, running_on or [""] * made.spec.replicated.replicas):
+                task.status.state = State.RUNNING if running_on else State.PENDING
+                self.write(task)
+
+    def deploy(self, *services: api.Service) -> str:
+        """Return the node of each new task, or "-" for one that waits. The tasks then run."""
+        self.add(*services)
+        return self.places(*(made.id for made in services))
+
+    def places(self, *names: str) -> str:
+        self.settle()
+        tasks = [task for name in names for task in self.tasks(name)]
+        for task in map(edit, tasks):
+            if task.status.state == State.ASSIGNED:
+                task.status.state = State.RUNNING
+                self.write(task)
+        self.settle()
+        return "".join(task.node_id or "-" for task in tasks)
+
+    def delete(self, kind: type[Object], id: str) -> None:
+        self.committer.now(lambda tx: tx.delete(kind, id))
+
+    def remove(self, *names: str) -> None:
+        for name in names:
+            for task in self.tasks(name):
+                self.delete(api.Task, task.id)
+            self.delete(api.Service, name)
+
+    def release(self, volume: str, node: str = "") -> None:
+        view = self.store.view()
+        binding, _ = volumes.release(view, volume, self.node(node) if node else None)
+        self.commit(Plan(tuple(store_binding(view, binding, lambda: f"r{self.number()}"))))
+
+    def error(self, name: str) -> str:
+        return self.tasks(name)[0].status.err
+
+
+def with_db_on_c() -> Swarm:
+    """The volume `data` is bound to c, and its service has been removed."""
+    swarm = Swarm()
+    assert swarm.deploy(service("db", "data", on="c")) == "c"
+    swarm.remove("db")
+    return swarm
+
+
+@pytest.mark.parametrize(
+    ("services", "places"),
+    [
+        ([service("db", "data")], "c"),
+        ([service("renamed", "data")], "c"),
+        ([service("db", "new", "data")], "c"),
+        ([service("db", "DATA")], "a"),
+        ([service("db", "data", on="b")], "-"),
+        ([service("renamed", "data", on="b")], "-"),
+        ([service("db", "data"), service("logs", "data", on="b")], "cb"),
+        ([service("db", "data", replicas=2)], "ab"),
+        ([service("app", "new"), service("backup", "new", "data")], "cc"),
+    ],
+)
+def test_binding_outlives_its_service(services: list[api.Service], places: str) -> None:
+    assert with_db_on_c().deploy(*services) == places
+
+
+@pytest.mark.parametrize(
+    ("reports", "services", "places"),
+    [
+        ({}, [service("x", "v"), service("y", "v"), service("z", "v")], "aaa"),
+        ({}, [service("x", "v"), service("y", "v", on="c")], "cc"),
+        ({}, [service("x", "v", on="b"), service("y", "v", on="c")], "bc"),
+        ({}, [service("x", "v"), service("y", "w"), service("z", "v", "w")], "aaa"),
+        ({}, [service("x", "v"), service("y", "w")], "ab"),
+        ({}, [service("x", "v{{.Task.Slot}}", replicas=3)], "abc"),
+        ({"a": "v3", "c": "v1,v2"}, [service("x", "v{{.Task.Slot}}", replicas=3)], "cca"),
+        ({"c": "u,v"}, [service("x", "v")], "c"),
+        ({"c": "v"}, [service("x", "v", on="a")], "-"),
+        ({"b": "v", "c": "v"}, [service("x", "v")], "-"),
+        ({"b": "v", "c": "v"}, [service("x", "v", on="b"), service("y", "v", on="c")], "bc"),
+        ({"b": "v", "c": "w"}, [service("x", "v", "w")], "-"),
+    ],
+)
+def test_first_placement(reports: dict[str, str], services: list[api.Service], places: str) -> None:
+    assert Swarm(**reports).deploy(*services) == places
+
+
+def test_group_label_brings_volumes_together_before_their_common_user_exists() -> None:
+    swarm, app = with_db_on_c(), service("app", "files")
+    swarm.deploy(service("db", "data"))
+    app.spec.annotations.labels["swarmd.volume-group"] = "data"
+    assert swarm.deploy(app) == "c"
+
+
+def test_running_tasks_give_the_bindings_and_each_service_keeps_its_copy() -> None:
+    swarm = Swarm(a="v", b="v", c="v")
+    swarm.add(service("x", "v"), running_on="c")
+    swarm.add(service("y", "v"), running_on="b")
+    swarm.settle()
+    swarm.remove("x", "y")
+    assert swarm.deploy(service("x", "v"), service("y", "v")) == "cb"
+
+
+def test_task_that_is_placed_before_the_binder_has_run_joins_the_running_one() -> None:
+    swarm = Swarm()
+    swarm.write(api.Extension(id="e", annotations={"name": BINDINGS.name}))
+    swarm.add(service("x", "v"), running_on="c")
+    assert swarm.deploy(service("y", "v")) == "c"
+
+
+def test_binding_follows_a_task_that_a_docker_leader_has_moved() -> None:
+    swarm = with_db_on_c()
+    swarm.add(service("db", "data"), running_on="b")
+    swarm.settle()
+    swarm.remove("db")
+    assert swarm.deploy(service("db", "data")) == "b"
+
+
+def test_binding_is_committed_with_the_assignment_or_not_at_all() -> None:
+    swarm = with_db_on_c()
+    swarm.add(service("x", "v"))
+    plan = Scheduler().plan(swarm.store.view(), KEY, a_context(seed=999))
+    swarm.commit(plan)
+    assert {binding.volume for _, binding in BINDINGS.all(swarm.store.view())} == {"data", "v"}
+    swarm.add(service("db", "data"))
+    plan = Scheduler().plan(swarm.store.view(), KEY, a_context())
+    swarm.release("data", "b")
+    with pytest.raises(Conflict):
+        carry_out(swarm.store, plan)
+
+
+@pytest.mark.parametrize("label", [LOCAL_VOLUMES_LABEL, SHARED_VOLUMES_LABEL])
+def test_report_of_another_node_does_not_change_a_binding(label: str) -> None:
+    swarm = with_db_on_c()
+    swarm.report("a", "data,../x,\x1b[2J", label)
+    swarm.lose("c")
+    assert swarm.deploy(service("db", "data")) == "-"
+    assert list(volumes.inventory(swarm.store.view())) == ["data"]
+
+
+def test_external_volume_is_not_bound_if_its_node_reports_shared_storage() -> None:
+    swarm = Swarm()
+    swarm.report("c", "data", SHARED_VOLUMES_LABEL)
+    assert swarm.deploy(service("db", "data", on="c")) == "c"
+    swarm.remove("db")
+    assert swarm.deploy(service("db", "data")) == "a"
+
+
+@pytest.mark.parametrize(("message", "place"), [("preparing", "b"), (REJECTED_BY_ENFORCER, "-")])
+def test_new_volume_is_not_bound_to_a_node_that_could_not_prepare_its_task(
+    message: str, place: str
+) -> None:
+    swarm, db = Swarm(), service("db", "data")
+    swarm.add(db)
+    swarm.settle()
+    rejected, [second] = edit(swarm.tasks("db")[0]), tasks_on(db, [""])
+    rejected.status.state, rejected.status.message = State.REJECTED, message
+    second.id, second.status.state = "db-next", State.PENDING
+    swarm.write(rejected)
+    swarm.lose("a")
+    swarm.write(second)
+    assert swarm.places("db") == f"a{place}"
+
+
+def test_waiting_task_names_volume_node_and_ways_out_until_it_is_released() -> None:
+    swarm = with_db_on_c()
+    swarm.lose("c")
+    assert swarm.deploy(service("db", "data")) == "-"
+    assert swarm.error("db") == (
+        "volume data is on node c, which is down. The task starts when that node can run it. "
+        "To go on without the data there, run `swarmctl volume release data`"
+    )
+    reasons = [verdict.reason for verdict in verdicts(swarm.store.view(), swarm.tasks("db")[0])]
+    assert reasons[0].startswith("volume data is on node c") and "node is down" in reasons[2]
+    [sample] = next(volume_metrics(swarm.store.view())).samples
+    assert (sample.labels, sample.value) == ({"volume": "data", "node": "c", "service": "db"}, 1)
+    swarm.report("c", "data")
+    swarm.release("data")
+    assert swarm.places("db") == "a"
+    with pytest.raises(FailedPrecondition, match="in use on node a"):
+        swarm.release("data")
+
+
+def test_host_that_joins_anew_gets_its_volume_only_from_the_operator() -> None:
+    swarm, again = with_db_on_c(), a_node("d")
+    swarm.delete(api.Node, "c")
+    again.description.hostname = "c"
+    swarm.write(again)
+    swarm.report("d", "data")
+    assert swarm.deploy(service("db", "data")) == "-"
+    assert "on node c, which is removed. If the host has joined again" in swarm.error("db")
+    swarm.release("data", "d")
+    assert swarm.places("db") == "d"
+
+
+def test_operator_chooses_among_several_copies() -> None:
+    swarm = Swarm(b="v", c="v")
+    assert swarm.deploy(service("x", "v")) == "-"
+    assert swarm.error("x").startswith("volume v exists on the nodes b, c. Choose")
+    swarm.release("v", "c")
+    assert swarm.places("x") == "c"
+
+
+def test_release_of_a_lost_node_keeps_the_copies_on_other_nodes() -> None:
+    swarm = Swarm()
+    assert swarm.deploy(service("x", "v", on="b"), service("y", "v", on="c")) == "bc"
+    swarm.remove("x", "y")
+    swarm.lose("c")
+    swarm.release("v")
+    assert [copy.node_id for copy in volumes.inventory(swarm.store.view())["v"]] == ["b"]
+
+
+def test_setting_of_the_swarm_frees_a_waiting_task() -> None:
+    swarm = with_db_on_c()
+    swarm.lose("c")
+    assert swarm.deploy(service("db", "data")) == "-"
+    cluster = edit(swarm.store.view().all(api.Cluster)[0])
+    cluster.spec.annotations.labels.update(OFF)
+    swarm.write(cluster)
+    assert swarm.places("db") == "a"
+
+
+def start_first(made: api.Service) -> api.Service:
+    made.spec.update.order = api.UpdateConfig.UpdateOrder.START_FIRST
+    return made
+
+
+@pytest.mark.parametrize(
+    ("deployed", "warning"),
+    [
+        (service("db", "data"), ""),
+        (service("x", "v{{.Task.Slot}}", replicas=3), ""),
+        (service("x", "v", replicas=3), "each node has its own copy of the volume v"),
+        (start_first(service("x", "v")), "two tasks have the volume v at once"),
+        (service("db", "data", on="a"), "db will wait: volume data is on node c, which its const"),
+        (service("x", "data", on="a"), "x gets an empty copy of the volume data"),
+    ],
+)
+def test_deploy_warnings(deployed: api.Service, warning: str) -> None:
+    swarm = with_db_on_c()
+    swarm.deploy(service("db", "data"))
+    warnings = list(volumes.deploy_warnings(swarm.store.view(), deployed))
+    assert [warning in text for text in warnings] == ([True] if warning else [])
