@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import threading
 from collections.abc import Iterator, Sequence
@@ -12,6 +13,9 @@ import dns.rdatatype
 import dns.rrset
 import pytest
 
+from swarmd.http.errors import HTTPError
+from swarmd.worker.executor import helper
+from swarmd.worker.executor.client import EngineConnector
 from tests.harness.lab.engines import Engine, require_engine, wait_until
 from tests.harness.lab.lan import Host
 from tests.harness.lab.overlay import PROGRAMS, WEB, Lab
@@ -157,6 +161,29 @@ def test_network_connect_gives_names_and_takes_nothing(lab: Lab, first: str, run
         wait_until("the engine responds again", lambda: lookup(lab, name, "web") == OUTSIDE)
     finally:
         docker("rm", "-f", name)
+
+
+def test_network_connect_reads_only_the_start_of_a_huge_resolv_conf(lab: Lab) -> None:
+    docker = lab.manager.docker
+    docker("run", "-d", "--name=huge", "--network=own", *SERVER)
+    # 100 MB, which a shell reads byte by byte. No more, because the engine reads it into memory.
+    docker("exec", "huge", "busybox", "dd", "if=/dev/null", "of=/etc/resolv.conf", "seek=200000")
+    docker("network", "connect", "a", "huge")
+    wait_reaches(lab, "huge", "web", "web-task")
+    docker("rm", "-f", "huge")
+
+
+def test_the_helper_has_limited_memory_and_time(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    def run(script: str) -> None:
+        engine = EngineConnector(lambda: str(lab.engines["m"].socket))
+        asyncio.run(helper.HelperContainer(engine).run(script, "host"))
+
+    with pytest.raises(HTTPError, match="memory exhausted"):
+        run("dd if=/dev/zero of=/dev/null bs=300M count=1")
+    monkeypatch.setattr(helper, "TIMEOUT_SECONDS", 0.5)
+    with pytest.raises(HTTPError, match="did not end within"):
+        run("sleep 60")
+    assert helper.NAME not in lab.manager.docker("ps", "--all").stdout
 
 
 def test_a_container_with_a_bridge_from_its_creation_has_all_names(lab: Lab) -> None:

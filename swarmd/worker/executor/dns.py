@@ -23,8 +23,9 @@ log = logging.getLogger(__name__)
 RETRY_SECONDS = 300.0
 _PRINT_RESOLV_CONF = 'while read -r line || [ "$line" ]; do echo "$line"; done </etc/resolv.conf'
 
-# The container can write its resolv.conf, so only digits and dots are taken from there. Docker's
-# resolver at 127.0.0.11 really listens on random ports. Podman's servers are outside the container.
+# The container can write its resolv.conf, so only its start is read, and only digits and dots are
+# taken from there. Docker's resolver at 127.0.0.11 really listens on random ports. Podman's servers
+# are outside the container.
 _REDIRECT = """
 port_of() {{
   while read -r _ local remote _; do
@@ -47,7 +48,9 @@ while read -r word server _; do
       add rule ip swarmd back ip saddr {node} $protocol dport $1 dnat to $server:$port"
   done
   shift
-done </etc/resolv.conf
+done <<END
+$(head -c 16384 /etc/resolv.conf)
+END
 read -r forwarding </proc/sys/net/ipv4/ip_forward || true  # dash finds no end of line there
 if [ "$forwards" ] && [ $forwarding = 0 ]; then
   rules="$rules

@@ -17,6 +17,9 @@ from swarmd.worker.executor.container import Json
 
 NAME = "swarmd-helper"
 IMAGE = f"localhost/{NAME}:latest"
+TIMEOUT_SECONDS = 20.0
+# Of each process. Unlike the engine's option `Memory`, this limit needs no cgroup controller.
+MEMORY_MAX_KIB = 256 << 10
 _EMPTY_TAR = bytes(10240)
 _PROGRAM_DIRECTORIES = tuple(filter(os.path.isdir, ("/usr", "/bin", "/sbin", "/lib", "/lib64")))
 
@@ -33,11 +36,11 @@ class HelperContainer:
         """Run `script` in the network "host" or "container:ID", and return its output.
 
         In a container's network it may change rules, routes and sysctls. Raises `HTTPError` if the
-        engine refuses, or if the script fails.
+        engine refuses, or if the script fails or takes longer than `TIMEOUT_SECONDS`.
         """
         request: Json = {
             "Image": IMAGE,
-            "Cmd": ["/bin/sh", "-ec", script],
+            "Cmd": ["/bin/sh", "-ec", f"ulimit -v {MEMORY_MAX_KIB}\n{script}"],
             "Env": ["PATH=/usr/sbin:/usr/bin:/sbin:/bin"],
             "Tty": True,  # so that the log is plain text
             "HostConfig": {
@@ -61,8 +64,12 @@ class HelperContainer:
                 await self._text("POST", target, _EMPTY_TAR)
                 await calls.post("/containers/create", request, name=NAME)
                 await calls.post(f"{path}/start")
-                status = (await calls.post(f"{path}/wait"))["StatusCode"]
+                async with asyncio.timeout(TIMEOUT_SECONDS):
+                    status = (await calls.post(f"{path}/wait"))["StatusCode"]
                 output = await self._text("GET", calls.target(f"{path}/logs", stdout=1, stderr=1))
+            except TimeoutError:
+                text = f"the container {NAME} did not end within {TIMEOUT_SECONDS:g} seconds"
+                raise HTTPError(HTTPStatus.INTERNAL_SERVER_ERROR, text) from None
             finally:
                 await self._remove()
         if status:
