@@ -20,7 +20,7 @@ from swarmctl.stack.convert import Stack
 from swarmctl.stack.diff import differences
 from swarmctl.stack.ports import clashes, published_ports
 from swarmctl.versions import stack_of
-from swarmd.base.labels import VERSION_OF_LABEL, dependencies_of
+from swarmd.base.labels import PROFILE_LABEL, RAW_SOCKETS, VERSION_OF_LABEL, dependencies_of
 
 
 @dataclass
@@ -269,6 +269,32 @@ def _lines(old: Json, new: Json) -> list[str]:
     return [str(each) for each in differences(old, new) if each.path != "Name"]
 
 
+def _restricted(spec: Json, own_networks: set[str]) -> Json:
+    """Return `spec` as a manager stores it for a deployer, so that a plan finds no difference.
+
+    This only predicts `swarmd.cluster.access.profile.restrict`. The result is never sent.
+    """
+    spec = copy.deepcopy(spec)
+    container = spec["TaskTemplate"]["ContainerSpec"]
+    container.setdefault("Labels", {})[PROFILE_LABEL] = "restricted"
+    if RAW_SOCKETS not in container.setdefault("CapabilityDrop", []):
+        container["CapabilityDrop"].append(RAW_SOCKETS)
+    for mount in container.get("Mounts", ()):
+        if mount.get("Type") == "bind":
+            options = mount.setdefault("BindOptions", {})
+            if options.get("Propagation") in ("slave", "rslave"):
+                del options["Propagation"]
+            if mount.get("ReadOnly"):
+                options.update(
+                    NonRecursive=True, ReadOnlyNonRecursive=False, ReadOnlyForceRecursive=False
+                )
+    for network in spec["TaskTemplate"].get("Networks", ()):
+        if network["Target"] not in {"host", *own_networks}:
+            network.pop("Aliases", None)
+            container.pop("Hostname", None)
+    return spec
+
+
 def _service_steps(
     stack: Stack, stored: Stored, key: str, spec: Json, old: Json | None
 ) -> Iterator[Step]:
@@ -289,7 +315,9 @@ def _service_steps(
     for network in before["TaskTemplate"].get("Networks") or ():
         network["Target"] = names.get(network["Target"], network["Target"])
     spec["TaskTemplate"]["ForceUpdate"] = task.get("ForceUpdate", 0)
-    changed = differences(before, spec)
+    is_restricted = PROFILE_LABEL in (task.get("ContainerSpec", {}).get("Labels") or {})
+    own = {name for name, network in stored.networks.items() if stack_of(network) == stack.name}
+    changed = differences(before, _restricted(spec, own) if is_restricted else spec)
     # Managers replace tasks for any difference, even in the order of a list.
     for part in ("TaskTemplate", "EndpointSpec"):
         if part in before and not any(each.path.startswith(part) for each in changed):

@@ -40,6 +40,9 @@ LIMITED_SOCKET_CONSTRAINT = f"engine.labels.{LIMITED_SOCKET_LABEL}==true"
 PORT_ADDRESSES_LABEL = "swarmd.port-addresses"
 """Of a container spec: see `bound_ports_of`. With the value `true`: of engines that obey it."""
 PORT_ADDRESSES_CONSTRAINT = f"engine.labels.{PORT_ADDRESSES_LABEL}==true"
+PROFILE_LABEL = "swarmd.profile"
+"""Of a container spec, with the value `restricted`: see `swarmd.cluster.access.profile`."""
+RAW_SOCKETS = "CAP_NET_RAW"  # the capability that this profile drops
 TOKENS_FOR_ADMINS = "only-admins-may-read-join-tokens"  # what others get in their place
 DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 

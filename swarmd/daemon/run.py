@@ -218,7 +218,6 @@ def build(
     app.auditor = Auditor(app.context, requests)
     app.authenticator.roles = config.tls_roles
     app.context.networks = NodeLocalNetworks(network)
-    app.context.listen_ports = listen_ports(config)
     listeners = sockets.listeners()
     paths, tcp = unix_paths(config), tcp_listeners(config)
     return node, APIServer(app, unix_paths=paths, listeners=listeners, tcp=tcp), engine
@@ -231,15 +230,6 @@ def network_obstacle(config: DaemonConfig, engine: DockerEngine) -> str:
     if config.gossip_listen == "none":
         return f"{TURNED_OFF}--gossip-listen none"
     return engine.overlay_obstacle and f"{SUBJECT} {engine.overlay_obstacle}"
-
-
-def listen_ports(config: DaemonConfig) -> frozenset[int]:
-    """Return the ports in the daemon's options, which no deployer's service may take over."""
-    addresses = [host for host in config.hosts if host.startswith("tcp://")]
-    addresses += [config.metrics_addr, config.gossip_listen]
-    addresses += [each.listen for each in (config.ui, config.discovery) if each is not None]
-    ends = (address.rpartition(":")[2] for address in addresses)
-    return frozenset(int(end) for end in ends if end.isdecimal())
 
 
 def unix_paths(config: DaemonConfig) -> list[str]:

@@ -18,7 +18,7 @@ from swarmd.base.errors import InvariantViolation, SwarmError
 from swarmd.engineapi import registry
 from swarmd.engineapi.audit import Auditor
 from swarmd.engineapi.authentication import Authenticator
-from swarmd.engineapi.authorization import authorize
+from swarmd.engineapi.authorization import WriteQueue, authorize
 from swarmd.engineapi.backend import Backend, HostFacts
 from swarmd.engineapi.call import BODY_BYTES_MAX, Replies, RestCall
 from swarmd.engineapi.context import NEWEST, OLDEST, Context, DescribeImage
@@ -124,6 +124,7 @@ class EngineAPI:
         self.auditor: Auditor | None = None  # set it before `application` is called
         # Receives an `InvariantViolation`. The server raises it, which ends the process.
         self.broken: asyncio.Future[None] | None = None
+        self._writes = WriteQueue()
         self._newest = NEWEST
         self._replies = self._make_replies(None)
 
@@ -208,7 +209,8 @@ class EngineAPI:
                 f"{self._newest[0]}.{self._newest[1]}"
             )
         call = RestCall(request, path, version, self._replies)
-        return await route(await authorize(self.context, call), call)
+        async with self._writes.turn(call):
+            return await route(await authorize(self.context, call), call)
 
     async def _try_probe(self) -> None:
         try:

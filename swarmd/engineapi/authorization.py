@@ -7,30 +7,32 @@ route, API version or spelling they came from.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Literal
+from weakref import WeakValueDictionary
 
 from google.protobuf.message import Message
 from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.base.errors import Conflict, NotFound
-from swarmd.base.labels import TOKENS_FOR_ADMINS
-from swarmd.cluster.access import policy
-from swarmd.cluster.access.policy import ADMIN, Facts, Need
+from swarmd.base.labels import PROFILE_LABEL, TOKENS_FOR_ADMINS
+from swarmd.cluster.access import policy, profile
+from swarmd.cluster.access.policy import ADMIN, Need
 from swarmd.cluster.access.principal import Principal, Role
-from swarmd.cluster.access.users import USERS
 from swarmd.cluster.model.names import task_name
 from swarmd.engineapi.call import RestCall, Subject
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.control import ControlClient
-from swarmd.engineapi.errors import HTTPError
-from swarmd.engineapi.lookups import CONFIG, NETWORK, SECRET, SERVICE, ObjectKind, find
+from swarmd.engineapi.errors import HTTPError, bad_request
+from swarmd.engineapi.lookups import CONFIG, NETWORK, SECRET, SERVICE, TASK, ObjectKind, find
 from swarmd.engineapi.permissions import Permission, rule_of
 
 # How many missing rights a 403 names, and in how many characters each.
-REASONS_MAX, REASON_LENGTH_MAX = 10, 400
+REASONS_MAX, REASON_LENGTH_MAX = 1000, 400
 # The only writes that a deployer can make, by the type of their request.
 _WRITES: dict[type[Message], tuple[Literal["create", "update", "remove"], ObjectKind[Any]]] = {
     api.CreateServiceRequest: ("create", SERVICE),
@@ -56,6 +58,7 @@ class Forbidden(HTTPError):
     def __init__(self, call: RestCall, needs: Sequence[Need]) -> None:
         principal, action = call.principal, rule_of(call.request).action
         reasons = "; ".join(map(_explain, needs[:REASONS_MAX]))
+        reasons += f"; and {len(needs) - REASONS_MAX} more" if needs[REASONS_MAX:] else ""
         call.audit.detail = f"needs {needs[0].right[:REASON_LENGTH_MAX]}"
         super().__init__(
             403, f"permission denied: {action} by {principal.name} ({principal.role}): {reasons}"
@@ -72,6 +75,25 @@ def require_admin(call: RestCall, reason: str) -> None:
     """Raise `Forbidden` unless the client is an admin. For branches that go to the engine."""
     if call.principal.role is not Role.ADMIN:
         raise Forbidden(call, [Need(ADMIN, reason)])
+
+
+class WriteQueue:
+    """Serves one write at a time for each deployer, so that its requests cannot delay Raft."""
+
+    def __init__(self) -> None:
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    @asynccontextmanager
+    async def turn(self, call: RestCall) -> AsyncIterator[None]:
+        """Wait for the client's earlier writes. Reads, shells and other roles do not wait."""
+        rule = rule_of(call.request)
+        is_write = rule.permission is Permission.DEPLOY and call.request.method != "GET"
+        if call.principal.role is not Role.DEPLOYER or not is_write or rule.target is TASK:
+            yield
+            return
+        await call.body()  # first, so that a stalled upload does not block the user's other writes
+        async with self._locks.setdefault(call.principal.name, asyncio.Lock()):
+            yield
 
 
 async def authorize(context: Context, call: RestCall) -> Context:
@@ -112,7 +134,25 @@ async def require_deployable(context: Context, service: api.Service) -> None:
     """Raise `Forbidden` unless the client could have deployed `service` as it is."""
     control = context.control()
     if isinstance(control, RestrictedClient):
-        await control.check_service(service.spec, service.spec)
+        await control.check_running(service.spec)
+
+
+def apply_profile(call: RestCall, spec: api.ServiceSpec, networks: profile.Networks) -> list[str]:
+    """Return warnings about what the restricted profile removes from `spec`.
+
+    `RestrictedClient` restricts a deployer's spec. An admin's is restricted here, if it has the
+    profile's label: `service update` sends that back with the deployer's image and command.
+    """
+    is_admin = call.principal.role is Role.ADMIN
+    if is_admin and PROFILE_LABEL not in spec.task.container.labels:
+        return []
+    warnings = profile.losses(spec, networks)
+    if is_admin:
+        spec.CopyFrom(profile.restrict(spec, networks))
+        if why := profile.violation(spec, networks):
+            advice = f"give it another network, or use --container-label-rm {PROFILE_LABEL}"
+            raise bad_request(f"the service has the restricted profile, but {why}: {advice}")
+    return warnings
 
 
 class RestrictedClient(ControlClient):
@@ -130,9 +170,10 @@ class RestrictedClient(ControlClient):
         super().__init__(control.client, control.timeout)
         self._context, self._call, self._checked, self._control = context, call, checked, control
         self._principal: Principal = call.principal
+        self._used: dict[str, policy.Usable] = {}  # what the request's specs refer to, by id
 
     async def unary(self, method: str, request: Message) -> Any:
-        """Check the call, make it, and return its response."""
+        """Check the call, restrict the service in it, make it, and return its response."""
         if not method.startswith(_READS):
             await self._check_write(method, request)
         response = await super().unary(method, request)
@@ -150,16 +191,16 @@ class RestrictedClient(ControlClient):
             spec = api.ServiceSpec(annotations=found.service_annotations, task=found.spec)
             self._refuse(policy.check_owner(self._principal, "service", spec.annotations))
             await self._own(SERVICE, found.service_id)
-            await self.check_service(spec, spec)
+            await self.check_running(spec)
         else:
             self._call.subject = Subject(kind.noun, found.id, found.spec.annotations.name)
             self._checked[found.id] = self._call.target = found
             await self._own(kind, found.id)
         return str(found.id)
 
-    def _refuse(self, needs: Sequence[Need], prefix: str = "") -> None:
+    def _refuse(self, needs: Sequence[Need]) -> None:
         if needs:
-            raise Forbidden(self._call, [Need(right, prefix + reason) for right, reason in needs])
+            raise Forbidden(self._call, needs)
 
     def _redact(self, response: Any) -> None:
         for found in _confidential(response):
@@ -179,7 +220,9 @@ class RestrictedClient(ControlClient):
         verb, kind = _WRITES[type(request)]
         if verb == "create":
             self._call.subject = Subject(kind.noun, "", request.spec.annotations.name)
-            await self._check_new(request.spec)
+            self._refuse(await self._lacking(request.spec, None))
+            if kind is SERVICE:
+                request.spec.CopyFrom(await self._restricted(request.spec))
             return
         stored = await self._own(kind, getattr(request, f"{kind.noun}_id"))
         if verb == "update":
@@ -187,97 +230,102 @@ class RestrictedClient(ControlClient):
             # bound, the spec that is replaced is the one that was checked.
             if getattr(request, f"{kind.noun}_version").index > stored.meta.version.index:
                 raise Conflict
-            await self._check_update(request, stored)
+            if kind is SERVICE:
+                await self._prepare_update(request, stored)
+            else:  # for the limits: the leader's response lacks a secret's data
+                whole = self._own_copy(kind, stored.id) or stored
+                self._refuse(await self._lacking(request.spec, whole.spec))
 
     async def _own(self, kind: ObjectKind[Any], id: str) -> Any:
         stored = self._checked.get(id) or await kind.get(self._control, id)
         self._refuse(policy.check_owner(self._principal, kind.noun, stored.spec.annotations))
         return stored
 
-    async def _check_new(self, spec: policy.Spec) -> None:
-        if isinstance(spec, api.ServiceSpec):
-            await self.check_service(spec, None)
-        elif isinstance(spec, api.NetworkSpec):
-            self._refuse(policy.check_network(self._principal, spec, await self._facts(spec)))
-        else:
-            self._refuse(policy.check_payload(self._principal, spec, await self._facts(spec)))
-
-    async def _check_update(self, request: Any, stored: Any) -> None:
+    async def _prepare_update(self, request: api.UpdateServiceRequest, stored: api.Service) -> None:
+        """Check an update, and change it so that no rollback can restore an unrestricted spec."""
+        is_rollback = request.rollback != api.UpdateServiceRequest.Rollback.NONE
+        if is_rollback:  # the manager validates the request's own spec, although it ignores it
+            has_previous = stored.HasField("previous_spec")
+            request.spec.CopyFrom(stored.previous_spec if has_previous else stored.spec)
+            if not has_previous:
+                return  # the manager says so
         spec = request.spec
-        if not isinstance(stored, api.Service):
-            facts, old = await self._facts(spec), stored.spec.annotations
-            self._refuse(policy.check_payload(self._principal, spec, facts, old))
-            return
-        prefix = ""
-        if request.rollback != api.UpdateServiceRequest.Rollback.NONE:
-            if not stored.HasField("previous_spec"):
-                return  # the manager says so, and never stores the spec of such a request
-            spec, prefix = stored.previous_spec, "after the rollback "
-        await self.check_service(spec, stored.spec, prefix)
-        if _ROLLBACK in (spec.update.failure_action, spec.rollback.failure_action):
-            for former in await self._rollback_targets(stored):
-                await self.check_service(former, stored.spec, "after an automatic rollback ")
+        needs = await self._lacking(spec, stored.spec, "after the rollback " * is_rollback)
+        is_automatic = _ROLLBACK in (spec.update.failure_action, spec.rollback.failure_action)
+        targets = await self._rollback_targets(stored) if is_automatic else []
+        for target in targets:
+            lacking = await self._lacking(target, stored.spec, "after an automatic rollback ")
+            needs += [need for need in lacking if need.right not in {right for right, _ in needs}]
+        self._refuse(needs)
+        if any(map(self._violation, targets)):
+            # The leader rolls back to the spec before this update, so a restricted one goes first.
+            first = await self._restricted(targets[-1])
+            first.update.ClearField("failure_action")
+            first.rollback.ClearField("failure_action")
+            reply = await self._control.update_service(
+                service_id=stored.id, service_version=request.service_version, spec=first
+            )
+            request.service_version.CopyFrom(reply.service.meta.version)
+        if any(map(self._violation, (spec, *targets))):
+            request.ClearField("rollback")
+        spec.CopyFrom(await self._restricted(spec))
 
     async def _rollback_targets(self, stored: api.Service) -> list[api.ServiceSpec]:
         """Return the specs that can be the previous one after an update, and can still run."""
         if stored.update_status.state == _PAUSED and stored.HasField("previous_spec"):
-            kept = stored.previous_spec
-            if len(await self._used_by(kept, None)) == len(_references(kept)):
-                return [stored.spec, kept]
+            await self._look_up(stored.previous_spec, None)
+            if all(id in self._used for _, id in _references(stored.previous_spec)):
+                return [stored.spec, stored.previous_spec]
         return [stored.spec]
 
-    async def check_service(
-        self, spec: api.ServiceSpec, stored: api.ServiceSpec | None, prefix: str = ""
-    ) -> None:
-        """Raise `Forbidden` unless the client may replace `stored` by `spec`, or create it."""
-        policy.check_size(spec)
-        facts = await self._facts(spec, stored)
-        self._refuse(policy.check_service(self._principal, spec, facts, stored), prefix)
+    async def check_running(self, spec: api.ServiceSpec) -> None:
+        """Raise `Forbidden` unless the client could have stored `spec` exactly as it is."""
+        self._refuse(await self._lacking(spec, spec))
+        if self._violation(spec):
+            command = f"swarmctl service update --force {spec.annotations.name}"
+            self._refuse([Need(ADMIN, f"it lacks the restricted profile, which `{command}` adds")])
 
-    async def _facts(self, spec: policy.Spec, stored: api.ServiceSpec | None = None) -> Facts:
-        facts = Facts()
-        if not policy.owns(self._principal, spec.annotations):
-            return facts
+    async def _lacking(self, spec: policy.Spec, stored: Any, prefix: str = "") -> list[Need]:
         if isinstance(spec, api.ServiceSpec):
-            facts = Facts(await self._used_by(spec, stored), ports=await self._ports(spec, stored))
-        if policy.names_may_collide(self._principal, spec, facts.objects):
-            services = (await self._control.list_services()).services
-            known = USERS.readable(await self._control.resources(USERS).list())
-            stacks = frozenset(stack for _, user in known for stack in user.stacks)
-            facts = replace(facts, services=[each.spec for each in services], stacks=stacks)
-        return facts
+            policy.check_size(spec)
+            await self._look_up(spec, stored)
+        needs = self._context.backend.read(
+            lambda view: policy.check(self._principal, spec, view, self._used, stored)
+        )
+        return [Need(right, prefix + reason) for right, reason in needs]
 
-    async def _used_by(
-        self, spec: api.ServiceSpec, stored: api.ServiceSpec | None
-    ) -> dict[str, policy.Usable]:
+    async def _restricted(self, spec: api.ServiceSpec) -> api.ServiceSpec:
+        """Return a checked spec with the profile. Creates the network for a spec that has none."""
+        outbound = ""
+        if not profile.attachments(spec):
+            wanted = profile.outbound_network(spec)
+            names = {"names": [wanted.annotations.name]}
+            if not (found := await NETWORK.list(self._control, names)):
+                self._refuse(await self._lacking(wanted, None))
+                found = [(await self._control.create_network(spec=wanted)).network]
+            self._refuse(policy.check_owner(self._principal, "network", found[0].spec.annotations))
+            outbound, self._used[found[0].id] = found[0].id, found[0]
+        return profile.restrict(spec, self._networks(spec), outbound)
+
+    def _violation(self, spec: api.ServiceSpec) -> str:
+        return profile.violation(spec, self._networks(spec))
+
+    def _networks(self, spec: api.ServiceSpec) -> Mapping[str, api.Network]:
+        found = (self._used.get(attachment.target) for attachment in profile.attachments(spec))
+        return {network.id: network for network in found if isinstance(network, api.Network)}
+
+    async def _look_up(self, spec: api.ServiceSpec, stored: api.ServiceSpec | None) -> None:
         # A read at the leader takes a round trip to a quorum, almost as long as the write. What the
         # service has already is judged by this manager's own copy: if that lags, a deployer only
         # keeps a little longer what was its own.
-        kept, found = _references(stored) if stored is not None else {}, {}
+        kept = _references(stored) if stored is not None else {}
         for kind, id in _references(spec):
             own_copy = self._own_copy(kind, id) if (kind, id) in kept else None
-            try:
-                found[id] = own_copy or await kind.get(self._control, id or "-")
-            except NotFound:
-                break  # the policy refuses the spec, however long its list goes on
-        return found
+            with suppress(NotFound):  # the policy refuses the spec
+                self._used[id] = own_copy or await kind.get(self._control, id or "-")
 
     def _own_copy(self, kind: ObjectKind[Any], id: str) -> Any:
         return self._context.backend.read(lambda view: view.get(kind.message, id))
-
-    async def _ports(self, spec: api.ServiceSpec, stored: api.ServiceSpec | None) -> frozenset[int]:
-        """Return the ports of this daemon, the managers, the overlay networks and registries."""
-        published = [port for port in spec.endpoint.ports if port.published_port]
-        if not published:
-            return frozenset()
-        ends = [remote.addr.rpartition(":")[2] for remote in self._context.backend.local().remotes]
-        ports = {*self._context.listen_ports, *(int(end) for end in ends if end.isdecimal())}
-        if any(port.protocol == api.PortConfig.Protocol.UDP for port in published):
-            ports.add((await self._context.cluster()).VXLANUDPPort)
-        if stored is None or spec.endpoint != stored.endpoint:  # the list is costly
-            services = (await self._control.list_services()).services
-            ports |= policy.registry_ports(self._principal, (each.spec for each in services))
-        return frozenset(ports)
 
 
 def _references(spec: api.ServiceSpec) -> dict[tuple[ObjectKind[Any], str], None]:
@@ -287,7 +335,7 @@ def _references(spec: api.ServiceSpec) -> dict[tuple[ObjectKind[Any], str], None
         [
             *((SECRET, each.secret_id) for each in container.secrets),
             *((CONFIG, each.config_id) for each in container.configs),
-            *((NETWORK, each.target) for each in (*spec.task.networks, *spec.networks)),
+            *((NETWORK, each.target) for each in profile.attachments(spec)),
         ]
     )
 

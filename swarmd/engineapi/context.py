@@ -69,8 +69,6 @@ class Context(Struct):
     # This manager's scheduled backups; None if it makes none.
     backups: Callable[[], BackupSummary | None] = lambda: None
     task_texts: TaskJsonCache = field(default_factory=TaskJsonCache)
-    # The TCP ports on which this daemon serves operators.
-    listen_ports: frozenset[int] = frozenset()
     # Only in the copy for one request of a viewer or deployer: see `authorization`.
     restrict: Callable[[ControlClient], ControlClient] | None = None
     _seen: tuple[RpcClient, str] | None = None

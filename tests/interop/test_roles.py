@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import shlex
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
+from tests.harness.lab.compose import require_compose
 from tests.harness.lab.engines import require_engine, wait_until
 from tests.harness.lab.overlay import PROGRAMS, Lab
 from tests.harness.lab.rest import ApiError, Rest
@@ -35,6 +37,20 @@ secrets: {{key: {{file: data}}}}
 configs: {{conf: {{file: data}}}}
 """
 SOCKET = "/var/run/docker.sock"
+LABEL = "com.docker.stack.namespace=shop"
+NET_RAW = 1 << 13
+SHARING = """
+services:
+  db:
+    image: busybox
+    hostname: db
+    command: [sleep, "9999"]
+    stop_grace_period: 1ms
+    networks: [default, front]
+    cap_drop: [MKNOD]
+    volumes: ["{path}:/mnt:ro"]
+networks: {{front: {{external: true}}}}
+"""
 
 
 @dataclass
@@ -52,6 +68,15 @@ class Pipeline:
         file.write_text(STACK.format(word=word, mount=mount))
         return self.docker("stack", "deploy", "-c", str(file), stack, check=False)
 
+    def create(self, name: str, *options: str) -> str:
+        """Create an idle service in the stack, and return what the command has printed."""
+        fixed = ("-d", "--no-resolve-image", "--stop-grace-period=1ms", f"--label={LABEL}")
+        command = (f"--name={name}", "busybox", "sleep", "9999")
+        return self.docker("service", "create", *fixed, *options, *command, check=False)
+
+    def grant(self, *grants: str) -> None:
+        self.lab.manager.ctl("user", "update", "ci", *(f"--grant-add={text}" for text in grants))
+
     def wait_for_log(self, text: str) -> None:
         wait_until(text, lambda: text in self.docker("service", "logs", "shop_web"), 60, pause=0.3)
 
@@ -63,7 +88,7 @@ def ci(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pipeline]:
     (home / "data").write_text("x")
     with Lab() as lab:
         node = lab.node("m", manager=True, args=("-H", "tcp://0.0.0.0:2376"))
-        rights = ("--role=deployer", "--stack=shop", "--grant=socket:viewer")
+        rights = ("--role=deployer", "--stack=shop", "--grant=socket:viewer", "--grant=port:8080")
         printed = node.ctl("user", "create", "ci", *rights, "--out", str(home / "ci"))
         desk = Workstation(lab.lan, home)
         desk.run(*shlex.split(printed.stdout.strip().splitlines()[-1]))
@@ -152,3 +177,72 @@ def test_volume_that_an_admins_service_has_bound_to_the_host_is_not_mounted(
     ci.docker("service", "rm", "shop_in", "shop_mon")
     assert f"was made for the device {tmp_path}" in error
     assert not (tmp_path / "in").exists()
+
+
+def has_raw_sockets(lab: Lab, service: str, host: str = "m") -> bool:
+    bounding = lab.inside(host, service, "grep CapBnd /proc/1/status").stdout.split()[1]
+    return bool(int(bounding, 16) & NET_RAW)
+
+
+def test_service_without_a_network_is_not_on_the_default_bridge(ci: Pipeline) -> None:
+    lab = ci.lab
+    lab.service("victim", script="mkdir /w; echo private > /w/index.html; httpd -f -h /w")
+    lab.service("neighbour", script="sleep 9999")
+    assert "(needs the grant port:7000)" in ci.create("shop_udp", "-p=7000:7000/udp")
+    ci.grant("port:7001")
+    ci.create("shop_alone", "-p=mode=host,published=7001,target=80")
+    for name in ("victim", "neighbour", "shop_alone"):
+        lab.wait_running(name)
+    address = lab.inside("m", "victim", "hostname -i").stdout.strip()
+    fetch = f"timeout 3 wget -qO- {address}"
+    wait_until("it serves", lambda: "private" in lab.inside("m", "neighbour", fetch).stdout, 60)
+    assert "private" not in lab.inside("m", "shop_alone", fetch).stdout
+    assert has_raw_sockets(lab, "neighbour") and not has_raw_sockets(lab, "shop_alone")
+    lab.inside("m", "shop_alone", "mkdir /w; echo public > /w/index.html; httpd -h /w")
+    outside = f"timeout 3 wget -qO- {lab.manager.ip}:7001"
+    wait_until("its port works", lambda: "public" in lab.inside("m", "victim", outside).stdout, 60)
+    lab.manager.docker("service", "rm", "victim", "neighbour", "shop_alone")
+
+
+def test_task_takes_no_name_in_a_shared_network_and_no_file_of_the_host(ci: Pipeline) -> None:
+    require_compose()
+    lab, shared, file = ci.lab, ci.home / "shared", ci.home / "compose.yaml"
+    shared.mkdir()
+    (shared / "file").write_text("host")
+    file.write_text(SHARING.format(path=shared))
+    lab.manager.docker("network", "create", "-d=overlay", "front")
+    lab.service("client", "--network=front", script="sleep 9999")
+    ci.grant("network:front", f"bind:{shared}:ro")
+    mount = f"--mount=type=bind,src={shared},dst=/mnt,readonly,bind-propagation=rshared"
+    assert "propagation to 'RSHARED' (needs the role admin)" in ci.create("shop_cover", mount)
+
+    # Compose needs a working directory that exists in the host's mount namespace.
+    program = ("env", "-C", str(ci.home), sys.executable, "-m", "swarmctl", "--context", "ci")
+    deploy = (*program, "stack", "deploy", "--resolve-image=never", "-c", str(file), "shop")
+    assert "Creating service shop_db" in ci.desk.run(*deploy).stdout
+    stored = lab.get("/services/shop_db")["Spec"]
+    assert "Updating" not in ci.desk.run(*deploy).stdout
+    assert lab.get("/services/shop_db")["Spec"] == stored
+
+    for name in ("client", "shop_db"):
+        lab.wait_running(name)
+
+    def resolves(name: str) -> bool:
+        return "PING" in lab.inside("m", "client", f"timeout 5 ping -c1 -W1 {name}").stdout
+
+    wait_until("the full name resolves", lambda: resolves("shop_db"), 60)
+    assert not resolves("db") and not has_raw_sockets(lab, "shop_db")
+    assert lab.inside("m", "shop_db", "echo x > /mnt/file; cat /mnt/file").stdout == "host"
+    lab.manager.docker("service", "rm", "client", "shop_db")
+
+
+def test_docker_engine_node_obeys_the_profile(ci: Pipeline) -> None:
+    lab = ci.lab
+    engine = lab.stock("s")
+    ci.create("shop_there", "--constraint=node.hostname==s")
+    lab.wait_running("shop_there")
+    template = "--format={{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}"
+    networks = engine.docker("inspect", template, lab.container("s", "shop_there")).stdout.split()
+    assert networks == ["shop_outbound"] and not has_raw_sockets(lab, "shop_there", "s")
+    lab.manager.docker("service", "rm", "shop_there")
+    lab.manager.docker("node", "update", "--availability=pause", "s")

@@ -152,7 +152,10 @@ def test_users_on_tcp_keep_to_their_roles_and_are_missed_when_their_host_falls_s
     with Lab() as lab:
         add_managers(lab, "-H", "tcp://0.0.0.0:2376")
         lab.node("w")
-        lab.service("web", "--label=com.docker.stack.namespace=shop", on="w", script=IDLE)
+        stack = "--label=com.docker.stack.namespace=shop"
+        lab.manager.docker("network", "create", "-d=overlay", stack, "shop_net")
+        restricted = ("--network=shop_net", "--container-label=swarmd.profile=restricted")
+        lab.service("web", stack, *restricted, on="w", script=IDLE)
         lab.wait_running("web")
         laptop, env = lab.lan.host("laptop"), lab.manager.environment()
 

@@ -39,6 +39,7 @@ SECRET = "hunter2"
 SHOP = {"com.docker.stack.namespace": "shop"}
 TOKEN = f"SWMTKN-1-{'a' * 50}-{SECRET}{'b' * 18}"
 WEB = api.Service(id="service1", spec={"annotations": {"name": "web"}, "task": {"container": {}}})
+OUTBOUND = api.Network(id="n1", spec={"annotations": {"name": "shop_outbound", "labels": SHOP}})
 SPEC = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "a", "Env": [f"P={SECRET}"]}}}
 
 
@@ -87,6 +88,7 @@ async def audited(tmp_path: Path) -> AsyncIterator[Rest]:
     backend.client.responses |= {
         "Control/ListClusters": api.ListClustersResponse(clusters=[cluster]),
         "Control/ListServices": api.ListServicesResponse(services=[WEB]),
+        "Control/CreateNetwork": api.CreateNetworkResponse(network=OUTBOUND),
         "Control/CreateService": api.CreateServiceResponse(service=WEB),
         "Control/UpdateService": api.UpdateServiceResponse(service=WEB),
         "Control/RemoveService": api.RemoveServiceResponse(),

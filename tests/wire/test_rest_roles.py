@@ -169,12 +169,12 @@ async def swarm(tmp_path: Path) -> AsyncIterator[Swarm]:
     a_cluster(harness, VXLANUDPPort=7789)
     an_ingress(harness)
     harness.add(api.Network(id="h" * 25, spec={"annotations": {"name": "host"}}))
+    harness.add(api.Network(id="d" * 25, spec={"annotations": {"name": "bridge"}}))
     backend = FakeBackend(MANAGER, InProcess([harness.control], Peer(local=True), None))
     backend.store = harness.store
     path, server = str(tmp_path / "e.sock"), RawServer(engine.respond)
     listener = await asyncio.get_running_loop().create_unix_server(server, path)
     async with listener, serving(tmp_path, backend, engine=path) as admin:
-        admin.api.context.listen_ports = frozenset({8443})
         made = Swarm(admin, harness, engine)
         for name in ("a_key", "b_key", "key"):
             await made.add("secret", named(name) | {"Data": DATA})
@@ -370,6 +370,9 @@ async def test_deployer_logs_in_at_a_registry_but_learns_no_cause(swarm: Swarm) 
 
 # Specs of services
 
+ON_ONE_ADDRESS = privileged("port-addresses", "127.0.0.1:7001:80/tcp") | {
+    "task": {"Placement": {"Constraints": ["engine.labels.swarmd.port-addresses==true"]}}
+}
 ESCAPES: list[tuple[Json, str]] = [
     (mounting("/", "bind"), "bind:/"),
     (mounting("/etc", ""), "bind:/etc"),  # without a type, it is a bind
@@ -408,16 +411,17 @@ ESCAPES: list[tuple[Json, str]] = [
     (attached("b_net"), "network:b_net"),
     (attached("<proxy>"), "network:proxy"),
     (attached("host"), "network:host"),
-    (attached("a_net", DriverOpts={"k": "v"}), "network-option:k"),
+    (attached("a_net", DriverOpts={"k": "v"}), "role:admin"),
+    (attached("bridge"), "role:admin"),
     (privileged("privileged", "true"), "privilege:privileged"),
     (privileged("pid", "host"), "privilege:pid"),
     (privileged("ipc", "host"), "privilege:ipc"),
     (privileged("gpus", '[{"Count": -1}]'), "privilege:gpus"),
     (privileged("devices", '["/dev/sda:/dev/x"]'), "device:/dev/sda"),
     (privileged("security-opt", '["seccomp=unconfined"]'), "privilege:security-opt"),
-    (privileged("attachment", "x"), "label:swarmd.attachment"),
+    (privileged("attachment", "x"), "role:admin"),
     (inside(Labels={NAMESPACE_LABEL: "b"}), "stack:b"),
-    ({"labels": {"swarmd.tomorrow": "x"}}, "label:swarmd.tomorrow"),
+    ({"labels": {"swarmd.tomorrow": "x"}}, "role:admin"),
     ({"labels": {"swarmd.depends-on": "a_db,b_web:healthy"}}, "service:b_web"),
     (inside(CapabilityAdd=["cap_sys_admin"]), "capability:SYS_ADMIN"),
     (inside(CapabilityAdd=["ALL"], CapabilityDrop=["ALL"]), "capability:ALL"),
@@ -427,7 +431,7 @@ ESCAPES: list[tuple[Json, str]] = [
     (inside(Privileges={"AppArmor": {"Mode": "disabled"}}), "privilege:apparmor"),
     (inside(OomScoreAdj=-1000), "privilege:oom-score-adj"),
     (inside(Sysctls={"kernel.shmmax": "1"}), "sysctl:kernel.shmmax"),
-    (inside(Ulimits=[{"Name": "rtprio", "Soft": 99, "Hard": 99}]), "ulimit:rtprio"),
+    (inside(Ulimits=[{"Name": "rtprio", "Soft": 99, "Hard": 99}]), "role:admin"),
     (logging_to("syslog"), "log-driver:syslog"),
     (logging_to("json-file", path="/etc/cron.d/x"), "log-driver:json-file"),
     (logging_to("", path="/etc/cron.d/x"), "role:admin"),
@@ -437,6 +441,20 @@ ESCAPES: list[tuple[Json, str]] = [
     (publishing(8443), "port:8443"),
     (publishing(7789, protocol="udp"), "port:7789"),
     (publishing(65536 + 22), "role:admin"),
+    (publishing(7000, "host", "udp"), "port:7000"),
+    (publishing(7001, "host") | ON_ONE_ADDRESS, "port:7001"),
+    (publishing(0), "port:30000-32767"),
+    (publishing(0, "host"), "port:32768-60999"),
+    (inside(CapabilityAdd=["net_raw"], CapabilityDrop=["ALL"]), "role:admin"),
+    (mounting("/srv", "bind", BindOptions={"Propagation": "rshared"}), "role:admin"),
+    (mounting("/srv", "bind", BindOptions={"Propagation": "shared"}), "role:admin"),
+    (inside(Env=['X={{if eq .Node.ID "x"}}{{range 999999999}}x{{end}}{{end}}']), "role:admin"),
+    (inside(Hostname='{{printf "%9999s" ""}}'), "role:admin"),
+    (logging_to("json-file", tag='{{define "a"}}{{end}}'), "role:admin"),
+    (inside(Groups=["keep-groups"]), "role:admin"),
+    (inside(Labels={f"{NAMESPACE_LABEL}=b": ""}), "role:admin"),
+    (inside(Isolation="hyperv"), "role:admin"),
+    ({"Mode": {"Replicated": {"Replicas": 300}}}, "limit:tasks=300"),
 ]
 HARMLESS: list[Json] = [
     volume("a_data"),
@@ -455,7 +473,8 @@ HARMLESS: list[Json] = [
     ),
     inside(Env=["SLOT={{.Task.Slot}}"], Hostname="{{.Node.Hostname}}", User="0"),
     logging_to("json-file", **{"max-size": "1m"}),
-    publishing(8080),
+    inside(Env=['A={{index .Service.Labels "a"}}', 'B={"a": {"b": 1}}'], Groups=["docker", "44"]),
+    logging_to("json-file", tag="{{.ImageName}}/{{.Name}}"),
     {"labels": {"swarmd.depends-on": "a_b_web", "traefik.enable": "true"}},
 ]
 
@@ -463,7 +482,8 @@ HARMLESS: list[Json] = [
 async def test_escapes_are_refused_with_the_missing_right(swarm: Swarm) -> None:
     deployer, before = await swarm.deployer(), swarm.state()
     for parts, right in ESCAPES:
-        check_refused(await swarm.create(deployer, "service", service(**parts)), right)
+        if not right.startswith("limit:"):  # beside `a_web`, a new service needs a higher one
+            check_refused(await swarm.create(deployer, "service", service(**parts)), right)
         check_refused(await swarm.update(deployer, service("a_web", **parts)), right)
     assert swarm.state() == before
 
@@ -493,39 +513,13 @@ async def test_usual_services_need_no_grant(swarm: Swarm) -> None:
         ("secret:a_key", using("Secret", "b_key", called="a_key"), "secret:b_key"),
         ("config:b_key", using("Secret", "b_key"), "secret:b_key"),
         ("port:80-90", publishing(91), "port:91"),
-        ("network:proxy", attached("proxy", Aliases=["db"]), "alias:db"),
-        ("network:proxy", attached("proxy", Aliases=["a_b_db"]), "alias:a_b_db"),
-        ("network:proxy", attached("proxy") | inside(Hostname="Traefik"), "alias:Traefik"),
-        ("network:proxy", attached("proxy") | inside(Hostname="b_db"), "alias:b_db"),
-        ("network:proxy", attached("proxy") | inside(Hostname="pypi.test"), "alias:pypi.test"),
-        ("network:proxy", attached("proxy") | inside(Hostname='{{"x"}}'), 'alias:{{"x"}}'),
+        ("port:30000-30010", publishing(0), "port:30000-32767"),
     ],
 )
 async def test_grant_gives_no_more(swarm: Swarm, grant: str, parts: Json, right: str) -> None:
     check_refused(
         await swarm.create(await swarm.deployer(grant), "service", service(**parts)), right
     )
-
-
-async def test_short_name_may_be_an_alias_unless_it_is_anothers(swarm: Swarm) -> None:
-    deployer = await swarm.deployer("network:proxy")
-    for short, status in (("db", 201), ("traefik", 403)):
-        spec = service(f"a_{short}", **attached("proxy", Aliases=[short]))
-        assert (await swarm.create(deployer, "service", spec)).status == status
-
-
-@pytest.mark.parametrize("name", ["b_web", "tasks.b_web", "acme.example"])
-@pytest.mark.parametrize("is_alias", [True, False])
-async def test_names_of_others_need_a_grant_in_an_own_network_that_others_are_in(
-    swarm: Swarm, name: str, is_alias: bool
-) -> None:
-    deployer = await swarm.deployer()
-    parts = attached("a_net", Aliases=["db", "my_db", "a_db.x", *[name] * is_alias])
-    spec = service("a_web", **parts, **inside(Hostname="" if is_alias else name))
-    assert (await swarm.update(deployer, spec)).status == 200
-    await swarm.update(swarm.admin, service("traefik", **attached("a_net")))
-    check_refused(await swarm.update(deployer, spec), f"alias:{name}")
-    assert (await swarm.update(await swarm.deployer(f"alias:{name}"), spec)).status == 200
 
 
 @pytest.mark.parametrize(
@@ -629,9 +623,10 @@ async def test_shell_needs_the_rights_of_its_task(swarm: Swarm) -> None:
         ("t3", service("a_web", "b"), "a_web", "stack:b"),
         ("t4", service("a_web", **mounting("/", "bind")), "a_web", "bind:/"),
         ("t5", service("a_web", **using("Secret", "b_key")), "a_web", "secret:b_key"),
-        ("t6", service("a_web", **using("Secret", "a_key")), "a_web", ""),
+        ("t6", service("a_web", **using("Secret", "a_key")), "a_web", "role:admin"),  # no profile
+        ("t7", service("a_web", **using("Secret", "a_key")), "a_web", ""),
     ]:
-        await swarm.update(swarm.admin, then)
+        await swarm.update(swarm.admin if right else deployer, then)
         spec = swarm.stored(now).spec
         task = api.Task(id=id, service_id=swarm.ids[now], spec=spec.task)
         task.service_annotations.CopyFrom(spec.annotations)
@@ -667,20 +662,20 @@ async def test_versions_belong_to_their_first_name(swarm: Swarm) -> None:
         ("secret", {"Driver": {"Name": "vault"}}, "role:admin"),
         ("network", {"Driver": "bridge"}, "role:admin"),
         ("network", {"Driver": "overlay", "ConfigOnly": True}, "role:admin"),
-        ("network", {"Driver": "macvlan", "Scope": "swarm"}, "network-driver:macvlan"),
+        ("network", {"Driver": "macvlan", "Scope": "swarm"}, "role:admin"),
         ("network", {"Driver": "overlay", "Ingress": True}, "role:admin"),
         ("network", {"Driver": "overlay", "ConfigFrom": {"Network": "lan"}}, "role:admin"),
         ("network", {"Driver": "overlay", "IPAM": {"Driver": "x"}}, "role:admin"),
-        ("network", {"Driver": "overlay", "Options": {"dsr": ""}}, "network-option:dsr"),
+        ("network", {"Driver": "overlay", "Options": {"dsr": ""}}, "role:admin"),
         (
             "network",
             {"Driver": "overlay", "IPAM": {"Config": [{"Subnet": "10.0.0.0/8"}]}},
-            "subnet:10.0.0.0/8",
+            "role:admin",
         ),
     ],
 )
 async def test_drivers_and_addresses(swarm: Swarm, kind: str, fields: Json, right: str) -> None:
-    deployer = await swarm.deployer("subnet:10.0.0.0/16")
+    deployer = await swarm.deployer()
     check_refused(await swarm.create(deployer, kind, named("a_x") | fields), right)
     assert ("POST", "/networks/create") not in swarm.engine.asked
 
@@ -691,7 +686,8 @@ async def test_drivers_and_addresses(swarm: Swarm, kind: str, fields: Json, righ
 async def test_update_asks_the_leader_no_more_than_an_admins_and_still_checks_what_it_keeps(
     swarm: Swarm, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    own, others = service("a_own", **using("Secret", "a_key")), service(**using("Secret", "b_key"))
+    own = service("a_own", **using("Secret", "a_key"), **attached("a_net"))
+    others = service(**using("Secret", "b_key"))
     await swarm.add("service", own)
     await swarm.add("service", others)
     control, deployer = swarm.admin.backend.client, await swarm.deployer()
@@ -705,7 +701,7 @@ async def test_update_asks_the_leader_no_more_than_an_admins_and_still_checks_wh
     for client in swarm.admin, deployer:
         calls.append([])
         assert (await swarm.update(client, own)).status == 200
-    assert calls[0] == calls[1]
+    assert sorted(calls[0]) == sorted(calls[1])
     assert "secret:b_key" in (await swarm.update(deployer, others)).message
 
 
@@ -790,17 +786,6 @@ async def test_stack_image_label_cannot_pass_off_another_image(swarm: Swarm) -> 
     assert key in swarm.stored("a_web").spec.annotations.labels
 
 
-async def test_port_from_which_nodes_pull_the_images_of_others_needs_a_grant(swarm: Swarm) -> None:
-    deployer = await swarm.deployer()
-    for port, host in enumerate(("127.0.0.1", "localhost", "[::1]"), 5001):
-        await swarm.add("service", service(f"b_{port}", **inside(Image=f"{host}:{port}/app")))
-        spec = service("a_web", **publishing(port, "host"))
-        check_refused(await swarm.update(deployer, spec), f"port:{port}")
-    await swarm.add("service", service("b_far", **inside(Image="registry.example:5004/app")))
-    await swarm.add("service", service("a_own", **inside(Image="localhost:5004/app")))
-    assert (await swarm.update(deployer, service("a_web", **publishing(5004)))).status == 200
-
-
 @pytest.mark.parametrize("query", ["", "&registryAuthFrom=previous-spec"])
 async def test_stored_credentials_stay_with_their_registry(swarm: Swarm, query: str) -> None:
     deployer = await swarm.deployer()
@@ -817,6 +802,184 @@ async def test_stored_credentials_stay_with_their_registry(swarm: Swarm, query: 
         reply = await swarm.update(deployer, service("a_web", container={"Image": image}), query)
         assert reply.status == 200
         assert swarm.stored("a_web").spec.task.container.pull_options.registry_auth == kept
+
+
+# The restricted profile
+
+
+def is_restricted(spec: api.ServiceSpec) -> bool:
+    container = spec.task.container
+    has_label = container.labels.get("swarmd.profile") == "restricted"
+    return has_label and "CAP_NET_RAW" in container.capability_drop and bool(spec.task.networks)
+
+
+async def test_service_without_a_network_gets_one_of_its_stack(swarm: Swarm) -> None:
+    deployer = await swarm.deployer()
+    for name in ("a_one", "a_two"):
+        assert (await swarm.create(deployer, "service", service(name), "/v1.24")).status == 201
+        network = await deployer.get("/networks/a_outbound")
+        assert network["Labels"] == {NAMESPACE_LABEL: "a"}
+        assert [use.target for use in swarm.stored(name).spec.task.networks] == [network["Id"]]
+        assert is_restricted(swarm.stored(name).spec)
+
+
+async def test_network_of_others_does_not_stand_in_for_the_default_bridge(swarm: Swarm) -> None:
+    await swarm.add("network", named("a_outbound", "b") | {"Driver": "overlay"})
+    check_refused(await swarm.create(await swarm.deployer(), "service", service()), "stack:b")
+
+
+async def test_network_of_others_gets_only_the_full_name(swarm: Swarm) -> None:
+    networks = [{"Target": name, "Aliases": ["db", "b_web"]} for name in ("a_net", "proxy")]
+    spec = service("a_db", task={"Networks": networks}, **inside(Hostname="db"))
+    deployer = await swarm.deployer("network:proxy")
+    alias, hostname = (await swarm.create(deployer, "service", spec)).json["Warnings"]
+    assert "removes the alias b_web" in alias and "removes the host name" in hostname
+    stored = swarm.stored("a_db").spec
+    assert [list(use.aliases) for use in stored.task.networks] == [["db", "b_web"], []]
+    assert not stored.task.container.hostname
+    for again in (spec, (await deployer.get("/services/a_db"))["Spec"]):
+        assert (await swarm.update(deployer, again)).status == 200
+        assert swarm.stored("a_db").spec == stored
+
+
+async def test_no_rollback_removes_the_profile(swarm: Swarm) -> None:
+    """The fixture's services have no profile, like those from before an upgrade."""
+    deployer, new = await swarm.deployer(), service("a_web", **inside(Image="nginx:2"))
+    assert (await swarm.update(deployer, new)).status == 200
+    assert not is_restricted(swarm.stored("a_web").previous_spec)
+    assert (await swarm.update(deployer, new, "&rollback=previous")).status == 200
+    spec = swarm.stored("a_web").spec
+    assert is_restricted(spec) and spec.task.container.image == "nginx"
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_automatic_rollback_returns_to_a_restricted_spec(
+    swarm: Swarm, is_paused: bool
+) -> None:
+    deployer = await swarm.deployer()
+    if is_paused:
+        await swarm.update(deployer, service("a_web", **inside(Image="nginx:bad")))
+        pause_update(swarm, "a_web")
+    new = service("a_web", **inside(Image="nginx:2"), **AUTOMATIC)
+    assert (await swarm.update(deployer, new)).status == 200
+    stored = swarm.stored("a_web")
+    assert is_restricted(stored.spec) and is_restricted(stored.previous_spec)
+    assert stored.spec.update.failure_action == api.UpdateConfig.FailureAction.ROLLBACK
+    assert stored.previous_spec.task.container.image == "nginx"
+
+
+async def test_admins_update_keeps_the_profile_until_it_removes_the_label(swarm: Swarm) -> None:
+    await swarm.update(await swarm.deployer(), service("a_web"))
+    shown = (await swarm.admin.get("/services/a_web"))["Spec"]
+    container = shown["TaskTemplate"]["ContainerSpec"]
+    container |= {"CapabilityAdd": ["CAP_NET_RAW"], "CapabilityDrop": []}
+    [warning] = (await swarm.update(swarm.admin, shown)).json["Warnings"]
+    assert "removes the capability NET_RAW" in warning and is_restricted(swarm.stored("a_web").spec)
+    del shown["TaskTemplate"]["Networks"]
+    assert "--container-label-rm" in (await swarm.update(swarm.admin, shown)).message
+    del container["Labels"]
+    assert (await swarm.update(swarm.admin, shown)).status == 200
+    assert swarm.stored("a_web").spec.task.container.capability_add == ["CAP_NET_RAW"]
+
+
+async def test_job_without_the_profile_is_not_run_for_a_deployer(swarm: Swarm) -> None:
+    await swarm.add("service", service("a_job", Mode={"ReplicatedJob": {}}))
+    reply = await (await swarm.deployer()).call("POST", "/swarmd/services/a_job/run")
+    assert reply.status == 403 and "service update --force a_job" in reply.message
+
+
+async def test_refusal_names_all_that_is_lacking(swarm: Swarm) -> None:
+    ports = [{"TargetPort": 80, "PublishedPort": port} for port in range(8000, 8020)]
+    parts = {"EndpointSpec": {"Ports": ports}, "Mode": {"Replicated": {"Replicas": 300}}}
+    spec = service("a_web", **mounting("/", "bind"), **attached("proxy"), **parts)
+    reply = await swarm.update(await swarm.deployer(), spec)
+    limits = ("limit:tasks=300", "limit:addresses=602")
+    for right in ("bind:/", "network:proxy", *limits, *(f"port:{n}" for n in range(8000, 8020))):
+        check_refused(reply, right)
+
+
+# Limits
+
+
+def scaled(name: str, replicas: int, **parts: Any) -> Json:
+    return service(name, Mode={"Replicated": {"Replicas": replicas}}, **parts)
+
+
+async def test_tasks_of_all_services_count_against_the_limit(swarm: Swarm) -> None:
+    deployer = await swarm.deployer("limit:tasks=10")
+    assert (await swarm.create(deployer, "service", scaled("a_one", 9))).status == 201
+    check_refused(await swarm.create(deployer, "service", scaled("a_two", 0)), "limit:tasks=11")
+    job = service("a_job", Mode={"ReplicatedJob": {"MaxConcurrent": 1, "TotalCompletions": 5}})
+    check_refused(await swarm.create(deployer, "service", job), "limit:tasks=15")
+    await swarm.update(swarm.admin, scaled("a_one", 50))
+    assert (await swarm.update(deployer, scaled("a_one", 40))).status == 200, "it takes no more"
+    check_refused(await swarm.update(deployer, scaled("a_one", 41)), "limit:tasks=42")
+
+
+async def test_deployer_cannot_use_up_the_ingress_subnet(swarm: Swarm) -> None:
+    spec, port = scaled("a_web", 150, **publishing(8081)), "port:8081"
+    check_refused(await swarm.update(await swarm.deployer(port), spec), "limit:addresses=151")
+    assert (
+        await swarm.update(await swarm.deployer(port, "limit:addresses=151"), spec)
+    ).status == 200
+
+
+async def test_stored_files_and_their_copies_count_against_the_limit(swarm: Swarm) -> None:
+    deployer = await swarm.deployer("limit:bytes=10000", "limit:networks=1")
+    data = {"Data": base64.b64encode(bytes(4000)).decode()}
+    assert (await swarm.create(deployer, "secret", named("a_big") | data)).status == 201
+    for replicas, status in ((2, 403), (1, 200)):
+        spec = scaled("a_web", replicas, **using("Secret", "a_big"), **attached("a_net"))
+        assert (await swarm.update(deployer, spec)).status == status
+    assert "limit:bytes=" in (await swarm.create(deployer, "config", named("a_c") | data)).message
+    index = (await deployer.get("/secrets/a_big"))["Version"]["Index"]
+    above, target = await swarm.deployer("limit:bytes=1"), f"/secrets/a_big/update?version={index}"
+    assert (await above.call("POST", target, named("a_big") | data)).status == 200
+    network = named("a_more") | {"Driver": "overlay"}
+    check_refused(await swarm.create(deployer, "network", network), "limit:networks=2")
+
+
+async def test_templated_config_has_no_loops(swarm: Swarm) -> None:
+    deployer = await swarm.deployer()
+    for text, status in ((b"{{range 9}}x{{end}}", 403), (b'p={{ secret "key" }}\n', 201)):
+        parts = {"Data": base64.b64encode(text).decode(), "Templating": {"Name": "golang"}}
+        assert (await swarm.create(deployer, "config", named("a_t") | parts)).status == status
+
+
+async def test_deployer_makes_one_write_at_a_time(
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    deployer, unary = await swarm.deployer(), swarm.admin.backend.client.unary
+    arrived, gate, writes = asyncio.Event(), asyncio.Event(), []
+
+    async def held(method: str, request: Any, *arguments: Any, **options: Any) -> Any:
+        if method.endswith("CreateSecret") and request.spec.annotations.name != "admins":
+            writes.append(request)
+            arrived.set()
+            await gate.wait()
+        return await unary(method, request, *arguments, **options)
+
+    monkeypatch.setattr(swarm.admin.backend, "client", SimpleNamespace(unary=held))
+    specs = [named(f"a_{number}") | {"Data": DATA} for number in range(5)]
+    replies = asyncio.gather(*(swarm.create(deployer, "secret", spec) for spec in specs))
+    await arrived.wait()
+    await deployer.get("/services")
+    await swarm.add("secret", named("admins") | {"Data": DATA})
+    waiting = len(writes)
+    gate.set()
+    assert [reply.status for reply in await replies] == [201] * 5 and waiting == 1
+
+
+async def test_costly_template_is_refused_early_even_for_an_admin(swarm: Swarm) -> None:
+    spec = service(**inside(Env=["X={{range 20000}}x{{end}}"]))
+    assert "too much work" in (await swarm.create(swarm.admin, "service", spec)).message
+
+
+async def test_rollback_does_not_pass_on_an_unchecked_spec(swarm: Swarm) -> None:
+    deployer = await swarm.deployer()
+    await swarm.update(deployer, service("a_web"))
+    costly = service("a_web", **inside(Env=["X={{range 4000000}}x{{end}}"]))
+    assert (await swarm.update(deployer, costly, "&rollback=previous")).status == 200
 
 
 # The label that limits the socket

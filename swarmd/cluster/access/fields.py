@@ -1,11 +1,13 @@
-"""The fields of specs that a deployer may set. `policy` then looks at the values of some.
+"""The fields of specs that a deployer may set, and the values that they may have.
 
 A field that is not listed is for admins, so a new one is closed until somebody decides about it.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
+from typing import Any
 
 from google.protobuf.message import Message
 from google.protobuf.unknown_fields import UnknownFieldSet
@@ -32,7 +34,7 @@ _ALLOWED = {
     "SpreadOver": "spread_descriptor",
     "Platform": "architecture os",
     "Driver": "name options",
-    "NetworkAttachmentConfig": "target aliases driver_attachment_opts",
+    "NetworkAttachmentConfig": "target aliases",
     "ContainerSpec": """image labels command args env dir user groups mounts stop_grace_period
         pull_options secrets configs tty open_stdin hostname dns_config healthcheck hosts read_only
         stop_signal privileges init isolation pidsLimit sysctls capability_add capability_drop
@@ -55,8 +57,7 @@ _ALLOWED = {
     "Privileges.SeccompOpts": "mode profile",
     "Privileges.AppArmorOpts": "mode",
     "NetworkSpec": "annotations driver_config ipv6_enabled internal attachable ipam",
-    "IPAMOptions": "driver configs",
-    "IPAMConfig": "family subnet range gateway",
+    "IPAMOptions": "driver",
     "SecretSpec": "annotations data templating",
     "ConfigSpec": "annotations data templating",
 }
@@ -66,18 +67,72 @@ ALLOWED = frozenset(
 )
 """The full names of the fields. The fields inside of them must be listed too."""
 
+# Docker Engine expands templates without any limit on time or memory. So a deployer's have only
+# fields, conditions and look-ups, and no loops, definitions, variables or formatting.
+_WORD = r"(?:if|else|end|eq|ne|not|and|or|index|env|secret|config)\b"
+_ACTION = rf'\{{\{{(?:[\s()|-]|\.\w++|\d++\b|"[^"\\\n]*+"|{_WORD})*+\}}\}}'
+_TEXT = r"(?:[^{]++|\{(?!\{))*+"
+TEMPLATE = re.compile(rf"{_TEXT}(?:{_ACTION}{_TEXT}){{0,256}}+", re.ASCII)
+"""A text with at most 256 such actions."""
+NAME_TEMPLATE = r"\{\{ *\.(Service|Task)\.Name *\}\}"
+ID_TEMPLATE = r"\{\{ *\.(Task\.Slot|Node\.Hostname|(Service|Task|Node)\.ID) *\}\}"
+# Podman joins the parts of a mount with commas, and splits them again.
+_PATH = rf'(?:[^,"\n{{]|\{{(?!\{{)|{NAME_TEMPLATE}|{ID_TEMPLATE})*+'
+# Every enum is listed, and every text that an engine expands or splits. An enum's value is its
+# name. For a map, the pattern is that of its values, and no key may contain `=`.
+VALUES = {
+    "ContainerSpec.env": TEMPLATE.pattern,
+    "ContainerSpec.groups": r"(?!keep-groups)[\w.-]*",  # Podman would pass on the host's groups
+    "ContainerSpec.hostname": TEMPLATE.pattern,
+    "ContainerSpec.isolation": "ISOLATION_DEFAULT",
+    "ContainerSpec.labels": "(?s:.*)",
+    "ContainerSpec.sysctls": r'[^,"\n]*',
+    # Not `nice` and `rtprio`, with which a process gets ahead of the host's own.
+    "ContainerSpec.Ulimit.name": "core|cpu|data|fsize|memlock|nofile|nproc|stack",
+    "Driver.options": TEMPLATE.pattern,
+    "EndpointSpec.mode": "VIP|DNSRR",
+    "FileTarget.name": _PATH,
+    "Mount.consistency": "CONSISTENT|CACHED|DELEGATED",
+    "Mount.target": _PATH,
+    "Mount.type": "BIND|VOLUME|TMPFS|CLUSTER",
+    "Mount.BindOptions.propagation": "R?PRIVATE|R?SLAVE",
+    "Mount.TmpfsOptions.options": r'null|\[(\["(no)?exec"\],?)*\]',
+    "Mount.VolumeOptions.labels": TEMPLATE.pattern,
+    "Mount.VolumeOptions.subpath": _PATH,
+    "PortConfig.protocol": "TCP|UDP|SCTP",
+    "PortConfig.publish_mode": "INGRESS|HOST",
+    "Privileges.AppArmorOpts.mode": "DEFAULT|DISABLED",
+    "Privileges.SeccompOpts.mode": "DEFAULT|UNCONFINED|CUSTOM",
+    "RestartPolicy.condition": "NONE|ON_FAILURE|ANY",
+    "UpdateConfig.failure_action": "PAUSE|CONTINUE|ROLLBACK",
+    "UpdateConfig.order": "STOP_FIRST|START_FIRST",
+}
+
 
 def admin_fields(message: Message) -> Iterator[str]:
-    """Yield the fields in `message`, at any depth, that only admins may set, as `TaskSpec.generic`.
+    """Yield what only admins may set in `message`, at any depth.
 
-    Fields that this version does not know count too: a newer manager may have stored them.
+    That is a field, as `TaskSpec.generic`, or a value, as `Mount.type to 'NPIPE'`. Fields that this
+    version does not know count too: a newer manager may have stored them.
     """
     if len(UnknownFieldSet(message)):
         yield f"an unknown field of {message.DESCRIPTOR.name}"
     for field, value in message.ListFields():
-        inner = field.message_type
+        name, inner = field.full_name.removeprefix(_PACKAGE), field.message_type
         if field.full_name not in ALLOWED:
-            yield field.full_name.removeprefix(_PACKAGE)
+            yield name
+        elif name in VALUES:
+            yield from (f"{name} to {text[:80]!r}" for text in _unlisted(name, field, value))
         elif inner and inner.full_name.startswith(_PACKAGE) and not inner.GetOptions().map_entry:
-            for each in (value,) if isinstance(value, Message) else value:
-                yield from admin_fields(each)
+            for item in (value,) if isinstance(value, Message) else value:
+                yield from admin_fields(item)
+
+
+def _unlisted(name: str, field: Any, value: Any) -> Iterator[str]:
+    if field.enum_type:
+        value = getattr(field.enum_type.values_by_number.get(value), "name", str(value))
+    elif field.message_type:
+        yield from (key for key in value if "=" in key)
+        value = value.values()
+    texts = [value] if isinstance(value, str) else value
+    yield from (text for text in texts if not re.fullmatch(VALUES[name], text, re.ASCII))

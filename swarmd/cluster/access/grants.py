@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection
-from ipaddress import ip_network
 
 from swarmd.base.errors import InvalidArgument
 from swarmd.base.labels import DOCKER_SOCKETS
@@ -14,30 +13,28 @@ PRIVILEGES = (
     *("apparmor", "credential-spec", "gpus", "ipc", "oom-score-adj", "pid", "privileged"),
     *("seccomp", "security-opt", "selinux"),
 )
+# What a deployer's stacks may take together, unless it has a grant such as `limit:tasks=500`.
+LIMITS = {"tasks": 200, "addresses": 64, "networks": 50, "bytes": 64 << 20}
 _NAME = (r"\w[\w.:/@=-]*", "NAME")
 # By kind: the pattern of its names, and how to describe it to a user.
 _KINDS = {
-    "alias": _NAME,
     "bind": (r"/[^:{}\n]*(:ro)?", "/PATH[:ro]"),
     "capability": (r"\w+", "NAME"),
     "config": _NAME,
     "device": (r"[\w/][^\s{}]*", "NAME"),
-    "label": _NAME,
+    "limit": (rf"({'|'.join(LIMITS)})=\d{{1,18}}", f"{'|'.join(LIMITS)}=NUMBER"),
     "log-driver": _NAME,
     "network": _NAME,
-    "network-driver": _NAME,
-    "network-option": _NAME,
     "port": (r"\d{1,5}(-\d{1,5})?", "NUMBER[-NUMBER]"),
     "privilege": ("|".join(PRIVILEGES), "|".join(PRIVILEGES)),
     "secret": _NAME,
     "service": _NAME,
     "socket": ("viewer", "viewer"),
-    "subnet": (r"[\da-fA-F.:]+/\d+", "ADDRESS/BITS"),
     "sysctl": _NAME,
-    "ulimit": _NAME,
     "volume": _NAME,
     "volume-driver": _NAME,
 }
+_NEVER_GRANTED = ("capability:NET_RAW", "network:bridge")  # the restricted profile rules them out
 
 
 def parse_grant(text: str) -> str:
@@ -48,22 +45,29 @@ def parse_grant(text: str) -> str:
             f"invalid grant {text!r}: expected KIND:NAME, where KIND is one of {', '.join(_KINDS)}"
         )
     pattern, expected = _KINDS[kind]
-    try:
-        if not re.fullmatch(pattern, name, re.ASCII):
-            raise ValueError(name)
-        if kind == "subnet":
-            name = str(ip_network(name))
-        if kind == "port" and not _ports(name):
-            raise ValueError(name)
-    except ValueError:
-        raise InvalidArgument(f"invalid grant {text!r}: expected {kind}:{expected}") from None
+    if not re.fullmatch(pattern, name, re.ASCII) or (kind == "port" and not _ports(name)):
+        raise InvalidArgument(f"invalid grant {text!r}: expected {kind}:{expected}")
     if kind == "bind":
         grant = bind_grant(name.removesuffix(READ_ONLY_SUFFIX), name.endswith(READ_ONLY_SUFFIX))
         if grant in (bind_grant(path, True) for path in DOCKER_SOCKETS):
             reason = "a socket that is mounted read-only takes all requests"
             raise InvalidArgument(f"invalid grant {text!r}: {reason}: expected socket:viewer")
         return grant
-    return f"{kind}:{capability_name(name) if kind == 'capability' else name}"
+    grant = f"{kind}:{capability_name(name) if kind == 'capability' else name}"
+    if not is_grantable(grant):
+        raise InvalidArgument(f"invalid grant {text!r}: only an admin's service can have that")
+    return grant
+
+
+def is_grantable(right: str) -> bool:
+    """Whether a grant can give `right`. Users may still have grants that no longer do."""
+    return right.partition(":")[0] in _KINDS and right not in _NEVER_GRANTED
+
+
+def limit_of(name: str, grants: Collection[str]) -> int:
+    """Return the value of one of `LIMITS` for a deployer with `grants`."""
+    values = (grant.partition("=")[2] for grant in grants if grant.startswith(f"limit:{name}="))
+    return max(map(int, values), default=LIMITS[name])
 
 
 def bind_grant(path: str, read_only: bool) -> str:
@@ -82,21 +86,13 @@ def capability_name(text: str) -> str:
 def is_granted(right: str, grants: Collection[str]) -> bool:
     """Whether one of `grants`, as `parse_grant` returns them, gives `right`, which is one too."""
     kind, _, name = right.partition(":")
-    if kind not in _KINDS:
+    if not is_grantable(right):
         return False
-    if right in grants:
-        return True
     names = [grant.removeprefix(f"{kind}:") for grant in grants if grant.startswith(f"{kind}:")]
-    try:
-        if kind == "port":
-            return any(int(name) in _ports(each) for each in names)
-        if kind == "subnet":
-            wanted = ip_network(name, strict=False)
-            pools = map(ip_network, names)
-            return any(wanted[0] in pool and wanted[-1] in pool for pool in pools)
-    except ValueError:
-        return False
-    return kind == "bind" and name.removesuffix(READ_ONLY_SUFFIX) in names
+    if kind == "port":
+        wanted = _ports(name)
+        return any(wanted[0] in ports and wanted[-1] in ports for ports in map(_ports, names))
+    return name in names or (kind == "bind" and name.removesuffix(READ_ONLY_SUFFIX) in names)
 
 
 def _ports(text: str) -> range:

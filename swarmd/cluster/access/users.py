@@ -86,6 +86,9 @@ def check_rights(role: Role, stacks: Sequence[str], grants: Sequence[str]) -> No
         )
     if max(len(stacks), len(grants)) > RIGHTS_MAX:
         raise InvalidArgument(f"a deployer can have at most {RIGHTS_MAX} stacks and as many grants")
+    limits = [grant.partition("=")[0] for grant in grants if grant.startswith("limit:")]
+    if len(set(limits)) < len(limits):
+        raise InvalidArgument("a limit can have only one value: remove the grant with the old one")
     for stack in stacks:
         if not _STACK.fullmatch(stack):
             raise InvalidArgument(

@@ -73,13 +73,15 @@ def _join(*words: object) -> str:
     return separator.join(rest)
 
 
-def expander(values: Struct, functions: Mapping[str, TemplateFunction] | None = None) -> Expand:
+def expander(
+    values: Struct, functions: Mapping[str, TemplateFunction] | None = None, steps: int = STEPS_MAX
+) -> Expand:
     """Return a function that expands one text with `values`. It raises ExpandError.
 
-    `functions` are added to Go's own functions and `join`. All texts together may take `STEPS_MAX`.
+    `functions` are added to Go's own functions and `join`. All texts together may take `steps`.
     """
     known = {"join": _join, **(functions or {})}
-    budget = StepBudget(STEPS_MAX)
+    budget = StepBudget(steps)
 
     def expand(text: str) -> str:
         if "{{" not in text:
@@ -97,7 +99,7 @@ def expander(values: Struct, functions: Mapping[str, TemplateFunction] | None = 
 
 
 def expand_container(
-    node: api.NodeDescription, task: api.Task, spec: api.ContainerSpec
+    node: api.NodeDescription, task: api.Task, spec: api.ContainerSpec, steps: int = STEPS_MAX
 ) -> api.ContainerSpec:
     """Return a copy of `spec` with the templates in environment, mounts and hostname expanded.
 
@@ -105,7 +107,7 @@ def expand_container(
     """
     expanded = api.ContainerSpec()
     expanded.CopyFrom(spec)
-    expand = expander(context(node, task))
+    expand = expander(context(node, task), steps=steps)
     with _ErrorPrefix("expanding env failed"):
         for number, entry in enumerate(expanded.env):
             expanded.env[number] = _env(expand, entry)

@@ -6,7 +6,7 @@ from swarmd import api
 from swarmd.base.errors import InvalidArgument
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.access import authority, users
-from swarmd.cluster.access.grants import parse_grant
+from swarmd.cluster.access.grants import is_grantable, parse_grant
 from swarmd.cluster.access.users import USERS, User
 from swarmd.cluster.ca.keys import PublicKey
 from swarmd.engineapi.convert.common import Json, time_text
@@ -55,7 +55,7 @@ def user_json(stored: api.Resource, now: float) -> Json:
         "Name": USERS.key_of(stored),
         "Role": user.role.value if user else "",
         "Stacks": list(user.stacks) if user else [],
-        "Grants": list(user.grants) if user else [],
+        "Grants": list(filter(is_grantable, user.grants)) if user else [],
         "State": users.state(user, user.fingerprint, now) if user else "unreadable",
         "ExpiresAt": time_text(timestamp(user.expires)) if user else ZERO_TIME,
         "Fingerprint": user.fingerprint if user else "",

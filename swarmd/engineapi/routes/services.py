@@ -5,14 +5,14 @@ from __future__ import annotations
 from aiohttp import web
 
 from swarmd import api
-from swarmd.base import images
 from swarmd.base.entropy import base36
 from swarmd.base.errors import NotFound, SwarmError
-from swarmd.base.labels import IMAGE_LABEL, NAMESPACE_LABEL
-from swarmd.cluster.access.principal import Role
+from swarmd.base.labels import NAMESPACE_LABEL
+from swarmd.cluster.access.policy import may_keep_credentials
 from swarmd.cluster.model.tasksocket import apply_socket_label, check_socket_label
 from swarmd.cluster.scheduler.why import Verdict, verdicts
 from swarmd.cluster.store.view import View
+from swarmd.engineapi.authorization import apply_profile
 from swarmd.engineapi.call import RestCall, Subject, subject_of
 from swarmd.engineapi.context import Context, why_no_manager
 from swarmd.engineapi.control import ControlClient
@@ -119,13 +119,13 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     spec = service_spec(fields, call.version, spare_name)
     call.subject = Subject("service", name=spec.annotations.name)
     _limit_socket(spec, None)
-    _drop_false_image_label(call, spec)
-    await _resolve_networks(context, control, spec)
+    networks = await _resolve_networks(context, control, spec)
     auth = call.request.headers.get(AUTH_HEADER, "")
     if auth:
         spec.task.container.pull_options.registry_auth = auth
     warnings = [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
     warnings += volumes.deploy_warnings(context, spec)
+    warnings += apply_profile(call, spec, networks)
     reply = await control.create_service(spec=spec)
     call.subject = subject_of(reply.service)
     out: Json = {"ID": reply.service.id}
@@ -138,21 +138,6 @@ def _limit_socket(spec: api.ServiceSpec, stored: api.ServiceSpec | None) -> None
     """This is not left to the leader, which may be a stock manager."""
     apply_socket_label(spec, stored)
     check_socket_label(spec)
-
-
-def _drop_false_image_label(call: RestCall, spec: api.ServiceSpec) -> None:
-    """Keep a deployer's `IMAGE_LABEL` only if it names the spec's image, with or without a digest.
-
-    Where the label has the image of its file, `stack deploy` keeps the stored image. So an admin
-    would give its binds, secrets and registry password to an image that the deployer chose. This is
-    no error, because `service update --image` sends the old label back.
-    """
-    labels, text = spec.annotations.labels, spec.task.container.image
-    if call.principal.role is Role.ADMIN or labels.get(IMAGE_LABEL, text) == text:
-        return
-    image = images.pullable(text)
-    if not image or images.pullable(labels[IMAGE_LABEL]) not in (image, image._replace(digest="")):
-        del labels[IMAGE_LABEL]
 
 
 async def _pin(context: Context, call: RestCall, spec: api.ServiceSpec) -> list[str]:
@@ -174,11 +159,15 @@ async def _pin(context: Context, call: RestCall, spec: api.ServiceSpec) -> list[
 
 async def _resolve_networks(
     context: Context, control: ControlClient, spec: api.ServiceSpec
-) -> None:
-    """Replace names of networks by ids. Networks that only the local engine has are refused."""
+) -> dict[str, api.Network]:
+    """Replace names of networks by ids, and return the networks by id.
+
+    Networks that only the local engine has are refused.
+    """
+    networks = {}
     for item in spec.task.networks:
         try:
-            item.target = (await find(control, NETWORK, item.target)).id
+            network = await find(control, NETWORK, item.target)
         except (HTTPError, NotFound) as error:
             name = await _local_network(context, item.target)
             if "none" in (name, item.target):  # every engine has it, but no swarm does
@@ -190,7 +179,9 @@ async def _resolve_networks(
             if name not in ("bridge", "host"):
                 raise HTTPError(403, _LOCAL_NETWORK.format(name=name)) from error
             # The cluster has an object that represents this network on every engine.
-            item.target = (await find(control, NETWORK, name)).id
+            network = await find(control, NETWORK, name)
+        item.target, networks[network.id] = network.id, network
+    return networks
 
 
 async def _local_network(context: Context, term: str) -> str | None:
@@ -217,14 +208,14 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     version = call.object_version("service")
     control = context.control()
     spec = service_spec(fields, call.version, "")
-    await _resolve_networks(context, control, spec)
+    networks = await _resolve_networks(context, control, spec)
     service = call.target or await find(control, SERVICE, call.ident)
     call.subject = subject_of(service)
     _limit_socket(spec, service.spec)
     _keep_scale(fields, spec, service.spec)
-    _drop_false_image_label(call, spec)
     _carry_auth(call, spec, service)
     warnings = [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
+    warnings += apply_profile(call, spec, networks)
     rollback = _rollback(call.query.get("rollback", ""))
     call.audit.detail = "rollback" if rollback else ""
     if not rollback:
@@ -267,20 +258,10 @@ def _carry_auth(call: RestCall, spec: api.ServiceSpec, service: api.Service) -> 
         before = service.previous_spec
     if not before.task.HasField("container"):
         raise HTTPError(500, "service does not use container tasks")
-    # The credentials may be an admin's, and nodes send them to whichever registry the image names.
-    moves = _registry(spec) != _registry(before) and call.principal.role is not Role.ADMIN
-    if before.task.container.HasField("pull_options") and not moves:
-        options.CopyFrom(before.task.container.pull_options)
-
-
-def _registry(spec: api.ServiceSpec) -> str | None:
-    reference = images.parse(spec.task.container.image)
-    if reference is None:
-        return None
-    # A stock node shortens `docker.io/evil.example/x`, and then pulls from evil.example.
-    first = reference.path.partition("/")[0]
-    is_ambiguous = reference.domain == images.HUB and images.is_host(first)
-    return f"{reference.domain}/{first}" if is_ambiguous else reference.domain
+    former = before.task.container
+    is_kept = may_keep_credentials(call.principal, spec.task.container.image, former.image)
+    if former.HasField("pull_options") and is_kept:
+        options.CopyFrom(former.pull_options)
 
 
 def _rollback(text: str) -> api.UpdateServiceRequest.Rollback:

@@ -9,6 +9,9 @@ from swarmd import api
 from swarmd.base.errors import InvalidArgument
 from swarmd.cluster.model.templating import ExpandError, expand_container
 
+# About 10 ms. Validation runs in the thread that also sends Raft's heartbeats.
+VALIDATION_STEPS_MAX = 10_000
+
 
 def expand_for_validation(spec: api.TaskSpec) -> api.ContainerSpec:
     """Expand the templates with invented values. Raises InvalidArgument if one is wrong."""
@@ -23,6 +26,6 @@ def expand_for_validation(spec: api.TaskSpec) -> api.ContainerSpec:
         service_annotations=api.Annotations(name="servicename"),
     )
     try:
-        return expand_container(node, task, spec.container)
+        return expand_container(node, task, spec.container, VALIDATION_STEPS_MAX)
     except ExpandError as error:
         raise InvalidArgument(str(error)) from None

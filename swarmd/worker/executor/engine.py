@@ -45,7 +45,7 @@ from swarmd.worker.executor.memory import MemoryFiles
 from swarmd.worker.executor.networks import with_networks
 from swarmd.worker.executor.ownership import ContainerRecord, Records, task_by_name
 from swarmd.worker.executor.payloads import files_of, with_host_owners
-from swarmd.worker.executor.privileges import add_privileges, granted
+from swarmd.worker.executor.privileges import add_privileges, check_profile, granted
 from swarmd.worker.executor.process import EngineProcess
 from swarmd.worker.executor.pull import pull_image
 from swarmd.worker.executor.status import container_of, finished_at, stopped_from_outside
@@ -133,6 +133,7 @@ class EngineExecutor:
         if task.spec.HasField("attachment"):
             self._networks.attachments.inspect(task)
             return
+        check_profile(task)
         granted(task, self._allowed_privileges)
         try:
             with translated():

@@ -10,9 +10,30 @@ from typing import Any
 
 from swarmd import api
 from swarmd.base import labels
+from swarmd.cluster.access import profile
+from swarmd.cluster.model.networks import is_ingress
 from swarmd.worker.executor.base import TaskFailed
 
 _UNMASKED = "systempaths=unconfined"  # docker's CLI handles this option; engines refuse it
+
+
+def check_profile(task: api.Task) -> None:
+    """Raise `TaskFailed` if a task has the label of the restricted profile, but would get more.
+
+    The API of a Docker Engine manager stores such a spec unchecked.
+    """
+    if labels.PROFILE_LABEL not in task.spec.container.labels:
+        return
+    spec = api.ServiceSpec(annotations=task.service_annotations, task=task.spec)
+    del spec.task.networks[:]  # the container gets the allocated networks, not those of the spec
+    for attachment in task.networks:
+        if not is_ingress(attachment.network):
+            spec.task.networks.add(target=attachment.network.id, aliases=attachment.aliases)
+    if why := profile.violation(spec, {a.network.id: a.network for a in task.networks}):
+        raise TaskFailed(
+            f"the task has the restricted profile, but {why}: update the service through a swarmd "
+            f"manager, or as an admin with --container-label-rm {labels.PROFILE_LABEL}"
+        )
 
 
 def granted(task: api.Task, allowed: Collection[str]) -> dict[str, Any]:

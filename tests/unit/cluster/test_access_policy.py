@@ -8,14 +8,15 @@ import pytest
 
 from swarmd import api
 from swarmd.base.errors import InvalidArgument
-from swarmd.cluster.access.fields import ALLOWED, admin_fields
+from swarmd.cluster.access.fields import ALLOWED, TEMPLATE, VALUES, admin_fields
 from swarmd.cluster.access.grants import is_granted, parse_grant
 
 PACKAGE = "docker.swarmkit.v1."
 FOR_ADMINS = {
     "Annotations.indices",
-    "IPAMConfig.reserved",
+    "IPAMOptions.configs",
     "NetworkAttachmentConfig.addresses",
+    "NetworkAttachmentConfig.driver_attachment_opts",
     "NetworkSpec.ingress",
     "NetworkSpec.network",
     "SecretSpec.driver",
@@ -32,11 +33,34 @@ def test_each_field_of_a_spec_has_been_decided() -> None:
     while waiting:
         for field in waiting.pop().fields:
             found.add(field.full_name)
+            if field.enum_type and field.full_name in ALLOWED:
+                assert field.full_name.removeprefix(PACKAGE) in VALUES
             inner = field.message_type
             is_ours = inner and inner.full_name.startswith(PACKAGE)
             if field.full_name in ALLOWED and is_ours and not inner.GetOptions().map_entry:
                 waiting.append(inner)
     assert {name.removeprefix(PACKAGE) for name in found ^ ALLOWED} == FOR_ADMINS
+    assert {PACKAGE + name for name in VALUES} <= ALLOWED
+
+
+@pytest.mark.parametrize(
+    ("text", "is_allowed"),
+    [
+        ('{"json": {"a": 1}}', True),
+        ("{{.Node.Hostname}}-{{ .Task.Slot -}}", True),
+        ('{{if eq (env "A") "}}"}}{{secret "a"}}{{else}}b{{end}}', True),
+        ("{{.Task.ID}}" * 257, False),
+        ("{{range 9}}{{end}}", False),
+        ('{{define "a"}}{{end}}', False),
+        ('{{"a" | printf "%9s"}}', False),
+        ('{{join (join "ab" "" "") "" ""}}', False),
+        ("{{$a := 1}}", False),
+        ('{{"\\""}}{{range 9}}{{"}}', False),
+        ("{{{range 9}}", False),
+    ],
+)
+def test_templates_of_deployers(text: str, is_allowed: bool) -> None:
+    assert bool(TEMPLATE.fullmatch(text)) is is_allowed
 
 
 def test_fields_for_admins_are_found_at_any_depth() -> None:
@@ -60,10 +84,8 @@ def test_fields_for_admins_are_found_at_any_depth() -> None:
         ("bind:/", "bind:/etc", False),
         ("port:80-443", "port:443", True),
         ("port:80", "port:8", False),
-        ("subnet:10.8.0.0/16", "subnet:10.8.3.0/24", True),
-        ("subnet:10.8.0.0/16", "subnet:10.8.0.0/15", False),
-        ("subnet:0.0.0.0/0", "subnet:fd00::/64", False),
-        ("subnet:10.8.0.0/16", "subnet:x", False),
+        ("port:80-443", "port:90-100", True),
+        ("port:80-443", "port:400-500", False),
     ],
 )
 def test_what_a_grant_covers(grant: str, right: str, expected: bool) -> None:
@@ -75,9 +97,16 @@ def test_what_a_grant_covers(grant: str, right: str, expected: bool) -> None:
     [
         *("", "db", "secret:", "secret:*", "role:admin", "stack:b", "bind:srv", "bind:/a:rw"),
         *("bind:/{{.Service.Name}}", "port:90-80", "privilege:all", "socket:admin", "subnet:1/8"),
-        "bind:/var/run/docker.sock:ro",
+        *("bind:/var/run/docker.sock:ro", "limit:tasks", "limit:cpus=1", "alias:db", "label:x"),
     ],
 )
 def test_invalid_grant_says_what_is_expected(text: str) -> None:
     with pytest.raises(InvalidArgument, match="expected"):
+        parse_grant(text)
+
+
+@pytest.mark.parametrize("text", ["capability:NET_RAW", "network:bridge"])
+def test_no_grant_lifts_the_profile(text: str) -> None:
+    assert not is_granted(text, [text]), "a user may have it from an earlier version"
+    with pytest.raises(InvalidArgument, match="only an admin"):
         parse_grant(text)

@@ -202,6 +202,12 @@ async def test_exit_code_0_completes_a_task_only_if_nobody_stopped_it(
         assert (await place.reaches(state)).err == (OUTSIDE if state == S.FAILED else "")
 
 
+async def test_a_restricted_task_is_not_put_on_the_default_bridge(tmp_path: Path) -> None:
+    async with a_place(tmp_path) as place:
+        place.assign(a_task(labels={"swarmd.profile": "restricted"}))
+        assert "default bridge" in (await place.reaches(S.REJECTED)).err
+
+
 async def test_a_costly_template_fails_its_task_only(tmp_path: Path) -> None:
     pattern = '{{define "N"}}{{template "M"}}{{template "M"}}{{end}}'
     calls = "".join(pattern.replace("N", str(n)).replace("M", str(n + 1)) for n in range(40))
