@@ -9,11 +9,12 @@ import re
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
 from swarmd.base.errors import InvalidArgument
+from swarmd.worker.network.balancing import HostPort, bound_numbers
 from swarmd.worker.network.protocol import CheckRequest, Finding, Port, TaskConfig, TaskState
 from tests.harness.lab.dataplane import (
     INGRESS,
@@ -183,6 +184,31 @@ def test_one_number_on_several_addresses(lab: ServiceLab, outside: Host) -> None
     ):
         with pytest.raises(InvalidArgument, match=text):
             a.put(task("x", at(FRONT, "10.0.1.30"), ports=on_address(address, 9000)))
+
+
+def test_ordinary_port_never_leads_to_a_port_on_one_address(lab: ServiceLab, outside: Host) -> None:
+    a, ports = lab.nodes[0], on_address("127.0.0.1", 5432)
+    a.start(task("private", at(FRONT, "10.0.1.10"), ports=ports))
+    (number,) = bound_numbers([HostPort.of(ports[0])], {}).values()
+    seen, done = set(), threading.Event()
+
+    def probe() -> None:
+        while not done.wait(0.002):
+            with suppress(OSError, ValueError):
+                seen.add(ask(outside, a.host.ip, number, timeout=0.05)[0])
+
+    prober = threading.Thread(target=probe)
+    prober.start()
+    try:
+        for _ in range(4):
+            a.start(task("other", at(FRONT, "10.0.1.11"), ports=on_address(None, number)))
+            wait_for("other", outside, a.host.ip, number)
+            assert who(a.host, "127.0.0.1", 5432) == "private"
+            a.remove("other")
+    finally:
+        done.set()
+        prober.join()
+    assert "private" not in seen
 
 
 def test_mesh_port_is_open_only_where_its_address_is(lab: ServiceLab, outside: Host) -> None:

@@ -109,6 +109,10 @@ def test_stack_opens_ports_only_on_their_addresses(lab: Lab, tmp_path: Path) -> 
     label = f"--container-label={PORT_ADDRESSES_LABEL}=192.168.50.4:8081:80/tcp"
     for options, text in (((), "already in use"), ((label,), "needs the constraint")):
         assert text in lab.manager.docker(*create, *options, "busybox", check=False).stderr
+    update = ("service", "update", "-d", "--publish-rm=80")
+    moved = lab.manager.docker(*update, "--publish-add=8084:80", "shop_far", check=False)
+    assert f"--container-label-rm {PORT_ADDRESSES_LABEL}" in moved.stderr
+    lab.manager.docker(*update, "--container-label-rm", PORT_ADDRESSES_LABEL, "shop_far")
     lab.manager.ctl("stack", "rm", "shop")
 
 

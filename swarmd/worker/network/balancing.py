@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable, Mapping
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from msgspec import Struct
 
+from swarmd.worker.network.layout import Layout
 from swarmd.worker.network.protocol import Port, Subnet, TaskConfig, Transport
 from swarmd.worker.network.records import IngressPort
 from swarmd.worker.network.topology import Overlay, RemotePeer
@@ -145,21 +146,34 @@ def _width(port: HostPort) -> int:
     return 2 if port.address is None else int(port.address.is_unspecified)
 
 
-def router_ports(ports: Collection[HostPort]) -> dict[HostPort, int]:
-    """Return the port of the router's uplink to which the host passes each published port.
+def bound_numbers(ports: Iterable[HostPort], former: Mapping[str, int]) -> dict[str, int]:
+    """Return a number at the router's bound address for each port with an address, by `str(port)`.
 
-    The router does not see which address was asked, and one number may be published on several. So
-    a port with an address gets a number of its own, from a hash: it stays while others come and go.
+    The router does not see which address was asked, and one number may be published on several.
+    `former` has the numbers that the kernel may still hold. The host's rules and the router's do
+    not change at the same moment, so a port keeps its number and no other port gets one of them.
     """
-    numbers = {port: port.number for port in ports if port.address is None}
-    taken = {(port.protocol, port.number) for port in numbers}
-    for port in sorted((port for port in ports if port.address is not None), key=str):
-        first = zlib.crc32(str(port).encode())
+    numbers, taken = {}, set(former.values())
+    for name in sorted(str(port) for port in ports if port.address is not None):
+        first = zlib.crc32(name.encode())
         candidates = (1 + (first + step) % _PORTS_COUNT for step in range(_PORTS_COUNT))
-        if number := next((n for n in candidates if (port.protocol, n) not in taken), 0):
-            numbers[port] = number
-            taken.add((port.protocol, number))
+        if number := former.get(name) or next((n for n in candidates if n not in taken), 0):
+            numbers[name] = number
+            taken.add(number)
     return numbers
+
+
+def router_ports(
+    layout: Layout, ports: Iterable[HostPort], numbers: Mapping[str, int]
+) -> dict[HostPort, Target]:
+    """Return where the host passes each published port; `numbers` are from `bound_numbers`."""
+    found = {}
+    for port in ports:
+        if port.address is None:
+            found[port] = str(layout.router_address), port.number
+        elif number := numbers.get(str(port)):
+            found[port] = str(layout.bound_address), number
+    return found
 
 
 def _add_mesh_ports(overlay: Overlay, mesh: dict[HostPort, list[Target]]) -> None:

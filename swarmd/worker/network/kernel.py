@@ -153,7 +153,7 @@ class Kernel:
         self._applied: KernelState | None = None  # None if the kernel may hold something else
         self._refreshed = False
         self._translations: set[Translation] = set()
-        self._udp_ports: dict[tuple[str, int], int] = {}
+        self._udp_ports: dict[tuple[str, int], tuple[str, int]] = {}
         self._can_encrypt = False
 
     @property

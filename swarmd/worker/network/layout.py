@@ -40,11 +40,11 @@ class Layout(Struct, frozen=True):
         )
 
     def avoiding(self, taken: Collection[IPv4Address]) -> Layout:
-        """Return this layout with the next uplink subnet that holds no address of `taken`."""
+        """Return this layout with the next uplink subnet whose /29 holds no address of `taken`."""
         first = (int(self.host_address) - int(_UPLINKS_START)) // 4
         for step in range(_UPLINKS_COUNT):
             address = _UPLINKS_START + (first + step) % _UPLINKS_COUNT * 4 + 1
-            if address not in taken and address + 1 not in taken:
+            if not any(own in taken for own in IPv4Network((address, 29), strict=False)):
                 return Layout(self.prefix, self.owner, address)
         return self
 
@@ -52,6 +52,14 @@ class Layout(Struct, frozen=True):
     def router_address(self) -> IPv4Address:
         """Return the router's end of the uplink."""
         return self.host_address + 1
+
+    @property
+    def bound_address(self) -> IPv4Address:
+        """Return the router's address for the ports that are published on one address.
+
+        It lies in the other half of the uplink's /29, so the /30 of a running node can stay.
+        """
+        return IPv4Address(int(self.router_address) ^ 4)
 
     @property
     def uplink(self) -> str:

@@ -216,5 +216,5 @@ class KernelState(Struct):
     keys: dict[SecurityAssociation, bytes] = {}
     # UDP has no end of a connection, so flows that match none of these must be deleted.
     translations: set[Translation] = set()
-    # The router's port for each address ("0.0.0.0" for all) and UDP port that the host sends there.
-    udp_ports: dict[tuple[str, int], int] = {}
+    # Where in the router the host sends each address ("0.0.0.0" for all) and UDP port.
+    udp_ports: dict[tuple[str, int], tuple[str, int]] = {}

@@ -10,6 +10,7 @@ from swarmd.worker.network.balancing import (
     EntryNode,
     HostPort,
     Target,
+    bound_numbers,
     entry_nodes,
     router_ports,
     virtual_services,
@@ -67,12 +68,14 @@ def plan(
     ports: Mapping[HostPort, Sequence[Target]],
     host: HostNetworking = _PLAIN_HOST,
     former_virtual_ips: Collection[IPv4Address] = (),
+    numbers: Mapping[str, int] | None = None,
 ) -> KernelState:
     """Return the wanted state of the host's namespace and of the router's.
 
     `ports` are those of `published_ports` that no other program uses. `host` has the host's own
     subnets, and the engine's bridge networks, which overlay containers must not reach. The router
     goes on answering for `former_virtual_ips`, so that their clients' packets get a reset.
+    `numbers` are those of `bound_numbers`; without them the kernel is taken to hold none yet.
     """
     state = KernelState()
     if not overlays:
@@ -93,12 +96,12 @@ def plan(
         )
     for task in tasks:
         router_rules.add_task(task)
-    numbers = router_ports(ports)
-    router_rules.add_ports(ports, numbers)
+    in_router = router_ports(layout, ports, numbers or bound_numbers(ports, {}))
+    router_rules.add_ports(ports, in_router)
     add_encryption(state, layout.owner, node, overlays)
     _add_sysctls(state, layout)
 
-    host_table = rules.host_table(layout, node, overlays, numbers, host)
+    host_table = rules.host_table(layout, node, overlays, in_router, host)
     state.host.tables[host_table.name] = host_table
     router_table = router_rules.table(node, overlays, entries)
     state.router.tables[router_table.name] = router_table
@@ -107,8 +110,8 @@ def plan(
         state.router.tables[mesh_table.name] = mesh_table
     state.translations = router_rules.translations
     state.udp_ports = {
-        (str(part.address), port.number): number
-        for port, number in numbers.items()
+        (str(part.address), port.number): target
+        for port, target in in_router.items()
         if port.protocol == "udp" and (part := port.ipv4)
     }
     return state
@@ -152,7 +155,9 @@ def _add_uplink(state: KernelState, layout: Layout) -> None:
     _add_veth(state, layout.uplink, ROUTER_UPLINK, _UPLINK_MTU, mac_of(layout.router_address))
     host, egress = str(layout.host_address), str(rules.EGRESS_MARK)
     state.host.entries.add(DeviceAddress(layout.uplink, f"{host}/30"))
+    state.host.entries.add(DeviceAddress(layout.uplink, f"{host}/29"))  # routes the bound address
     state.router.entries |= {
+        DeviceAddress(ROUTER_UPLINK, f"{layout.bound_address}/32"),
         DeviceAddress(ROUTER_UPLINK, f"{layout.router_address}/30"),
         StaticRoute(ROUTER_UPLINK, "default", host),
         StaticRoute(ROUTER_UPLINK, "default", host, egress),

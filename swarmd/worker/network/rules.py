@@ -50,7 +50,7 @@ _ROUTER_SETS = {
     "detours": "ipv4_addr . ipv4_addr",  # a local container, and a subnet that it has no route to
     "virtual_ips": "ifname . ipv4_addr : verdict",
     "detour_virtual_ips": "ipv4_addr : verdict",  # those of networks with several subnets
-    "published_ports": f"{_PORT} : verdict",
+    "published_ports": f"ipv4_addr . {_PORT} : verdict",
     "mesh_targets": f"ipv4_addr . {_PORT} : ipv4_addr . inet_service",
 }
 
@@ -115,19 +115,18 @@ class RouterRules:
             self.translations.update(Translation(address, 0, b) for b in service.backends)
 
     def add_ports(
-        self, ports: Mapping[HostPort, Sequence[Target]], router_ports: Mapping[HostPort, int]
+        self, ports: Mapping[HostPort, Sequence[Target]], router_ports: Mapping[HostPort, Target]
     ) -> None:
         """Balance what the host passes in. A port without targets refuses connections."""
-        router = str(self._layout.router_address)
-        for port, own in router_ports.items():
+        for port, (router, own) in router_ports.items():
             if not (targets := ports[port]):
                 continue
             protocol = _PROTOCOL_NUMBERS[port.protocol]
-            chain = f"port-{port.protocol}-{own}"
+            chain = f"{'port' if port.address is None else 'bound'}-{port.protocol}-{own}"
             self._chains[chain] = _round_robin(
                 [f"meta l4proto {protocol} dnat to {ip}:{number}" for ip, number in targets]
             )
-            self._elements["published_ports"][f"{protocol} . {own}"] = f"goto {chain}"
+            self._elements["published_ports"][f"{router} . {protocol} . {own}"] = f"goto {chain}"
             if port.protocol == "udp":
                 self.translations.update(Translation(router, own, ip) for ip, _ in targets)
 
@@ -266,7 +265,7 @@ def _translation(layout: Layout, overlays: Sequence[Overlay]) -> dict[str, NftCh
     destination = _chain(
         f"{_TRANSPORTS} iifname . ip daddr vmap @virtual_ips",
         f"meta mark {_DETOUR_MARK} {_TRANSPORTS} ip daddr vmap @detour_virtual_ips",
-        f"iifname {_UPLINK} meta l4proto . th dport vmap @published_ports",
+        f"iifname {_UPLINK} ip daddr . meta l4proto . th dport vmap @published_ports",
         _with(
             "iifname {} dnat ip addr . port to "
             "ip daddr . meta l4proto . th dport map @mesh_targets",
@@ -382,7 +381,7 @@ def host_table(
     layout: Layout,
     node: NodeConfig,
     overlays: Sequence[Overlay],
-    router_ports: Mapping[HostPort, int],
+    router_ports: Mapping[HostPort, Target],
     host: HostNetworking,
 ) -> NftTable:
     """Return the host's table: published ports, egress, and the guards of encrypted networks."""
@@ -393,12 +392,12 @@ def host_table(
     has_gwbridge_subnet = any(_GWBRIDGE in address.network for _, address in host.addresses)
     to_ports = "dnat ip addr . port to meta l4proto . th dport map @ports"
     everywhere, bound = {}, {}
-    for port, number in router_ports.items():
+    for port, (address, number) in router_ports.items():
         key = f"{_PROTOCOL_NUMBERS[port.protocol]} . {port.number}"
         if port.address is None or port.address == IPv4Address(0):
-            everywhere[key] = f"{router} . {number}"
+            everywhere[key] = f"{address} . {number}"
         elif port.address.version == 4:
-            bound[f"{port.address} . {key}"] = f"{router} . {number}"
+            bound[f"{port.address} . {key}"] = f"{address} . {number}"
     chains = {
         "as-host": _chain(to_ports, f"dnat to {layout.host_address}"),
         "publish": _chain(

@@ -35,6 +35,8 @@ class SavedConfig:
                 self.tasks[task.id] = task
         # Why a task's container has lost a network for good, by the task's id.
         self.broken = self._read(directory / "broken.json", dict[str, str]) or {}
+        # The `bound_numbers` that the kernel may hold.
+        self.bound_numbers = self._read(directory / "ports.json", dict[str, int]) or {}
         instance = self._read(directory / "instance.json", str)
         self.is_new = not (instance and self.node and self._complete)  # swarmd must tell all again
         self.instance = self._new_instance() if self.is_new or not instance else instance
@@ -55,6 +57,12 @@ class SavedConfig:
             self.broken = {id: why for id, why in (self.broken | {task_id: reason}).items() if why}
             self._write("broken.json", self.broken)
 
+    def put_bound_numbers(self, numbers: dict[str, int]) -> None:
+        """Replace the router's numbers of the ports that have an address."""
+        if numbers != self.bound_numbers:
+            self._write("ports.json", numbers)
+            self.bound_numbers = numbers
+
     def delete_task(self, task_id: str) -> None:
         """Remove a task, if it is known."""
         self.set_broken(task_id, "")
@@ -65,7 +73,7 @@ class SavedConfig:
         """Forget all, and begin a new instance."""
         for path in self._directory.glob("*.json"):
             path.unlink()
-        self.node, self.tasks, self.broken = None, {}, {}
+        self.node, self.tasks, self.broken, self.bound_numbers = None, {}, {}, {}
         self.instance = self._new_instance()
 
     def _new_instance(self) -> str:

@@ -16,7 +16,13 @@ from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import InvalidArgument, SwarmError, Unavailable
 from swarmd.worker.network import admission, topology
-from swarmd.worker.network.balancing import HostPort, Target, published_ports, router_ports
+from swarmd.worker.network.balancing import (
+    HostPort,
+    Target,
+    bound_numbers,
+    published_ports,
+    router_ports,
+)
 from swarmd.worker.network.check import NetworkCheck
 from swarmd.worker.network.egress import EgressCheck
 from swarmd.worker.network.inspection import network_status
@@ -334,7 +340,9 @@ class NetworkService:
         ports = await self._hold_ports(published_ports(overlays, tasks), tasks)
         await self._resets.find(overlays, began)
         host, former = self._kernel.facts, self._resets.destinations
-        wanted = plan(self._layout, node, tasks, overlays, ports, host, former)
+        numbers = bound_numbers(ports, self.config.bound_numbers)
+        self.config.put_bound_numbers(self.config.bound_numbers | numbers)
+        wanted = plan(self._layout, node, tasks, overlays, ports, host, former, numbers)
         try:
             await self._kernel.apply(wanted, spare_devices=began < self._adopting_until)
         finally:
@@ -342,7 +350,8 @@ class NetworkService:
             await self.resolver.update(node, tasks, records)
         self._connected = _with_interfaces(tasks)
         await self._resets.reset()
-        await self._serve_ipv6(ports)
+        await self._serve_ipv6(ports, numbers)
+        self.config.put_bound_numbers(numbers)  # nothing leads to the others any more
         _PASS_SECONDS.observe(_now() - began)
 
     async def _hold_ports(
@@ -361,12 +370,13 @@ class NetworkService:
         # A program that has only the IPv6 part of a port does not take the IPv4 part away.
         return {p: targets for p, targets in ports.items() if (p.ipv4 or p) not in failed}
 
-    async def _serve_ipv6(self, ports: dict[HostPort, list[Target]]) -> None:
-        router = str(self._layout.router_address)
+    async def _serve_ipv6(
+        self, ports: dict[HostPort, list[Target]], numbers: dict[str, int]
+    ) -> None:
         failed = await self._proxy.serve(
             {
-                part: (holder, (router, number))
-                for port, number in router_ports(ports).items()
+                part: (holder, target)
+                for port, target in router_ports(self._layout, ports, numbers).items()
                 if ports[port] and (part := port.ipv6) and (holder := self._ports.socket_of(part))
             }
         )

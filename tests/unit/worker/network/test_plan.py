@@ -15,7 +15,13 @@ from swarmd.api import networkdb
 from swarmd.base.errors import InvalidArgument, Unavailable
 from swarmd.worker.executor.overlay import MTU_OPTION, VNI_OPTION, default_mtu_of, node_attachment
 from swarmd.worker.network import admission, listings, protocol
-from swarmd.worker.network.balancing import HostPort, published_ports, virtual_services
+from swarmd.worker.network.balancing import (
+    HostPort,
+    bound_numbers,
+    published_ports,
+    router_ports,
+    virtual_services,
+)
 from swarmd.worker.network.changes import entry_changes, table_script
 from swarmd.worker.network.ipsec import spi
 from swarmd.worker.network.layout import Layout
@@ -334,4 +340,22 @@ def test_values_are_checked_when_they_are_decoded(valid: str, invalid: str) -> N
 
 def test_uplink_avoids_addresses_that_the_host_has() -> None:
     moved = LAYOUT.avoiding({LAYOUT.host_address})
-    assert (moved.prefix, moved.host_address) == (LAYOUT.prefix, LAYOUT.host_address + 4)
+    assert moved.prefix == LAYOUT.prefix
+    assert moved.host_address == IP((int(LAYOUT.host_address) | 7) + 2)  # in the next /29
+
+
+def test_ports_never_share_a_place_in_the_router_not_even_one_after_the_other() -> None:
+    by_number: dict[int, HostPort] = {}
+    for late in (HostPort("tcp", n, IP(f"127.0.0.{n % 251 + 1}")) for n in range(9999, 999, -1)):
+        (number,) = bound_numbers([late], {}).values()
+        if (early := by_number.setdefault(number, late)) != late:
+            break
+    assert early != late, "two ports that would like the same number"
+    plain = HostPort("tcp", number)
+    for first, second in ((early, late), (late, early)):
+        former = bound_numbers([first], {})
+        place = router_ports(LAYOUT, [first], former)[first]
+        for ports in ([first, second, plain], [second, plain]):
+            places = router_ports(LAYOUT, ports, bound_numbers(ports, former))
+            assert places.setdefault(first, place) == place
+            assert len(set(places.values())) == 3
