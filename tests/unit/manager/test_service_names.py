@@ -3,11 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+from contextlib import aclosing
+
+import pytest
 
 from swarmd import api
 from swarmd.base.clock import ManualClock
+from swarmd.base.limits import CHUNK_BYTES_MAX
 from swarmd.cluster.store import Store, Transaction
 from swarmd.manager.services.names import ServiceNames
+from swarmd.worker.network import protocol
+from swarmd.worker.network.server import REQUEST_SIZE_MAX_BYTES
 from tests.harness.manager.localstore import LocalCommitter, RpcClient
 from tests.harness.virtual import run_virtual
 
@@ -59,3 +66,44 @@ def test_a_node_follows_the_services_of_its_own_networks() -> None:
         await stream.aclose()
 
     run_virtual(watch())
+
+
+LONGEST = ".".join(["x" * 63] * 4)[:253]
+
+
+@pytest.mark.parametrize(
+    ("count", "aliases", "kept", "warning"),
+    [
+        (11, ["\x01" * 261_644, "a b", "a..b", "x" * 64, LONGEST + "x", "db.test."], 3, ""),
+        (1, [f"alias-{number}" for number in range(1000)], 256, "more than 256 names"),
+        (300, [LONGEST] * 254, 256, "too many names"),
+    ],
+)
+def test_no_aliases_make_a_response_too_large_or_displace_a_usual_service(
+    count: int, aliases: list[str], kept: int, warning: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    warnings: list[str] = []
+    logger = logging.getLogger(ServiceNames.__module__)  # its throttle would depend on other tests
+    monkeypatch.setattr(logger, "warning", lambda text, *values: warnings.append(text % values))
+    objects = [overlay("front"), api.Node(id="n1", attachments=[{"network": overlay("front")}])]
+    for number in range(count):
+        objects.append(large := service(f"large{number}", "front"))
+        large.spec.task.networks[0].aliases.extend(aliases)
+    objects.append(service("web", "front"))
+
+    async def first_response() -> api.WatchNamesResponse:
+        store = Store()
+        committer = LocalCommitter(store, ManualClock())
+        for made in objects:
+            await committer.update(lambda tx, made=made: tx.create(made))
+        stream = ServiceNames(store).watch_names(api.WatchNamesRequest(), RpcClient("n1"))
+        async with aclosing(stream):
+            return await anext(stream)
+
+    response = run_virtual(first_response())
+    told = [protocol.NamedService(s.network_id, tuple(s.names)) for s in response.services]
+    assert response.ByteSize() < CHUNK_BYTES_MAX
+    assert len(protocol.encode(told)) < REQUEST_SIZE_MAX_BYTES / 2
+    assert ("web", "web-alias") in [named.names for named in told]
+    assert {len(named.names) for named in told} == {2, kept}
+    assert [warning in text for text in warnings] == [True] * bool(warning)
