@@ -1,13 +1,15 @@
 """A limited set of connections. When it is full, an old connection is dropped for a new one.
 
 If a full set refused new connections, one peer could fill it and lock all others out. So a full set
-names one connection to drop, from the peer that has the most.
+names one connection to drop, from the peer that has the most. `Quota` is for what must not
+be dropped: it refuses, and keeps a reserve for peers that hold little.
 """
 
 from __future__ import annotations
 
 import asyncio
 import socket
+from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
@@ -72,6 +74,35 @@ class ConnectionLimiter(Generic[T]):
             if len(theirs) == 1:
                 return next(filter(self._is_idle, self._peer_of), connection)
         return next(filter(self._is_idle, theirs), next(iter(theirs)))
+
+
+class Quota:
+    """Counts what peers hold at the same time, within a limit for each and one for all."""
+
+    def __init__(self, each_max: int, all_max: int, on_refusal: Callable[[], None]) -> None:
+        self._each_max, self._all_max = each_max, all_max
+        self._on_refusal = on_refusal
+        self._held = Counter[str]()
+        self._total = 0  # the sum of `_held`
+
+    def acquire(self, key: str) -> bool:
+        """Count one more for `key`, or call `on_refusal` and return False."""
+        # The last quarter is kept for peers that hold little, so a few cannot take it all.
+        total, held = self._total, self._held[key]
+        crowded = total >= self._all_max * 3 // 4 and held >= self._each_max // 10
+        if held >= self._each_max or total >= self._all_max or crowded:
+            self._on_refusal()
+            return False
+        self._held[key] += 1
+        self._total += 1
+        return True
+
+    def release(self, key: str) -> None:
+        """Give back what `acquire` has granted."""
+        self._total -= 1
+        self._held[key] -= 1
+        if not self._held[key]:
+            del self._held[key]
 
 
 @lru_cache(maxsize=1024)

@@ -11,7 +11,6 @@ import asyncio
 import socket
 import struct
 import threading
-from collections import OrderedDict
 from collections.abc import Container, Coroutine, Mapping
 from contextlib import suppress
 from typing import Any, TypeVar, cast
@@ -21,6 +20,7 @@ import uvloop
 from swarmd.base import metrics
 from swarmd.base.aio import Tasks
 from swarmd.net import descriptors
+from swarmd.net.limits import ConnectionLimiter, Quota, network_of, peer_of
 from swarmd.worker.network.balancing import HostPort, Target
 
 T = TypeVar("T")
@@ -29,9 +29,16 @@ _Ports = Mapping[HostPort, tuple[socket.socket, Target]]
 
 # Each takes two descriptors, and a source port towards the router.
 CONNECTIONS_MAX = 28_000
-# Each takes one of the host's 28,000 ephemeral UDP ports. The longest idle flow makes room.
+# Each takes one of the host's 28,000 ephemeral UDP ports.
 FLOWS_MAX = 8192
 FLOW_IDLE_SECONDS = 90.0  # as in docker-proxy
+# Of the connections, and of the flows, one port may have a half and one client (a /64) an eighth.
+PORT_DIVISOR, CLIENT_DIVISOR = 2, 8
+HALF_CLOSED_IDLE_SECONDS = 120.0  # as in the kernel's connection tracking
+# For what a socket has received, and for what it has not sent yet. The kernel would let either grow
+# to megabytes for a peer that does not read.
+BUFFER_BYTES = 192 << 10
+PROBLEM_SECONDS = 180.0  # the status reports a refused connection for at least this long
 _DATAGRAM_MAX_BYTES = 65535
 _PKTINFO_SPACE_BYTES = socket.CMSG_SPACE(20)
 _IP_MTU_DISCOVER, _PMTUDISC_DONT = 10, 0
@@ -64,6 +71,10 @@ class Ipv6Proxy:
         if unwanted := [port for port in self._listeners if port not in ports]:
             await self._in_thread(self._stop(unwanted))
 
+    def problem(self) -> str:
+        """Return for the user why a connection was refused lately; "" if none was."""
+        return self._connections.problem
+
     async def _in_thread(self, work: Coroutine[Any, Any, T]) -> T:
         if self._loop is None:
             self._loop = uvloop.new_event_loop()
@@ -76,9 +87,9 @@ class Ipv6Proxy:
         for port, (holder, target) in ports.items():
             try:
                 if port.protocol == "udp":
-                    self._listeners[port] = _UdpListener(holder.dup(), target, self._flows)
+                    self._listeners[port] = _UdpListener(port, holder.dup(), target, self._flows)
                 else:
-                    listener = _TcpListener(holder.dup(), target, self._connections)
+                    listener = _TcpListener(port, holder.dup(), target, self._connections)
                     await listener.start()
                     self._listeners[port] = listener
             except OSError as error:
@@ -98,18 +109,49 @@ class _Connections:
     """The open connections of all ports."""
 
     def __init__(self, limit: int) -> None:
-        self.limit = limit
-        self.clients: set[_Client] = set()
+        self._by_port = Quota(limit // PORT_DIVISOR, limit, _REFUSED.inc)
+        self._by_network = Quota(limit // CLIENT_DIVISOR, limit, _REFUSED.inc)
+        self._clients: dict[_Client, tuple[str, str]] = {}  # the keys of both quotas
         self.tasks = Tasks()
+        self.problem = ""  # about the last refusal; the main thread reads it
+        self._refused_at = 0.0
+
+    def enter(self, client: _Client, port: str, address: str) -> bool:
+        """Count a connection from `address`. Returns False if it must be refused."""
+        network = network_of(address)
+        if not self._by_port.acquire(port):
+            reason = "too many are open: look for a flood, or spread the clients over more nodes"
+        elif not self._by_network.acquire(network):
+            self._by_port.release(port)
+            reason = "one client (a /64) has too many open: block it, or let it use IPv4"
+        else:
+            self._clients[client] = port, network
+            return True
+        self.problem = f"IPv6 connections to port {port} were refused, because {reason}"
+        self._refused_at = asyncio.get_running_loop().time()
+        return False
+
+    def leave(self, client: _Client) -> None:
+        if keys := self._clients.pop(client, None):
+            self._by_port.release(keys[0])
+            self._by_network.release(keys[1])
 
     async def run(self) -> None:
-        """Be the parent of the tasks that connect to the router."""
+        """Be the parent of the tasks that connect to the router, and end idle half-closed pairs."""
         async with self.tasks:
-            await asyncio.Event().wait()
+            while True:
+                await asyncio.sleep(HALF_CLOSED_IDLE_SECONDS)
+                for client in list(self._clients):
+                    client.reset_if_abandoned()
+                if asyncio.get_running_loop().time() > self._refused_at + PROBLEM_SECONDS:
+                    self.problem = ""
 
 
 class _TcpListener:
-    def __init__(self, holder: socket.socket, target: Target, connections: _Connections) -> None:
+    def __init__(
+        self, port: HostPort, holder: socket.socket, target: Target, connections: _Connections
+    ) -> None:
+        self._port = str(port)
         self.target = target
         self._holder = holder
         self._connections = connections
@@ -119,7 +161,7 @@ class _TcpListener:
         # Connections inherit the option, and so are not in the way of the port's next holder.
         self._holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, True)
         self._server = await asyncio.get_running_loop().create_server(
-            lambda: _Client(self.target, self._connections),
+            lambda: _Client(self._port, self.target, self._connections),
             sock=self._holder.dup(),
             backlog=socket.SOMAXCONN,
         )
@@ -139,21 +181,31 @@ class _Side(asyncio.Protocol):
         self.transport: asyncio.Transport
         self.other: _Side | None = None  # None until both are connected
         self.has_ended = False
+        self.was_active = True  # since the last call of `reset_if_abandoned`
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
         # The proxy would otherwise keep the connection of a peer that has vanished for ever.
-        self.transport.get_extra_info("socket").setsockopt(
-            socket.SOL_SOCKET, socket.SO_KEEPALIVE, True
-        )
+        self.set_option(socket.SOL_SOCKET, socket.SO_KEEPALIVE, True)
+        self.set_option(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
+        self.set_option(socket.SOL_TCP, socket.TCP_NOTSENT_LOWAT, BUFFER_BYTES)
+
+    def set_option(self, level: int, option: int, value: int | bytes) -> None:
+        if not self.transport.is_closing():
+            self.transport.get_extra_info("socket").setsockopt(level, option, value)
 
     def data_received(self, data: bytes) -> None:
+        self.was_active = True
         if self.other and not self.other.transport.is_closing():
             self.other.transport.write(data)
 
     def eof_received(self) -> bool:
-        self.has_ended = True
+        self.has_ended = self.was_active = True
         if self.other and self.other.has_ended:
+            # Closing waits until the rest is sent, and a transport cannot be reset meanwhile.
+            timeout_ms = int(HALF_CLOSED_IDLE_SECONDS * 1000)
+            for side in (self, self.other):
+                side.set_option(socket.SOL_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
             self.other.transport.close()
             return False
         if self.other and not self.other.transport.is_closing():
@@ -174,16 +226,16 @@ class _Side(asyncio.Protocol):
 
     def reset(self) -> None:
         if not self.transport.is_closing():
-            connection = self.transport.get_extra_info("socket")
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
+            self.set_option(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
             self.transport.abort()
 
 
 class _Client(_Side):
     """An accepted connection, which opens its counterpart."""
 
-    def __init__(self, target: Target, connections: _Connections) -> None:
+    def __init__(self, port: str, target: Target, connections: _Connections) -> None:
         super().__init__()
+        self._port = port
         self._target = target
         self._connections = connections
         self._connecting: asyncio.Task[None] | None = None
@@ -191,11 +243,10 @@ class _Client(_Side):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        if len(self._connections.clients) >= self._connections.limit:
-            _REFUSED.inc()
+        peer = peer_of(transport)
+        if peer is None or not self._connections.enter(self, self._port, peer[0]):
             self.reset()
             return
-        self._connections.clients.add(self)
         self._connecting = self._connections.tasks.spawn(self._connect(), "proxy-connect")
 
     def data_received(self, data: bytes) -> None:
@@ -205,10 +256,18 @@ class _Client(_Side):
         super().data_received(data)
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._connections.clients.discard(self)
+        self._connections.leave(self)
         if self._connecting:
             self._connecting.cancel()
         super().connection_lost(error)
+
+    def reset_if_abandoned(self) -> None:
+        """Reset a half-closed pair that has passed nothing on since the last call."""
+        sides = (self, self.other or self)
+        if any(side.has_ended for side in sides) and not any(side.was_active for side in sides):
+            self.reset()
+        for side in sides:
+            side.was_active = False
 
     async def _connect(self) -> None:
         try:
@@ -248,11 +307,17 @@ _FlowKey = tuple["_UdpListener", Any, bytes]
 
 
 class _Flows:
-    """The sockets towards the router of all UDP ports, the longest idle first."""
+    """The sockets towards the router of all UDP ports.
+
+    A new flow is never refused, because most flows are over long before they expire. At a limit it
+    replaces the longest idle flow of its client, of its port, or of the port that has the most.
+    """
 
     def __init__(self, limit: int) -> None:
-        self._limit = limit
-        self._flows: OrderedDict[_FlowKey, tuple[socket.socket, float]] = OrderedDict()
+        self._by_port = ConnectionLimiter[_FlowKey](limit, limit // PORT_DIVISOR)
+        # It is never full, so that a client can only displace its own flows here.
+        self._by_network = ConnectionLimiter[_FlowKey](limit + 1, limit // CLIENT_DIVISOR)
+        self._flows: dict[_FlowKey, tuple[socket.socket, float]] = {}
         self._timer: asyncio.TimerHandle | None = None
 
     def send(self, key: _FlowKey, data: bytes) -> None:
@@ -266,8 +331,6 @@ class _Flows:
             self._close(key)
 
     def _open(self, key: _FlowKey) -> socket.socket:
-        if len(self._flows) >= self._limit:
-            self._close(next(iter(self._flows)))
         upstream = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         try:
             # The router may fragment: a client has no way to learn of the containers' smaller MTU.
@@ -288,7 +351,12 @@ class _Flows:
     def _touch(self, key: _FlowKey, upstream: socket.socket) -> None:
         loop = asyncio.get_running_loop()
         self._flows[key] = upstream, loop.time()
-        self._flows.move_to_end(key)
+        listener, client, _ = key
+        network = network_of(client[0])
+        for limiter, owner in ((self._by_network, network), (self._by_port, listener.port)):
+            limiter.leave(key)  # a limiter drops what has entered first
+            if displaced := limiter.enter(key, owner):
+                self._close(displaced)
         self._timer = self._timer or loop.call_later(FLOW_IDLE_SECONDS, self._expire)
 
     def _expire(self) -> None:
@@ -300,6 +368,8 @@ class _Flows:
 
     def _close(self, key: _FlowKey) -> None:
         upstream, _ = self._flows.pop(key)
+        self._by_port.leave(key)
+        self._by_network.leave(key)
         asyncio.get_running_loop().remove_reader(upstream.fileno())
         upstream.close()
 
@@ -307,7 +377,10 @@ class _Flows:
 class _UdpListener:
     """asyncio's datagram transport cannot reply from the address that a client has asked."""
 
-    def __init__(self, holder: socket.socket, target: Target, flows: _Flows) -> None:
+    def __init__(
+        self, port: HostPort, holder: socket.socket, target: Target, flows: _Flows
+    ) -> None:
+        self.port = str(port)
         self.target = target
         self._holder = holder
         self._flows = flows

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -20,6 +20,7 @@ from swarmd.base import metrics
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SystemEntropy
 from swarmd.net import descriptors
+from swarmd.net.limits import Quota
 from swarmd.worker.network import names
 from swarmd.worker.network.names import Forward, LocalResponse, NameScope, Upstream, Zone
 from swarmd.worker.network.protocol import NamedService, NodeConfig, TaskConfig
@@ -84,29 +85,6 @@ class _Datagram(Struct, frozen=True):
             self.sock.sendto(response, self.sender)
 
 
-class _Quota:
-    """Counts what containers hold at the same time, within a limit for each and one for all."""
-
-    def __init__(self, each_max: int, all_max: int) -> None:
-        self._each_max, self._all_max = each_max, all_max
-        self._held = Counter[str]()
-
-    def acquire(self, key: str) -> bool:
-        # The last quarter is kept for containers that hold little, so a few cannot take it all.
-        total, held = self._held.total(), self._held[key]
-        crowded = total >= self._all_max * 3 // 4 and held >= self._each_max // 10
-        if held >= self._each_max or total >= self._all_max or crowded:
-            _limited.inc()
-            return False
-        self._held[key] += 1
-        return True
-
-    def release(self, key: str) -> None:
-        self._held[key] -= 1
-        if not self._held[key]:
-            del self._held[key]
-
-
 class Resolver:
     """Responds to containers, and forwards other names. `run` it as a task, then `update` it.
 
@@ -132,8 +110,8 @@ class Resolver:
         # A forwarded query has a socket for each upstream server.
         forwards_max = descriptors.share(1 / 2 / names.UPSTREAMS_MAX, FORWARDS_MAX)
         connections_max = descriptors.share(1 / 4, CONNECTIONS_MAX)
-        self._forwards = _Quota(FORWARDS_PER_CONTAINER_MAX, forwards_max)
-        self._connections = _Quota(CONNECTIONS_PER_CONTAINER_MAX, connections_max)
+        self._forwards = Quota(FORWARDS_PER_CONTAINER_MAX, forwards_max, _limited.inc)
+        self._connections = Quota(CONNECTIONS_PER_CONTAINER_MAX, connections_max, _limited.inc)
         self.error = ""
         """Why a gateway address has no resolver; empty if all have one."""
 

@@ -291,6 +291,7 @@ class NetworkService:
             self._failure,
             self.member.error,
             self.resolver.error,
+            self._proxy.problem(),
             self._kernel.firewall_warning,
             *(self._device_problem(own.network) for own in (node.attachments if node else ())),
             *(f"the kernel rejected a change: {error}" for error in self._kernel.errors[:3]),
