@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Callable
-from contextlib import suppress
 from typing import Any
 
 import grpc
@@ -107,16 +106,16 @@ class GrpcClient(Reconnecting["_Connection"]):
         found = methods.find(method)
         async with self._under_way():
             connection, call = await self._start(found, timeout, metadata)
+            writer = _Writer(call)
             try:
                 async for request in requests:
                     with _GrpcErrors(connection):
-                        more = await _written(call, request.SerializeToString())
+                        more = await writer.write(request.SerializeToString())
                     if not more:
                         break
                     del request  # the next one may take hours
                 with _GrpcErrors(connection):
-                    if not call.done():
-                        await call.done_writing()
+                    await writer.close()
                     return found.parse(await call)
             finally:
                 call.cancel()
@@ -208,6 +207,49 @@ class _Connection:
             self.tunnel.close()
 
 
+class _Writer:
+    """Sends the messages of a client stream without losing the status that the server sends.
+
+    When a write fails, grpc.aio replaces the call's status by "Internal error from Core", even if
+    the server's status has just arrived. So each write runs in a task, which is cancelled as soon
+    as the call has a status, before it can see its failure. If the write fails first, the server's
+    status replaces the internal error, and awaiting the call waits for that.
+    """
+
+    def __init__(self, call: Any) -> None:
+        self._call = call
+        self._sending: asyncio.Task[None] | None = None
+        call.add_done_callback(self._cancel)
+
+    async def write(self, raw: bytes) -> bool:
+        """Send one message. Returns False if the call has ended; its result then tells why."""
+        return await self._send(self._call.write, raw)
+
+    async def close(self) -> None:
+        """Tell the server that no more messages follow, unless the call has ended."""
+        await self._send(self._call.done_writing)
+
+    async def _send(self, operation: Callable[..., Any], *arguments: bytes) -> bool:
+        if self._call.done():
+            return False
+        self._sending = asyncio.create_task(operation(*arguments))  # noqa: TID251 - awaited here
+        try:
+            await self._sending
+        except (grpc.aio.AioRpcError, grpc.aio.InternalError, asyncio.InvalidStateError):
+            return False
+        except asyncio.CancelledError:
+            if being_cancelled():
+                raise
+            return False
+        finally:
+            self._sending = None
+        return True
+
+    def _cancel(self, call: object) -> None:
+        if self._sending is not None:
+            self._sending.cancel()
+
+
 class _GrpcErrors:
     """Converts errors of the gRPC library, raised in its `with` block, into ours."""
 
@@ -244,16 +286,3 @@ async def _finished(call: Any) -> None:
     code = await call.code()
     if code is not grpc.StatusCode.OK:
         raise error_for(code.value[0], await call.details() or "")
-
-
-async def _written(call: Any, raw: bytes) -> bool:
-    """Send one message of a stream. Returns False when the server accepts no more.
-
-    The call's result then tells why.
-    """
-    if call.done():
-        return False
-    with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
-        await call.write(raw)
-        return True
-    return False

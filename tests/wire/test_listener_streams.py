@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
+from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing
+from itertools import product
 from typing import Any
 
 import pytest
@@ -165,6 +168,28 @@ async def test_server_may_refuse_a_client_stream_early() -> None:
         async with asyncio.timeout(5):
             with pytest.raises(NotFound, match=r"^unknown subscription ID$"):
                 await client.client_stream("LogBroker/PublishLogs", endless())
+
+
+async def test_a_refusal_is_not_lost_when_it_races_with_a_write() -> None:
+    """A write must begin just before the client learns of the refusal, so all moments are tried."""
+
+    async def publish(requests: AsyncIterator[Any], peer: Peer) -> Any:
+        raise NotFound("unknown subscription ID")
+
+    async def requests(iterations: int, messages: int) -> AsyncIterator[Any]:
+        for _ in range(iterations):
+            time.sleep(0.0005)  # noqa: ASYNC251 - gRPC's threads work while the loop is busy
+            await asyncio.sleep(0)
+        for _ in range(messages):
+            yield api.PublishLogsMessage(subscription_id="x")
+
+    errors: Counter[str] = Counter()
+    async with pair({"LogBroker/PublishLogs": publish}) as (_, client):
+        for iterations, messages in product(range(30), (0, 1, 1, 2, 3)):
+            with pytest.raises(SwarmError) as raised:
+                await client.client_stream("LogBroker/PublishLogs", requests(iterations, messages))
+            errors[str(raised.value)] += 1
+    assert errors == {"unknown subscription ID": 150}
 
 
 async def test_closing_a_stream_ends_its_handler() -> None:
