@@ -10,12 +10,20 @@ import socket
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
+from ipaddress import IPv4Address
 
 import pytest
 
 from swarmd.base.errors import InvalidArgument
 from swarmd.worker.network.balancing import HostPort, bound_numbers
-from swarmd.worker.network.protocol import CheckRequest, Finding, Port, TaskConfig, TaskState
+from swarmd.worker.network.protocol import (
+    CheckRequest,
+    Finding,
+    Port,
+    TaskConfig,
+    TaskState,
+    mac_of,
+)
 from tests.harness.lab.dataplane import (
     INGRESS,
     PORT,
@@ -25,10 +33,12 @@ from tests.harness.lab.dataplane import (
     ask,
     at,
     exchange,
+    frame,
     open_socket,
     overlay,
     service_lab,
     task,
+    udp_packet,
     who,
 )
 from tests.harness.lab.lan import Host, wait_until
@@ -280,23 +290,23 @@ def test_gateway_leads_to_the_host_except_from_an_internal_network(
             assert ask(free, address)[0] == "a"
 
 
-def test_other_subnets_are_reached_whatever_the_default_route(lab: ServiceLab) -> None:
-    a, b, _ = lab.nodes
-    client = a.start(task("client", at(FRONT, "10.0.1.10"), at(WIDE, "10.0.4.10")))
+@pytest.mark.parametrize("destination", ["10.0.5.20", "10.0.5.100"])
+def test_forged_sender_does_not_lead_into_its_other_network(
+    lab: ServiceLab, destination: str
+) -> None:
+    a = lab.nodes[0]
+    a.start(task("client", at(FRONT, "10.0.1.10"), at(WIDE, "10.0.4.10")))
     stranger = a.start(task("stranger", at(FRONT, "10.0.1.11")))
-    servers = {"10.0.5.20": a, "10.0.5.21": b}
-    for address, node in servers.items():
-        front = at(FRONT, address.replace(".5.", ".1."))
-        node.start(task(f"db.{address}", front, at(WIDE, address, "10.0.5.100")))
-    plain = b.start(task("plain", at(WIDE, "10.0.4.11")))
-    for address in servers:
-        for sender in (client, plain):
-            wait_for(f"db.{address}", sender, address)
-            wait_for(f"db.{address}", sender, "10.0.5.100")
-        assert who(stranger, address) == who(stranger, "10.0.5.100") == ""
-    b.start(task("dns", at(WIDE, "10.0.5.30")))
-    wait_for("dns", client, "10.0.5.30")
-    assert ask(client, "10.0.5.30", udp=True)[0] == "dns"
+    member = a.start(task("member", at(WIDE, "10.0.4.11")))
+    db = a.start(task("db", at(WIDE, "10.0.5.20", "10.0.5.100")))
+    wait_for("db", member, destination)
+    client_mac, router_mac = (mac_of(IPv4Address(ip)) for ip in ("10.0.1.10", "10.0.1.2"))
+    with stranger.inside(), socket.socket(socket.AF_PACKET, socket.SOCK_RAW) as raw:
+        raw.bind(("eth0", 0))
+        for source in ("10.0.1.10", "10.0.4.10"):
+            raw.send(frame(client_mac, router_mac, udp_packet(source, destination, b"forged")))
+    assert ask(member, destination, udp=True)[0] == "db"  # sent later, through the same router
+    assert b"forged" not in db.responder.datagrams
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])

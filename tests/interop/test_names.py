@@ -214,6 +214,30 @@ def test_names_outlast_a_restart_and_the_first_network(lab: Lab) -> None:
     docker("rm", "-f", "mover")
 
 
+def test_other_subnets_are_reached_whatever_the_default_route(lab: Lab) -> None:
+    docker, create = lab.manager.docker, ("network", "create", "--driver=overlay", "--attachable")
+    # The network is internal, so that no engine chooses it for the default route.
+    docker(*create, "--internal", "--subnet=10.8.4.0/24", "--subnet=10.8.5.0/24", "wide")
+    lab.service("split", "--network=a", "--network=wide", "--hostname=split")
+    plain = {"near": ("10.8.4.200", "a"), "far": ("10.8.5.200", "own")}
+    for name, (address, other_network) in plain.items():
+        options = (f"--name={name}", f"--hostname={name}", "--network=wide", f"--ip={address}")
+        docker("run", "-d", *options, *SERVER)
+        docker("network", "connect", other_network, name)
+    lab.wait_running("split")
+    docker("restart", "far")
+    task = lab.container("m", "split")
+    for name, (address, _) in plain.items():
+        wait_reaches(lab, task, address, name)
+        wait_reaches(lab, name, "split", "split")  # its virtual IP
+    wait_reaches(lab, "near", "10.8.5.200", "far")
+    wait_reaches(lab, "far", "10.8.4.200", "near")
+    for container in (task, *plain):
+        assert " via 10.8." not in inside(lab, container, "ip route get 192.0.2.1")
+    docker("rm", "-f", *plain)
+    docker("service", "rm", "split")
+
+
 def test_an_option_of_an_attachment_takes_effect_or_rejects_the_task(lab: Lab) -> None:
     option = f"{SYSCTLS}=net.ipv4.conf.IFNAME.log_martians=1"
     lab.service("tuned", f"--network=name=a,driver-opt={option}")

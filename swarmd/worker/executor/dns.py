@@ -81,10 +81,30 @@ _TO_PORT_53 = "meta l4proto { 6, 17 } th dport 53"
 
 
 def redirect_script(config: TaskConfig, result: TaskResult, info: Json) -> str:
-    """Return the script that leads a container's look-ups to the resolver; "" if they go there.
+    """Return the script that redirects a container's look-ups and adds the routes that it lacks.
 
-    `info` is the container's inspection.
+    The script is empty if the container needs neither. `info` is the container's inspection.
     """
+    look_ups, routes = _look_up_script(config, result, info), _route_script(config, result, info)
+    if not routes:
+        return look_ups
+    return "\n".join([look_ups or f'nft "{_CHAINS}"', routes])  # earlier rules must not stay
+
+
+def _route_script(config: TaskConfig, result: TaskResult, info: Json) -> str:
+    """Return the commands that add a route to each other subnet of the container's networks."""
+    if len(info["NetworkSettings"].get("Networks") or {}) < 2:
+        return ""  # the default route leads there
+    return "".join(
+        f"ip route replace {subnet.cidr} via {interface.gateway}\n"
+        for attachment, interface in zip(config.connected, result.interfaces, strict=True)
+        for subnet in attachment.network.subnets
+        if subnet.cidr != interface.subnet
+    )
+
+
+def _look_up_script(config: TaskConfig, result: TaskResult, info: Json) -> str:
+    """Return the script that leads a container's look-ups to the resolver; "" if they go there."""
     interface = result.interfaces[0]
     if not config.dns_redirected:
         action = f"{_TO_PORT_53} dnat to {interface.gateway}"
@@ -93,16 +113,13 @@ def redirect_script(config: TaskConfig, result: TaskResult, info: Json) -> str:
             for server in _servers_to_bypass(result, info)
         )
         return f'nft "{_CHAINS}{rules}"\n{_ROUTE_LOCALNET}' if rules else ""
-    script = _REDIRECT.format(
+    return _REDIRECT.format(
         chains=_CHAINS,
         route_localnet=_ROUTE_LOCALNET,
         gateway=interface.gateway,
         node=result.node_address,
         return_ports=" ".join(map(str, RETURN_PORTS)),
     )
-    # The node's address may be in another subnet, and the default route is another network's.
-    others = (s.cidr for s in config.connected[0].network.subnets if s.cidr != interface.subnet)
-    return script + "".join(f"ip route replace {cidr} via {interface.gateway}\n" for cidr in others)
 
 
 def _servers_to_bypass(result: TaskResult, info: Json) -> list[str]:
@@ -189,7 +206,7 @@ class ContainerDns:
             path = f"/containers/{info['Id']}/json"
             if not (await self._engine.calls().get(path))["State"].get("Running"):
                 return  # it has ended meanwhile
-            text = f"{info['Name'][1:]} cannot look up names of overlay networks: {error.message}"
+            text = f"{info['Name'][1:]} lacks names or routes of its networks: {error.message}"
             raise HTTPError(error.status, text) from error
         self._redirects[key] = started, dialect, script
         if not script:

@@ -25,9 +25,6 @@ from swarmd.worker.network.topology import Overlay
 
 # Leads to the uplink whatever the destination, even if another overlay on this node has it.
 EGRESS_MARK = 1
-# A container's packet for another subnet of one of its networks, which it has sent by its default
-# route in another network. Docker gives the container a route for each subnet; we cannot.
-_DETOUR_MARK = 2
 # The router's own packets with this mark pass neither conntrack nor NAT.
 UNTRACKED_MARK = 3
 
@@ -47,9 +44,7 @@ _ROUTER_SETS = {
     "egress": "ipv4_addr",  # local containers that may reach the outside
     "hidden_clients": "ipv4_addr",  # local containers that are not to see the client's address
     "direct_peers": "ipv4_addr",  # remote tasks to which the mesh keeps the client's address
-    "detours": "ipv4_addr . ipv4_addr",  # a local container, and a subnet that it has no route to
     "virtual_ips": "ifname . ipv4_addr : verdict",
-    "detour_virtual_ips": "ipv4_addr : verdict",  # those of networks with several subnets
     "published_ports": f"ipv4_addr . {_PORT} : verdict",
     "mesh_targets": f"ipv4_addr . {_PORT} : ipv4_addr . inet_service",
 }
@@ -80,9 +75,6 @@ class RouterRules:
             # A reply leaves by the container's default route, whichever address it comes from.
             for address in addresses:
                 self._elements["containers"][f"{sender} . {address}"] = ""
-                for other in attachment.network.subnets:
-                    if other != subnet and len(connected) > 1:
-                        self._elements["detours"][f"{address} . {other.cidr.network_address}"] = ""
         for attachment in task.attachments:
             if attachment.network.ingress:
                 self._add_mesh_targets(task, str(attachment.address))
@@ -110,8 +102,6 @@ class RouterRules:
             self._chains[chain] = _round_robin([f"dnat to {b}" for b in service.backends])
             for device in devices:
                 self._elements["virtual_ips"][f'"{device}" . {address}'] = f"goto {chain}"
-            if len(overlay.network.subnets) > 1:
-                self._elements["detour_virtual_ips"][address] = f"goto {chain}"
             self.translations.update(Translation(address, 0, b) for b in service.backends)
 
     def add_ports(
@@ -200,13 +190,6 @@ def _source_checks(
         name = f"from-{overlay.network.subnets[0].vni}"
         rules = [
             f"ip daddr != {subnets} meta mark set {EGRESS_MARK} jump raise-ttl",
-            *(
-                f"ip daddr {subnet.cidr} ip saddr . ip daddr & {subnet.cidr.netmask} @detours "
-                f"meta mark set {_DETOUR_MARK}"
-                for other in _with_several_subnets(overlays)
-                if other is not overlay
-                for subnet in other.network.subnets
-            ),
             "iifname . ether saddr . ip saddr @containers accept",
         ]
         if not overlay.network.ingress:
@@ -264,7 +247,6 @@ def _translation(layout: Layout, overlays: Sequence[Overlay]) -> dict[str, NftCh
     unroutable = [*_cidrs(overlays), str(layout.host_address)]
     destination = _chain(
         f"{_TRANSPORTS} iifname . ip daddr vmap @virtual_ips",
-        f"meta mark {_DETOUR_MARK} {_TRANSPORTS} ip daddr vmap @detour_virtual_ips",
         f"iifname {_UPLINK} ip daddr . meta l4proto . th dport vmap @published_ports",
         _with(
             "iifname {} dnat ip addr . port to "
@@ -283,16 +265,6 @@ def _translation(layout: Layout, overlays: Sequence[Overlay]) -> dict[str, NftCh
         f"oifname {_UPLINK} snat to {layout.router_address}",
         # The router's own connections would take a gateway's address, which every node has.
         _with("fib saddr type local snat to oifname map {}", sources | mesh_sources),
-        # A detour comes with the address of another network, to which no reply would find its way.
-        *(
-            _with(
-                "oifname {} ip saddr != {} ip saddr @local_addresses "
-                f"snat to {overlay.balancer}",
-                _gateway_devices([overlay]),
-                _cidrs([overlay]),
-            )
-            for overlay in _with_several_subnets(overlays)
-        ),
         "ct status ! dnat accept",
         _with(
             f"oifname {{}} ip saddr != {layout.host_address} ip daddr @direct_peers accept", mesh
@@ -321,7 +293,6 @@ def _filters(layout: Layout, node: NodeConfig, overlays: Sequence[Overlay]) -> d
     gateways = _gateways(overlays)
     containers = _gateway_devices(overlays)
     forward = _chain(
-        f"meta mark {_DETOUR_MARK} meta mark set 0 accept",
         # The route is chosen, and the tunnel's own route in the host must not see the mark.
         "meta mark set 0",
         # A container could wrap a frame for any network in VXLAN itself, and send it to a node:
@@ -485,10 +456,6 @@ def _cidrs(overlays: Iterable[Overlay]) -> list[str]:
 
 def _subnets(overlays: Iterable[Overlay]) -> str:
     return _literal(_cidrs(overlays))
-
-
-def _with_several_subnets(overlays: Iterable[Overlay]) -> list[Overlay]:
-    return [o for o in overlays if len(o.network.subnets) > 1 and not o.network.ingress]
 
 
 def _gateways(overlays: Iterable[Overlay]) -> dict[str, str]:
