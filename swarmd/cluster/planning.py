@@ -102,6 +102,11 @@ def no_random_bytes(size: int) -> bytes:
     raise InvariantViolation(f"this plan context has no random bytes ({size} bytes were asked for)")
 
 
+def raise_failure(subject: str, error: Exception) -> None:
+    """The default for `PlanContext.on_failure`: raise `error`, so that the whole plan fails."""
+    raise error
+
+
 class PlanContext(Struct, frozen=True):
     """What a planner may use besides the view: time, new ids, random bytes, and its memo.
 
@@ -109,6 +114,7 @@ class PlanContext(Struct, frozen=True):
     how long something lasts; it starts anew with each leader. `new_id` and `token` are seeded in
     tests and simulation. `memo` is the `Plan.memo` that this planner returned last time for this
     key, while the same manager leads. It can always be None; the planner must then work without it.
+    `on_failure` gets the id of an object and the unexpected exception that its planning has raised.
     """
 
     now: float
@@ -116,6 +122,18 @@ class PlanContext(Struct, frozen=True):
     memo: object | None = None
     token: Callable[[int], bytes] = no_random_bytes
     uptime: float = 0.0
+    on_failure: Callable[[str, Exception], None] = raise_failure
+
+    def contain(self, subject: str, error: Exception) -> str:
+        """Report an unexpected `error` in the part of a plan for the object with the id `subject`.
+
+        Returns the text for the status of its tasks; the planner goes on with the other objects.
+        Raises `error` if it is a broken invariant, or if the runner does not contain failures.
+        """
+        if isinstance(error, InvariantViolation):
+            raise error
+        self.on_failure(subject, error)
+        return f"internal error of swarmd ({type(error).__name__}); see the log of the leader"
 
 
 class Plan(Struct, frozen=True):

@@ -303,7 +303,7 @@ class NodeBackend:
             error=texts.CERTIFICATES_EXPIRED if expired else next(filter(None, errors), ""),
             certificates_expired=expired,
             remotes=tuple(membership.managers()),
-            warning=node.warning,
+            warning="; ".join(filter(None, (node.warning, _loops_warning(manager)))),
             removed=membership.host.removed,
         )
 
@@ -440,3 +440,10 @@ def local_address_towards(remote_addr: str) -> str:
             return str(sock.getsockname()[0])
     except (OSError, SwarmError):
         return ""
+
+
+def _loops_warning(manager: Manager | None) -> str:
+    """Return the warning of `info` about control loops that keep failing; "" if none does."""
+    if manager is None or not (names := manager.failing_loops()):
+        return ""
+    return f"these control loops keep failing: {', '.join(names)}; see the log of this manager"

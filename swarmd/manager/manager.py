@@ -111,6 +111,7 @@ class Manager:
         self._clock = clock
         self._entropy = entropy
         self.store = Store()
+        self._reconciler: Reconciler | None = None  # only while it runs
         self._raft_open = asyncio.Event()
         self._check_connections = asyncio.Event()
         self._peers = Peers(
@@ -498,6 +499,10 @@ class Manager:
         finally:
             self.leading.clear()
 
+    def failing_loops(self) -> list[str]:
+        """Return the names of the control loops that keep failing. Only the leader runs any."""
+        return self._reconciler.failing() if self._reconciler is not None else []
+
     def _leader_group(self) -> tuple[LeaderGroup, Reconciler]:
         roles = RoleEffects(self.raft, self._membership)
         reconciler = Reconciler(
@@ -511,11 +516,16 @@ class Manager:
                 RemoveRaftMember: roles.remove,
                 TransferLeadership: roles.transfer,
             },
+            contain_failures=True,
         )
 
         async def run_loops(ready: asyncio.Event) -> None:
             ready.set()  # nobody has to wait until they have planned everything once
-            await reconciler.run(asyncio.Event())
+            self._reconciler = reconciler
+            try:
+                await reconciler.run(asyncio.Event())
+            finally:
+                self._reconciler = None
 
         group = LeaderGroup(
             self.committer,

@@ -6,8 +6,8 @@ It plans for all objects together, so that no two plans can give the same addres
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
-from functools import partial
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from itertools import islice
 
 from swarmd import api
@@ -130,10 +130,10 @@ class Allocator(Planner):
             cursors = Cursors(addresses=after_newest_tasks(view))
         reservations = Reservations(self._allocations, cursors)
         failures: dict[str, str] = {}
-        changes: list[Change] = self._networks(view, reservations, failures)
-        for step in (self._endpoints, self._nodes, partial(self._tasks, now=context.now)):
+        changes: list[Change] = self._networks(view, reservations, failures, context)
+        for step in (self._endpoints, self._nodes, self._tasks):
             if not changes:
-                changes = step(view, reservations, failures)
+                changes = step(view, reservations, failures, context)
         if changes:  # do not log the other failures again when their step is next reached
             failures = {**cursors.failures, **failures}
         for id, text in failures.items():
@@ -147,7 +147,7 @@ class Allocator(Planner):
         )
 
     def _networks(
-        self, view: View, reservations: Reservations, failures: dict[str, str]
+        self, view: View, reservations: Reservations, failures: dict[str, str], context: PlanContext
     ) -> list[Change]:
         pools = pools_of(view.cluster(), view.all(api.Node) if self._waiting else ())
         changes: list[Change] = []
@@ -155,13 +155,14 @@ class Allocator(Planner):
             if len(changes) == CHANGES_PER_PLAN_MAX:
                 break
             try:
-                changes.append(_checked(allocate(network, reservations, pools)))
+                with _contained(network.id, reservations, context):
+                    changes.append(_checked(allocate(network, reservations, pools)))
             except CannotAllocate as error:
                 failures[network.id] = str(error)
         return changes
 
     def _endpoints(
-        self, view: View, reservations: Reservations, failures: dict[str, str]
+        self, view: View, reservations: Reservations, failures: dict[str, str], context: PlanContext
     ) -> list[Change]:
         changes: list[Change] = []
         ingress = self._ingress_of(view)
@@ -171,10 +172,11 @@ class Allocator(Planner):
             service = view.get(api.Service, id)
             try:
                 if service is not None:
-                    networks = networks_of(service, view, ingress)
-                    if not is_settled(service, networks):
-                        changes.append(_checked(settle(service, networks, reservations)))
-                        continue
+                    with _contained(id, reservations, context):
+                        networks = networks_of(service, view, ingress)
+                        if not is_settled(service, networks):
+                            changes.append(_checked(settle(service, networks, reservations)))
+                            continue
             except CannotAllocate as error:
                 failures[id] = _reason(error, failures)
                 continue
@@ -182,7 +184,7 @@ class Allocator(Planner):
         return changes
 
     def _tasks(
-        self, view: View, reservations: Reservations, failures: dict[str, str], *, now: float
+        self, view: View, reservations: Reservations, failures: dict[str, str], context: PlanContext
     ) -> list[Change]:
         """Give new tasks their addresses, or write the reason why they wait."""
         changes: list[Change] = []
@@ -195,7 +197,8 @@ class Allocator(Planner):
             if gone or not is_wanted(task):
                 continue
             try:
-                changes.append(_checked(admit(task, view, ingress, reservations, now)))
+                with _contained(task.service_id or task.id, reservations, context):
+                    changes.append(_checked(admit(task, view, ingress, reservations, context.now)))
             except CannotAllocate as error:
                 reason = failures.setdefault(task.service_id or task.id, _reason(error, failures))
                 if task.status.err != reason:
@@ -203,7 +206,7 @@ class Allocator(Planner):
         return changes
 
     def _nodes(
-        self, view: View, reservations: Reservations, failures: dict[str, str]
+        self, view: View, reservations: Reservations, failures: dict[str, str], context: PlanContext
     ) -> list[Change]:
         changes: list[Change] = []
         ingress = self._ingress_of(view)
@@ -216,7 +219,12 @@ class Allocator(Planner):
                 del self._suspects[id]
                 continue
             used = self._allocations.networks_used_on(id)
-            draft, errors = attach(node, wanted_networks(view, used, ingress), reservations)
+            try:
+                with _contained(id, reservations, context):
+                    draft, errors = attach(node, wanted_networks(view, used, ingress), reservations)
+            except CannotAllocate as error:
+                failures[id] = str(error)
+                continue
             if errors:
                 self._starved[id] = "; ".join(errors.values())
             if draft is not None:
@@ -280,6 +288,19 @@ class Allocator(Planner):
         for network in view.all(api.Network):
             self._note_network(network, there=True)
         self._stamp = view.stamp
+
+
+@contextmanager
+def _contained(id: str, reservations: Reservations, context: PlanContext) -> Iterator[None]:
+    """Turn an unexpected exception for one object into `CannotAllocate`, and free what it took."""
+    mark = reservations.mark()
+    try:
+        yield
+    except CannotAllocate:
+        raise
+    except Exception as error:
+        reservations.undo_to(mark)
+        raise CannotAllocate(context.contain(id, error)) from error
 
 
 def _keeps_attachments(event: Event) -> bool:

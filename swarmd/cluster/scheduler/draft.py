@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 
 from swarmd import api
@@ -45,7 +46,7 @@ class Draft:
         """How often a node was checked for a group of tasks. This is the cost of the plan."""
         self._volumes = Volumes(view)
         self.bindings = self._volumes.local
-        self._bound: set[str] = set()  # the local volumes of the assigned tasks
+        self._bound: dict[str, None] = {}  # the local volumes of the assigned tasks, in order
         self._new_id = new_id
         self._is_registering = False
         self._timestamp = timestamp(now)
@@ -55,6 +56,23 @@ class Draft:
         """Stop counting the tasks that this plan has assigned."""
         for task in self.assigned:
             self.nodes[task.node_id].drop(task.id)
+
+    @contextmanager
+    def all_or_nothing(self) -> Iterator[None]:
+        """Take back all that the `with` block has added to the draft, if it raises an exception."""
+        changes, assigned, bound = len(self.changes), len(self.assigned), len(self._bound)
+        was_registering = self._is_registering
+        try:
+            yield
+        except Exception:
+            for task in self.assigned[assigned:]:
+                self.nodes[task.node_id].drop(task.id)
+            del self.changes[changes:], self.assigned[assigned:]
+            self._bound = dict.fromkeys(list(self._bound)[:bound])
+            self._is_registering = was_registering
+            self._volumes.recount(self.assigned)
+            self._order = None
+            raise
 
     @property
     def is_full(self) -> bool:
@@ -115,7 +133,9 @@ class Draft:
         belong together. The first such plan of a swarm only registers the kind of resources.
         """
         if self.view.named(api.Extension, BINDINGS.name) is not None:
-            return not self._bound or self._bound.isdisjoint(self.bindings.companions(volumes))
+            return not self._bound or self._bound.keys().isdisjoint(
+                self.bindings.companions(volumes)
+            )
         if not self._is_registering and (kind := BINDINGS.registration(self.view, self._new_id)):
             self._is_registering = True
             self.changes.append(Create(kind))
@@ -179,7 +199,7 @@ class Draft:
                 is_new = not bindings.locate(volume, service, task.slot)
                 binding = bindings.bind(volume, service, task.node_id, is_new=is_new)
                 changes += store_binding(self.view, binding, self._new_id)
-        self._bound.update(volumes)
+        self._bound.update(dict.fromkeys(volumes))
         return Together(tuple(changes))
 
     def _with_status(

@@ -24,6 +24,8 @@ KEY = "cluster"
 CHECKS_PER_PLAN_MAX = 20_000
 # After this time, another plan completes the reasons that name only some of the nodes.
 FULL_REASONS_SECONDS = 0.05
+# After this time, tasks whose planning has raised an exception are tried again without an event.
+RETRY_SECONDS = 30.0
 
 _State = api.TaskState
 
@@ -104,13 +106,21 @@ class Scheduler(Planner):
         """
         draft = Draft(view, self._occupancy_of(view), context.now, context.new_id)
         placer, dependencies = Placer(draft, self._refusals), DependencyCheck(view)
+        failed: list[api.Task] = []
 
         def schedule(tasks: Sequence[api.Task]) -> None:
-            """Do all the work for some tasks of one service."""
-            if reason := dependencies.reason(tasks[0].service_id):
-                draft.explain(tasks, reason)
-            else:
-                placer.place(tasks)
+            """Do all the work for some tasks of one service. An exception affects only these."""
+            try:
+                with draft.all_or_nothing():
+                    if reason := dependencies.reason(tasks[0].service_id):
+                        draft.explain(tasks, reason)
+                    else:
+                        placer.place(tasks)
+            except Exception as error:
+                draft.explain(tasks, context.contain(tasks[0].service_id or tasks[0].id, error))
+                self._refusals.usage_changed()  # it may have counted what was taken back
+                self._refusals.plan_ended()
+                failed.extend(tasks)
 
         preassigned, groups = _waiting(view)
         first = context.memo if isinstance(context.memo, int) else 0
@@ -130,6 +140,8 @@ class Scheduler(Planner):
         self._has_bound_tasks = placer.has_bound_tasks or resume_at is not None
         if wake_at is None and (placer.has_partial_reasons or placer.has_deferred):
             wake_at = context.now + FULL_REASONS_SECONDS
+        if wake_at is None and failed:
+            wake_at = context.now + RETRY_SECONDS
         changes = tuple(draft.changes)
         return Plan(changes, wake_at=wake_at, memo=resume_at, reason="tasks wait for nodes")
 

@@ -87,6 +87,13 @@ class Volumes:
             draft.volumes.extend(self.choose(mounts, node).attachments)
             _count(self._uses, draft)
 
+    def recount(self, assigned: Sequence[api.Task]) -> None:
+        """Forget the users that `attach` has counted, except for the `assigned` tasks."""
+        vars(self).pop("_uses", None)
+        for task in assigned:
+            if task.volumes:
+                _count(self._uses, task)
+
     @cached_property
     def _published(self) -> dict[str, dict[str, list[api.Volume]]]:
         """The volumes by the source that a mount can name, then by a node that has them."""

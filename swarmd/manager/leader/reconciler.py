@@ -53,6 +53,7 @@ from swarmd.cluster.planning import (
     Planner,
     demand_ownership,
     make_possible,
+    raise_failure,
     size_of,
 )
 from swarmd.cluster.store import Batch, Store, View
@@ -84,9 +85,12 @@ WAKE_SECONDS_LATE = 0.001
 RETRY = Backoff(base_seconds=0.1, cap_seconds=30.0)
 # After a conflict the other writer has already finished, so the pauses are short.
 AFTER_CONFLICT = Backoff(base_seconds=0.01, cap_seconds=1.0)
+# A control loop counts as failing after this many unexpected exceptions in a row for one key.
+FAILING_AFTER = 3
 
 _plans = metrics.counter("plans_total", "Plans that changed something.", "planner")
 _failures = metrics.counter("plan_failures_total", "Plans that failed.", "planner")
+_failing = metrics.gauge("control_loop_failing", "1 while a control loop keeps failing.", "planner")
 
 
 class _Entry(Struct):
@@ -119,6 +123,8 @@ class _PlannerQueue:
         # In the order in which they became dirty. In a plain dict, finding the first key takes
         # longer the more keys were removed before it.
         self.dirty: OrderedDict[Key, None] = OrderedDict()
+        self.exceptions: dict[Key, int] = {}  # unexpected ones in a row
+        self.left_out: dict[Key, set[str]] = {}  # ids of the objects that failed in the last plan
         self.flying = 0  # number of plans in progress
         self.changes = TokenBucket(CHANGES_BURST, CHANGES_PER_SECOND)
         self.first = 0.0  # loop seconds: when the oldest dirty key was marked
@@ -138,6 +144,11 @@ class _PlannerQueue:
         elif self.due > now:  # already waiting for a pause: start that again
             self.due = min(now + self.quiet, self.first + self.burst)
         self.dirty.setdefault(key, None)
+
+    @property
+    def is_failing(self) -> bool:
+        """True if a key keeps raising exceptions, or its last plan left out an object for one."""
+        return bool(self.left_out) or any(n >= FAILING_AFTER for n in self.exceptions.values())
 
     def entry(self, key: Key) -> _Entry:
         """Return the state of a key; create it if it is missing."""
@@ -159,7 +170,8 @@ class Reconciler:
     A planner is the decision part of one control loop: for a key, such as a service id, it returns
     changes of the store, and effects outside it. `effects` has the function that carries out each
     type of effect. These functions must be idempotent and limit their own time. While one runs, its
-    key is not planned.
+    key is not planned. With `contain_failures`, a planner may leave out an object whose planning
+    raises an exception (`PlanContext.contain`). Without it, as in simulations, the plan fails.
     """
 
     def __init__(
@@ -170,7 +182,10 @@ class Reconciler:
         clock: Clock,
         entropy: Entropy,
         effects: Mapping[type[Effect], Doer] | None = None,
+        *,
+        contain_failures: bool = False,
     ) -> None:
+        self._contain_failures = contain_failures
         names = [planner.name for planner in planners]
         invariant(len(set(names)) == len(names), f"two planners share a name: {names}")
         self._queues = [_PlannerQueue(planner) for planner in planners]
@@ -187,6 +202,10 @@ class Reconciler:
         self._numbers = count(1)
         self._ahead = 0.0  # seconds the wall clock is ahead of the loop's
         self._stir = asyncio.Event()
+
+    def failing(self) -> list[str]:
+        """Return the names of the control loops that keep failing with unexpected exceptions."""
+        return [queue.planner.name for queue in self._running if queue.is_failing]
 
     def look_again(self, name: str, key: Key | None = None) -> None:
         """After a change outside the store, let the planner `name` plan `key` again.
@@ -209,6 +228,8 @@ class Reconciler:
         """
         unsubscribe = self._store.subscribe(self._on_events)
         self._ahead = self._clock.now() - self._now()
+        for queue in self._queues:
+            _failing.labels(queue.planner.name).set_function(partial(getattr, queue, "is_failing"))
         try:
             async with Tasks() as tasks:
                 await self._start(tasks)
@@ -223,6 +244,9 @@ class Reconciler:
                     self._take_timers()
         finally:
             unsubscribe()
+            self._running.clear()
+            for queue in self._queues:
+                _failing.labels(queue.planner.name).set_function(lambda: 0)
 
     async def _start(self, tasks: Tasks) -> None:
         """Start one planner after another.
@@ -345,12 +369,21 @@ class Reconciler:
                 self._plan(queue, key, entry, tasks)
 
     def _plan(self, queue: _PlannerQueue, key: Key, entry: _Entry, tasks: Tasks) -> None:
+        known, left_out = queue.left_out.pop(key, set()), set[str]()
+
+        def on_failure(subject: str, error: Exception) -> None:
+            if subject not in known and subject not in left_out:  # each plan would log it again
+                self._note_failure(queue, subject)
+            left_out.add(subject)
+            queue.left_out[key] = left_out
+
         context = PlanContext(
             now=self._clock.now(),
             new_id=partial(new_id, self._entropy),
             memo=entry.memo,
             token=self._entropy.token,
             uptime=self._now(),
+            on_failure=on_failure if self._contain_failures else raise_failure,
         )
         try:
             view = self._store.view()
@@ -361,9 +394,11 @@ class Reconciler:
             raise
         except Exception:
             self._note_failure(queue, key)
+            queue.exceptions[key] = queue.exceptions.get(key, 0) + 1
             self._back_off(queue, key, entry)
             return
         if not plan.acts:
+            queue.exceptions.pop(key, None)
             entry.failures, entry.effects = 0, ()
             self._settle(queue, key, entry, plan)
             return
@@ -401,8 +436,10 @@ class Reconciler:
             self._back_off(queue, key, entry)
         except Exception:
             self._note_failure(queue, key)
+            queue.exceptions[key] = queue.exceptions.get(key, 0) + 1
             self._back_off(queue, key, entry)
         else:
+            queue.exceptions.pop(key, None)
             entry.failures = 0
             _plans.labels(queue.planner.name).inc()
             if complete:

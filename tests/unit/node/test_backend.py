@@ -31,9 +31,9 @@ def node(
     `alive` says whether its membership is running, `manager` whether that has a manager.
     """
     address = SimpleNamespace(known="", error="")
-    running = SimpleNamespace(address=address, ready=asyncio.Event()) if manager else None
+    running = SimpleNamespace(address=address, ready=asyncio.Event(), failing_loops=list)
     membership = SimpleNamespace(
-        manager=running,
+        manager=running if manager else None,
         identity=SimpleNamespace(node_id="id"),
         managers=list,
         certificate=SimpleNamespace(expired=expired, early=early),
@@ -121,3 +121,11 @@ async def test_only_what_a_manager_said_of_a_join_is_called_an_rpc_error(
     with pytest.raises((HTTPError, SwarmError)) as caught:
         await backend.join(request)
     assert status_and_message(caught.value) == answered
+
+
+def test_info_names_the_control_loops_that_keep_failing() -> None:
+    leader = node(LocalNodeState.ACTIVE, is_manager=True, alive=True, manager=True)
+    backend = NodeBackend(leader)
+    assert backend.local().warning == ""
+    leader.membership.manager.failing_loops = lambda: ["scheduler"]
+    assert "keep failing: scheduler;" in backend.local().warning
