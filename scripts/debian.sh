@@ -15,7 +15,7 @@ set -euo pipefail
 PACKAGES=(
   base-files bash coreutils dash diffutils findutils grep gzip hostname libc-bin mawk mount procps
   sed tar util-linux
-  busybox-static ca-certificates chromium curl git jq libatomic1 libstdc++6 make openssl
+  busybox-static ca-certificates chromium-headless-shell curl git jq libatomic1 libstdc++6 make openssl
   python3-venv systemd tmux
   conntrack iproute2 iptables nftables
   docker.io docker-buildx docker-cli docker-compose
