@@ -30,6 +30,9 @@ def admit(
     draft = edit(task)
     if service is not None:
         if service.HasField("endpoint"):
+            if service.endpoint.ports and service.endpoint.spec != service.spec.endpoint:
+                # These are the ports of a former spec, which may have limited them to one address.
+                raise CannotAllocate("the service's new ports are not allocated yet")
             draft.endpoint.CopyFrom(service.endpoint)
             if _port_addresses(task.spec) != _port_addresses(service.spec.task):
                 # The task is older than an update, and would open the new ports on all addresses.

@@ -716,6 +716,22 @@ class TestPorts:
         assert (task.status.state, task.status.err) == (state, reason)
         assert stored.HasField("endpoint") == (not reason)
 
+    def test_a_task_does_not_get_the_ports_of_a_former_spec(self, lab: Lab) -> None:
+        """The former spec may have limited them to one address."""
+        service = api.Service(id="s")
+        service.spec.endpoint.ports.add(published_port=5432, target_port=80)
+        lab.change(lambda tx: tx.create(service))
+        lab.settle()
+        stored = lab.store.view().get(api.Service, "s")
+        assert stored is not None
+        draft = edit(stored)
+        draft.spec.endpoint.ports[0].published_port = 80_800
+        lab.change(lambda tx: [tx.update(draft), tx.create(api.Task(id="t", service_id="s"))])
+        lab.settle()
+        task = lab.store.view().get(api.Task, "t")
+        assert task is not None and task.status.state == api.TaskState.NEW
+        assert task.status.err == "published port 80800 is not in the range 1 to 65535"
+
 
 class TestNewLeader:
     def test_what_is_held_stays_and_nothing_is_given_twice(self, lab: Lab) -> None:
