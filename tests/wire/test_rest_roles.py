@@ -16,6 +16,9 @@ from urllib.parse import quote
 import pytest
 from aiohttp import web
 
+from swarmctl.stack.compose import Project
+from swarmctl.stack.convert import convert
+from swarmctl.stack.plan import Stored, plan
 from swarmd import api
 from swarmd.base.labels import NAMESPACE_LABEL
 from swarmd.cluster.access import users
@@ -423,6 +426,8 @@ ESCAPES: list[tuple[Json, str]] = [
     (inside(Labels={NAMESPACE_LABEL: "b"}), "stack:b"),
     ({"labels": {"swarmd.tomorrow": "x"}}, "role:admin"),
     ({"labels": {"swarmd.depends-on": "a_db,b_web:healthy"}}, "service:b_web"),
+    ({"labels": {"swarmd.volume-group": "a_db,b_data"}}, "volume:b_data"),
+    ({"labels": {"swarmd.volume-group": "a_{{.Task.Slot}}"}}, "role:admin"),
     (inside(CapabilityAdd=["cap_sys_admin"]), "capability:SYS_ADMIN"),
     (inside(CapabilityAdd=["ALL"], CapabilityDrop=["ALL"]), "capability:ALL"),
     (inside(Privileges={"CredentialSpec": {"File": "x"}}), "privilege:credential-spec"),
@@ -476,6 +481,10 @@ HARMLESS: list[Json] = [
     inside(Env=['A={{index .Service.Labels "a"}}', 'B={"a": {"b": 1}}'], Groups=["docker", "44"]),
     logging_to("json-file", tag="{{.ImageName}}/{{.Name}}"),
     {"labels": {"swarmd.depends-on": "a_b_web", "traefik.enable": "true"}},
+    {"labels": {"swarmd.volume-binding": "off", "swarmd.client-address": "false"}},
+    mounting(
+        "a_c", VolumeOptions={"Labels": {NAMESPACE_LABEL: "a", "swarmd.volume-binding": "off"}}
+    ),
 ]
 
 
@@ -500,6 +509,24 @@ async def test_usual_services_need_no_grant(swarm: Swarm) -> None:
     for number, parts in enumerate(HARMLESS):
         reply = await swarm.create(deployer, "service", service(f"a_s{number}", **parts))
         assert reply.status == 201, reply.body
+
+
+async def test_stack_whose_services_share_volumes_needs_no_grant(swarm: Swarm) -> None:
+    def with_volumes(*names: str) -> Json:
+        mounts = [{"type": "volume", "source": name, "target": f"/{name}"} for name in names]
+        return {"image": "nginx", "networks": {"default": None}, "volumes": mounts}
+
+    model = {
+        "name": "a",
+        "services": {"db": with_volumes("db"), "backup": with_volumes("db", "files")},
+        "networks": {"default": {"name": "a_default"}},
+        "volumes": {name: {"name": f"a_{name}"} for name in ("db", "files")},
+    }
+    deployer = await swarm.deployer()
+    for step in plan(convert(Project("a", model, {}), (1, 52)), Stored()):
+        reply = await swarm.create(deployer, step.kind, step.spec)
+        assert reply.status == 201, reply.body
+    assert swarm.stored("a_db").spec.annotations.labels["swarmd.volume-group"] == "a_files"
 
 
 @pytest.mark.parametrize(
@@ -531,8 +558,9 @@ async def test_grant_gives_no_more(swarm: Swarm, grant: str, parts: Json, right:
         service(**inside(Mounts=[{"Type": "bind", "Source": "/"}] * 1001)),
         service(task={"Placement": {"Constraints": ["node.id!=x"] * 1001}}),
         service(**logging_to("json-file", tag="x" * 300_000)),
+        service(labels={"swarmd.volume-group": "b," * 1000}),
     ],
-    ids=["name", "host name", "aliases", "mounts", "constraints", "bytes"],
+    ids=["name", "host name", "aliases", "mounts", "constraints", "bytes", "group"],
 )
 async def test_huge_specs_are_refused_before_the_policy_reads_them(
     swarm: Swarm, spec: Json

@@ -49,12 +49,18 @@ NAME_LENGTH_MAX, HOSTNAME_LENGTH_MAX, ENTRIES_MAX = 63, 1024, 1000
 SERVICE_BYTES_MAX, NETWORK_BYTES_MAX = 256 << 10, 4 << 10
 
 _RESERVED_LABELS = ("swarmd.", "com.docker.swarm.")
-_SERVICE_LABELS = re.compile(
-    r"swarmd\.(depends-on|socket|rebalance|job-size|schedule(-catch-up|-overlap|-timezone)?)"
-)
-_CONTAINER_LABELS = re.compile(
-    rf"swarmd\.(profile|socket-limited|port-addresses|{'|'.join(labels.PRIVILEGES)})"
-)
+# The reserved labels that a deployer may set, by the place where they are.
+ALLOWED_LABELS = {
+    "service": re.compile(
+        r"swarmd\.(client-address|depends-on|job-size|rebalance|socket|volume-(binding|group)"
+        r"|schedule(-catch-up|-overlap|-timezone)?)"
+    ),
+    "container": re.compile(
+        rf"swarmd\.(profile|socket-limited|port-addresses|{'|'.join(labels.PRIVILEGES)})"
+    ),
+    "volume": re.compile(re.escape(labels.VOLUME_BINDING_LABEL)),
+    "payload": re.compile(re.escape(VERSION_OF_LABEL)),
+}
 # What both Docker and Podman give a container, so that adding them after dropping all adds nothing.
 _DEFAULT_CAPABILITIES = re.compile(
     "CHOWN|DAC_OVERRIDE|FOWNER|FSETID|KILL|NET_BIND_SERVICE|SET(FCAP|GID|PCAP|UID)|SYS_CHROOT"
@@ -128,6 +134,7 @@ def check_size(spec: api.ServiceSpec) -> None:
     container, networks, placement = spec.task.container, attachments(spec), spec.task.placement
     lists = (container.mounts, networks, placement.constraints, placement.platforms)
     entries = sum(map(len, lists)) + sum(len(network.aliases) for network in networks)
+    entries += len(_volume_group(spec.annotations))
     if len(spec.annotations.name) > NAME_LENGTH_MAX:
         raise InvalidArgument(f"name must be {NAME_LENGTH_MAX} characters or fewer")
     if len(container.hostname) > HOSTNAME_LENGTH_MAX:
@@ -135,7 +142,7 @@ def check_size(spec: api.ServiceSpec) -> None:
     if entries > ENTRIES_MAX:
         raise InvalidArgument(
             f"only admins may give a service more than {ENTRIES_MAX} mounts, networks, aliases, "
-            "constraints and platforms"
+            "constraints, platforms and volumes in its group"
         )
     _check_bytes("service", spec, SERVICE_BYTES_MAX)
 
@@ -194,9 +201,10 @@ class _Checker:
 
     def service(self, spec: api.ServiceSpec) -> Iterator[Need]:
         container = spec.task.container
-        yield from self.labels(spec.annotations.labels, _SERVICE_LABELS)
-        yield from self.labels(container.labels, _CONTAINER_LABELS)
+        yield from self.labels(spec.annotations.labels, ALLOWED_LABELS["service"])
+        yield from self.labels(container.labels, ALLOWED_LABELS["container"])
         yield from self.dependencies()
+        yield from self.volume_group()
         # Nodes get secrets and configs by id, so the names in the references do not count.
         for secret in container.secrets:
             yield from self._use(api.Secret, secret.secret_id, secret.secret_name)
@@ -214,7 +222,7 @@ class _Checker:
     def payload(
         self, kind: str, spec: api.SecretSpec | api.ConfigSpec, stored: api.Annotations | None
     ) -> Iterator[Need]:
-        yield from self.labels(spec.annotations.labels, re.compile(re.escape(VERSION_OF_LABEL)))
+        yield from self.labels(spec.annotations.labels, ALLOWED_LABELS["payload"])
         # This label marks a new version of another object, so the other's name must be checked too.
         base = spec.annotations.labels.get(VERSION_OF_LABEL, "")
         if base and (stored is None or base != stored.labels.get(VERSION_OF_LABEL, "")):
@@ -281,6 +289,13 @@ class _Checker:
             if name and not self._stack_by_name(name):
                 yield Need(f"service:{name}", f"it depends on the service {name}")
 
+    def volume_group(self) -> Iterator[Need]:
+        for name in _volume_group(self._annotations):
+            if _VOLUME_NAME.fullmatch(name):
+                yield from self.name("volume", name, f"volume:{name}")
+            else:
+                yield Need(ADMIN, f"{name!r} in {labels.VOLUME_GROUP_LABEL} is no volume's name")
+
     def _use(self, kind: type[Usable], id: str, name: str) -> Iterator[Need]:
         found, noun = self._used.get(id), kind.__name__.lower()
         if not isinstance(found, kind):
@@ -293,7 +308,7 @@ class _Checker:
         if mount.type == types.BIND:
             yield from self._bind(mount, spec)
         elif mount.type == types.VOLUME:
-            yield from self.labels(mount.volume_options.labels)
+            yield from self.labels(mount.volume_options.labels, ALLOWED_LABELS["volume"])
             yield from _volume_driver(mount.volume_options.driver_config)
             yield from self._volume(mount, spec) if source else ()
         elif mount.type == types.CLUSTER:
@@ -343,6 +358,11 @@ def _grant_for(used: Usable) -> str:
     annotations = used.spec.annotations
     base = "" if isinstance(used, api.Network) else annotations.labels.get(VERSION_OF_LABEL)
     return f"{type(used).__name__.lower()}:{base or annotations.name}"
+
+
+def _volume_group(annotations: api.Annotations) -> list[str]:
+    text = annotations.labels.get(labels.VOLUME_GROUP_LABEL, "")
+    return text.split(",") if text else []
 
 
 def _with_names(text: str, spec: api.ServiceSpec) -> str:

@@ -7,9 +7,11 @@ from typing import Any
 import pytest
 
 from swarmd import api
+from swarmd.base import labels
 from swarmd.base.errors import InvalidArgument
 from swarmd.cluster.access.fields import ALLOWED, TEMPLATE, VALUES, admin_fields
 from swarmd.cluster.access.grants import is_granted, parse_grant
+from swarmd.cluster.access.policy import ALLOWED_LABELS
 
 PACKAGE = "docker.swarmkit.v1."
 FOR_ADMINS = {
@@ -41,6 +43,13 @@ def test_each_field_of_a_spec_has_been_decided() -> None:
                 waiting.append(inner)
     assert {name.removeprefix(PACKAGE) for name in found ^ ALLOWED} == FOR_ADMINS
     assert {PACKAGE + name for name in VALUES} <= ALLOWED
+
+
+def test_each_label_of_swarmd_has_been_decided() -> None:
+    keys = {value for name, value in vars(labels).items() if name.endswith("_LABEL")}
+    allowed = {key for key in keys for place in ALLOWED_LABELS.values() if place.fullmatch(key)}
+    not_reserved, of_nodes = {labels.NAMESPACE_LABEL, labels.IMAGE_LABEL}, {labels.DRAIN_LABEL}
+    assert keys - allowed == not_reserved | of_nodes
 
 
 @pytest.mark.parametrize(
