@@ -454,6 +454,7 @@ ESCAPES: list[tuple[Json, str]] = [
     (mounting("/srv", "bind", BindOptions={"Propagation": "rshared"}), "role:admin"),
     (mounting("/srv", "bind", BindOptions={"Propagation": "shared"}), "role:admin"),
     (inside(Env=['X={{if eq .Node.ID "x"}}{{range 999999999}}x{{end}}{{end}}']), "role:admin"),
+    (inside(Env=['{{"={{if eq .Node.ID `x`}}{{range 999999999}}x{{end}}{{end}}"}}']), "role:admin"),
     (inside(Hostname='{{printf "%9999s" ""}}'), "role:admin"),
     (logging_to("json-file", tag='{{define "a"}}{{end}}'), "role:admin"),
     (inside(Groups=["keep-groups"]), "role:admin"),

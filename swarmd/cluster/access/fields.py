@@ -81,7 +81,7 @@ _PATH = rf'(?:[^,"\n{{]|\{{(?!\{{)|{NAME_TEMPLATE}|{ID_TEMPLATE})*+'
 # Every enum is listed, and every text that an engine expands or splits. An enum's value is its
 # name. For a map, the pattern is that of its values, and no key may contain `=`.
 VALUES = {
-    "ContainerSpec.env": TEMPLATE.pattern,
+    "ContainerSpec.env": rf"[^=]*+(?:={TEMPLATE.pattern})?",  # only the value is expanded
     "ContainerSpec.groups": r"(?!keep-groups)[\w.-]*",  # Podman would pass on the host's groups
     "ContainerSpec.hostname": TEMPLATE.pattern,
     "ContainerSpec.isolation": "ISOLATION_DEFAULT",
@@ -93,6 +93,7 @@ VALUES = {
     "EndpointSpec.mode": "VIP|DNSRR",
     "FileTarget.name": _PATH,
     "Mount.consistency": "CONSISTENT|CACHED|DELEGATED",
+    "Mount.source": TEMPLATE.pattern,
     "Mount.target": _PATH,
     "Mount.type": "BIND|VOLUME|TMPFS|CLUSTER",
     "Mount.BindOptions.propagation": "R?PRIVATE|R?SLAVE",

@@ -12,6 +12,7 @@ from swarmd.base.errors import InvalidArgument
 from swarmd.cluster.access.fields import ALLOWED, TEMPLATE, VALUES, admin_fields
 from swarmd.cluster.access.grants import is_granted, parse_grant
 from swarmd.cluster.access.policy import ALLOWED_LABELS
+from swarmd.cluster.model.templating import expand_container
 
 PACKAGE = "docker.swarmkit.v1."
 FOR_ADMINS = {
@@ -70,6 +71,24 @@ def test_each_label_of_swarmd_has_been_decided() -> None:
 )
 def test_templates_of_deployers(text: str, is_allowed: bool) -> None:
     assert bool(TEMPLATE.fullmatch(text)) is is_allowed
+
+
+@pytest.mark.parametrize("form", ["%s", "A=%s", "A=B=%s", '{{"=%s"}}', '{{"%s"}}=', '{{"%s"}}'])
+def test_a_loop_that_a_node_would_run_is_for_admins(form: str) -> None:
+    text = form % "{{range 3}}x{{end}}"
+    containers: list[Any] = [
+        {"env": [text]},
+        {"hostname": text},
+        {"mounts": [{"source": text}]},
+        {"mounts": [{"target": text}]},
+        {"mounts": [{"volume_options": {"labels": {"key": text}}}]},
+        {"mounts": [{"volume_options": {"driver_config": {"options": {"key": text}}}}]},
+    ]
+    specs = [api.ContainerSpec(**fields) for fields in containers]
+    node, task = api.NodeDescription(), api.Task()
+    looping = [spec for spec in specs if "xxx" in str(expand_container(node, task, spec))]
+    assert bool(looping) == (not form.startswith('{{"%s'))
+    assert all(list(admin_fields(spec)) for spec in looping)
 
 
 def test_fields_for_admins_are_found_at_any_depth() -> None:
