@@ -27,6 +27,7 @@ from swarmd.cluster.access.principal import Principal, Role
 from swarmd.cluster.store import edit
 from swarmd.engineapi.authentication import acting_as
 from swarmd.engineapi.permissions import RULES, Permission
+from swarmd.gocompat.template.budget import StepBudget
 from swarmd.http.server import RawServer
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
@@ -1002,6 +1003,18 @@ async def test_deployer_makes_one_write_at_a_time(
 async def test_costly_template_is_refused_early_even_for_an_admin(swarm: Swarm) -> None:
     spec = service(**inside(Env=["X={{range 20000}}x{{end}}"]))
     assert "too much work" in (await swarm.create(swarm.admin, "service", spec)).message
+
+
+async def test_no_template_of_a_refused_spec_is_run(
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    deployer, steps = await swarm.deployer(), []
+    monkeypatch.setattr(StepBudget, "spend", lambda *_, **__: steps.append(1))
+    parts = volume("a_{{range 9}}x{{end}}")
+    check_refused(await swarm.create(deployer, "service", service(**parts)), "role:admin")
+    check_refused(await swarm.update(deployer, service("a_web", **parts)), "role:admin")
+    assert not steps
+    assert (await swarm.create(swarm.admin, "service", service(**parts))).status == 201 and steps
 
 
 async def test_rollback_does_not_pass_on_an_unchecked_spec(swarm: Swarm) -> None:

@@ -124,10 +124,10 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     if auth:
         spec.task.container.pull_options.registry_auth = auth
     warnings = [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
-    warnings += volumes.deploy_warnings(context, spec)
     warnings += apply_profile(call, spec, networks)
     reply = await control.create_service(spec=spec)
     call.subject = subject_of(reply.service)
+    warnings += volumes.deploy_warnings(context, spec, reply.service.id)
     out: Json = {"ID": reply.service.id}
     if warnings:
         out["Warnings"] = warnings
@@ -218,14 +218,14 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     warnings += apply_profile(call, spec, networks)
     rollback = _rollback(call.query.get("rollback", ""))
     call.audit.detail = "rollback" if rollback else ""
-    if not rollback:
-        warnings += volumes.deploy_warnings(context, spec, service.id)
     await control.update_service(
         service_id=service.id,
         service_version=api.Version(index=version),
         spec=spec,
         rollback=rollback,
     )
+    if not rollback:
+        warnings += volumes.deploy_warnings(context, spec, service.id)
     return call.replies.json({"Warnings": warnings or None})
 
 

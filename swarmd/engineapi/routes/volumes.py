@@ -107,8 +107,11 @@ def bound_on(context: Context, node: api.Node) -> list[str]:
     ]
 
 
-def deploy_warnings(context: Context, spec: api.ServiceSpec, service_id: str = "") -> list[str]:
-    """Return the warnings about local volumes for the response to a service's create or update."""
+def deploy_warnings(context: Context, spec: api.ServiceSpec, service_id: str) -> list[str]:
+    """Return the warnings about local volumes for the response to a service's create or update.
+
+    This expands templates, so call it only after the policy and the manager have accepted `spec`.
+    """
     service = api.Service(id=service_id, spec=spec) if local_sources(spec.task) else None
     with suppress(SwarmError):  # the manager is stopping
         if service is not None:
