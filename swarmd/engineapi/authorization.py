@@ -50,6 +50,11 @@ _WRITES: dict[type[Message], tuple[Literal["create", "update", "remove"], Object
 _READS = ("Control/Get", "Control/List", "TaskControl/GetStats")
 _ROLLBACK = api.UpdateConfig.FailureAction.ROLLBACK
 _PAUSED = api.UpdateStatus.UpdateState.PAUSED
+_NO_AUTOMATIC_ROLLBACK = (
+    "if this update fails, it pauses instead of rolling back, because the previous spec lacks the "
+    "restricted profile: use `service rollback` then. To turn automatic rollbacks on again, deploy "
+    "once more or use `service update --update-failure-action rollback`"
+)
 
 
 class Forbidden(HTTPError):
@@ -155,6 +160,11 @@ def apply_profile(call: RestCall, spec: api.ServiceSpec, networks: profile.Netwo
     return warnings
 
 
+def update_warnings(control: ControlClient) -> list[str]:
+    """Return warnings about what `control` has changed in an update, so as to keep the profile."""
+    return control.warnings if isinstance(control, RestrictedClient) else []
+
+
 class RestrictedClient(ControlClient):
     """The manager's client for one request of a viewer or deployer.
 
@@ -171,6 +181,7 @@ class RestrictedClient(ControlClient):
         self._context, self._call, self._checked, self._control = context, call, checked, control
         self._principal: Principal = call.principal
         self._used: dict[str, policy.Usable] = {}  # what the request's specs refer to, by id
+        self.warnings: list[str] = []  # about what it has changed in an update
 
     async def unary(self, method: str, request: Message) -> Any:
         """Check the call, restrict the service in it, make it, and return its response."""
@@ -257,15 +268,11 @@ class RestrictedClient(ControlClient):
             lacking = await self._lacking(target, stored.spec, "after an automatic rollback ")
             needs += [need for need in lacking if need.right not in {right for right, _ in needs}]
         self._refuse(needs)
-        if any(map(self._violation, targets)):
-            # The leader rolls back to the spec before this update, so a restricted one goes first.
-            first = await self._restricted(targets[-1])
-            first.update.ClearField("failure_action")
-            first.rollback.ClearField("failure_action")
-            reply = await self._control.update_service(
-                service_id=stored.id, service_version=request.service_version, spec=first
-            )
-            request.service_version.CopyFrom(reply.service.meta.version)
+        if any(map(self._violation, targets)):  # the leader would restore that spec as it is
+            for config in (spec.update, spec.rollback):
+                if config.failure_action == _ROLLBACK:
+                    config.ClearField("failure_action")
+            self.warnings.append(_NO_AUTOMATIC_ROLLBACK)
         if any(map(self._violation, (spec, *targets))):
             request.ClearField("rollback")
         spec.CopyFrom(await self._restricted(spec))

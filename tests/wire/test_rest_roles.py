@@ -883,7 +883,7 @@ async def test_no_rollback_removes_the_profile(swarm: Swarm) -> None:
 
 
 @pytest.mark.parametrize("is_paused", [False, True])
-async def test_automatic_rollback_returns_to_a_restricted_spec(
+async def test_automatic_rollback_is_off_until_it_would_restore_a_restricted_spec(
     swarm: Swarm, is_paused: bool
 ) -> None:
     deployer = await swarm.deployer()
@@ -891,11 +891,24 @@ async def test_automatic_rollback_returns_to_a_restricted_spec(
         await swarm.update(deployer, service("a_web", **inside(Image="nginx:bad")))
         pause_update(swarm, "a_web")
     new = service("a_web", **inside(Image="nginx:2"), **AUTOMATIC)
-    assert (await swarm.update(deployer, new)).status == 200
+    [warning] = (await swarm.update(deployer, new)).json["Warnings"]
+    assert "pauses instead of rolling back" in warning
+    stored = swarm.stored("a_web")
+    assert is_restricted(stored.spec) and not is_restricted(stored.previous_spec)
+    assert stored.spec.update.failure_action == api.UpdateConfig.FailureAction.PAUSE
+    assert (await swarm.update(deployer, new)).json["Warnings"] is None
     stored = swarm.stored("a_web")
     assert is_restricted(stored.spec) and is_restricted(stored.previous_spec)
     assert stored.spec.update.failure_action == api.UpdateConfig.FailureAction.ROLLBACK
-    assert stored.previous_spec.task.container.image == "nginx"
+    assert stored.previous_spec.task == stored.spec.task
+
+
+async def test_update_that_the_manager_refuses_leaves_the_service_alone(swarm: Swarm) -> None:
+    await swarm.add("service", service("b_port", **publishing(8080)))
+    await swarm.update(swarm.admin, service("a_web", **AUTOMATIC))
+    before, deployer = edit(swarm.stored("a_web")), await swarm.deployer("port:8080")
+    reply = await swarm.update(deployer, service("a_web", **AUTOMATIC, **publishing(8080)))
+    assert "already in use" in reply.message and swarm.stored("a_web") == before
 
 
 async def test_admins_update_keeps_the_profile_until_it_removes_the_label(swarm: Swarm) -> None:
