@@ -967,6 +967,17 @@ async def test_deployer_cannot_use_up_the_ingress_subnet(swarm: Swarm) -> None:
     ).status == 200
 
 
+async def test_tasks_that_a_paused_update_has_left_count_against_the_limit(swarm: Swarm) -> None:
+    deployer, shared = await swarm.deployer("network:proxy"), attached("proxy")
+    assert (await swarm.create(deployer, "service", scaled("a_1", 60, **shared))).status == 201
+    for task in tasks_on(swarm.stored("a_1"), ["n0"] * 60):
+        swarm.harness.add(task)
+    assert (await swarm.update(deployer, scaled("a_1", 60, **attached("a_net")))).status == 200
+    pause_update(swarm, "a_1")
+    reply = await swarm.create(deployer, "service", scaled("a_2", 60, **shared))
+    check_refused(reply, "limit:addresses=121")
+
+
 async def test_stored_files_and_their_copies_count_against_the_limit(swarm: Swarm) -> None:
     deployer = await swarm.deployer("limit:bytes=10000", "limit:networks=1")
     data = {"Data": base64.b64encode(bytes(4000)).decode()}

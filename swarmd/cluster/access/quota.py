@@ -13,6 +13,7 @@ from swarmd import api
 from swarmd.cluster.access.profile import Networks, attachments, stack_of
 from swarmd.cluster.model.jobs import job_size
 from swarmd.cluster.model.networks import needs_ingress
+from swarmd.cluster.model.states import has_ended, is_wanted
 from swarmd.cluster.store.view import View
 
 
@@ -24,18 +25,41 @@ def usage(spec: Any, view: View, networks: Networks) -> Counter[str]:
         return Counter(bytes=spec.ByteSize())
     is_global = spec.WhichOneof("mode") in ("global", "global_job")
     tasks = len(list(view.all(api.Node))) if is_global else spec.replicated.replicas
-    tasks, shared = max(1, tasks, *job_size(spec)), int(needs_ingress(spec))
-    for attachment in attachments(spec):
-        network = networks.get(attachment.target) or view.get(api.Network, attachment.target)
-        if network and network.spec.annotations.name != "host":
-            shared += stack_of(network.spec.annotations) != stack_of(spec.annotations)
-    files = [
-        *(view.get(api.Secret, use.secret_id) for use in spec.task.container.secrets),
-        *(view.get(api.Config, use.config_id) for use in spec.task.container.configs),
-    ]
-    size = sum(len(file.spec.data) for file in files if file)
+    tasks, stack = max(1, tasks, *job_size(spec)), stack_of(spec.annotations)
+    found = (
+        networks.get(use.target) or view.get(api.Network, use.target) for use in attachments(spec)
+    )
+    shared = needs_ingress(spec) + sum(_is_shared(network, stack) for network in found)
     # The service has a virtual IP in each network, and each task has its own copy of the files.
+    size = _file_bytes(spec.task, view)
     return Counter(tasks=tasks, addresses=(tasks + 1) * shared, bytes=tasks * size)
+
+
+def _usage_of_tasks(service: api.Service, view: View) -> Counter[str]:
+    """Return what the live tasks of a service take. After a paused update, they have older specs."""
+    total: Counter[str] = Counter()
+    stack = stack_of(service.spec.annotations)
+    for task in view.by(api.Task, "service", service.id):
+        if is_wanted(task) and not has_ended(task):
+            ids = {use.target for use in task.spec.networks}
+            ids.update(use.network.id for use in task.networks)  # with the ingress network
+            shared = sum(_is_shared(view.get(api.Network, id), stack) for id in ids)
+            total.update(tasks=1, addresses=shared, bytes=_file_bytes(task.spec, view))
+    return total
+
+
+def _is_shared(network: api.Network | None, stack: str) -> bool:
+    if network is None or network.spec.annotations.name == "host":
+        return False
+    return stack_of(network.spec.annotations) != stack
+
+
+def _file_bytes(spec: api.TaskSpec, view: View) -> int:
+    files = [
+        *(view.get(api.Secret, use.secret_id) for use in spec.container.secrets),
+        *(view.get(api.Config, use.config_id) for use in spec.container.configs),
+    ]
+    return sum(len(file.spec.data) for file in files if file)
 
 
 def usage_beside(spec: Any, view: View, stacks: Collection[str]) -> Counter[str]:
@@ -47,8 +71,9 @@ def usage_beside(spec: Any, view: View, stacks: Collection[str]) -> Counter[str]
         is_replaced = type(stored.spec) is type(spec) and annotations.name == spec.annotations.name
         if stack_of(annotations) in stacks and not is_replaced:
             taken = usage(stored.spec, view, {})
-            is_service = isinstance(stored, api.Service)
-            if is_service and stored.update_status.state == api.UpdateStatus.UpdateState.UPDATING:
-                taken |= usage(stored.previous_spec, view, {})  # the update may be rolled back
+            if isinstance(stored, api.Service):
+                taken |= _usage_of_tasks(stored, view)
+                if stored.update_status.state == api.UpdateStatus.UpdateState.UPDATING:
+                    taken |= usage(stored.previous_spec, view, {})  # it may be rolled back
             total += taken
     return total
