@@ -24,6 +24,7 @@ from swarmd.base.labels import NAMESPACE_LABEL
 from swarmd.cluster.access import users
 from swarmd.cluster.access.grants import parse_grant
 from swarmd.cluster.access.principal import Principal, Role
+from swarmd.cluster.model.volumes import BINDINGS, Binding, Copy, binding_key
 from swarmd.cluster.store import edit
 from swarmd.engineapi.authentication import acting_as
 from swarmd.engineapi.permissions import RULES, Permission
@@ -976,6 +977,28 @@ async def test_tasks_that_a_paused_update_has_left_count_against_the_limit(swarm
     pause_update(swarm, "a_1")
     reply = await swarm.create(deployer, "service", scaled("a_2", 60, **shared))
     check_refused(reply, "limit:addresses=121")
+
+
+async def test_volumes_of_all_slots_and_stored_bindings_count_against_the_limit(
+    swarm: Swarm,
+) -> None:
+    swarm.harness.add(api.Extension(id="e", annotations={"name": BINDINGS.name}))
+    for number, name in enumerate(("a_gone", "a_one-1", "b_data", "a_b_data")):
+        binding = Binding(name, (Copy("n0", "host"),))
+        swarm.harness.add(BINDINGS.new(f"r{number}", binding_key(name), binding))
+    deployer, per_slot = (
+        await swarm.deployer("limit:volumes=4"),
+        volume("{{.Service.Name}}-{{.Task.Slot}}"),
+    )
+    assert (await swarm.create(deployer, "service", scaled("a_one", 3, **per_slot))).status == 201
+    check_refused(await swarm.update(deployer, scaled("a_one", 4, **per_slot)), "limit:volumes=5")
+    check_refused(
+        await swarm.update(deployer, service("a_web", **volume("a_new"))), "limit:volumes=5"
+    )
+    above = await swarm.deployer("limit:volumes=1")
+    assert (await swarm.update(above, service("a_web", **volume("a_gone")))).status == 200
+    reply = await swarm.update(await swarm.deployer(), scaled("a_one", 10**9, **per_slot))
+    check_refused(reply, "limit:volumes=10001")
 
 
 async def test_stored_files_and_their_copies_count_against_the_limit(swarm: Swarm) -> None:

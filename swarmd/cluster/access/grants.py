@@ -14,7 +14,7 @@ PRIVILEGES = (
     *("seccomp", "security-opt", "selinux"),
 )
 # What a deployer's stacks may take together, unless it has a grant such as `limit:tasks=500`.
-LIMITS = {"tasks": 200, "addresses": 64, "networks": 50, "bytes": 64 << 20}
+LIMITS = {"tasks": 200, "addresses": 64, "networks": 50, "volumes": 200, "bytes": 64 << 20}
 _NAME = (r"\w[\w.:/@=-]*", "NAME")
 # By kind: the pattern of its names, and how to describe it to a user.
 _KINDS = {

@@ -33,6 +33,7 @@ from swarmd.cluster.access.principal import Principal, Role
 from swarmd.cluster.access.profile import attachments, stack_of
 from swarmd.cluster.access.users import USERS
 from swarmd.cluster.model.tasksocket import is_limited_everywhere
+from swarmd.cluster.model.volumes import BINDINGS
 from swarmd.cluster.store.view import View
 
 Usable: TypeAlias = api.Secret | api.Config | api.Network
@@ -237,11 +238,30 @@ class _Checker:
         wanted = quota.usage(spec, self._view, networks)
         more = wanted if stored is None else wanted - quota.usage(stored, self._view, networks)
         taken = quota.usage_beside(spec, self._view, self._principal.stacks) if +more else more
-        for name in +more:
-            total, limit = taken[name] + wanted[name], limit_of(name, self._principal.grants)
-            if total > limit:
+        totals = {name: taken[name] + wanted[name] for name in +more}
+        if isinstance(spec, api.ServiceSpec):
+            totals["volumes"] = self._volume_total(spec, stored)
+        for name, total in totals.items():
+            if total > (limit := limit_of(name, self._principal.grants)):
                 reason = f"the user's stacks would have {total} {name}, and its limit is {limit}"
                 yield Need(f"limit:{name}={total}", reason)
+
+    def _volume_total(self, spec: api.ServiceSpec, stored: Spec | None) -> int:
+        """Return how many volumes the stacks would have with `spec`; 0 if it adds none.
+
+        Bindings outlive their services, so those that are stored count as well.
+        """
+        view, new = self._view, quota.volume_names(spec, self._view)
+        former = quota.volume_names(stored, view) if isinstance(stored, api.ServiceSpec) else set()
+        if new <= former:
+            return 0
+        bound = (binding.volume for _, binding in BINDINGS.all(view) if binding.copies)
+        taken = {name for name in bound if not any(self.name("volume", name, ADMIN))}
+        for service in view.all(api.Service):
+            annotations = service.spec.annotations
+            if owns(self._principal, annotations) and annotations.name != spec.annotations.name:
+                taken |= quota.volume_names(service.spec, view)
+        return len(taken | new) if new - former - taken else 0
 
     def own_name(self, kind: str, stored: api.Annotations | None) -> Iterator[Need]:
         """An object that an admin has put into the stack keeps whatever name it has."""

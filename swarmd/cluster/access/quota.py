@@ -5,8 +5,10 @@ See docs/reference/roles.md#limits.
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Collection
+from itertools import islice
 from typing import Any
 
 from swarmd import api
@@ -16,6 +18,12 @@ from swarmd.cluster.model.networks import needs_ingress
 from swarmd.cluster.model.states import has_ended, is_wanted
 from swarmd.cluster.store.view import View
 
+# Counting the volumes of one service stops here, so that a refusal costs little.
+VOLUME_NAMES_MAX = 10_000
+_VOLUME_LENGTH_MAX = 256  # a longer name is never bound
+_FIELD = re.compile(r"\{\{ *\.(\w+\.\w+) *\}\}")
+_SLOT = "\0"  # one character that stands for the slot, and that no volume's name has
+
 
 def usage(spec: Any, view: View, networks: Networks) -> Counter[str]:
     """Return what a service, network, secret or config takes, by the names in `grants.LIMITS`."""
@@ -23,9 +31,7 @@ def usage(spec: Any, view: View, networks: Networks) -> Counter[str]:
         return Counter(networks=1)
     if not isinstance(spec, api.ServiceSpec):
         return Counter(bytes=spec.ByteSize())
-    is_global = spec.WhichOneof("mode") in ("global", "global_job")
-    tasks = len(list(view.all(api.Node))) if is_global else spec.replicated.replicas
-    tasks, stack = max(1, tasks, *job_size(spec)), stack_of(spec.annotations)
+    tasks, stack = _task_count(spec, view), stack_of(spec.annotations)
     found = (
         networks.get(use.target) or view.get(api.Network, use.target) for use in attachments(spec)
     )
@@ -33,6 +39,34 @@ def usage(spec: Any, view: View, networks: Networks) -> Counter[str]:
     # The service has a virtual IP in each network, and each task has its own copy of the files.
     size = _file_bytes(spec.task, view)
     return Counter(tasks=tasks, addresses=(tasks + 1) * shared, bytes=tasks * size)
+
+
+def volume_names(spec: api.ServiceSpec, view: View) -> set[str]:
+    """Return the names of a service's volumes in all slots, up to `VOLUME_NAMES_MAX` of them.
+
+    A name that differs by task or node keeps its template, and so counts once: it is never bound.
+    """
+    name = spec.annotations.name
+    stored = view.named(api.Service, name)
+    values = {"Service.Name": name, "Service.ID": stored.id if stored else name, "Task.Slot": _SLOT}
+    sources = {
+        _FIELD.sub(lambda found: values.get(found[1], found[0]), mount.source)
+        for mount in spec.task.container.mounts
+        if mount.type == api.Mount.Type.VOLUME and mount.source
+    }
+    slots = range(1, min(_task_count(spec, view), VOLUME_NAMES_MAX) + 1)
+    names = (
+        source[:_VOLUME_LENGTH_MAX].replace(_SLOT, str(slot))
+        for source in sorted(sources)
+        for slot in (slots if _SLOT in source else slots[:1])
+    )
+    return set(islice(names, VOLUME_NAMES_MAX))
+
+
+def _task_count(spec: api.ServiceSpec, view: View) -> int:
+    is_global = spec.WhichOneof("mode") in ("global", "global_job")
+    tasks = len(list(view.all(api.Node))) if is_global else spec.replicated.replicas
+    return max(1, tasks, *job_size(spec))
 
 
 def _usage_of_tasks(service: api.Service, view: View) -> Counter[str]:
