@@ -18,7 +18,7 @@ from google.protobuf.message import Message
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.base.errors import Conflict, NotFound
+from swarmd.base.errors import Conflict, NotFound, SwarmError
 from swarmd.base.labels import PROFILE_LABEL, TOKENS_FOR_ADMINS
 from swarmd.cluster.access import policy, profile
 from swarmd.cluster.access.policy import ADMIN, Need
@@ -158,6 +158,16 @@ def apply_profile(call: RestCall, spec: api.ServiceSpec, networks: profile.Netwo
             advice = f"give it another network, or use --container-label-rm {PROFILE_LABEL}"
             raise bad_request(f"the service has the restricted profile, but {why}: {advice}")
     return warnings
+
+
+def network_warnings(
+    context: Context, call: RestCall, spec: api.ServiceSpec, networks: profile.Networks
+) -> list[str]:
+    """Return `policy.network_warnings` for an admin, and none for other clients."""
+    if networks and call.principal.role is Role.ADMIN:
+        with suppress(SwarmError):  # the manager is stopping
+            return context.backend.read(lambda view: policy.network_warnings(view, spec, networks))
+    return []
 
 
 def update_warnings(control: ControlClient) -> list[str]:

@@ -633,14 +633,18 @@ async def test_longer_stack_cannot_take_a_volume_of_the_shorter(swarm: Swarm) ->
     assert (await swarm.create(deployer, "service", spec)).status == 201
 
 
-async def test_stack_without_services_keeps_its_names_for_its_deployer(swarm: Swarm) -> None:
-    user = users.User("other", Role.DEPLOYER, ("a_c",))
+def store_deployer(swarm: Swarm, stack: str) -> None:
+    user = users.User("other", Role.DEPLOYER, (stack,))
     swarm.harness.add(api.Extension(id="e", annotations={"name": users.USERS.name}))
     name = api.Annotations(name=users.USERS.resource_name(user.name))
     payload = users.USERS.encode(user)
     swarm.harness.add(
         api.Resource(id="u", annotations=name, kind=users.USERS.name, payload=payload)
     )
+
+
+async def test_stack_without_services_keeps_its_names_for_its_deployer(swarm: Swarm) -> None:
+    store_deployer(swarm, "a_c")
     reply = await swarm.create(await swarm.deployer(), "service", service("a_c_web", "a"))
     check_refused(reply, "role:admin")
 
@@ -871,6 +875,26 @@ async def test_network_of_others_gets_only_the_full_name(swarm: Swarm) -> None:
     for again in (spec, (await deployer.get("/services/a_db"))["Spec"]):
         assert (await swarm.update(deployer, again)).status == 200
         assert swarm.stored("a_db").spec == stored
+
+
+async def test_own_network_with_a_service_of_others_takes_no_chosen_names(swarm: Swarm) -> None:
+    store_deployer(swarm, "a")
+    reply = await swarm.update(swarm.admin, service("a_web", **attached("a_net")))
+    assert reply.json["Warnings"] is None
+    reply = await swarm.update(swarm.admin, service("traefik", **attached("a_net")))
+    assert "can answer DNS queries of traefik" in reply.json["Warnings"][0]
+    deployer = await swarm.deployer()
+    for spec in (
+        service(**attached("a_net", Aliases=["b_web"])),
+        service(**attached("a_net", Aliases=["vault.example.com"])),
+        service(**attached("a_net"), **inside(Hostname="vault.example.com")),
+        service("a_traefik", **attached("a_net", Aliases=["traefik"])),
+    ):
+        reply = await swarm.create(deployer, "service", spec)
+        check_refused(reply, "role:admin")
+        assert "which traefik uses too" in reply.message
+    usual = service("a_db", **attached("a_net", Aliases=["db"]), **inside(Hostname="db"))
+    assert (await swarm.create(deployer, "service", usual)).status == 201
 
 
 async def test_no_rollback_removes_the_profile(swarm: Swarm) -> None:

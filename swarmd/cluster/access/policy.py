@@ -30,7 +30,7 @@ from swarmd.cluster.access.grants import (
     limit_of,
 )
 from swarmd.cluster.access.principal import Principal, Role
-from swarmd.cluster.access.profile import attachments, stack_of
+from swarmd.cluster.access.profile import Networks, attachments, stack_of
 from swarmd.cluster.access.users import USERS
 from swarmd.cluster.model.tasksocket import is_limited_everywhere
 from swarmd.cluster.model.volumes import BINDINGS
@@ -110,6 +110,20 @@ def check_owner(principal: Principal, kind: str, annotations: api.Annotations) -
         return [Need(f"stack:{stack}", f"{kind} {annotations.name} is in the stack {stack}")]
     reason = f"{kind} {annotations.name} is in no stack: it has no label {NAMESPACE_LABEL}"
     return [Need(ADMIN, reason)]
+
+
+def network_warnings(view: View, spec: api.ServiceSpec, networks: Networks) -> list[str]:
+    """Return warnings for an admin who puts a service of others into a deployer's network."""
+    own = stack_of(spec.annotations)
+    return [
+        f"the deployer {user.name} chooses the names in the network {network.spec.annotations.name}"
+        f", and so can answer DNS queries of {spec.annotations.name}. It is safer to grant the "
+        "deployer a network that is not in its stacks"
+        for network in networks.values()
+        if (stack := stack_of(network.spec.annotations)) not in ("", own)
+        for _, user in USERS.all(view)
+        if stack in user.stacks and own not in user.stacks
+    ]
 
 
 def may_keep_credentials(principal: Principal, image: str, former_image: str) -> bool:
@@ -215,6 +229,7 @@ class _Checker:
             yield from self.mount(mount, spec)
         for attachment in attachments(spec):
             yield from self._use(api.Network, attachment.target, attachment.target)
+        yield from self.dns_names(spec)
         yield from _ports(spec.endpoint)
         yield from _privilege_labels(container.labels)
         yield from _privileges(spec.task)
@@ -308,6 +323,33 @@ class _Checker:
             name = entry.partition(":")[0].strip()
             if name and not self._stack_by_name(name):
                 yield Need(f"service:{name}", f"it depends on the service {name}")
+
+    def dns_names(self, spec: api.ServiceSpec) -> Iterator[Need]:
+        """In its own network, a name of the deployer's choice would answer the queries of others.
+
+        The profile does not remove these names, because the stack's other services may need them.
+        """
+        name, hostname = spec.annotations.name, spec.task.container.hostname
+        short_name = name.removeprefix(f"{self._stack}_")  # `stack deploy` always adds it
+        usual = {"", name} if self._view.named(api.Service, short_name) else {"", name, short_name}
+        for attachment in attachments(spec):
+            network = self._used.get(attachment.target)
+            chosen = sorted({hostname, *attachment.aliases} - usual)
+            if network is None or stack_of(network.spec.annotations) != self._stack:
+                continue
+            if chosen and (other := self._others_in.get(network.id)):
+                where = f"the network {network.spec.annotations.name}, which {other} uses too"
+                yield Need(ADMIN, f"it has the alias or host name {chosen[0]} in {where}")
+
+    @cached_property
+    def _others_in(self) -> dict[str, str]:
+        """The name of one service of others in each network, by the network's id."""
+        return {
+            attachment.target: service.spec.annotations.name
+            for service in self._view.all(api.Service)
+            if not owns(self._principal, service.spec.annotations)
+            for attachment in attachments(service.spec)
+        }
 
     def volume_group(self) -> Iterator[Need]:
         for name in _volume_group(self._annotations):

@@ -12,7 +12,7 @@ from swarmd.cluster.access.policy import may_keep_credentials
 from swarmd.cluster.model.tasksocket import apply_socket_label, check_socket_label
 from swarmd.cluster.scheduler.why import Verdict, verdicts
 from swarmd.cluster.store.view import View
-from swarmd.engineapi.authorization import apply_profile, update_warnings
+from swarmd.engineapi.authorization import apply_profile, network_warnings, update_warnings
 from swarmd.engineapi.call import RestCall, Subject, subject_of
 from swarmd.engineapi.context import Context, why_no_manager
 from swarmd.engineapi.control import ControlClient
@@ -128,6 +128,7 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     reply = await control.create_service(spec=spec)
     call.subject = subject_of(reply.service)
     warnings += volumes.deploy_warnings(context, spec, reply.service.id)
+    warnings += network_warnings(context, call, spec, networks)
     out: Json = {"ID": reply.service.id}
     if warnings:
         out["Warnings"] = warnings
@@ -227,6 +228,7 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     warnings += update_warnings(control)
     if not rollback:
         warnings += volumes.deploy_warnings(context, spec, service.id)
+        warnings += network_warnings(context, call, spec, networks)
     return call.replies.json({"Warnings": warnings or None})
 
 
