@@ -70,7 +70,7 @@ def _task_count(spec: api.ServiceSpec, view: View) -> int:
 
 
 def _usage_of_tasks(service: api.Service, view: View) -> Counter[str]:
-    """Return what the live tasks of a service take. After a paused update, they have older specs."""
+    """Return what a service's live tasks take. After a paused update, they have older specs."""
     total: Counter[str] = Counter()
     stack = stack_of(service.spec.annotations)
     for task in view.by(api.Task, "service", service.id):
