@@ -53,8 +53,8 @@ _RESERVED_LABELS = ("swarmd.", "com.docker.swarm.")
 # The reserved labels that a deployer may set, by the place where they are.
 ALLOWED_LABELS = {
     "service": re.compile(
-        r"swarmd\.(client-address|depends-on|job-size|rebalance|socket|volume-(binding|group)"
-        r"|schedule(-catch-up|-overlap|-timezone)?)"
+        r"swarmd\.(client-address|depends-on|job-size|rebalance|socket"
+        r"|volume-(binding|constraints|group)|schedule(-catch-up|-overlap|-timezone)?)"
     ),
     "container": re.compile(
         rf"swarmd\.(profile|socket-limited|port-addresses|{'|'.join(labels.PRIVILEGES)})"
