@@ -8,7 +8,7 @@ from swarmctl.commands.service.spec import omit_empty
 from swarmctl.paramtypes import size
 from swarmctl.stack.compose import Json
 from swarmctl.stack.context import Context
-from swarmd.base.labels import VOLUME_GROUP_LABEL
+from swarmd.base.labels import VOLUME_CONSTRAINTS_LABEL, VOLUME_GROUP_LABEL
 
 _RECURSIVE = {
     "disabled": "NonRecursive",
@@ -35,10 +35,10 @@ def mounts(context: Context, key: str) -> list[Json]:
 
 
 def label_volume_groups(specs: Collection[Json]) -> None:
-    """Tell each service of the volumes that other services mount together with its own.
+    """Tell each service of the volumes that are mounted with its own, and of their constraints.
 
-    A backup service may mount the volumes of two others, but be created after them. Without the
-    label, the scheduler would by then have put these volumes on two nodes.
+    A backup service may mount the volumes of two others, or be pinned to a node, but be created
+    after them. Without the labels, the scheduler would by then have put the volumes elsewhere.
     """
     groups: dict[str, set[str]] = {}
     for spec in specs:
@@ -46,8 +46,16 @@ def label_volume_groups(specs: Collection[Json]) -> None:
         groups |= dict.fromkeys(group, group)
     for spec in specs:
         own = _single_volumes(spec)
-        if others := {other for name in own for other in groups[name]} - own:
+        group = {other for name in own for other in groups[name]}
+        if others := group - own:
             spec["Labels"][VOLUME_GROUP_LABEL] = ",".join(sorted(others))
+        sharers = (other for other in specs if group & _single_volumes(other))
+        if wanted := set().union(*map(_constraints, sharers)) - _constraints(spec):
+            spec["Labels"][VOLUME_CONSTRAINTS_LABEL] = ",".join(sorted(wanted))
+
+
+def _constraints(spec: Json) -> set[str]:
+    return set((spec["TaskTemplate"].get("Placement") or {}).get("Constraints") or ())
 
 
 def _single_volumes(spec: Json) -> set[str]:

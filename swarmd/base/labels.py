@@ -26,6 +26,8 @@ JOB_SIZE_LABEL = "swarmd.job-size"  # see `swarmd.cluster.model.jobs.store_size`
 VOLUME_BINDING_LABEL = "swarmd.volume-binding"
 # Of a service: volumes that it does not mount, but that must be on the node of its own volumes.
 VOLUME_GROUP_LABEL = "swarmd.volume-group"
+# Of a service: the constraints, separated by commas, of the services that share its volumes.
+VOLUME_CONSTRAINTS_LABEL = "swarmd.volume-constraints"
 CONDITIONS = ("started", "healthy", "completed")
 PRIVILEGES = ("devices", "gpus", "ipc", "pid", "privileged", "security-opt")
 ALLOW_LABEL_PREFIX = "swarmd.allow."

@@ -301,10 +301,12 @@ def test_services_are_told_of_volumes_that_another_service_mounts_with_theirs() 
         "db": mounting("x"),
         "app": mounting("y"),
         "cache": mounting("z"),
-        "backup": mounting("x", "y"),
+        "backup": mounting("x", "y", deploy={"placement": {"constraints": ["node.id==n"]}}),
         "agent": mounting("x", "z", deploy={"mode": "global"}),
     }
     volumes = {name: {"name": f"all_{name}"} for name in "xyz"}
     specs = converted({"name": "all", "services": services, "volumes": volumes}).services
     labels = {key: spec["Labels"].get("swarmd.volume-group") for key, spec in specs.items()}
     assert labels == {"db": "all_y", "app": "all_x", "cache": None, "backup": None, "agent": None}
+    told = {key: spec["Labels"].get("swarmd.volume-constraints") for key, spec in specs.items()}
+    assert told == dict.fromkeys(specs) | {"db": "node.id==n", "app": "node.id==n"}

@@ -2,17 +2,20 @@
 
 The scheduler stores a binding with each assignment. This planner covers the tasks that got their
 node in another way: from an older swarmd, from a Docker Engine leader, or while binding was off.
-It also notes that a task has started with a new volume. See docs/design/volumes.md.
+It also notes whether a task has started with a new volume, and where the replicas of a service that
+is scaled out have had one. See docs/design/volumes.md.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+
+from msgspec.structs import replace
 
 from swarmd import api
 from swarmd.cluster.model.states import was_rejected_by_node
-from swarmd.cluster.model.volumes import BINDINGS
+from swarmd.cluster.model.volumes import BINDINGS, Binding
 from swarmd.cluster.planning import (
     CHANGES_PER_PLAN_MAX,
     Change,
@@ -23,7 +26,13 @@ from swarmd.cluster.planning import (
     Planner,
 )
 from swarmd.cluster.scheduler.bindingchanges import store_binding
-from swarmd.cluster.scheduler.bindings import Bindings, holds_node, local_sources
+from swarmd.cluster.scheduler.bindings import (
+    Bindings,
+    holds_node,
+    local_sources,
+    mounted_volumes,
+    scaled_out_volumes,
+)
 from swarmd.cluster.store import Event, View
 
 
@@ -51,27 +60,60 @@ class VolumeBinder(Planner):
     def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Bind each volume that the tasks of the service `key` have on exactly one node."""
         service, bindings = view.get(api.Service, key), Bindings(view)
-        if service is None:
+        if service is None or not bindings.is_enabled:
             return Plan()
         users: defaultdict[str, list[api.Task]] = defaultdict(list)
-        for task in view.by(api.Task, "service", key):
-            for volume in bindings.volumes_of(task) if task.node_id else ():
+        tasks = [task for task in view.by(api.Task, "service", key) if task.node_id]
+        for task in tasks:
+            for volume in bindings.volumes_of(task):
                 users[volume].append(task)
+        wanted = [_bound(bindings, volume, service, own) for volume, own in users.items()]
+        for volume in scaled_out_volumes(service):
+            wanted.append(_scaled_out(view, bindings, volume, service, tasks))
         changes: list[Change] = []
-        for volume, tasks in users.items():
-            nodes = {task.node_id for task in tasks if holds_node(task)} or {
-                copy.node_id
-                for copy in bindings.get(volume).copies
-                if service.spec.annotations.name in copy.services
-            }
-            if len(nodes) != 1 or bindings.is_shared(volume, node_id := nodes.pop()):
-                continue
-            started = any(task.node_id == node_id and _may_have_started(task) for task in tasks)
-            binding = bindings.bind(volume, service, node_id, has_started=started)
+        for binding in filter(None, wanted):
             changes += store_binding(view, binding, context.new_id)
         if changes and (registration := BINDINGS.registration(view, context.new_id)):
             changes = [Create(registration)]  # Its event causes the next plan.
         return Plan(tuple(changes[:CHANGES_PER_PLAN_MAX]), reason="tasks use local volumes")
+
+
+def _bound(
+    bindings: Bindings, volume: str, service: api.Service, tasks: Sequence[api.Task]
+) -> Binding | None:
+    """Return the binding that the `tasks` of a service with one replica show, if they show one."""
+    binding, name = bindings.get(volume), service.spec.annotations.name
+    own, running = binding.node_of(name), {task.node_id for task in tasks if holds_node(task)}
+    if not own and binding.abandoned and all(map(was_rejected_by_node, tasks)):
+        return binding  # It lacks the copy without data, which only these tasks can tell.
+    if len(running) > 1 or (own and name in binding.scaled_out and running != {own}):
+        return None
+    node_id = min(running, default=own)
+    if not node_id or bindings.is_shared(volume, node_id):
+        return None
+    started = any(task.node_id == node_id and _may_have_started(task) for task in tasks)
+    binding = bindings.bind(volume, service, node_id, has_started=started)
+    scaled_out = {other: ids for other, ids in binding.scaled_out.items() if other != name}
+    return replace(binding, scaled_out=scaled_out)
+
+
+def _scaled_out(
+    view: View, bindings: Bindings, volume: str, service: api.Service, tasks: Sequence[api.Task]
+) -> Binding | None:
+    """Return the binding with the nodes of the `tasks` of a service with several replicas."""
+    binding, name = bindings.get(volume), service.spec.annotations.name
+    known = set(binding.scaled_out.get(name, ()))
+    new = (task for task in tasks if task.node_id not in known and holds_node(task))
+    ids = {task.node_id for task in new if volume in mounted_volumes(task)}
+    if not (ids := {id for id in ids if not bindings.is_shared(volume, id)}):
+        return None
+    scaled_out = {
+        other: nodes
+        for other, nodes in binding.scaled_out.items()
+        if view.named(api.Service, other) or binding.node_of(other)
+    }
+    scaled_out[name] = tuple(sorted(id for id in ids | known if view.get(api.Node, id)))
+    return replace(binding, scaled_out=scaled_out)
 
 
 def _may_have_started(task: api.Task) -> bool:

@@ -12,6 +12,7 @@ from swarmd import api
 from swarmd.base.errors import FailedPrecondition
 from swarmd.base.labels import VOLUME_BINDING_LABEL
 from swarmd.cluster.model import volumes
+from swarmd.cluster.model.resources import HostPort
 from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, is_wanted
 from swarmd.cluster.model.volumes import BINDINGS, Binding, Copy
 from swarmd.cluster.orchestrator.tasks import is_start_first
@@ -24,6 +25,7 @@ from swarmd.cluster.scheduler.bindings import (
     is_per_slot,
     local_sources,
 )
+from swarmd.cluster.scheduler.nodes import host_ports
 from swarmd.cluster.store import View
 from swarmd.cluster.store.kinds import number
 
@@ -55,7 +57,9 @@ def inventory(view: View) -> dict[str, list[CopyStatus]]:
                 users[name, node.id].append(task)
     found = {}
     for name in sorted({*reported, *(binding.volume for _, binding in BINDINGS.all(view))}):
-        bound = {copy.node_id: copy.services for copy in bindings.get(name).copies}
+        binding = bindings.get(name)
+        bound = {copy.node_id: copy.services for copy in binding.copies}
+        used = [id for ids in binding.scaled_out.values() for id in ids if view.get(api.Node, id)]
         found[name] = [
             CopyStatus(
                 id,
@@ -65,7 +69,7 @@ def inventory(view: View) -> dict[str, list[CopyStatus]]:
                 [user for user in bound.get(id, ()) if _is_bound_to(view, user, name)],
                 users[name, id],
             )
-            for id in dict.fromkeys((*bound, *reported[name]))
+            for id in dict.fromkeys((*bound, *reported[name], *used))
         ]
     return {name: copies for name, copies in found.items() if copies}
 
@@ -115,24 +119,59 @@ def deploy_warnings(view: View, service: api.Service) -> Iterator[str]:
     if requirement and not any(bindings.allows(service, id) for id in requirement.nodes):
         excluded = ", which its constraints exclude" if requirement.nodes else ""
         yield f"{name} will wait: {requirement.reason}{excluded}. {requirement.advice}"
+    if requirement and bindings.strays(service):
+        yield f"{name} returns to its data, and its tasks elsewhere stop: {requirement.reason}"
     for volume in names:
-        copies = bindings.get(volume).copies
-        if copies and not bindings.locate(volume, service, 1):
+        yield from _sharing_warnings(view, bindings, service, volume)
+
+
+def _sharing_warnings(
+    view: View, bindings: Bindings, service: api.Service, volume: str
+) -> Iterator[str]:
+    """Yield the warnings for a service that is new to a volume which other services use."""
+    binding, name = bindings.get(volume), service.spec.annotations.name
+    if binding.node_of(name):
+        return
+    nodes = bindings.locate(volume, service, 1)
+    if binding.copies and not nodes:
+        yield (
+            f"{name} gets an empty copy of the volume {volume}, because its constraints "
+            f"exclude the node {binding.copies[0].hostname}, where other services use that volume"
+        )
+    if len(nodes) == 1 and sum(bindings.allows(service, c.node_id) for c in binding.copies) > 1:
+        yield (
+            f"the volume {volume} has several copies, and {name} gets the one on node "
+            f"{bindings.hostname(volume, nodes[0])}. To use another, create it with a constraint"
+        )
+    for other in bindings.companions([volume])[volume]:
+        other_name = other.spec.annotations.name
+        if other_name == name or _host_ports(service).isdisjoint(_host_ports(other)):
+            continue
+        ids = bindings.locate(volume, other, 0) or [node.id for node in view.all(api.Node)]
+        if any(bindings.allows(service, id) and bindings.allows(other, id) for id in ids):
             yield (
-                f"{name} gets an empty copy of the volume {volume}, because its constraints "
-                f"exclude the node {copies[0].hostname}, where other services use that volume"
+                f"{name} and {other_name} share the volume {volume} and so a node, but publish the "
+                "same port in host mode: one of them will wait. If each may have its own copy, "
+                f"use different volume names, or set the label {VOLUME_BINDING_LABEL}=off"
             )
+
+
+def _host_ports(service: api.Service) -> set[HostPort]:
+    endpoint = api.Endpoint(spec=service.spec.endpoint, ports=service.spec.endpoint.ports)
+    return set(host_ports(api.Task(spec=service.spec.task, endpoint=endpoint)))
 
 
 def release(view: View, volume: str, target: api.Node | None) -> tuple[Binding, list[Copy]]:
     """Return the binding of a volume after a release, and the copies that it gives up.
 
     Those are the copies on nodes that take no tasks, or else all that no task uses. Their services
-    are bound to `target`, if there is one. Raises `FailedPrecondition` if nothing can be released.
+    are bound to `target`, if there is one. If services wait for a choice among copies, and `target`
+    has one of these, only they are bound to it. Raises `FailedPrecondition` if nothing is possible.
     """
     bindings = Bindings(view)
     binding, target_id = bindings.get(volume), target.id if target else ""
-    others = [copy for copy in binding.copies if copy.node_id != target_id]
+    undecided = _undecided(view, volume, target_id)
+    others = [copy for copy in binding.copies if copy.node_id != target_id and not undecided]
     idle = [copy for copy in others if not _is_in_use(view, volume, copy)]
     released = [copy for copy in idle if bindings.node_state(copy.node_id) != "ready"] or idle
     if others and not released:
@@ -146,10 +185,22 @@ def release(view: View, volume: str, target: api.Node | None) -> tuple[Binding, 
     if target is not None:
         kept = copies.get(target.id, Copy(target.id, bindings.hostname(volume, target.id)))
         moved = (service for copy in released for service in copy.services)
-        copies[target.id] = replace(kept, services=(*kept.services, *moved), tentative=False)
+        services = (*kept.services, *moved, *undecided)
+        copies[target.id] = replace(kept, services=services, tentative=False)
     abandoned = {*binding.abandoned, *(copy.node_id for copy in released)} - {target_id}
     changed = replace(binding, copies=tuple(copies.values()), abandoned=tuple(sorted(abandoned)))
     return changed, released
+
+
+def _undecided(view: View, volume: str, node_id: str) -> list[str]:
+    """Return the names of the services that may have their data in several copies, as on a node."""
+    bindings = Bindings(view)
+    users = [(service, 0) for service in bindings.companions([volume])[volume]]
+    for task, requirement in waiting_tasks(view):
+        if requirement.volume == volume and (service := view.get(api.Service, task.service_id)):
+            users.append((service, task.slot))
+    found = ((service, bindings.locate(volume, service, slot)) for service, slot in users)
+    return sorted({s.spec.annotations.name for s, ids in found if len(ids) > 1 and node_id in ids})
 
 
 def _is_in_use(view: View, volume: str, copy: Copy) -> bool:

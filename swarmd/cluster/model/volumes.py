@@ -45,11 +45,19 @@ class Binding(Struct, frozen=True):
 
     A service is in at most one of the `copies`, and the oldest copy is first. `abandoned` has the
     ids of nodes whose copies were given up, so that their reports do not bind the volume again.
+
+    `scaled_out` has, by a service's name, the ids of the nodes on which it has had the volume while
+    it had several replicas. The entry goes when its only task runs with its bound copy again.
     """
 
     volume: str
     copies: tuple[Copy, ...] = ()
     abandoned: tuple[str, ...] = ()
+    scaled_out: dict[str, tuple[str, ...]] = {}
+
+    def node_of(self, service_name: str) -> str:
+        """Return the id of the node to whose copy a service is bound, or ""."""
+        return next((copy.node_id for copy in self.copies if service_name in copy.services), "")
 
 
 BINDINGS = ResourceKind(

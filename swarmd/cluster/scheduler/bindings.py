@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property
 
@@ -16,7 +16,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.base.labels import VOLUME_GROUP_LABEL
+from swarmd.base.labels import VOLUME_CONSTRAINTS_LABEL, VOLUME_GROUP_LABEL
+from swarmd.base.timestamps import seconds
 from swarmd.cluster.model import constraints, templating, volumes
 from swarmd.cluster.model.jobs import job_size
 from swarmd.cluster.model.names import node_name
@@ -62,30 +63,58 @@ def bound_volumes(service: api.Service, spec: api.TaskSpec, slot: int) -> list[s
 
     Slot 0 gives only the names without a slot: there, templates get the node's id in its place.
     """
-    is_replicated = service.spec.WhichOneof("mode") in ("replicated", "replicated_job")
-    if not is_replicated or volumes.is_binding_off(service.spec.annotations.labels):
+    if not _may_be_bound(service):
         return []
-    names = (
-        _expand(source, service, slot)
+    sources = [
+        source
         for source in local_sources(spec)
         if (slot > 0 if is_per_slot(source) else concurrency(service.spec) <= 1)
-    )
-    return sorted(set(filter(volumes.VOLUME_NAME.fullmatch, names)))
+    ]
+    return _names(sources, service.id, service.spec.annotations, slot)
 
 
-def _expand(source: str, service: api.Service, slot: int) -> str:
-    name = _SLOT.sub(str(slot), source)  # This is much faster than a template.
-    if "{{" in name:
-        task = api.Task(service_id=service.id, service_annotations=service.spec.annotations)
-        task.slot = slot
-        with suppress(templating.ExpandError):  # The node will reject the task.
-            return templating.expander(templating.context(api.NodeDescription(), task))(source)
-    return name
+def scaled_out_volumes(service: api.Service) -> list[str]:
+    """Return the names of the volumes that are not bound only because several replicas use them."""
+    if not _may_be_bound(service) or concurrency(service.spec) <= 1:
+        return []
+    sources = [source for source in local_sources(service.spec.task) if not is_per_slot(source)]
+    return _names(sources, service.id, service.spec.annotations, 0)
+
+
+def mounted_volumes(task: api.Task) -> list[str]:
+    """Return the names of a task's local volumes, bound or not. Its service need not exist."""
+    return _names(local_sources(task.spec), task.service_id, task.service_annotations, task.slot)
+
+
+def _may_be_bound(service: api.Service) -> bool:
+    is_replicated = service.spec.WhichOneof("mode") in ("replicated", "replicated_job")
+    return is_replicated and not volumes.is_binding_off(service.spec.annotations.labels)
+
+
+def _names(sources: list[str], service_id: str, service: api.Annotations, slot: int) -> list[str]:
+    """Return the valid names of volumes that `sources` give, with their templates expanded."""
+    names = set()
+    for source in sources:
+        name = _SLOT.sub(str(slot), source)  # This is much faster than a template.
+        if "{{" in name:
+            task = api.Task(service_id=service_id, service_annotations=service, slot=slot)
+            with suppress(templating.ExpandError):  # The node will reject the task.
+                name = templating.expander(templating.context(api.NodeDescription(), task))(source)
+        names.add(name)
+    return sorted(filter(volumes.VOLUME_NAME.fullmatch, names))
 
 
 def holds_node(task: api.Task) -> bool:
     """True if a task has been assigned, and has neither ended nor been told to stop."""
     return task.status.state >= api.TaskState.ASSIGNED and is_wanted(task) and not has_ended(task)
+
+
+def _nodes_in_use(tasks: list[api.Task]) -> set[str]:
+    return {task.node_id for task in tasks if not has_ended(task)}
+
+
+def _nodes_used(tasks: list[api.Task]) -> set[str]:
+    return {task.node_id for task in tasks if not was_rejected_by_node(task)}
 
 
 class Requirement(Struct, frozen=True):
@@ -133,24 +162,23 @@ class Bindings:
         No node means that the volume is new. Several nodes mean that the operator has to choose.
         """
         binding, name = self.get(volume), service.spec.annotations.name
+        own = binding.node_of(name)
         # 1. A task that runs has the newest data, even if a Docker Engine leader has placed it.
         running = {t.node_id for t in self._tasks(volume, service, slot) if holds_node(t)}
-        if len(running) == 1:
+        if len(running) == 1 and not (own and name in binding.scaled_out):
             return list(running)
         # 2. A service keeps its copy, whatever its constraints have become.
-        if own := [copy.node_id for copy in binding.copies if name in copy.services]:
-            return own
-        # 3. A further service shares the oldest copy that its constraints allow.
-        bound = [copy.node_id for copy in binding.copies]
-        if allowed := [id for id in bound if self.allows(service, id)]:
-            return allowed[:1]
-        # 4. If they allow none, it gets a copy of its own, but only beside a service that exists.
-        others = (other for copy in binding.copies for other in copy.services)
-        if bound and not any(self._view.named(api.Service, other) for other in others):
-            return bound[:1]
-        # 5. Without a binding, tasks and the nodes' reports say where the volume exists.
-        found = self._find(binding, service, slot)
-        return [id for id in found if self.allows(service, id)] or ([] if bound else found)
+        return [own] if own else self._first_copy(binding, service, slot)
+
+    def strays(self, service: api.Service) -> list[api.Task]:
+        """Return the replicas that are left on other copies than the bound one after scaling in."""
+        name, found = service.spec.annotations.name, {}
+        for volume in bound_volumes(service, service.spec.task, 0):
+            binding = self.get(volume)
+            if name in binding.scaled_out and (own := binding.node_of(name)):
+                tasks = filter(holds_node, self._tasks(volume, service, 0))
+                found |= {task.id: task for task in tasks if task.node_id != own}
+        return list(found.values())
 
     def requirement(self, task: api.Task) -> Requirement | None:
         """Return where `task` must run because of its volumes; None if it may run anywhere."""
@@ -275,15 +303,47 @@ class Bindings:
             if is_there and volume in self.volumes_of(task):
                 yield task
 
-    def _find(self, binding: Binding, service: api.Service, slot: int) -> list[str]:
-        """Return the nodes whose tasks have the volume now; else all that have had it."""
+    def _first_copy(self, binding: Binding, service: api.Service, slot: int) -> list[str]:
+        """Apply the rules of `locate` for a service that has no running task and is not bound."""
         volume = binding.volume
         nodes = {node.id for node in self._view.all(api.Node)}.difference(binding.abandoned)
+        own_tasks = list(self._tasks(volume, service, slot))
         users = self._users.get(volume, [service])
         tasks = [task for user in users for task in self._tasks(volume, user, slot)]
-        in_use = {task.node_id for task in tasks if not has_ended(task)}
-        used = {task.node_id for task in tasks if not was_rejected_by_node(task)}
-        return sorted(nodes & in_use or nodes & used.union(self.reporting(volume)))
+        earlier = binding.scaled_out.get(service.spec.annotations.name, ())
+        own = nodes & (_nodes_in_use(own_tasks) or _nodes_used(own_tasks).union(earlier))
+        reported = nodes.intersection(self.reporting(volume))
+        taken = [copy.node_id for copy in binding.copies] or sorted(nodes & _nodes_in_use(tasks))
+
+        def allowed(ids: Iterable[str]) -> list[str]:
+            return [id for id in ids if self.allows(service, id)]
+
+        # 3. Its own earlier tasks come before the copies of other services.
+        if own and taken:
+            return allowed(sorted(own)) or sorted(own)
+        # 4. It shares the oldest copy that its constraints allow, unless another may be its own.
+        if shared := allowed(taken):
+            rivals = set(reported) if self._is_older(service, volume) else set()
+            if any(map(self._has_lost_service, binding.copies)):  # It may have been renamed.
+                rivals.update(taken)
+            return sorted({shared[0], *allowed(rivals)})
+        # 5. If they allow none, it gets a copy of its own, but only beside a service that exists.
+        others = (other for copy in binding.copies for other in copy.services)
+        if binding.copies and not any(self._view.named(api.Service, other) for other in others):
+            return taken[:1]
+        # 6. Tasks and the nodes' reports say where else the volume exists.
+        found = sorted(own | reported | nodes & _nodes_used(tasks))
+        return allowed(found) or ([] if binding.copies else found)
+
+    def _is_older(self, service: api.Service, volume: str) -> bool:
+        """True if a service has existed before the volume's binding, as after an upgrade."""
+        stored = BINDINGS.find(self._view, binding_key(volume))
+        if stored is None:
+            return True
+        return 0 < seconds(service.meta.created_at) < seconds(stored.meta.created_at)
+
+    def _has_lost_service(self, copy: Copy) -> bool:
+        return not all(self._view.named(api.Service, name) for name in copy.services)
 
     def _beside_companions(self, service: api.Service, names: list[str]) -> Requirement | None:
         """Put new volumes where the services that share them can run, too, if that is possible."""
@@ -294,14 +354,15 @@ class Bindings:
                 if len(nodes) == 1 and self.allows(service, nodes[0]):
                     return self._on_node(volume, nodes[0])
         users = [user for users in companions.values() for user in users if user.id != service.id]
-        pinned = [user for user in users if user.spec.task.placement.constraints]
-        ids = [node.id for node in self._view.all(api.Node)] if pinned else []
-        common = [id for id in ids if all(self.allows(user, id) for user in (service, *pinned))]
-        if not common:
+        wanted = [text for user in users for text in user.spec.task.placement.constraints]
+        if announced := service.spec.annotations.labels.get(VOLUME_CONSTRAINTS_LABEL):
+            wanted += announced.split(",")  # Those services may not exist yet.
+        parsed = constraints.readable(api.Placement(constraints=wanted))
+        matching = (n for n in self._view.all(api.Node) if constraints.node_matches(parsed, n))
+        if not parsed or not (common := [n.id for n in matching if self.allows(service, n.id)]):
             return None
-        other = pinned[0].spec.annotations.name
-        reason = f"volume {names[0]} must be on a node that {other} can use, too"
-        advice = f"Make room on such a node, or change the constraints of {other}"
+        reason = f"volume {names[0]} must be on a node with {', '.join(sorted(set(wanted)))}"
+        advice = "Make room on such a node, or change the constraints of the services that share it"
         return Requirement(names[0], frozenset(common), reason, advice)
 
     def _on_node(self, volume: str, node_id: str) -> Requirement:

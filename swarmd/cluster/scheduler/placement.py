@@ -11,6 +11,7 @@ from swarmd.cluster.model.states import is_wanted
 from swarmd.cluster.scheduler.draft import Draft
 from swarmd.cluster.scheduler.explanations import NO_NODE, RefusalCache, no_node
 from swarmd.cluster.scheduler.filters import Filter, demands_of, first_failing_filter
+from swarmd.cluster.scheduler.handover import handover_wait
 from swarmd.cluster.scheduler.nodes import NodeInfo, version_of
 from swarmd.cluster.scheduler.spread import levels_of
 from swarmd.cluster.scheduler.successors import Successors
@@ -31,6 +32,8 @@ class Placer:
         """True if a task with a bound volume was among the waiting ones."""
         self.has_deferred = False
         """True if such a task was left to the next plan."""
+        self.wait_ends: list[float] = []
+        """The times at which tasks give up waiting for others that still have their volumes."""
 
     def place(self, group: Sequence[api.Task]) -> None:
         """Assign nodes to equal tasks, and write the reason into those that get none.
@@ -54,11 +57,18 @@ class Placer:
                 unbound.append(task)
                 continue
             self.has_bound_tasks = True
-            if not self._draft.is_full and self._draft.may_bind(volumes):
-                self._place_equal([task], service)
-            else:
-                self.has_deferred = True
+            self._place_bound(task, service, volumes)
         self._place_equal(unbound, service)
+
+    def _place_bound(self, task: api.Task, service: api.Service | None, volumes: list[str]) -> None:
+        draft = self._draft
+        if draft.is_full or not draft.may_bind(volumes):
+            self.has_deferred = True
+        elif wait := handover_wait(draft.view, draft.bindings, task, draft.now):
+            draft.explain([task], wait.reason)
+            self.wait_ends.append(wait.until)
+        else:
+            self._place_equal([task], service)
 
     def _place_equal(self, group: Sequence[api.Task], service: api.Service | None) -> None:
         if self._draft.is_full:

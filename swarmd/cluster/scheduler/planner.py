@@ -140,8 +140,9 @@ class Scheduler(Planner):
         self._has_bound_tasks = placer.has_bound_tasks or resume_at is not None
         if wake_at is None and (placer.has_partial_reasons or placer.has_deferred):
             wake_at = context.now + FULL_REASONS_SECONDS
-        if wake_at is None and failed:
-            wake_at = context.now + RETRY_SECONDS
+        if wake_at is None:
+            retries = [context.now + RETRY_SECONDS] if failed else []
+            wake_at = min((*retries, *placer.wait_ends), default=None)
         changes = tuple(draft.changes)
         return Plan(changes, wake_at=wake_at, memo=resume_at, reason="tasks wait for nodes")
 

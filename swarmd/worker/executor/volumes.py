@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import posixpath
+
 from swarmd import api
-from swarmd.base.labels import NAMESPACE_LABEL
+from swarmd.base.labels import NAMESPACE_LABEL, VOLUME_BINDING_LABEL
 from swarmd.http.jsonclient import JsonClient
 from swarmd.worker.executor.base import TaskFailed
 from swarmd.worker.executor.container import Json, volume_requests
+
+_NOT_STORED_BY_PODMAN = ("quota", "timeout")
+_OPPOSITES = {"ro": "rw", "soft": "hard", "async": "sync"}
 
 
 async def create_volumes(calls: JsonClient, spec: api.ContainerSpec) -> None:
@@ -15,6 +20,9 @@ async def create_volumes(calls: JsonClient, spec: api.ContainerSpec) -> None:
     Raises `TaskFailed` if an existing volume is not the one that the spec means, and `HTTPError`.
     """
     for request in volume_requests(spec):
+        # A volume keeps its labels for ever, but this one must end when the spec drops it.
+        labels = request["Labels"]
+        request["Labels"] = {key: labels[key] for key in labels if key != VOLUME_BINDING_LABEL}
         found = await calls.post("/volumes/create", request) or {}
         _check_stack_volume(request, found)
         _check_options(request, found)
@@ -46,10 +54,18 @@ def _check_options(wanted: Json, found: Json) -> None:
 
 
 def _comparable(options: dict[str, str]) -> dict[str, str]:
-    """Leave out the two words of the option `o` that Podman does not store there."""
-    words = options.get("o", "").split(",")
-    kept = ",".join(word for word in words if word.partition("=")[0] not in ("noquota", "timeout"))
-    return {key: value for key, value in (options | {"o": kept}).items() if value}
+    """Return options in a form that is equal for all spellings of the same mount."""
+    # The order of the words in `o` matters only where a later one overrides an earlier one.
+    words = {_setting_of(word): word for word in options.get("o", "").split(",") if word}
+    kept = sorted(word for key, word in words.items() if key not in _NOT_STORED_BY_PODMAN)
+    device = options.get("device", "")
+    normal = {"o": ",".join(kept), "device": posixpath.normpath(device) if device else ""}
+    return {key: value for key, value in (options | normal).items() if value}
+
+
+def _setting_of(word: str) -> str:
+    """Return what a word of the option `o` sets: the same for `exec` and `noexec`, for example."""
+    return _OPPOSITES.get(word) or word.partition("=")[0].removeprefix("no")
 
 
 def _check_stack_volume(wanted: Json, found: Json) -> None:

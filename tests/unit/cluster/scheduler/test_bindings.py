@@ -234,6 +234,74 @@ def test_running_tasks_give_the_bindings_and_each_service_keeps_its_copy() -> No
     assert swarm.deploy(service("x", "v"), service("y", "v")) == "cb"
 
 
+def test_constraints_label_places_a_volume_for_a_sharer_that_does_not_exist_yet() -> None:
+    swarm, app = Swarm(), service("app", "data")
+    app.spec.annotations.labels["swarmd.volume-constraints"] = "node.hostname!=a,node.hostname!=b"
+    assert swarm.deploy(app) + swarm.deploy(service("backup", "data", on="c")) == "cc"
+
+
+@pytest.mark.parametrize(
+    ("reports", "failed_on", "constraint", "place"),
+    [
+        ("", "b", "", "b"),
+        ("bc", "b", "", "b"),
+        ("bc", "b", "node.hostname!=c", "b"),
+        ("bc", "", "node.hostname!=c", "b"),
+        ("bc", "", "", "-"),
+        ("c", "", "", "c"),
+    ],
+)
+def test_service_that_is_stopped_during_an_upgrade_keeps_its_copy(
+    reports: str, failed_on: str, constraint: str, place: str
+) -> None:
+    swarm, db = Swarm(**dict.fromkeys(reports, "data")), service("db", "data")
+    db.spec.task.placement.constraints.extend([constraint] if constraint else [])
+    swarm.write(db)
+    for old in tasks_on(db, failed_on):
+        old.id, old.status.state, old.desired_state = "db-0", State.FAILED, State.SHUTDOWN
+        swarm.write(old)
+    swarm.add(service("backup", "data"), running_on="c")
+    swarm.settle()
+    [new] = tasks_on(db, [""])
+    new.status.state = State.PENDING
+    swarm.write(new)
+    assert swarm.places("db") == failed_on + place
+    if place == "-":
+        swarm.release("data", "b")
+        assert swarm.places("db", "backup") == "bc"
+
+
+def test_new_service_shares_the_bound_copy_whatever_other_nodes_report() -> None:
+    swarm = Swarm(a="data", c="data")
+    swarm.add(service("db", "data"), running_on="c")
+    swarm.settle()
+    assert swarm.deploy(service("backup", "data")) == "c"
+
+
+@pytest.mark.parametrize("choice", "bc")
+def test_operator_chooses_the_copy_of_a_renamed_service(choice: str) -> None:
+    swarm, renamed = Swarm(), service("postgres", "data")
+    assert swarm.deploy(service("backup", "data", on="c"), service("db", "data", on="b")) == "cb"
+    [warning] = volumes.deploy_warnings(swarm.store.view(), renamed)
+    assert "has several copies, and postgres gets the one on node" in warning
+    swarm.remove("db")
+    assert swarm.deploy(renamed) == "-"
+    assert swarm.error("postgres").startswith("volume data exists on the nodes b, c. Choose")
+    swarm.release("data", choice)
+    assert swarm.places("postgres") == choice
+    assert all(copy.is_bound for copy in volumes.inventory(swarm.store.view())["data"])
+
+
+@pytest.mark.parametrize(("nodes", "is_warned"), [(("", ""), True), (("a", "b"), False)])
+def test_deploy_warns_of_sharers_with_one_host_port(nodes: list[str], is_warned: bool) -> None:
+    swarm, servers = Swarm(), [service(f"dns{n}", "zones", on=id) for n, id in enumerate(nodes)]
+    for made in servers:
+        made.spec.endpoint.ports.add(published_port=53, target_port=53, publish_mode="HOST")
+    swarm.add(servers[0])
+    warnings = volumes.deploy_warnings(swarm.store.view(), servers[1])
+    assert ["one of them will wait" in text for text in warnings] == [True] * is_warned
+
+
 def test_task_that_is_placed_before_the_binder_has_run_joins_the_running_one() -> None:
     swarm = Swarm()
     swarm.write(api.Extension(id="e", annotations={"name": BINDINGS.name}))

@@ -1,0 +1,66 @@
+"""Keeps a task from starting while another task that has its local volume is still stopping.
+
+The orchestrator does that only within one slot, and not for a node that was down. This check also
+covers a node that returns with its old task, and the tasks of a removed service.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from swarmd import api
+from swarmd.base.timestamps import seconds
+from swarmd.cluster.model.names import slot_name
+from swarmd.cluster.model.states import is_wanted
+from swarmd.cluster.scheduler.bindings import Bindings, mounted_volumes
+from swarmd.cluster.scheduler.successors import uses_node
+from swarmd.cluster.store import View
+
+# A task that has not ended this long after its grace period is not expected to report any more.
+STOP_MARGIN_SECONDS = 60.0
+
+
+class Wait(NamedTuple):
+    """Why a task waits, and until when at most, in seconds since the epoch."""
+
+    until: float
+    reason: str
+
+
+def handover_wait(view: View, bindings: Bindings, task: api.Task, now: float) -> Wait | None:
+    """Return the wait of a bound task without a node, or None if it may be placed now."""
+    service = view.get(api.Service, task.service_id)
+    if service is None or service.spec.update.order == api.UpdateConfig.UpdateOrder.START_FIRST:
+        return None
+    requirement, volumes = bindings.requirement(task), set(bindings.volumes_of(task))
+    waits = []
+    for node_id in requirement.nodes if requirement else ():
+        node = view.get(api.Node, node_id)
+        if node is None or bindings.node_state(node_id) != "ready":
+            continue  # The filters give the reason.
+        for other in _stopping(view, node_id):
+            common = volumes.intersection(mounted_volumes(other))
+            if common and not _is_held_by_orchestrator(task, other):
+                # A node learns of the stop only when it is back, which is its last change at most.
+                told_at = max(seconds(other.meta.updated_at), seconds(node.meta.updated_at))
+                grace = seconds(other.spec.container.stop_grace_period)
+                reason = (
+                    f"waiting for an earlier task, {slot_name(other)}, to stop: it still has the "
+                    f"volume {min(common)} on node {bindings.hostname(min(common), node_id)}"
+                )
+                waits.append(Wait(told_at + grace + STOP_MARGIN_SECONDS, reason))
+    return min((wait for wait in waits if wait.until > now), default=None)
+
+
+def _stopping(view: View, node_id: str) -> Iterator[api.Task]:
+    """Yield the tasks that have to leave a node. Those of a removed service may not know it yet."""
+    for task in filter(uses_node, view.by(api.Task, "node", node_id)):
+        if not is_wanted(task) or view.get(api.Service, task.service_id) is None:
+            yield task
+
+
+def _is_held_by_orchestrator(task: api.Task, other: api.Task) -> bool:
+    """True for a replacement that only pulls its image until `other` has stopped in its slot."""
+    is_same_slot = (task.service_id, task.slot) == (other.service_id, other.slot)
+    return is_same_slot and task.desired_state < api.TaskState.RUNNING
