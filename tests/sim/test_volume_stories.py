@@ -11,6 +11,7 @@ import pytest
 from swarmd import api
 from swarmd.cluster.controllers import volumes
 from swarmd.cluster.scheduler.handover import STOP_MARGIN_SECONDS
+from swarmd.cluster.store import edit
 from tests.harness.services import simswarm
 from tests.harness.services.layouts import a_service
 from tests.harness.services.simservice import begin
@@ -125,6 +126,10 @@ def test_service_returns_to_its_copy_after_scaling_out_and_in(event: str, seed: 
             await asyncio.sleep(20)
         if event == "lost":
             await story.swarm.connect(story.swarm.workers[home])
+        scaled_in = edit(story.service("db"))
+        scaled_in.spec.replicated.replicas = 1
+        [warning] = volumes.deploy_warnings(story.swarm.store.view(), scaled_in)
+        assert "db returns to its data, and its tasks elsewhere stop" in warning
         await story.update("db", 20, replicas=1)
         if event == "still lost":
             assert [error.split(".")[0] for error in story.errors()] == [

@@ -173,11 +173,12 @@ class Bindings:
     def strays(self, service: api.Service) -> list[api.Task]:
         """Return the replicas that are left on other copies than the bound one after scaling in."""
         name, found = service.spec.annotations.name, {}
-        for volume in bound_volumes(service, service.spec.task, 0):
+        for volume in bound_volumes(service, service.spec.task, 0) if self.is_enabled else ():
             binding = self.get(volume)
             if name in binding.scaled_out and (own := binding.node_of(name)):
-                tasks = filter(holds_node, self._tasks(volume, service, 0))
-                found |= {task.id: task for task in tasks if task.node_id != own}
+                for task in filter(holds_node, self._view.by(api.Task, "service", service.id)):
+                    if task.node_id != own and volume in mounted_volumes(task):
+                        found[task.id] = task
         return list(found.values())
 
     def requirement(self, task: api.Task) -> Requirement | None:
