@@ -30,7 +30,6 @@ from swarmd.cluster.scheduler.bindings import (
     Bindings,
     holds_node,
     local_sources,
-    mounted_volumes,
     scaled_out_volumes,
 )
 from swarmd.cluster.store import Event, View
@@ -104,7 +103,7 @@ def _scaled_out(
     binding, name = bindings.get(volume), service.spec.annotations.name
     known = set(binding.scaled_out.get(name, ()))
     new = (task for task in tasks if task.node_id not in known and holds_node(task))
-    ids = {task.node_id for task in new if volume in mounted_volumes(task)}
+    ids = {task.node_id for task in new if volume in bindings.mounted_volumes(task)}
     if not (ids := {id for id in ids if not bindings.is_shared(volume, id)}):
         return None
     scaled_out = {

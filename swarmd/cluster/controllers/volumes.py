@@ -66,7 +66,7 @@ def inventory(view: View) -> dict[str, list[CopyStatus]]:
                 bindings.hostname(name, id),
                 bindings.node_state(id),
                 bindings.is_enabled and id in bound,
-                [user for user in bound.get(id, ()) if _is_bound_to(view, user, name)],
+                [user for user in bound.get(id, ()) if _is_bound_to(view, bindings, user, name)],
                 users[name, id],
             )
             for id in dict.fromkeys((*bound, *reported[name], *used))
@@ -74,12 +74,12 @@ def inventory(view: View) -> dict[str, list[CopyStatus]]:
     return {name: copies for name, copies in found.items() if copies}
 
 
-def _is_bound_to(view: View, service_name: str, volume: str) -> bool:
-    service, bindings = view.named(api.Service, service_name), Bindings(view)
+def _is_bound_to(view: View, bindings: Bindings, service_name: str, volume: str) -> bool:
+    service = view.named(api.Service, service_name)
     if service is None or not bindings.is_enabled:
         return False
     tasks = view.by(api.Task, "service", service.id)
-    return volume in bound_volumes(service, service.spec.task, 0) or any(
+    return volume in bindings.bound_volumes(service, service.spec.task, 0) or any(
         is_wanted(task) and volume in bindings.volumes_of(task) for task in tasks
     )
 
@@ -143,7 +143,7 @@ def _sharing_warnings(
             f"the volume {volume} has several copies, and {name} gets the one on node "
             f"{bindings.hostname(volume, nodes[0])}. To use another, create it with a constraint"
         )
-    for other in bindings.companions([volume])[volume]:
+    for other in bindings.users_of(volume):
         other_name = other.spec.annotations.name
         if other_name == name or _host_ports(service).isdisjoint(_host_ports(other)):
             continue
@@ -195,7 +195,7 @@ def release(view: View, volume: str, target: api.Node | None) -> tuple[Binding, 
 def _undecided(view: View, volume: str, node_id: str) -> list[str]:
     """Return the names of the services that may have their data in several copies, as on a node."""
     bindings = Bindings(view)
-    users = [(service, 0) for service in bindings.companions([volume])[volume]]
+    users = [(service, 0) for service in bindings.users_of(volume)]
     for task, requirement in waiting_tasks(view):
         if requirement.volume == volume and (service := view.get(api.Service, task.service_id)):
             users.append((service, task.slot))

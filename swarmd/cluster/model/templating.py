@@ -22,6 +22,8 @@ from swarmd.gocompat.template.values import type_name
 Expand = Callable[[str], str]
 # For all templates of one spec, or all templated files of one task: some tenths of a second.
 STEPS_MAX = 200_000
+# For one spec on a manager, whose thread also sends Raft's heartbeats: about 10 ms.
+MANAGER_STEPS_MAX = 10_000
 # What templates may add to a container spec. The engine repeats it in every inspection.
 GROWTH_MAX_BYTES = 1 << 20
 _SERVICE = "struct { ID string; Name string; Labels map[string]string }"

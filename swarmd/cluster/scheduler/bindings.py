@@ -93,13 +93,16 @@ def _may_be_bound(service: api.Service) -> bool:
 
 def _names(sources: list[str], service_id: str, service: api.Annotations, slot: int) -> list[str]:
     """Return the valid names of volumes that `sources` give, with their templates expanded."""
-    names = set()
+    names, expand = set(), None
     for source in sources:
         name = _SLOT.sub(str(slot), source)  # This is much faster than a template.
         if "{{" in name:
-            task = api.Task(service_id=service_id, service_annotations=service, slot=slot)
+            if expand is None:  # All sources share its budget.
+                task = api.Task(service_id=service_id, service_annotations=service, slot=slot)
+                values = templating.context(api.NodeDescription(), task)
+                expand = templating.expander(values, steps=templating.MANAGER_STEPS_MAX)
             with suppress(templating.ExpandError):  # The node will reject the task.
-                name = templating.expander(templating.context(api.NodeDescription(), task))(source)
+                name = expand(source)
         names.add(name)
     return sorted(filter(volumes.VOLUME_NAME.fullmatch, names))
 
@@ -135,6 +138,8 @@ class Bindings:
     def __init__(self, view: View) -> None:
         self._view = view
         self._reports: dict[tuple[str, str], frozenset[str]] = {}
+        self._bound: dict[tuple[int, int, int], tuple[list[str], api.Service, api.TaskSpec]] = {}
+        self._mounted: dict[int, tuple[list[str], api.Task]] = {}
 
     @cached_property
     def is_enabled(self) -> bool:
@@ -142,12 +147,25 @@ class Bindings:
         cluster = self._view.cluster()
         return cluster is None or not volumes.is_binding_off(cluster.spec.annotations.labels)
 
+    def bound_volumes(self, service: api.Service, spec: api.TaskSpec, slot: int) -> list[str]:
+        """Return `bound_volumes` from a cache, because the rules ask again for each volume."""
+        key = id(service), id(spec), slot  # The entry keeps both objects, so the ids stay theirs.
+        if key not in self._bound:
+            self._bound[key] = bound_volumes(service, spec, slot), service, spec
+        return self._bound[key][0]
+
+    def mounted_volumes(self, task: api.Task) -> list[str]:
+        """Return `mounted_volumes` from a cache of the same kind."""
+        if id(task) not in self._mounted:
+            self._mounted[id(task)] = mounted_volumes(task), task
+        return self._mounted[id(task)][0]
+
     def volumes_of(self, task: api.Task) -> list[str]:
         """Return the names of the volumes to which `task` is bound."""
         if not task.spec.container.mounts or not self.is_enabled:
             return []
         service = self._view.get(api.Service, task.service_id)
-        return [] if service is None else bound_volumes(service, task.spec, task.slot)
+        return [] if service is None else self.bound_volumes(service, task.spec, task.slot)
 
     def get(self, volume: str) -> Binding:
         """Return the binding of a volume, without the copies that hold no data."""
@@ -177,7 +195,7 @@ class Bindings:
             binding = self.get(volume)
             if name in binding.scaled_out and (own := binding.node_of(name)):
                 for task in filter(holds_node, self._view.by(api.Task, "service", service.id)):
-                    if task.node_id != own and volume in mounted_volumes(task):
+                    if task.node_id != own and volume in self.mounted_volumes(task):
                         found[task.id] = task
         return list(found.values())
 
@@ -240,15 +258,20 @@ class Bindings:
         abandoned = tuple(id for id in binding.abandoned if id != node_id)
         return replace(binding, copies=tuple(copies.values()), abandoned=abandoned)
 
+    def users_of(self, volume: str) -> list[api.Service]:
+        """Return the services that are bound to a volume whose name has no slot."""
+        return self._users.get(volume, [])
+
     def companions(self, names: list[str]) -> dict[str, list[api.Service]]:
         """Return `names` and all volumes that services mount together with them, with the users."""
         found: dict[str, list[api.Service]] = {}
-        queue = list(names)
+        queue, seen = list(names), set[str]()
         while queue:
             if (name := queue.pop()) not in found:
                 found[name] = self._users.get(name, [])
-                for user in found[name]:
-                    queue += bound_volumes(user, user.spec.task, 0)
+                for user in (user for user in found[name] if user.id not in seen):
+                    seen.add(user.id)
+                    queue += self.bound_volumes(user, user.spec.task, 0)
                     queue += user.spec.annotations.labels.get(VOLUME_GROUP_LABEL, "").split(",")
         return found
 
@@ -295,7 +318,7 @@ class Bindings:
 
     def _tasks(self, volume: str, service: api.Service, slot: int) -> Iterator[api.Task]:
         """Yield the tasks of a service that have, or had, `volume` as a local one on a node."""
-        if volume in bound_volumes(service, service.spec.task, 0):
+        if volume in self.bound_volumes(service, service.spec.task, 0):
             tasks = self._view.by(api.Task, "service", service.id)
         else:
             tasks = self._view.by(api.Task, "slot", slot_key(service.id, slot))
@@ -394,6 +417,6 @@ class Bindings:
         """The services that are bound to each volume whose name has no slot."""
         users = defaultdict(list)
         for service in self._view.all(api.Service):
-            for name in bound_volumes(service, service.spec.task, 0):
+            for name in self.bound_volumes(service, service.spec.task, 0):
                 users[name].append(service)
         return dict(users)

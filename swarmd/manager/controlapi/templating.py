@@ -7,10 +7,7 @@ from __future__ import annotations
 
 from swarmd import api
 from swarmd.base.errors import InvalidArgument
-from swarmd.cluster.model.templating import ExpandError, expand_container
-
-# About 10 ms. Validation runs in the thread that also sends Raft's heartbeats.
-VALIDATION_STEPS_MAX = 10_000
+from swarmd.cluster.model.templating import MANAGER_STEPS_MAX, ExpandError, expand_container
 
 
 def expand_for_validation(spec: api.TaskSpec) -> api.ContainerSpec:
@@ -26,6 +23,6 @@ def expand_for_validation(spec: api.TaskSpec) -> api.ContainerSpec:
         service_annotations=api.Annotations(name="servicename"),
     )
     try:
-        return expand_container(node, task, spec.container, VALIDATION_STEPS_MAX)
+        return expand_container(node, task, spec.container, MANAGER_STEPS_MAX)
     except ExpandError as error:
         raise InvalidArgument(str(error)) from None

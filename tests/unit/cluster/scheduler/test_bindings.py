@@ -11,6 +11,7 @@ from swarmd import api
 from swarmd.base.errors import Conflict, FailedPrecondition
 from swarmd.cluster.controllers import volumes
 from swarmd.cluster.controllers.binder import VolumeBinder
+from swarmd.cluster.model import templating
 from swarmd.cluster.model.states import REJECTED_BY_ENFORCER
 from swarmd.cluster.model.volumes import BINDINGS, LOCAL_VOLUMES_LABEL, SHARED_VOLUMES_LABEL
 from swarmd.cluster.planning import Plan, make_possible
@@ -21,6 +22,7 @@ from swarmd.cluster.scheduler.planner import KEY
 from swarmd.cluster.scheduler.why import verdicts
 from swarmd.cluster.store import Batch, Object, edit
 from swarmd.daemon.objectmetrics import volume_metrics
+from swarmd.gocompat.template.budget import StepBudget
 from tests.harness.services.layouts import a_node, a_service, tasks_on
 from tests.harness.services.planners import StoreCommitter, a_context, carry_out, store_of
 
@@ -442,3 +444,38 @@ def test_deploy_warnings(deployed: api.Service, warning: str) -> None:
     swarm.deploy(service("db", "data"))
     warnings = list(volumes.deploy_warnings(swarm.store.view(), deployed))
     assert [warning in text for text in warnings] == ([True] if warning else [])
+
+
+def test_all_names_of_a_spec_share_one_small_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    steps, spend = [], StepBudget.spend
+
+    def counted(budget: StepBudget, *arguments: int, **options: int) -> None:
+        steps.append(1)
+        spend(budget, *arguments, **options)
+
+    monkeypatch.setattr(StepBudget, "spend", counted)
+    db = service("db", *(f"v{number}{{{{range 999999}}}}{{{{end}}}}" for number in range(10)))
+    assert bound_volumes(db, db.spec.task, 1) == []
+    assert 0 < len(steps) < 2 * templating.MANAGER_STEPS_MAX
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_mounts_are_not_read_again_for_each_volume(
+    monkeypatch: pytest.MonkeyPatch, replicas: int
+) -> None:
+    reads: list[int] = []
+
+    def counted(driver: str, options: Any) -> bool:
+        reads[-1] += 1
+        return True
+
+    monkeypatch.setattr("swarmd.cluster.model.volumes.is_local", counted)
+    for count in (5, 50):
+        reads.append(0)
+        swarm = Swarm()
+        swarm.add(service("db", *(f"v{number}" for number in range(count)), replicas=replicas))
+        swarm.settle()
+        view = swarm.store.view()
+        assert len(volumes.inventory(view)) == count
+        list(volumes.deploy_warnings(view, next(iter(view.all(api.Service)))))
+    assert 0 < reads[1] <= 11 * reads[0]
