@@ -26,12 +26,12 @@ SLOW_FOLDERS = ("browser/", "engine/", "interop/", "sim/")
 # The modules and single tests of the slow folders that belong to the first stage.
 FIRST_STAGE = {
     "browser/test_ui.py",
-    "interop/test_audit.py",
+    "interop/test_audit.py::test_every_manager_tells_the_same_after_the_leader_died",
     "interop/test_backup_schedule.py",
     "interop/test_classic_walk.py",
     "interop/test_daemon_autolock.py",
-    "interop/test_daemon_takeover.py",
-    "interop/test_mixed_rotation.py",
+    "interop/test_daemon_takeover.py::test_a_stock_swarm_moves_to_swarmd_and_back",
+    "interop/test_mixed_rotation.py::test_three_under_our_leader",
     "interop/test_monitoring.py",
     "interop/test_overlay.py",
     "interop/test_quorum.py::test_stock_takes_over_our_swarm_and_gives_it_back",
@@ -40,8 +40,7 @@ FIRST_STAGE = {
     "interop/test_rotate_and_schedule.py",
     "interop/test_stack_deploy.py",
     "interop/test_tour.py",
-    "sim/test_moves_sim.py",
-    "sim/test_raft_failover.py",
+    "interop/test_volumes.py",
     "sim/test_scenarios.py",
     "sim/test_updates_sim.py",
 }
