@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 from contextlib import suppress
 from http import HTTPStatus
 
@@ -21,6 +22,8 @@ TIMEOUT_SECONDS = 20.0
 # Of each process. Unlike the engine's option `Memory`, this limit needs no cgroup controller.
 MEMORY_MAX_KIB = 256 << 10
 _EMPTY_TAR = bytes(10240)
+# Docker Engine and Podman both end an import with a message whose status is the image's id.
+_IMPORTED_ID = re.compile(r'"status": ?"(?:sha256:)?([0-9a-f]{64})"')
 _PROGRAM_DIRECTORIES = tuple(filter(os.path.isdir, ("/usr", "/bin", "/sbin", "/lib", "/lib64")))
 
 
@@ -39,8 +42,8 @@ class HelperContainer:
         engine refuses, or if the script fails or takes longer than `TIMEOUT_SECONDS`.
         """
         request: Json = {
-            "Image": IMAGE,
-            "Cmd": ["/bin/sh", "-ec", f"ulimit -v {MEMORY_MAX_KIB}\n{script}"],
+            "Entrypoint": ["/bin/sh"],  # the host's own, whatever an image says
+            "Cmd": ["-ec", f"ulimit -v {MEMORY_MAX_KIB}\n{script}"],
             "Env": ["PATH=/usr/sbin:/usr/bin:/sbin:/bin"],
             "Tty": True,  # so that the log is plain text
             "HostConfig": {
@@ -60,8 +63,7 @@ class HelperContainer:
             calls, path = self._calls(), f"/containers/{NAME}"
             await self._remove()  # after a crash
             try:
-                target = calls.target("/images/create", fromSrc="-", repo=IMAGE)
-                await self._text("POST", target, _EMPTY_TAR)
+                request["Image"] = await self._import_image()
                 await calls.post("/containers/create", request, name=NAME)
                 await calls.post(f"{path}/start")
                 async with asyncio.timeout(TIMEOUT_SECONDS):
@@ -76,6 +78,15 @@ class HelperContainer:
             text = f"the container {NAME} ended with code {status}: {output.strip()[:400]}"
             raise HTTPError(HTTPStatus.INTERNAL_SERVER_ERROR, text)
         return output
+
+    async def _import_image(self) -> str:
+        """Import the empty image and return its id. A task's pull could take over its tag."""
+        target = self._calls().target("/images/create", fromSrc="-", repo=IMAGE)
+        progress = await self._text("POST", target, _EMPTY_TAR)
+        if not (ids := _IMPORTED_ID.findall(progress)):
+            text = f"the engine did not import the image {IMAGE}: {progress.strip()[:400]}"
+            raise HTTPError(HTTPStatus.INTERNAL_SERVER_ERROR, text)
+        return str(ids[-1])
 
     async def _text(self, method: str, target: str, archive: bytes = b"") -> str:
         client = self._calls().client
