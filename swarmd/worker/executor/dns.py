@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+from http import HTTPStatus
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -203,8 +204,7 @@ class ContainerDns:
         except Unreachable:
             raise
         except HTTPError as error:
-            path = f"/containers/{info['Id']}/json"
-            if not (await self._engine.calls().get(path))["State"].get("Running"):
+            if not await self._is_running(info["Id"]):
                 return  # it has ended meanwhile
             text = f"{info['Name'][1:]} lacks names or routes of its networks: {error.message}"
             raise HTTPError(error.status, text) from error
@@ -215,6 +215,15 @@ class ContainerDns:
     def forget(self, key: str) -> None:
         """Note that a container has ended."""
         self._redirects.pop(key, None)
+
+    async def _is_running(self, container_id: str) -> bool:
+        try:
+            info = await self._engine.calls().get(f"/containers/{container_id}/json")
+        except HTTPError as error:
+            if error.status == HTTPStatus.NOT_FOUND:  # It was started with --rm.
+                return False
+            raise
+        return bool(info["State"].get("Running"))
 
 
 def _host_servers() -> tuple[str, ...]:
