@@ -45,7 +45,7 @@ class Overlap(ABC):
             stopped = self.old
         elif self.is_cancelled():
             stopped = [self.new]
-        elif self.needs_room():
+        elif self.needs_capacity():
             stopped = self.old
         else:
             stopped = []
@@ -61,7 +61,7 @@ class Overlap(ABC):
         """True if the new task is no longer worth waiting for."""
 
     @abstractmethod
-    def needs_room(self) -> bool:
+    def needs_capacity(self) -> bool:
         """True if the new task cannot get a node or an address until the old ones have stopped."""
 
 
@@ -87,9 +87,9 @@ class UpdateOverlap(Overlap):
 
     def is_cancelled(self) -> bool:
         """A paused update stops no task to make room, because its spec has failed elsewhere."""
-        return self.changes.service.update_status.state in PAUSED and self.needs_room()
+        return self.changes.service.update_status.state in PAUSED and self.needs_capacity()
 
-    def needs_room(self) -> bool:
+    def needs_capacity(self) -> bool:
         """The slot falls back to stop-first, unless another slot is about to free an address."""
         obstacle = obstacle_of(self.new, self.old)
         if obstacle is Obstacle.ADDRESS_OF_PREDECESSOR:
@@ -121,7 +121,7 @@ class MoveOverlap(Overlap):
         """A move is cancelled when the new task fails, or the mark or the spec has changed."""
         return self._has_failed or self._is_withdrawn
 
-    def needs_room(self) -> bool:
+    def needs_capacity(self) -> bool:
         """Only a stop-first move gives up the old task's address or cluster volume.
 
         The mover has checked that a node has room in every other respect.

@@ -15,7 +15,7 @@ from swarmd.worker.executor.client import EngineConnector
 from swarmd.worker.executor.dialect import Dialect
 from swarmd.worker.executor.helper import HelperContainer
 from swarmd.worker.executor.networks import Json
-from swarmd.worker.executor.standalone import told_gateways
+from swarmd.worker.executor.standalone import configured_gateways
 from swarmd.worker.network.protocol import RETURN_PORTS, TaskConfig, TaskResult
 from swarmd.worker.network.resolvconf import SEARCH_DOMAIN, ResolvConf
 
@@ -126,7 +126,8 @@ def _look_up_script(config: TaskConfig, result: TaskResult, info: Json) -> str:
 def _servers_to_bypass(result: TaskResult, info: Json) -> list[str]:
     """Return the servers that no longer serve a container that was told to ask the resolver."""
     gateways = {interface.gateway for interface in result.interfaces}
-    found = [str(told) for told in told_gateways(info) if told not in gateways]  # it has left there
+    # These are the gateways of networks that the container has left.
+    found = [str(server) for server in configured_gateways(info) if server not in gateways]
     # With the option ndots, Docker's resolver fails programs that use no search domain, such as
     # nginx. It is still needed for the names of a container's other networks.
     networks = info["NetworkSettings"].get("Networks") or {}

@@ -177,12 +177,12 @@ def container_config(
         task_aliases=tuple(dict.fromkeys(filter(None, aliases))),
         ports=tuple(_ports(info, requested)) if publishes else (),
         dns_servers=tuple(requested.get("Dns") or ()),
-        dns_redirected=not told_gateways(info),
+        dns_redirected=not configured_gateways(info),
         client_address=alone,
     )
 
 
-def told_gateways(info: Json) -> list[IPv4Address]:
+def configured_gateways(info: Json) -> list[IPv4Address]:
     """Return the gateway that swarmd made the container's DNS server at its creation, if any."""
     servers = info["HostConfig"].get("Dns") or []
     if servers == (_requested(info).get("Dns") or []):
