@@ -21,6 +21,9 @@ _REST = re.compile(
 _BARE_ID = re.compile(r"[0-9a-f]{64}")
 _ID = re.compile(r"sha256:[0-9a-f]{64}")
 _DIGEST_LENGTHS = {"sha256": 64, "sha384": 96, "sha512": 128}
+_DENIED = re.compile(
+    r"no basic auth credentials|unauthorized|authentication required|access denied|denied:", re.I
+)
 # Maximum characters of a path, and of a whole reference. Longer ones are not valid.
 PATH_LENGTH_MAX = 255
 REFERENCE_LENGTH_MAX = 4096
@@ -94,6 +97,22 @@ def parse(text: str) -> ImageReference | None:
 def is_host(domain: str) -> bool:
     """Whether `domain`, the first part of an image reference, is a host name and no path."""
     return "." in domain or ":" in domain or domain == "localhost"
+
+
+def registry_of(text: str) -> str | None:
+    """Return the registry to which nodes send the login for an image; None if `text` is invalid."""
+    reference = parse(text)
+    if reference is None:
+        return None
+    # Docker Engine shortens `docker.io/evil.example/x`, and then pulls from evil.example.
+    first = reference.path.partition("/")[0]
+    is_ambiguous = reference.domain == HUB and is_host(first)
+    return f"{reference.domain}/{first}" if is_ambiguous else reference.domain
+
+
+def asks_for_login(error: str) -> bool:
+    """Whether the error of a pull or look-up says that the registry has denied access."""
+    return bool(_DENIED.search(error))
 
 
 def pullable(text: str) -> ImageReference | None:

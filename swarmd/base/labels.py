@@ -21,6 +21,8 @@ DEPENDS_ON_LABEL = "swarmd.depends-on"
 DRAIN_LABEL = "swarmd.drain"  # of a node that is being drained: the deadline
 REBALANCE_LABEL = "swarmd.rebalance"  # of a service: `auto`, or for how long a node must be back
 SCHEDULE_LABEL = "swarmd.schedule"  # a cron expression; see `swarmd.base.schedule`
+# In a request for a job, and never stored: its new spec starts no run.
+SKIP_RUN_LABEL = "swarmd.skip-run"
 JOB_SIZE_LABEL = "swarmd.job-size"  # see `swarmd.cluster.model.jobs.store_size`
 # With the value "off" on a volume, a service or the swarm, tasks are not bound to local volumes.
 VOLUME_BINDING_LABEL = "swarmd.volume-binding"
@@ -45,11 +47,15 @@ PORT_ADDRESSES_CONSTRAINT = f"engine.labels.{PORT_ADDRESSES_LABEL}==true"
 PROFILE_LABEL = "swarmd.profile"
 """Of a container spec, with the value `restricted`: see `swarmd.cluster.access.profile`."""
 RAW_SOCKETS = "CAP_NET_RAW"  # the capability that this profile drops
+STOP_DELAY_LABEL = "swarmd.stop-delay"
+"""Of a container spec: see `stop_delay_of`."""
+STOP_DELAY_SECONDS_MAX = 600
 TOKENS_FOR_ADMINS = "only-admins-may-read-join-tokens"  # what others get in their place
 DOCKER_SOCKETS = ("/var/run/docker.sock", "/run/docker.sock")
 
 _DEPENDENCY = re.compile(rf"([\w-]+)(?::({'|'.join(CONDITIONS)}))?(:optional)?", re.ASCII)
 _BOUND_PORT = re.compile(r"\[?([0-9a-fA-F:.]+)\]?:([0-9]{1,5}):([0-9]{1,5})/(tcp|udp|sctp)")
+_DELAY = re.compile(r"(?:([0-9]{1,4})m)?(?:([0-9]{1,4})s)?")
 _CDI_DEVICE = re.compile(r"[\w.-]+/[\w.-]+=[\w.:-]+", re.ASCII)
 _DEVICE = re.compile(r"(/[^:]*)(?::(/[^:]*))?(?::([rwm]{1,3}))?")
 _NO_NEW_PRIVILEGES = re.compile(r"no-new-privileges([:=]true)?")
@@ -94,6 +100,32 @@ def dependency_labels(dependencies: Iterable[Dependency]) -> dict[str, str]:
     """Return the service labels that say `dependencies`."""
     text = ",".join(sorted(map(str, dependencies)))
     return {DEPENDS_ON_LABEL: text} if text else {}
+
+
+def stop_delay_of(labels: Mapping[str, str]) -> float | None:
+    """Return the seconds between taking a task out of service and sending it the stop signal.
+
+    `labels` are those of a container spec. Returns None if they set no delay. Raises ValueError.
+    """
+    if STOP_DELAY_LABEL not in labels:
+        return None
+    text = labels[STOP_DELAY_LABEL]
+    if text and (found := _DELAY.fullmatch(text)):
+        seconds = 60 * int(found[1] or 0) + int(found[2] or 0)
+        if seconds <= STOP_DELAY_SECONDS_MAX:
+            return seconds
+    expected = f"expected 0s to {STOP_DELAY_SECONDS_MAX // 60}m, such as 20s or 1m30s"
+    raise ValueError(f"invalid label {STOP_DELAY_LABEL}: {text!r}: {expected}")
+
+
+def check_stop_delay(service: Mapping[str, str], container: Mapping[str, str]) -> None:
+    """Raise ValueError if the labels of a service or its container spec have a wrong stop delay."""
+    if STOP_DELAY_LABEL in service:
+        raise ValueError(
+            f"{STOP_DELAY_LABEL} is a label of the container: use --stop-delay, or in a compose "
+            "file `labels` in place of `deploy.labels`"
+        )
+    stop_delay_of(container)
 
 
 class BoundPort(NamedTuple):

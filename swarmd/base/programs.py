@@ -8,7 +8,13 @@ from __future__ import annotations
 import shutil
 
 # Each program with the Debian package that holds it.
-PROGRAMS = {"ip": "iproute2", "bridge": "iproute2", "nft": "nftables", "conntrack": "conntrack"}
+PROGRAMS = {
+    "ip": "iproute2",
+    "bridge": "iproute2",
+    "tc": "iproute2",
+    "nft": "nftables",
+    "conntrack": "conntrack",
+}
 
 
 def find_program(name: str) -> str | None:

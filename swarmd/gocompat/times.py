@@ -22,11 +22,17 @@ def parse_time(text: str) -> int | None:
     found = _TIME.fullmatch(text)
     if found is None:
         return None
+    text, fraction, zone = found.groups("")
+    seconds = _parse_seconds(text + zone)
+    return None if seconds is None else seconds * SECOND + int(fraction.ljust(9, "0"))
+
+
+@lru_cache(maxsize=64)  # many lines of a log have the same second
+def _parse_seconds(text: str) -> int | None:
     try:
-        instant = datetime.fromisoformat(found[1] + found[3])
+        return (datetime.fromisoformat(text) - _EPOCH) // timedelta(seconds=1)
     except ValueError:
         return None
-    return (instant - _EPOCH) // timedelta(seconds=1) * SECOND + int((found[2] or "").ljust(9, "0"))
 
 
 @lru_cache(maxsize=4096)

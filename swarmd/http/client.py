@@ -222,7 +222,11 @@ class UnixClient(Dialer):
 
     @asynccontextmanager
     async def request(
-        self, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] | None = None
+        self,
+        method: str,
+        target: str,
+        body: bytes | AsyncIterator[bytes] = b"",
+        headers: Mapping[str, str] | None = None,
     ) -> AsyncIterator[aiohttp.ClientResponse]:
         """Send a request on a new connection, and yield the response before its body is read.
 
@@ -242,7 +246,7 @@ class UnixClient(Dialer):
                 session.request(
                     method,
                     URL(base + target, encoded=True),
-                    data=io.BytesIO(body) if body else None,
+                    data=(io.BytesIO(body) if isinstance(body, bytes) else body) if body else None,
                     headers=headers,
                     allow_redirects=False,
                 ) as response,

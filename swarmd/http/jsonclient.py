@@ -26,7 +26,7 @@ class JsonClient:
     def __init__(self, client: UnixClient) -> None:
         self.client = client
 
-    def target(self, path: str, **query: Any) -> str:
+    def target(self, path: str, /, **query: Any) -> str:
         """Return `path` with `query` as its query string. Parameters that are None are left out."""
         pairs = {key: _plain(value) for key, value in query.items() if value is not None}
         return f"{path}?{urlencode(pairs)}" if pairs else path

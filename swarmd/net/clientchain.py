@@ -9,6 +9,7 @@ See docs/decisions/0076-client-chains-are-read-first.md.
 
 from __future__ import annotations
 
+import enum
 import hmac
 import os
 import re
@@ -46,6 +47,37 @@ _SECRET = re.compile(rb"^(CLIENT_HANDSHAKE_TRAFFIC_SECRET|CLIENT_RANDOM) \w+ (\w
 _LOG_BYTES = 4096  # more than one step of a handshake writes
 
 _key_logs: weakref.WeakKeyDictionary[ssl.SSLContext, int] = weakref.WeakKeyDictionary()
+
+
+class Fault(enum.Enum):
+    """Why a handshake is rejected. The order gives the numbers of the alerts, so only append."""
+
+    SSL2_GREETING = "a greeting in the format of SSL 2"
+    PLAIN_MESSAGE = "a message of the handshake without encryption"
+    EARLY_DATA = "data before the end of the handshake"
+    LARGE_HELLO = f"a first message of more than {HELLO_BYTES_MAX} bytes"
+    COMPRESSED = "compressed certificates"
+    MANY_PARTS = f"a handshake of more than {PARTS_MAX} records and messages"
+    BAD_RECORD = "a record that cannot be decrypted"
+    LARGE_CHAIN = f"certificates of more than {CHAIN_BYTES_MAX} bytes"
+    OWN_CURVE = "a certificate that describes its own curve"
+    MANY_CERTIFICATES = f"more than {CERTIFICATES_MAX} certificates"
+
+
+# OpenSSL knows nothing of these faults and sends no alert for them. So the server sends a fatal
+# alert without encryption, with a number that TLS has not assigned. Anybody on the way could forge
+# it, but could only choose among the texts above.
+ALERTS = {
+    fault: bytes([21, 3, 3, 0, 2, 2, number]) for number, fault in enumerate(Fault, start=224)
+}
+
+
+class ChainRejected(ssl.SSLError):
+    """A client's handshake was not passed to OpenSSL. `alert` is the record that tells it why."""
+
+    def __init__(self, fault: Fault) -> None:
+        super().__init__(1, fault.value)
+        self.alert = ALERTS[fault]
 
 
 class ChainCheck:
@@ -89,7 +121,7 @@ class ChainCheck:
         data = self._records + data
         while data and not self._over:
             if data[0] & 0x80:  # OpenSSL would find the records elsewhere than we do
-                raise _rejection("a greeting in the format of SSL 2")
+                raise ChainRejected(Fault.SSL2_GREETING)
             end = record_size(data)
             if len(data) < end:
                 break
@@ -102,11 +134,11 @@ class ChainCheck:
         key = self._key
         if head[0] == _HANDSHAKE:
             if key is not None:
-                raise _rejection("a message of the handshake without encryption")
+                raise ChainRejected(Fault.PLAIN_MESSAGE)
             self._read_messages(body)
         elif head[0] == _ENCRYPTED:
             if key is None:
-                raise _rejection("data before the end of the handshake")
+                raise ChainRejected(Fault.EARLY_DATA)
             self._sealed.append((head, body))
             if key.count or sum(len(one) for _, one in self._sealed) > _HARMLESS_BYTES:
                 self._read_sealed(key)
@@ -124,9 +156,9 @@ class ChainCheck:
             if data[0] == _CERTIFICATE:
                 _check_chain(data[4:end], is_tls13=self._key is not None)
             elif data[0] == _HELLO and end > HELLO_BYTES_MAX:
-                raise _rejection(f"a first message of more than {HELLO_BYTES_MAX} bytes")
+                raise ChainRejected(Fault.LARGE_HELLO)
             elif data[0] == _COMPRESSED_CERTIFICATE:
-                raise _rejection("compressed certificates")
+                raise ChainRejected(Fault.COMPRESSED)
             self._over = data[0] in (_KEY_EXCHANGE, _FINISHED)
             data = data[end:]
         self._messages = data
@@ -134,7 +166,7 @@ class ChainCheck:
     def _count_part(self) -> None:
         self._parts += 1
         if self._parts > PARTS_MAX:
-            raise _rejection(f"a handshake of more than {PARTS_MAX} records and messages")
+            raise ChainRejected(Fault.MANY_PARTS)
 
 
 class _RecordKey:
@@ -157,7 +189,7 @@ class _RecordKey:
         try:
             return cipher.decrypt(nonce, body, head)
         except InvalidTag:
-            raise _rejection("a record that cannot be decrypted") from None
+            raise ChainRejected(Fault.BAD_RECORD) from None
 
     def _derive(self, name: bytes, size: int) -> bytes:
         """HKDF-Expand-Label of RFC 8446, for no more than one block."""
@@ -169,11 +201,11 @@ class _RecordKey:
 
 def _check_chain(message: bytes, *, is_tls13: bool) -> None:
     if len(message) > CHAIN_BYTES_MAX:
-        raise _rejection(f"certificates of more than {CHAIN_BYTES_MAX} bytes")
+        raise ChainRejected(Fault.LARGE_CHAIN)
     if _FIELD_TYPE in message:
-        raise _rejection("a certificate that describes its own curve")
+        raise ChainRejected(Fault.OWN_CURVE)
     if sum(1 for _ in _offsets(message, is_tls13)) > CERTIFICATES_MAX:
-        raise _rejection(f"more than {CERTIFICATES_MAX} certificates")
+        raise ChainRejected(Fault.MANY_CERTIFICATES)
 
 
 def _offsets(message: bytes, is_tls13: bool) -> Iterator[int]:
@@ -196,7 +228,3 @@ def _key_log(context: ssl.SSLContext) -> int:
         context.options |= _NO_COMPRESSED_CERTIFICATES
         _key_logs[context] = fd
     return fd
-
-
-def _rejection(what: str) -> ssl.SSLError:
-    return ssl.SSLError(1, what)

@@ -16,6 +16,7 @@ import errno
 import logging
 import os
 import socket
+import struct
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
@@ -26,6 +27,7 @@ from swarmd.net.tlsconnection import keep_alive
 log = logging.getLogger(__name__)
 
 BACKLOG = 1024
+_LAST_DATA_RECEIVED = struct.Struct("52xI")  # `tcpi_last_data_recv` of linux/tcp.h, in ms
 _WILDCARDS = ("", "0.0.0.0", "::")
 
 
@@ -154,6 +156,19 @@ class ListeningSockets:
                 self._open.remove(port)
                 port.server.close()
         return opened
+
+
+def seconds_since_data(transport: asyncio.BaseTransport) -> float:
+    """Return how long ago the kernel last received data on a TCP connection; 0.0 if unknown.
+
+    This includes the time for which a connection has waited to be accepted.
+    """
+    try:
+        sock = transport.get_extra_info("socket")
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECEIVED.size)
+    except OSError:
+        return 0.0
+    return int(_LAST_DATA_RECEIVED.unpack(info)[0]) / 1000
 
 
 def _another(sock: socket.socket) -> socket.socket:

@@ -18,14 +18,18 @@ BURST_MILLISECONDS = 20
 MILLISECONDS_PER_SECOND = 500
 # No piece of work takes longer, unless the whole process was paused meanwhile.
 CHARGE_MILLISECONDS_MAX = 100
-# Bytes that are read from a throttled connection at a time: one TLS record.
+# Bytes that are read from a throttled connection at a time, by default: one TLS record.
 THROTTLED_READ_BYTES = 17 << 10
+# The same for workers, which send logs and volumes: the four records that gRPC writes at a time.
+WORKER_READ_BYTES = 4 * THROTTLED_READ_BYTES
 
 
 class Throttle:
     """A token bucket of event loop time. While it is empty, work waits; clients take turns."""
 
-    def __init__(self) -> None:
+    def __init__(self, read_bytes: int = THROTTLED_READ_BYTES) -> None:
+        """`read_bytes` is the most that is read from a connection for one piece of work."""
+        self.read_bytes = read_bytes
         self._bucket = TokenBucket(BURST_MILLISECONDS, MILLISECONDS_PER_SECOND)
         self._waiting: dict[str, deque[Callable[[], None]]] = {}  # the next client comes first
 
@@ -94,7 +98,8 @@ class ThrottledProtocol(asyncio.BufferedProtocol):
 
     def get_buffer(self, sizehint: int) -> memoryview:
         """Return the memory for the next read."""
-        return self._buffer if self._select() is None else self._buffer[:THROTTLED_READ_BYTES]
+        selected = self._select()
+        return self._buffer if selected is None else self._buffer[: selected[0].read_bytes]
 
     def buffer_updated(self, nbytes: int) -> None:
         """Deliver the bytes that were read, or keep them and stop reading."""

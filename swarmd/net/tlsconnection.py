@@ -15,7 +15,7 @@ import ssl
 from collections.abc import Sequence
 from typing import Protocol, cast
 
-from swarmd.net.clientchain import ChainCheck
+from swarmd.net.clientchain import ChainCheck, ChainRejected
 from swarmd.net.tls import RECORD_HEAD_BYTES
 
 # Size in bytes of the pieces in which data passes TLS. It keeps the memory buffers, which never
@@ -261,22 +261,18 @@ class TlsConnection(TransportConnection, abc.ABC):
 
     def data_received(self, data: bytes) -> None:
         """Pass received data to TLS piece by piece (called by the event loop)."""
-        for piece in _pieces(data, RECORD_BYTES_MAX):
-            self._take(piece)
-
-    def _take(self, piece: bytes | memoryview) -> None:
-        """Pass at most `RECORD_BYTES_MAX` received bytes to TLS."""
-        if self._error is not None:
-            return
-        if self._handshake_done:
-            self._in.write(piece)
-            self._drain()
-            return
-        self._taken += len(piece)
-        if self._taken > HANDSHAKE_BYTES_MAX:
-            self.fail(ssl.SSLError(1, f"a handshake of more than {HANDSHAKE_BYTES_MAX} bytes"))
-        else:
-            self._shake(bytes(piece))
+        received = _pieces(data, RECORD_BYTES_MAX)
+        for number, piece in enumerate(received):
+            if self._error is not None:
+                return
+            if self._handshake_done:
+                self._drain(received[number:])
+                return
+            self._taken += len(piece)
+            if self._taken > HANDSHAKE_BYTES_MAX:
+                self.fail(ssl.SSLError(1, f"a handshake of more than {HANDSHAKE_BYTES_MAX} bytes"))
+            else:
+                self._shake(bytes(piece))
 
     def eof_received(self) -> bool:
         """Close the connection, because the peer has stopped sending (called by the event loop)."""
@@ -329,6 +325,8 @@ class TlsConnection(TransportConnection, abc.ABC):
                 self.greeted()
             return
         except (ssl.SSLError, OSError) as error:
+            if isinstance(error, ChainRejected):
+                self._write(error.alert)
             self.fail(error)
             return
         self._stop_timer()
@@ -350,34 +348,47 @@ class TlsConnection(TransportConnection, abc.ABC):
             if check is not None:
                 check.note_step(self.tls)
 
-    def _drain(self) -> None:
-        """Decrypt all received data and pass it to `handler`. Without a handler, keep it."""
+    def _drain(self, received: Sequence[bytes | memoryview] = (b"",)) -> None:
+        """Decrypt what was kept and `received`, for `handler`. Without a handler, keep it.
+
+        The handler gets all of it in one call, because each call may wake another thread.
+        """
         if self.handler is None:
+            self._in.write(b"".join(received))
             return
-        pieces = []
+        pieces: list[bytes] = []
         ended = False
         try:
-            while True:
-                piece = self.tls.read(PIECE_BYTES)
-                if not piece:
-                    ended = True
-                    break
-                pieces.append(piece)
-                if len(piece) < PIECE_BYTES and not self._in.pending:
-                    break  # another read would only raise an exception
-        except ssl.SSLWantReadError:
-            pass
+            for sealed in received:
+                self._in.write(sealed)
+                self._decrypt_into(pieces)
         except ssl.SSLZeroReturnError:
             ended = True
         except (ssl.SSLError, OSError) as error:
             self.fail(error)
             return
         if pieces:
-            self.handler.send(pieces[0] if len(pieces) == 1 else b"".join(pieces))
+            self.deliver(pieces[0] if len(pieces) == 1 else b"".join(pieces))
         if self._out.pending:
             self._send_tls_output()
         if ended:
             self.ended()
+
+    def deliver(self, data: bytes) -> None:
+        """Pass decrypted bytes to `handler`. A subclass can look at them here."""
+        if self.handler is not None:
+            self.handler.send(data)
+
+    def _decrypt_into(self, pieces: list[bytes]) -> None:
+        """Append the data of all whole records. Raises `SSLZeroReturnError` after the last one."""
+        try:
+            while piece := self.tls.read(PIECE_BYTES):
+                pieces.append(piece)
+                if len(piece) < PIECE_BYTES and not self._in.pending:
+                    return  # another read would only raise an exception
+        except ssl.SSLWantReadError:
+            return
+        raise ssl.SSLZeroReturnError
 
     def _send_tls_output(self) -> None:
         """Send data that OpenSSL produced itself, such as replies to key updates.

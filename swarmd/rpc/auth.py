@@ -24,6 +24,12 @@ REMOVED = "was removed from swarm"
 """In the rejection of a removed node, also by stock managers."""
 BAD_FORWARDER = "unauthorized forwarder role"
 """In the rejection of a manager that forwards a call, also by stock managers."""
+# A stock engine that cannot open its first session retries without end, and `docker swarm join`
+# ends with a timeout. It gives up, and shows the error, only if the text contains these words.
+GIVE_UP = (
+    ' (sent as "connection error: transport: authentication handshake failed: x509:", '
+    "so that the node stops trying)"
+)
 
 
 def authorize(

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, NoReturn
 from urllib.parse import quote
@@ -27,6 +27,7 @@ from swarmd.rpc.handlers import Handlers
 from swarmd.rpc.identity import CertificateSubject
 from swarmd.rpc.leaderproxy import told
 from swarmd.rpc.limits import RoleLimits
+from swarmd.rpc.memory import Account
 from swarmd.rpc.methods import Bound
 from swarmd.rpc.peer import Metadata
 
@@ -38,6 +39,8 @@ _grpc_log.addFilter(LogThrottle())
 # Size of an error text on the wire, where a letter beyond ASCII takes six bytes or more. A longer
 # one is cut, because trailers must fit into gRPC's default limit of 8 KiB at the receiver.
 STATUS_TEXT_BYTES_MAX = 6000
+# grpcio frees the metadata of a long call only in a full garbage collection. Workers send little.
+WORKER_METADATA_ITEMS_MAX = 16
 _UNESCAPED = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
 _STATUS = {status.value[0]: status for status in grpc.StatusCode}
 _FOREVER_SECONDS = 3600.0
@@ -51,6 +54,10 @@ class ClientInfo(Struct, eq=False):
     remote_addr: str
     calls: int = 0
     """How many are in progress."""
+    account: Account | None = None
+    """Of a connection with a worker's limits."""
+    on_call: Callable[[], None] | None = None
+    """Called when a call reaches its handler."""
 
 
 class GrpcBackend:
@@ -131,7 +138,11 @@ class GrpcBackend:
         client, task = self._clients.get(context.peer()), asyncio.current_task()
         if client is None or task is None:  # the connection ended while the call was queued
             await _abort(context, Code.UNAVAILABLE, "transport is closing")
+        if client.account and len(context.invocation_metadata() or ()) > WORKER_METADATA_ITEMS_MAX:
+            await _abort(context, Code.RESOURCE_EXHAUSTED, "too many items of metadata")
         client.calls += 1
+        if client.on_call is not None:
+            client.on_call()
         self._tasks.add(task)
         try:
             return await self._handlers.handle(bound, _Call(context, client))
@@ -160,6 +171,7 @@ class _Call:
     def __init__(self, context: Any, client: ClientInfo) -> None:
         self._context = context
         self.subject, self.remote_addr = client.subject, client.remote_addr
+        self.account = client.account
         self.metadata: Metadata = told(context.invocation_metadata() or ())
 
     def time_remaining(self) -> float | None:
@@ -224,7 +236,7 @@ def _options(limits: RoleLimits, preface_seconds: float) -> list[tuple[str, int]
         ("grpc.compression_enabled_algorithms_bitset", 1),
         # Fixed windows. gRPC would measure the connection with pings, and enlarge them.
         ("grpc.http2.bdp_probe", 0),
-        ("grpc.http2.lookahead_bytes", limits.message_bytes_max // 8),
+        ("grpc.http2.lookahead_bytes", limits.window_bytes),
         # Clients send pings, some after each response. That is no reason to close a connection.
         ("grpc.http2.max_ping_strikes", 0),
         ("grpc.keepalive_permit_without_calls", 1),

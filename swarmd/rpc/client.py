@@ -14,7 +14,7 @@ from swarmd.base.errors import Code, SwarmError, Unavailable, error_for
 from swarmd.cluster.model.names import MANAGER_ROLE
 from swarmd.rpc import methods
 from swarmd.rpc.methods import Method
-from swarmd.rpc.peer import ClosedLocally, Disconnected, Metadata, RpcClient
+from swarmd.rpc.peer import ClosedLocally, Disconnected, HandshakeFailed, Metadata, RpcClient
 from swarmd.rpc.reconnect import CLOSING, Reconnecting
 from swarmd.rpc.streams import being_cancelled
 from swarmd.rpc.tls import Credentials
@@ -36,21 +36,26 @@ async def dial(
     server_name: str = MANAGER_ROLE,
     timeout: float = 5.0,
     clock: Clock | None = None,
+    window_bytes: int | None = None,
 ) -> GrpcClient:
     """Connect to the manager at "host:port" and verify it as `server_name`.
 
     `server_name` is "swarm-manager", "swarm-ca" (asking for a certificate without having one,
     GetUnlockKey) or a node id. `timeout` in seconds covers connection and handshake, now and for
     every later reconnection. `clock` gives the time at which certificates must be valid, by default
-    the system's. Raises `Disconnected`.
+    the system's. `window_bytes` limits the responses that a call buffers before they are read; by
+    default gRPC enlarges that to some megabytes. Raises `Disconnected`.
     """
     client = GrpcClient(addr, credentials, server_name, timeout, clock or SystemClock())
+    client.window_bytes = window_bytes
     await client.connect()
     return client
 
 
 class GrpcClient(Reconnecting["_Connection"]):
     """Implements `RpcClient`. Made by `dial`."""
+
+    window_bytes: int | None = None
 
     async def unary(
         self,
@@ -142,9 +147,8 @@ class GrpcClient(Reconnecting["_Connection"]):
         except OSError as error:
             raise Disconnected(unreachable(self.addr, f"no private socket: {error}")) from error
         verified = self.credentials.roots_pem is not None
-        return _Connection(
-            tunnel, self._authority, _UNLIMITED if verified else _UNVERIFIED_BYTES_MAX
-        )
+        receive_bytes_max = _UNLIMITED if verified else _UNVERIFIED_BYTES_MAX
+        return _Connection(tunnel, self._authority, receive_bytes_max, self.window_bytes)
 
 
 class _Connection:
@@ -153,7 +157,10 @@ class _Connection:
     Implements `reconnect.ClientConnection`.
     """
 
-    def __init__(self, tunnel: Tunnel, authority: str, receive_bytes_max: int) -> None:
+    def __init__(
+        self, tunnel: Tunnel, authority: str, receive_bytes_max: int, window_bytes: int | None
+    ) -> None:
+        window = [("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", window_bytes)]
         self.tunnel = tunnel
         self._callables: dict[str, Callable[..., Any]] = {}
         self._channel = grpc.aio.insecure_channel(
@@ -168,6 +175,7 @@ class _Connection:
                 # The tunnel serves only one connection, so gRPC must not close it when it is idle.
                 ("grpc.client_idle_timeout_ms", _NEVER_MS),
                 ("grpc.enable_channelz", 0),
+                *(window if window_bytes else ()),
             ],
         )
         # Without this it connects with its first call, and servers close silent connections.
@@ -188,6 +196,14 @@ class _Connection:
     def lost(self) -> bool:
         """True once the connection has ended."""
         return self.tunnel.connection.closing
+
+    def describe_loss(self) -> Disconnected:
+        """Return the error for a call that has failed because this connection is unusable."""
+        connection = self.tunnel.connection
+        message = f'connection error: desc = "{connection.reason}"'
+        if refusal := connection.refusal:
+            return HandshakeFailed(message, connection.addr, refusal)
+        return Disconnected(message)
 
     def callable(self, method: Method) -> Callable[..., Any]:
         """Return gRPC's function that starts calls of `method`; messages are passed as bytes."""
@@ -263,8 +279,7 @@ class _GrpcErrors:
         if isinstance(error, grpc.aio.AioRpcError):
             meant = error_of(error)
             if isinstance(meant, Unavailable) and not self._connection.usable:
-                reason = self._connection.tunnel.connection.reason
-                meant = Disconnected(f'connection error: desc = "{reason}"')
+                meant = self._connection.describe_loss()
             raise meant from error
         if isinstance(error, grpc.aio.UsageError | asyncio.InvalidStateError):
             raise Disconnected(CLOSING) from error

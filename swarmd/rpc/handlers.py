@@ -8,22 +8,29 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
+import sys
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing, nullcontext, suppress
 from typing import Any, Protocol
 
-from google.protobuf.message import DecodeError
+from google.protobuf.empty_pb2 import Empty
+from google.protobuf.message import DecodeError, Message
 from msgspec.structs import replace
 
 from swarmd.base import metrics, parsing
 from swarmd.base.clock import Clock
 from swarmd.base.errors import Code, Internal, InvariantViolation, SwarmError, error_for
+from swarmd.cluster.model.names import WORKER_ROLE
 from swarmd.rpc import identity, methods
+from swarmd.rpc.address import host_of
 from swarmd.rpc.auth import authorize
 from swarmd.rpc.identity import CertificateSubject
 from swarmd.rpc.leaderproxy import LeaderProxy, Origin
+from swarmd.rpc.limits import MANAGER_WINDOW_BYTES
+from swarmd.rpc.memory import CALL_BYTES, Account, Accounts
 from swarmd.rpc.methods import Bound, Method
 from swarmd.rpc.peer import Authorizer, Leadership, Metadata, Peer
+from swarmd.rpc.refusals import HandshakeRefusals
 from swarmd.rpc.streams import ActiveCalls, as_generator, being_cancelled
 
 log = logging.getLogger(__name__)
@@ -36,6 +43,11 @@ LARGE_MESSAGE_BYTES = 16 << 10
 # Calls of unauthenticated clients that a follower forwards at a time; further ones wait here. At
 # the leader they queue with Raft's messages.
 ANONYMOUS_FORWARDS_MAX = 32
+# For a worker's account: the memory of an item of metadata, and how often a message is held
+# (received, copied, decoded, encoded again, inside gRPC).
+METADATA_ITEM_BYTES = 512
+REQUEST_COPIES, RESPONSE_COPIES = 6, 4
+STREAMED_REQUEST_COPIES = 2
 
 
 class ServerCall(Protocol):
@@ -47,6 +59,8 @@ class ServerCall(Protocol):
     """ "ip:port" of the TCP peer."""
     metadata: Metadata
     """What the caller has set, unchecked."""
+    account: Account | None
+    """Counts the memory that the connection's node holds, if that has a worker's limits."""
 
     def time_remaining(self) -> float | None:
         """Return the seconds until the caller's deadline; None if it has none."""
@@ -71,13 +85,16 @@ class Handlers:
         leadership: Leadership | None,
         clock: Clock,
         on_bug: Callable[[InvariantViolation], None],
+        accounts: Accounts,
     ) -> None:
         """Raises `InvariantViolation` if a service lacks a method."""
         self.bound = methods.bind(services)
         """The methods that are served, by path."""
         self.streams = ActiveCalls()
+        self.accounts = accounts
         self._authorizer = authorizer
         self._proxy = LeaderProxy(leadership)
+        self.refusals = HandshakeRefusals(clock)
         self._clock = clock
         self._on_bug = on_bug
         self._decoding = asyncio.Lock()
@@ -92,6 +109,8 @@ class Handlers:
         try:
             response = await self._dispatch(bound, call)
             code = Code.OK
+            if method.short == "NodeCA/IssueNodeCertificate" and call.subject is None:
+                self.refusals.note_join(host_of(call.remote_addr))
             return response
         except asyncio.CancelledError:
             if being_cancelled():
@@ -118,37 +137,88 @@ class Handlers:
                 _histogram(method.short).observe(self._clock.monotonic() - begun)
 
     async def _dispatch(self, bound: Bound, call: ServerCall) -> bytes | None:
-        method, proxy = bound.method, self._proxy
+        method = bound.method
         peer = self._admit(method, call)
-        origin = Origin(call.metadata, call.subject, call.remote_addr, call.time_remaining)
+        # The listener counts the call itself, but not if it comes on a manager's connection.
+        account, amount = call.account, len(call.metadata) * METADATA_ITEM_BYTES
+        if account is None and peer.forwarded_by and peer.roles == (WORKER_ROLE,):
+            account = self.accounts.of(peer.node_id)
+            amount += CALL_BYTES + MANAGER_WINDOW_BYTES
+        elif self._needs_proxy(method):
+            amount += CALL_BYTES  # the call to the leader
+        account = account or Account(sys.maxsize)
+        with account.holding(amount):
+            if method.client_streaming:
+                return await self._client_stream(bound, call, peer, account)
+            raw = await call.read()
+            if raw is None:
+                raise Internal(f"{method.short}: no request message")
+            with account.holding(REQUEST_COPIES * len(raw)):
+                return await self._respond(bound, call, peer, raw)
+
+    async def _client_stream(
+        self, bound: Bound, call: ServerCall, peer: Peer, account: Account
+    ) -> bytes:
+        method = bound.method
+
+        async def requests(kind: type[Message]) -> AsyncGenerator[Any, None]:
+            size = 0
+            while True:
+                await account.wait_for_room(size)  # the next message is probably like the last
+                if (raw := await call.read()) is None:
+                    return
+                with account.holding(size := len(raw)):
+                    await account.wait_for_room(size)
+                with account.holding_request(STREAMED_REQUEST_COPIES * size):
+                    await self._wait_to_decode(raw)
+                    message, raw = _decode(kind, peer, raw), None
+                    yield message
+                del message  # the next one may take hours
+
+        def local() -> Any:
+            return bound.handler(decoded, self._admit(method, call))
+
+        with self.streams.ending(method, peer):
+            async with (
+                aclosing(requests(method.request)) as decoded,
+                aclosing(requests(Empty)) as opaque,
+            ):
+                if self._needs_proxy(method):
+                    response = await self._proxy.client_stream(method, opaque, _origin(call), local)
+                else:
+                    response = await local()
+        return bytes(response.SerializeToString())
+
+    async def _respond(
+        self, bound: Bound, call: ServerCall, peer: Peer, raw: bytes
+    ) -> bytes | None:
+        """Handle a call that has the one request `raw`."""
+        method, proxy = bound.method, self._proxy
+        await self._wait_to_decode(raw)
 
         def local() -> Any:
             # The caller is checked again. Since the call began, its node may have been removed or
             # demoted, or this manager has become the leader, which checks more than a follower.
-            return bound.handler(request, self._admit(method, call))
+            return bound.handler(_decode(method.request, peer, raw), self._admit(method, call))
 
-        request: Any
-        if method.client_streaming:
-            with self.streams.ending(method, peer):
-                async with aclosing(self._requests(method, call, peer)) as request:
-                    if self._needs_proxy(method):
-                        response = await proxy.client_stream(method, request, origin, local)
-                    else:
-                        response = await local()
-            return bytes(response.SerializeToString())
-        request = await self._decode(method, peer, await call.read())
-        needs_proxy = self._needs_proxy(method)
+        if needs_proxy := self._needs_proxy(method):
+            # Decoded, a message can take fifty times its size. `Empty` keeps the bytes as they are.
+            request = _decode(Empty if peer.node_id else method.request, peer, raw)
         if method.server_streaming:
-            stream = proxy.server_stream(method, request, origin, local) if needs_proxy else local()
+            stream = (
+                proxy.server_stream(method, request, _origin(call), local)
+                if needs_proxy
+                else local()
+            )
             with self.streams.ending(method, peer):
                 async with aclosing(as_generator(stream)) as responses:
                     async for response in responses:
-                        await call.write(response.SerializeToString())
+                        await _write(call, response.SerializeToString())
                         del response  # the next one may take hours, and every node has streams
             return None
         if needs_proxy:
             async with nullcontext() if peer.node_id else self._anonymous_forwards:
-                response = await proxy.unary(method, request, origin, local)
+                response = await proxy.unary(method, request, _origin(call), local)
         else:
             await proxy.be_certain(method)
             response = await local()
@@ -177,31 +247,33 @@ class Handlers:
             return replace(peer, known_managers=identity.known_managers(claims))
         return peer
 
-    async def _requests(
-        self, method: Method, call: ServerCall, peer: Peer
-    ) -> AsyncGenerator[Any, None]:
-        while (raw := await call.read()) is not None:
-            yield await self._decode(method, peer, raw)
-            del raw  # the next one may take hours
+    async def _wait_to_decode(self, raw: bytes) -> None:
+        if len(raw) > LARGE_MESSAGE_BYTES:
+            async with self._decoding:
+                await asyncio.sleep(0)
 
-    async def _decode(self, method: Method, peer: Peer, raw: bytes | None) -> Any:
-        """Decode a request. Invalid UTF-8 is replaced for nodes of the swarm, else refused."""
-        if raw is None:
-            raise Internal(f"{method.short}: no request message")
-        if len(raw) <= LARGE_MESSAGE_BYTES:
+
+def _origin(call: ServerCall) -> Origin:
+    return Origin(call.metadata, call.subject, call.remote_addr, call.time_remaining)
+
+
+def _decode(kind: type[Message], peer: Peer, raw: bytes) -> Any:
+    """Decode a request. Invalid UTF-8 is replaced for nodes of the swarm, else refused."""
+    try:
+        if peer.node_id:
             with suppress(DecodeError):
-                return method.request.FromString(raw)
-        async with self._decoding:
-            await asyncio.sleep(0)
-        try:
-            if peer.node_id:
-                with suppress(DecodeError):
-                    return method.request.FromString(raw)
-                raw = parsing.mend(method.request, raw, parsing.FIELDS_MAX)
-            return method.request.FromString(raw)
-        except DecodeError as error:
-            # The code and the start of the text are those of grpc-go.
-            raise Internal(f"grpc: error unmarshalling request: {error}") from error
+                return kind.FromString(raw)
+            raw = parsing.mend(kind, raw, parsing.FIELDS_MAX)
+        return kind.FromString(raw)
+    except DecodeError as error:
+        # The code and the start of the text are those of grpc-go.
+        raise Internal(f"grpc: error unmarshalling request: {error}") from error
+
+
+async def _write(call: ServerCall, raw: bytes) -> None:
+    account = call.account
+    with account.holding_response(RESPONSE_COPIES * len(raw)) if account else nullcontext():
+        await call.write(raw)
 
 
 # Finding a metric by its labels takes as long as a handler.

@@ -10,6 +10,9 @@ from swarmd.net import descriptors
 
 # The TCP connection, and both ends of the unix socket to gRPC.
 FILES_PER_CONNECTION = 3
+# The flow-control window of a call between managers: what the receiver buffers before it reads.
+# It is small because a follower forwards the streams of all its workers.
+MANAGER_WINDOW_BYTES = 32 << 10
 
 
 class RoleLimits(Struct, frozen=True):
@@ -28,6 +31,8 @@ class RoleLimits(Struct, frozen=True):
     queued_calls_max: int
     """Calls of all clients that wait for the event loop. Further ones are cancelled."""
     metadata_bytes_max: int = 4 << 10
+    window_bytes: int = 16 << 10
+    """What a client may send on a call until its handler reads. Then a whole message may follow."""
     idle_seconds: float | None = None
     """A connection without a call for this time is closed."""
     age_seconds: float | None = None
@@ -44,6 +49,10 @@ class Limits(Struct, frozen=True):
     handshakes_max: int = 1024
     """TLS handshakes in progress. As many connections again may be silent; they are counted apart,
     so that they never displace a handshake."""
+    queued_handshakes_max: int = 1024
+    """Handshakes that wait to begin, while the workers leave open files for them."""
+    worker_memory_bytes_max: int = 22 << 20
+    """What `memory` may count for one worker. The rest to 32 MB is for the allocator's waste."""
     preface_seconds: float = 20.0
     """From the end of the handshake to the HTTP/2 preface."""
     # A joining node makes one call at a time, with a few kilobytes.
@@ -64,6 +73,7 @@ class Limits(Struct, frozen=True):
         message_bytes_max=512 << 10,
         streams_max=250,
         queued_calls_max=50_000,
+        metadata_bytes_max=2 << 10,
         idle_seconds=300.0,
     )
     # A follower forwards the calls of all its nodes. There is no idle limit: followers do not talk
@@ -75,6 +85,7 @@ class Limits(Struct, frozen=True):
         streams_max=100_000,
         queued_calls_max=50_000,
         metadata_bytes_max=16 << 10,
+        window_bytes=MANAGER_WINDOW_BYTES,
     )
 
 

@@ -12,9 +12,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
-from functools import partial
+from functools import lru_cache, partial
 from typing import TypeAlias
 
 from msgspec import Struct
@@ -25,16 +25,18 @@ from swarmd.base.clock import Clock
 from swarmd.base.ratelimit import TokenBucket
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
 from swarmd.net.limits import ConnectionLimiter, network_of, peer_of
-from swarmd.net.sockets import ListeningSockets
-from swarmd.net.throttle import Throttle, ThrottledProtocol
-from swarmd.net.tlsconnection import HandshakeEnded, TlsConnection
+from swarmd.net.sockets import ListeningSockets, seconds_since_data
+from swarmd.net.throttle import WORKER_READ_BYTES, Throttle, ThrottledProtocol
+from swarmd.net.tlsconnection import HANDSHAKE_BYTES_MAX, HandshakeEnded, TlsConnection
 from swarmd.rpc import address
+from swarmd.rpc.admission import HandshakeQueue
 from swarmd.rpc.anchors import Anchors
 from swarmd.rpc.backend import ClientInfo, GrpcBackend
 from swarmd.rpc.handlers import Handlers
 from swarmd.rpc.identity import subject_of
-from swarmd.rpc.limits import Limits, RoleLimits
-from swarmd.rpc.tls import Credentials, server_context
+from swarmd.rpc.limits import FILES_PER_CONNECTION, Limits, RoleLimits
+from swarmd.rpc.memory import FrameMeter
+from swarmd.rpc.tls import Credentials, describe_error, server_context
 
 log = logging.getLogger(__name__)
 _OPEN = metrics.gauge("rpc_connections", "TLS connections open on the manager port")
@@ -48,8 +50,15 @@ RoleNow: TypeAlias = Callable[[str, str], str]
 # Seconds until a connection is closed whose node has another role now. Until then its calls can get
 # their errors, from which a node learns that it was demoted or removed.
 REGROUP_SECONDS = 1.0
+# The part of the time for a handshake after which it is refused if it has not begun. The client
+# needs the rest of its own time limit, which is as long, for the handshake and its session.
+QUEUED_PART = 0.6
+# The same, while handshakes are being refused. The queue is then always full, so each handshake
+# would begin at the last moment, and a busy manager would not open the session in time.
+QUEUED_PART_OVERLOADED = 0.15
 LOG_LINES_PER_MINUTE = 20
 READ_BYTES = 256 << 10
+_WAITED_TOO_LONG = "too many handshakes wait"
 
 
 class _Group(Struct, eq=False):
@@ -71,6 +80,7 @@ class TlsListener:
         clock: Clock,
         limits: Limits,
         role_now: RoleNow,
+        manager_addrs: Callable[[], Iterable[str]],
     ) -> None:
         self._handlers = handlers
         self._credentials = credentials
@@ -82,12 +92,17 @@ class TlsListener:
         self._connections: set[_Connection] = set()
         self._shown_managers: set[_Connection] = set()  # those with a manager's certificate
         _OPEN.set_function(partial(len, self._connections))
-        # A connection is counted as silent, then as a handshake, then in the group of its role.
+        # A connection is counted as silent, queued, a handshake, then in its role's group.
         most = limits.handshakes_max
         self._silent = ConnectionLimiter[_Connection](most, most)
         self._handshakes = ConnectionLimiter[_Connection](most, most)
+        most = limits.queued_handshakes_max
+        self._queued = ConnectionLimiter[_Connection](most, most)
         self._groups: dict[str, _Group] = {}
         self._unauthenticated = Throttle()
+        self._queue = HandshakeQueue(self._unauthenticated)
+        self._overloaded_until = float("-inf")  # monotonic seconds
+        self._manager_addrs = manager_addrs
         self._used: Credentials | None = None
         self._context: ssl.SSLContext | None = None
         self._anchors: Anchors | None = None
@@ -109,7 +124,7 @@ class TlsListener:
         async with AsyncExitStack() as stack:
             for role, own, throttle in (
                 ("", limits.anonymous, self._unauthenticated),
-                (WORKER_ROLE, limits.worker, Throttle()),
+                (WORKER_ROLE, limits.worker, Throttle(WORKER_READ_BYTES)),
                 (MANAGER_ROLE, limits.manager, None),
             ):
                 backend = GrpcBackend(self._handlers, own, limits.preface_seconds)
@@ -142,6 +157,8 @@ class TlsListener:
         return ThrottledProtocol(connection, partial(self._throttle_of, connection), self._buffer)
 
     def _throttle_of(self, connection: _Connection) -> tuple[Throttle, str] | None:
+        if not connection.has_spoken:  # the queue passes these bytes to the throttle
+            return None
         group = connection.group
         throttle = self._unauthenticated if group is None else group.throttle
         return None if throttle is None else (throttle, connection.key)
@@ -153,6 +170,24 @@ class TlsListener:
             connection.abort()
         elif self._count(connection, self._silent):
             connection.limit_handshake(self._limits.handshake_seconds)
+
+    def enqueue(self, connection: _Connection, waited_seconds: float) -> None:
+        """Let a connection wait for its handshake. Its first bytes came `waited_seconds` ago."""
+        if connection.key in map(_network_of_addr, self._manager_addrs()):  # Raft must get through
+            self._unauthenticated.run(connection.key, connection.admit)
+            return
+        is_overloaded = self._clock.monotonic() < self._overloaded_until
+        part = QUEUED_PART_OVERLOADED if is_overloaded else QUEUED_PART
+        seconds = self._limits.handshake_seconds * part - waited_seconds
+        if seconds <= 0:
+            connection.drop(_WAITED_TOO_LONG)
+            return
+        workers = self._groups[WORKER_ROLE]
+        free = workers.limits.connections_max - len(workers.connections)
+        if len(self._queued) < free * FILES_PER_CONNECTION:  # else it still counts as silent
+            self._count(connection, self._queued)
+        connection.limit_waiting(seconds)
+        self._queue.add(connection.key, connection.admit)
 
     def greeted(self, connection: _Connection) -> None:
         """Count a connection whose client has begun the TLS handshake."""
@@ -183,6 +218,7 @@ class TlsListener:
                 self._note_refused("certificate", client, error)
                 connection.finish()
                 return
+            self._handlers.refusals.note_success(address.host_of(client.remote_addr))
             if MANAGER_ROLE in client.subject.roles:
                 self._shown_managers.add(connection)
         role = self._role_of(connection)
@@ -190,6 +226,11 @@ class TlsListener:
             connection.key = client.subject.node_id
         connection.group = group = self._groups[role]
         if self._count(connection, group.connections):
+            if role == WORKER_ROLE:
+                client.account = self._handlers.accounts.of(connection.key)
+                connection.meter = FrameMeter(client.account, connection.drop)
+                client.on_call = partial(self._queue.started, connection.key)
+                self._queue.starting(connection.key)
             self._tasks.spawn(self._relay(connection, group.backend), "rpc-connection")
 
     async def _relay(self, connection: _Connection, backend: GrpcBackend) -> None:
@@ -225,14 +266,21 @@ class TlsListener:
         self._connections.discard(connection)
         self._shown_managers.discard(connection)
         connection.limiter.leave(connection)
+        self._queue.discard(connection.key, connection.admit)
+        self._queue.started(connection.key)
         if self._stopping and not self._connections:
             self._drained.set()
+        if connection.dropped == _WAITED_TOO_LONG:
+            self._overloaded_until = self._clock.monotonic() + self._limits.handshake_seconds
         if connection.dropped:
             self._note_refused("limit", connection.client, connection.dropped)
         elif error is None or self._stopping:
             return
         elif not connection.handshake_done:
             self._note_refused(_reason(error), connection.client, error)
+            if isinstance(error, ssl.SSLError):
+                host = address.host_of(connection.client.remote_addr)
+                self._handlers.refusals.note_failure(host, describe_error(error))
         elif _is_harmless(error):
             log.debug("connection from %s ended: %s", connection.client.remote_addr, error)
         else:
@@ -295,6 +343,13 @@ class _Connection(TlsConnection):
         self.group: _Group | None = None  # after the handshake
         self.dropped = ""  # the limit that has closed it
         self.ended_event = asyncio.Event()
+        self.meter: FrameMeter | None = None  # for a worker
+        self._hello = b""  # the first bytes, until the handshake begins
+        self._waiting: asyncio.TimerHandle | None = None
+
+    @property
+    def has_spoken(self) -> bool:
+        return self._received_bytes > 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -303,14 +358,46 @@ class _Connection(TlsConnection):
         self._listener.connected(self)
 
     def data_received(self, data: bytes) -> None:
-        if not self._received_bytes:
-            self.use(self._listener.tls_context(), server_side=True)
+        is_first = not self.has_spoken
         self._received_bytes += len(data)
         most = self.group.limits.connection_bytes_max if self.group else None
         if most is not None and self._received_bytes > most:
             self.drop("too many bytes without a certificate")
+        elif is_first:
+            self._hello = data[: HANDSHAKE_BYTES_MAX + 1]  # more would fail in the same way
+            self.hold()
+            assert self._transport is not None
+            self._listener.enqueue(self, seconds_since_data(self._transport))
         else:
             super().data_received(data)
+
+    def limit_waiting(self, seconds: float) -> None:
+        loop = asyncio.get_running_loop()
+        self._waiting = loop.call_later(seconds, self.drop, _WAITED_TOO_LONG)
+
+    def admit(self) -> None:
+        hello = self._stop_waiting()
+        if not self.closing:
+            self.use(self._listener.tls_context(), server_side=True)
+            self.release()
+            super().data_received(hello)
+
+    def _stop_waiting(self) -> bytes:
+        if self._waiting is not None:
+            self._waiting.cancel()
+        hello, self._hello, self._waiting = self._hello, b"", None
+        return hello
+
+    def deliver(self, data: bytes) -> None:
+        if self.meter is not None:
+            self.meter.received(data)
+        if not self.dropped:
+            super().deliver(data)
+
+    def send(self, data: bytes) -> None:
+        if self.meter is not None:
+            self.meter.sent(data)
+        super().send(data)
 
     def drop(self, limit: str) -> None:
         self.dropped = limit
@@ -323,8 +410,17 @@ class _Connection(TlsConnection):
         self._listener.identify(self)
 
     def closed(self, error: Exception | None) -> None:
+        self._stop_waiting()
+        if self.meter is not None:
+            self.meter.closed()
+            self.meter = None
         self.ended_event.set()
         self._listener.disconnected(self, error)
+
+
+@lru_cache(maxsize=64)
+def _network_of_addr(addr: str) -> str:
+    return network_of(address.host_of(addr))
 
 
 def _is_idle(connection: _Connection) -> bool:

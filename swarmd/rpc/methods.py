@@ -27,7 +27,7 @@ PACKAGE = "docker.swarmkit.v1"
 OWN_PACKAGE = "swarmd.v1"  # the services that stock managers do not have
 _PROXIED_ON_PORT = frozenset(
     ("CA", "NodeCA", "Dispatcher", "LogBroker", "RaftMembership", "ResourceAllocator")
-) | {"AgentBroker", "TaskControl"}  # only swarmd has these two
+) | {"AgentBroker", "TaskControl", "VolumeControl"}  # only swarmd has these three
 _PROXIED_IN_PROCESS = (_PROXIED_ON_PORT - {"RaftMembership"}) | {"Control", "Logs"}
 # Methods of Control whose names begin like this change nothing.
 _READING = ("Get", "List")

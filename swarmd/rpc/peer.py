@@ -42,6 +42,17 @@ class Disconnected(Unavailable):
     """There is no connection, or it broke. It is not known whether the call arrived."""
 
 
+class HandshakeFailed(Disconnected):
+    """The TLS handshake with a manager has failed, on either side. The message is Docker's."""
+
+    def __init__(self, message: str, addr: str, reason: str) -> None:
+        super().__init__(message)
+        self.explanation = (
+            f"the TLS handshake with the manager at {addr} fails ({reason}): compare the clocks "
+            "and versions of both hosts, and see `info` on that manager"
+        )
+
+
 class ClosedLocally(SwarmError):
     """We closed the connection during the call. It is not known whether the call arrived."""
 

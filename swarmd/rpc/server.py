@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from swarmd.base.clock import Clock, SystemClock
 from swarmd.base.errors import InvariantViolation, SwarmError, Unavailable
@@ -12,8 +12,10 @@ from swarmd.rpc.backend import ClientInfo
 from swarmd.rpc.handlers import Handlers
 from swarmd.rpc.limits import Limits, within_open_files
 from swarmd.rpc.listener import RoleNow, TlsListener
+from swarmd.rpc.memory import Accounts
 from swarmd.rpc.methods import Method
 from swarmd.rpc.peer import Authorizer, Leadership, Peer
+from swarmd.rpc.refusals import HandshakeRefusals
 from swarmd.rpc.streams import ActiveCalls
 from swarmd.rpc.tls import Credentials
 
@@ -35,14 +37,20 @@ class Server:
         clock: Clock | None = None,
         limits: Limits | None = None,
         role_now: RoleNow = lambda node_id, role: role,
+        manager_addrs: Callable[[], Iterable[str]] = tuple,
     ) -> None:
+        """`manager_addrs` returns each Raft member's "ip:port". Their handshakes come first."""
+        self._manager_addrs = manager_addrs
         self._role_now = role_now
         self._credentials = credentials
         self._clock = clock or SystemClock()
         self._limits = limits or within_open_files(Limits())
         self._broken: asyncio.Future[None] | None = None
         self._listener: TlsListener | None = None
-        self._handlers = Handlers(services, authorizer, leadership, self._clock, self._broke)
+        accounts = Accounts(self._limits.worker_memory_bytes_max)
+        self._handlers = Handlers(
+            services, authorizer, leadership, self._clock, self._broke, accounts
+        )
         self.addresses: list[str] = []
         """Each "ip:port" that is bound, in the order of `listen`."""
 
@@ -55,6 +63,19 @@ class Server:
     def clients(self) -> list[ClientInfo]:
         """The other end of each open connection."""
         return self._listener.clients if self._listener is not None else []
+
+    @property
+    def refusals(self) -> HandshakeRefusals:
+        """The failed TLS handshakes of the swarm's nodes."""
+        return self._handlers.refusals
+
+    def handshake_warning(self) -> str:
+        """Return a sentence for `info` while the TLS handshakes of nodes keep failing; else ""."""
+        return self.refusals.warning(
+            lambda: {
+                address.host_of(client.remote_addr) for client in self.clients if client.subject
+            }
+        )
 
     @property
     def calls(self) -> ActiveCalls:
@@ -70,7 +91,12 @@ class Server:
         """
         self._broken = broken = asyncio.get_running_loop().create_future()
         listener = TlsListener(
-            self._handlers, self._credentials, self._clock, self._limits, self._role_now
+            self._handlers,
+            self._credentials,
+            self._clock,
+            self._limits,
+            self._role_now,
+            self._manager_addrs,
         )
         listener.check_roots()
         async with listener.running(grace):

@@ -71,3 +71,13 @@ class TaskControlStub(Stub):
     exec = ServerStream("TaskControl/Exec", api.ExecSpec, api.ExecOutput)
     send_exec_input = ClientStream("TaskControl/SendExecInput", api.ExecInput, api.SendExecInputResponse)
     get_stats = Unary("TaskControl/GetStats", api.GetStatsRequest, api.GetStatsResponse)
+
+
+class VolumeControlStub(Stub):
+    """The methods of swarmd.v1.VolumeControl."""
+
+    get_volume_sizes = Unary("VolumeControl/GetVolumeSizes", api.GetVolumeSizesRequest, api.GetVolumeSizesResponse)
+    export_volume = ServerStream("VolumeControl/ExportVolume", api.VolumeCopyRequest, api.VolumeOutput)
+    import_volume = ClientStream("VolumeControl/ImportVolume", api.VolumeInput, api.TransferResponse)
+    move_volume = Unary("VolumeControl/MoveVolume", api.MoveVolumeRequest, api.TransferResponse)
+    remove_volume_copy = Unary("VolumeControl/RemoveVolumeCopy", api.VolumeCopyRequest, api.RemoveVolumeCopyResponse)

@@ -135,6 +135,13 @@ def _is_vouched(candidate: x509.Certificate, roots: list[x509.Certificate], now:
         return False
 
 
+def describe_error(error: ssl.SSLError) -> str:
+    """Return why a handshake has failed, such as "certificate has expired", without its codes."""
+    # Only the errors of OpenSSL itself have these attributes.
+    reason = (getattr(error, "reason", None) or "").replace("_", " ").lower()
+    return getattr(error, "verify_message", None) or reason or str(error)
+
+
 def peer_chain(tls: ssl.SSLObject) -> list[x509.Certificate]:
     """Return the chain as the peer sent it, leaf first, verified or not."""
     # This method is public since Python 3.13. Before, the inner object has it.

@@ -22,13 +22,15 @@ from msgspec.structs import replace
 from swarmd.base.clock import Clock
 from swarmd.cluster.ca import chains
 from swarmd.cluster.ca.errors import CertificateExpired, ChainError
+from swarmd.net.clientchain import ALERTS
 from swarmd.net.relay import PrivateSocket, Relay
 from swarmd.net.tlsconnection import UNACKNOWLEDGED_SECONDS, TlsConnection, keep_alive
 from swarmd.rpc import address
-from swarmd.rpc.peer import Disconnected
+from swarmd.rpc.peer import Disconnected, HandshakeFailed
 from swarmd.rpc.tls import (
     Credentials,
     client_context,
+    describe_error,
     peer_chain,
     probing_context,
     promoted,
@@ -40,6 +42,7 @@ from swarmd.rpc.tls import (
 _SELF_SIGNED_IN_CHAIN = 19
 # X509_V_ERR_CERT_NOT_YET_VALID and X509_V_ERR_CERT_HAS_EXPIRED. OpenSSL does not name the time.
 _OUT_OF_DATE = (9, 10)
+_FAULTS = {alert: fault for fault, alert in ALERTS.items()}
 
 
 class ClientTlsConnection(TlsConnection):
@@ -48,17 +51,43 @@ class ClientTlsConnection(TlsConnection):
     The future `ready` gets the result of the handshake.
     """
 
-    __slots__ = ("ready",)
+    __slots__ = ("_has_responded", "addr", "ready")
 
     def __init__(self, context: ssl.SSLContext, server_name: str | None) -> None:
         super().__init__()
         self.use(context, server_side=False, server_name=server_name)
         self.ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._has_responded = False
+        self.addr = ""  # the server's "host:port"
 
     @property
     def reason(self) -> str:
         """Why the connection has ended, for example because the server refused our certificate."""
         return str(self._error or "transport is closing")
+
+    @property
+    def refusal(self) -> str:
+        """Why the server has ended the connection in place of its first response; else "".
+
+        In TLS 1.3 a server judges the client's certificate after the client's handshake is over.
+        """
+        if self._has_responded or not self.closing:
+            return ""
+        if isinstance(self._error, ssl.SSLError):
+            return describe_error(self._error)
+        return "it closes the connection without a reason"
+
+    def data_received(self, data: bytes) -> None:
+        """Pass received data to TLS, unless it is a swarmd's own alert."""
+        if not self._has_responded and (fault := _FAULTS.get(bytes(data))):
+            self.fail(ssl.SSLError(1, f"the manager refuses {fault.value}"))
+        else:
+            super().data_received(data)
+
+    def deliver(self, data: bytes) -> None:
+        """Pass decrypted bytes on. They show that the server has accepted the handshake."""
+        self._has_responded = True
+        super().deliver(data)
 
     def opened(self) -> None:
         """Complete the future `ready`, because the server is verified."""
@@ -135,7 +164,9 @@ async def open_tls_connection(
     host, port = address.split(addr)
     try:
         return await _verified(host, port, credentials, server_name, clock)
-    except (OSError, ValueError) as error:  # ssl.SSLError is an OSError
+    except ssl.SSLError as error:
+        raise HandshakeFailed(unreachable(addr, error), addr, describe_error(error)) from error
+    except (OSError, ValueError) as error:
         raise Disconnected(unreachable(addr, error)) from error
 
 
@@ -209,6 +240,7 @@ async def _handshake(
     transport, connection = await loop.create_connection(
         lambda: ClientTlsConnection(context, server_name), host, port
     )
+    connection.addr = address.join(host, port)
     keep_alive(transport.get_extra_info("socket"), UNACKNOWLEDGED_SECONDS)
     try:
         connection.begin()

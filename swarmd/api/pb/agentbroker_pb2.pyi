@@ -1,5 +1,6 @@
 from swarmd.api.pb import options_pb2 as _options_pb2
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from collections.abc import Iterable as _Iterable, Mapping as _Mapping
@@ -12,12 +13,14 @@ class ListenRequestsRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class AgentRequest(_message.Message):
-    __slots__ = ("exec_id", "stats")
+    __slots__ = ("exec_id", "stats", "volume_operation_id")
     EXEC_ID_FIELD_NUMBER: _ClassVar[int]
     STATS_FIELD_NUMBER: _ClassVar[int]
+    VOLUME_OPERATION_ID_FIELD_NUMBER: _ClassVar[int]
     exec_id: str
     stats: bool
-    def __init__(self, exec_id: _Optional[str] = ..., stats: _Optional[bool] = ...) -> None: ...
+    volume_operation_id: str
+    def __init__(self, exec_id: _Optional[str] = ..., stats: _Optional[bool] = ..., volume_operation_id: _Optional[str] = ...) -> None: ...
 
 class ExecSpec(_message.Message):
     __slots__ = ("task_id", "command", "env", "user", "dir", "stdin", "terminal")
@@ -163,3 +166,153 @@ class TaskStats(_message.Message):
     usage: Usage
     limits: Usage
     def __init__(self, task_id: _Optional[str] = ..., name: _Optional[str] = ..., service_id: _Optional[str] = ..., usage: _Optional[_Union[Usage, _Mapping]] = ..., limits: _Optional[_Union[Usage, _Mapping]] = ...) -> None: ...
+
+class VolumeOperation(_message.Message):
+    __slots__ = ("action", "node_id", "volume", "transfer_id", "labels", "stack")
+    class Action(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        LIST: _ClassVar[VolumeOperation.Action]
+        INSPECT: _ClassVar[VolumeOperation.Action]
+        READ: _ClassVar[VolumeOperation.Action]
+        WRITE: _ClassVar[VolumeOperation.Action]
+        VERIFY: _ClassVar[VolumeOperation.Action]
+        KEEP: _ClassVar[VolumeOperation.Action]
+        DISCARD: _ClassVar[VolumeOperation.Action]
+        REMOVE: _ClassVar[VolumeOperation.Action]
+    LIST: VolumeOperation.Action
+    INSPECT: VolumeOperation.Action
+    READ: VolumeOperation.Action
+    WRITE: VolumeOperation.Action
+    VERIFY: VolumeOperation.Action
+    KEEP: VolumeOperation.Action
+    DISCARD: VolumeOperation.Action
+    REMOVE: VolumeOperation.Action
+    class LabelsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    ACTION_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    VOLUME_FIELD_NUMBER: _ClassVar[int]
+    TRANSFER_ID_FIELD_NUMBER: _ClassVar[int]
+    LABELS_FIELD_NUMBER: _ClassVar[int]
+    STACK_FIELD_NUMBER: _ClassVar[int]
+    action: VolumeOperation.Action
+    node_id: str
+    volume: str
+    transfer_id: str
+    labels: _containers.ScalarMap[str, str]
+    stack: str
+    def __init__(self, action: _Optional[_Union[VolumeOperation.Action, str]] = ..., node_id: _Optional[str] = ..., volume: _Optional[str] = ..., transfer_id: _Optional[str] = ..., labels: _Optional[_Mapping[str, str]] = ..., stack: _Optional[str] = ...) -> None: ...
+
+class AcceptVolumeOperationRequest(_message.Message):
+    __slots__ = ("operation_id",)
+    OPERATION_ID_FIELD_NUMBER: _ClassVar[int]
+    operation_id: str
+    def __init__(self, operation_id: _Optional[str] = ...) -> None: ...
+
+class VolumeInput(_message.Message):
+    __slots__ = ("operation", "data")
+    OPERATION_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    operation: VolumeOperation
+    data: bytes
+    def __init__(self, operation: _Optional[_Union[VolumeOperation, _Mapping]] = ..., data: _Optional[bytes] = ...) -> None: ...
+
+class VolumeOutput(_message.Message):
+    __slots__ = ("operation_id", "info", "data", "verified_bytes", "done", "error")
+    OPERATION_ID_FIELD_NUMBER: _ClassVar[int]
+    INFO_FIELD_NUMBER: _ClassVar[int]
+    DATA_FIELD_NUMBER: _ClassVar[int]
+    VERIFIED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    DONE_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    operation_id: str
+    info: VolumeFacts
+    data: bytes
+    verified_bytes: int
+    done: bool
+    error: str
+    def __init__(self, operation_id: _Optional[str] = ..., info: _Optional[_Union[VolumeFacts, _Mapping]] = ..., data: _Optional[bytes] = ..., verified_bytes: _Optional[int] = ..., done: _Optional[bool] = ..., error: _Optional[str] = ...) -> None: ...
+
+class VolumeFacts(_message.Message):
+    __slots__ = ("sizes", "free_bytes", "labels", "has_options", "writers")
+    class SizesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    class LabelsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
+    SIZES_FIELD_NUMBER: _ClassVar[int]
+    FREE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    LABELS_FIELD_NUMBER: _ClassVar[int]
+    HAS_OPTIONS_FIELD_NUMBER: _ClassVar[int]
+    WRITERS_FIELD_NUMBER: _ClassVar[int]
+    sizes: _containers.ScalarMap[str, int]
+    free_bytes: int
+    labels: _containers.ScalarMap[str, str]
+    has_options: bool
+    writers: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, sizes: _Optional[_Mapping[str, int]] = ..., free_bytes: _Optional[int] = ..., labels: _Optional[_Mapping[str, str]] = ..., has_options: _Optional[bool] = ..., writers: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class PublishVolumeOutputResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class GetVolumeSizesRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class GetVolumeSizesResponse(_message.Message):
+    __slots__ = ("nodes",)
+    class NodesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: VolumeFacts
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[_Union[VolumeFacts, _Mapping]] = ...) -> None: ...
+    NODES_FIELD_NUMBER: _ClassVar[int]
+    nodes: _containers.MessageMap[str, VolumeFacts]
+    def __init__(self, nodes: _Optional[_Mapping[str, VolumeFacts]] = ...) -> None: ...
+
+class VolumeCopyRequest(_message.Message):
+    __slots__ = ("volume", "node_id", "stack")
+    VOLUME_FIELD_NUMBER: _ClassVar[int]
+    NODE_ID_FIELD_NUMBER: _ClassVar[int]
+    STACK_FIELD_NUMBER: _ClassVar[int]
+    volume: str
+    node_id: str
+    stack: str
+    def __init__(self, volume: _Optional[str] = ..., node_id: _Optional[str] = ..., stack: _Optional[str] = ...) -> None: ...
+
+class RemoveVolumeCopyResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class MoveVolumeRequest(_message.Message):
+    __slots__ = ("volume", "source_id", "target_id")
+    VOLUME_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_ID_FIELD_NUMBER: _ClassVar[int]
+    TARGET_ID_FIELD_NUMBER: _ClassVar[int]
+    volume: str
+    source_id: str
+    target_id: str
+    def __init__(self, volume: _Optional[str] = ..., source_id: _Optional[str] = ..., target_id: _Optional[str] = ...) -> None: ...
+
+class TransferResponse(_message.Message):
+    __slots__ = ("transfer_id",)
+    TRANSFER_ID_FIELD_NUMBER: _ClassVar[int]
+    transfer_id: str
+    def __init__(self, transfer_id: _Optional[str] = ...) -> None: ...

@@ -2,6 +2,7 @@
 
 ArchiveError       also: a wrong passphrase, a file that cannot be read or written
 ├── NotAnArchive   another kind of file
+├── OlderFormat    encrypted as early builds of 0.1.0 did
 ├── NewerFormat    made by a later release
 └── Damaged        changed or cut off after it was made
 """
@@ -22,6 +23,17 @@ class NotAnArchive(ArchiveError):
 
     def __init__(self) -> None:
         super().__init__("this is not a backup made by swarmctl")
+
+
+class OlderFormat(ArchiveError):
+    """The file has the encryption that was used before age."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "the backup is in an older format, which early builds of swarmd 0.1.0 wrote and this "
+            "release cannot decrypt. Make a new backup; or restore this one with the build that "
+            "made it, such as commit 3263665f, and then upgrade"
+        )
 
 
 class NewerFormat(ArchiveError):

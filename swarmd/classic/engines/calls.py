@@ -24,7 +24,7 @@ class EngineCalls(JsonClient):
         ours = min(API_VERSION, _version(newest) or API_VERSION)
         self.version = max(ours, _version(oldest) or ours)
 
-    def target(self, path: str, **query: Any) -> str:
+    def target(self, path: str, /, **query: Any) -> str:
         """Return `path` with the API version before it and the `query` behind it.
 
         Values None are left out.
