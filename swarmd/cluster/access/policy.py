@@ -53,11 +53,11 @@ _RESERVED_LABELS = ("swarmd.", "com.docker.swarm.")
 # The reserved labels that a deployer may set, by the place where they are.
 ALLOWED_LABELS = {
     "service": re.compile(
-        r"swarmd\.(client-address|depends-on|job-size|rebalance|socket"
+        r"swarmd\.(client-address|depends-on|job-size|rebalance|skip-run|socket"
         r"|volume-(binding|constraints|group)|schedule(-catch-up|-overlap|-timezone)?)"
     ),
     "container": re.compile(
-        rf"swarmd\.(profile|socket-limited|port-addresses|{'|'.join(labels.PRIVILEGES)})"
+        rf"swarmd\.(profile|socket-limited|port-addresses|stop-delay|{'|'.join(labels.PRIVILEGES)})"
     ),
     "volume": re.compile(re.escape(labels.VOLUME_BINDING_LABEL)),
     "payload": re.compile(re.escape(VERSION_OF_LABEL)),
@@ -126,22 +126,14 @@ def network_warnings(view: View, spec: api.ServiceSpec, networks: Networks) -> l
     ]
 
 
-def may_keep_credentials(principal: Principal, image: str, former_image: str) -> bool:
+def may_keep_credentials(principal: Principal, new: api.ContainerSpec, former_image: str) -> bool:
     """Whether an update keeps stored registry credentials, which may be an admin's.
 
-    Nodes send them to whichever registry the image names.
+    Nodes send them to whichever registry the image names. The image of a restricted spec may be a
+    deployer's choice even if an admin sends it, as in the rollback of a stack.
     """
-    return principal.role is Role.ADMIN or _registry(image) == _registry(former_image)
-
-
-def _registry(image: str) -> str | None:
-    reference = images.parse(image)
-    if reference is None:
-        return None
-    # Docker Engine shortens `docker.io/evil.example/x`, and then pulls from evil.example.
-    first = reference.path.partition("/")[0]
-    is_ambiguous = reference.domain == images.HUB and images.is_host(first)
-    return f"{reference.domain}/{first}" if is_ambiguous else reference.domain
+    is_trusted = principal.role is Role.ADMIN and labels.PROFILE_LABEL not in new.labels
+    return is_trusted or images.registry_of(new.image) == images.registry_of(former_image)
 
 
 def check_size(spec: api.ServiceSpec) -> None:

@@ -13,6 +13,7 @@ from itertools import islice
 from swarmd import api
 from swarmd.base.limits import BATCH_BYTES_MAX, ENTRY_BYTES_MAX
 from swarmd.cluster.allocator.allocations import Allocations, Cursors, is_allocated
+from swarmd.cluster.allocator.backlog import Backlog
 from swarmd.cluster.allocator.ipam import CannotAllocate
 from swarmd.cluster.allocator.networks import allocate, allocation_order, first_ingress, pools_of
 from swarmd.cluster.allocator.nodes import (
@@ -189,6 +190,7 @@ class Allocator(Planner):
         """Give new tasks their addresses, or write the reason why they wait."""
         changes: list[Change] = []
         ingress = self._ingress_of(view)
+        backlog = None
         for task in view.by(api.Task, "waiting", number(api.TaskState.NEW)):
             if len(changes) == CHANGES_PER_PLAN_MAX:
                 break
@@ -196,9 +198,16 @@ class Allocator(Planner):
             gone = gone or (task.node_id and view.get(api.Node, task.node_id) is None)
             if gone or not is_wanted(task):
                 continue
+            backlog = backlog or Backlog(view, reservations)
+            if backlog.must_wait(task):
+                if (reason := backlog.reason(task)) and task.status.err != reason:
+                    changes.append(Update(refuse(task, reason)))
+                continue
             try:
                 with _contained(task.service_id or task.id, reservations, context):
-                    changes.append(_checked(admit(task, view, ingress, reservations, context.now)))
+                    admitted = admit(task, view, ingress, reservations, context.now)
+                    changes.append(_checked(admitted))
+                    backlog.add(admitted)
             except CannotAllocate as error:
                 reason = failures.setdefault(task.service_id or task.id, _reason(error, failures))
                 if task.status.err != reason:
@@ -356,7 +365,8 @@ def _matters(event: Event) -> bool:
             if not (old.networks or new.networks):
                 return False
             same_place = old.node_id == new.node_id and old.networks == new.networks
-            return not same_place or has_ended(old) != has_ended(new)
+            is_stuck = not new.node_id and bool(new.status.err) and not old.status.err
+            return not same_place or is_stuck or has_ended(old) != has_ended(new)
         if isinstance(new, api.Service) and isinstance(old, api.Service):
             return old.endpoint != new.endpoint or old.spec != new.spec
     elif isinstance(new, api.Task):

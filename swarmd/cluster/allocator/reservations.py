@@ -210,6 +210,13 @@ class Reservations:
             return f"{address}/{block.subnet.prefixlen}"
         raise CannotAllocate(NO_ADDRESS + network.spec.annotations.name)
 
+    def free_addresses(self, network_id: str) -> int:
+        """Return about how many IPv4 addresses of a network are free."""
+        blocks = self._allocations.blocks(network_id)
+        size = sum(b.span.last - b.span.first + 1 for b in blocks if b.subnet.version == 4)
+        taken = self._allocations.holders(network_id), self._addresses.get(network_id, ())
+        return size - sum(map(len, taken))
+
     def mark(self) -> int:
         """Return a number that stands for everything taken so far. `undo_to` can go back to it."""
         return len(self._undo)

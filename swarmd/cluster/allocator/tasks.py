@@ -30,8 +30,9 @@ def admit(
     draft = edit(task)
     if service is not None:
         if service.HasField("endpoint"):
-            if service.endpoint.ports and service.endpoint.spec != service.spec.endpoint:
-                # These are the ports of a former spec, which may have limited them to one address.
+            has_ports = service.endpoint.ports or service.spec.endpoint.ports
+            if has_ports and service.endpoint.spec != service.spec.endpoint:
+                # The task would lack its ports, or open a former spec's without their addresses.
                 raise CannotAllocate("the service's new ports are not allocated yet")
             draft.endpoint.CopyFrom(service.endpoint)
             if _port_addresses(task.spec) != _port_addresses(service.spec.task):

@@ -26,12 +26,8 @@ from swarmd.cluster.planning import (
     Planner,
 )
 from swarmd.cluster.scheduler.bindingchanges import store_binding
-from swarmd.cluster.scheduler.bindings import (
-    Bindings,
-    holds_node,
-    local_sources,
-    scaled_out_volumes,
-)
+from swarmd.cluster.scheduler.bindings import Bindings, holds_node
+from swarmd.cluster.scheduler.mounts import local_sources, scaled_out_volumes
 from swarmd.cluster.store import Event, View
 
 
@@ -90,10 +86,24 @@ def _bound(
     node_id = min(running, default=own)
     if not node_id or bindings.is_shared(volume, node_id):
         return None
-    started = any(task.node_id == node_id and _may_have_started(task) for task in tasks)
-    binding = bindings.bind(volume, service, node_id, has_started=started)
+    there = [task for task in tasks if task.node_id == node_id]
+    binding = bindings.bind(
+        volume, service, node_id, has_started=any(map(_may_have_started, there))
+    )
+    if any(task.status.container.container_id for task in there):
+        binding = _used_by(bindings.view, binding, service, node_id)
     scaled_out = {other: ids for other, ids in binding.scaled_out.items() if other != name}
     return replace(binding, scaled_out=scaled_out)
+
+
+def _used_by(view: View, binding: Binding, service: api.Service, node_id: str) -> Binding:
+    """Return the binding after `service` has had a container with the copy on a node."""
+    copies = list(binding.copies)
+    for index, copy in enumerate(copies):
+        if copy.node_id == node_id and service.id not in copy.used_by:
+            others = (id for id in copy.used_by if view.get(api.Service, id))
+            copies[index] = replace(copy, used_by=(*others, service.id))
+    return replace(binding, copies=tuple(copies))
 
 
 def _scaled_out(

@@ -16,6 +16,7 @@ from swarmd.base.schedule import ALLOW, REPLACE, SKIP, Schedule, schedule_of
 from swarmd.base.timestamps import seconds
 from swarmd.cluster.model import schedules
 from swarmd.cluster.model.jobs import job_size, next_nodes, next_slots
+from swarmd.cluster.model.names import placed_name
 from swarmd.cluster.model.schedules import (
     COMPLETE,
     FAILED,
@@ -202,7 +203,7 @@ class _Job:
         places = {task.id: task.slot if replicated else task.node_id for task in tasks}
         done = {places[task.id] for task in tasks if task.status.state == _State.COMPLETE}
         if failed := [task for task in tasks if places[task.id] not in done]:
-            return self._ended(run, FAILED, _error_of(max(failed, key=reported_at)))
+            return self._ended(run, FAILED, _error_of(max(failed, key=reported_at), self._view))
         if lacking:
             return self._ended(run, REPLACED)  # only the newest run gets further tasks
         if len(done) < (job_size(spec).total if replicated else 1):
@@ -214,9 +215,9 @@ class _Job:
         return replace(run, result=result, ended_at=self._now, error=error)
 
 
-def _error_of(task: api.Task) -> str:
+def _error_of(task: api.Task, view: View) -> str:
     text = task.status.err or "it was stopped, or its node was lost"
-    return f"task {task.id[:12]}: {text}"[:ERROR_CHARACTERS_MAX]
+    return f"{placed_name(task, view.get(api.Node, task.node_id))}: {text}"[:ERROR_CHARACTERS_MAX]
 
 
 def _add(

@@ -26,6 +26,7 @@ from swarmd.cluster.model.moves import (
 )
 from swarmd.cluster.orchestrator.tasks import is_down, is_job, is_start_first
 from swarmd.cluster.planning import PlanContext
+from swarmd.cluster.scheduler import volumerules
 from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.cluster.scheduler.successors import uses_node
 from swarmd.cluster.store import View
@@ -117,7 +118,7 @@ def _step(
         return (Step.STOPPING, "") if at_once else (Step.LAST, "global services go last")
     if is_job(service.service) and not (timed_out and drain_deadline(node) is not None):
         return Step.BLOCKED, "a job's task stays until it has completed"
-    if (bound := Bindings(plan.view).requirement(task)) and bound.nodes <= {node.id}:
+    if (bound := volumerules.requirement(Bindings(plan.view), task)) and bound.nodes <= {node.id}:
         return _bound_step(plan, service, task, bound.volume, at_once)
     if timed_out:
         plan.mark(task, Mark(Cause.TIMEOUT))

@@ -23,6 +23,7 @@ from swarmd.cluster.orchestrator.moves import replacements
 from swarmd.cluster.orchestrator.settings import UpdateSettings
 from swarmd.cluster.orchestrator.tasks import created_at, is_start_first
 from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Change, PlanContext, Update
+from swarmd.cluster.scheduler import volumerules
 from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.cluster.scheduler.filters import Filter, explanation, filters_for, first_failing_filter
 from swarmd.cluster.scheduler.nodes import Occupancy
@@ -208,7 +209,11 @@ class ServiceMoves:
     def bound_volume(self) -> str:
         """Return the name of a volume that binds a task of the service to its node, or ""."""
         bindings = Bindings(self._view)
-        found = (bindings.requirement(task) for tasks in self.live.values() for task in tasks)
+        found = (
+            volumerules.requirement(bindings, task)
+            for tasks in self.live.values()
+            for task in tasks
+        )
         return next((requirement.volume for requirement in found if requirement), "")
 
     def why_stays(self, task: api.Task) -> str:

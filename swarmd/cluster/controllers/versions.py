@@ -1,4 +1,4 @@
-"""Removes old versions of secrets and configs when no service, rollback or task needs them.
+"""Removes old versions of secrets and configs when no service, revision or task needs them.
 
 swarmctl creates the versions (see `swarmctl.versions`), and removes the old ones that its own
 command has left unused. This loop does so after every other change, by any client.
@@ -14,6 +14,7 @@ from functools import partial
 from swarmd import api
 from swarmd.base.labels import NAMESPACE_LABEL, VERSION_OF_LABEL
 from swarmd.base.timestamps import seconds
+from swarmd.cluster.model.revisions import REVISIONS, kept_ids
 from swarmd.cluster.model.states import has_ended
 from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Delete, Key, Plan, PlanContext, Planner
 from swarmd.cluster.store import Event, View
@@ -40,14 +41,17 @@ class VersionReaper(Planner):
         return [ALL]
 
     def keys_for(self, event: Event, view: View) -> Iterable[Key]:
-        """Return the only key for a change of a service, secret or config."""
-        return [ALL] if isinstance(event.object, api.Service | Payload) else []
+        """Return the only key for a change of a service, secret, config or revision."""
+        changed = event.object
+        matters = isinstance(changed, api.Service | Payload) or REVISIONS.includes(changed)
+        return [ALL] if matters else []
 
     def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Delete the old versions that have been unused for `UNUSED_SECONDS`."""
         old = [*_superseded(view.all(api.Secret)), *_superseded(view.all(api.Config))]
         if old:
-            needed = _ids_in(_service_specs(view))
+            revisions = (revision for _, revision in REVISIONS.all(view))
+            needed = _ids_in(_service_specs(view)) | kept_ids(revisions, view.named)
             old = [each for each in old if each.id not in needed]
         if not old:
             return Plan()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -12,20 +12,13 @@ from swarmd import api
 from swarmd.base.errors import FailedPrecondition
 from swarmd.base.labels import VOLUME_BINDING_LABEL
 from swarmd.cluster.model import volumes
-from swarmd.cluster.model.resources import HostPort
 from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, is_wanted
 from swarmd.cluster.model.volumes import BINDINGS, Binding, Copy
 from swarmd.cluster.orchestrator.tasks import is_start_first
-from swarmd.cluster.scheduler.bindings import (
-    Bindings,
-    Requirement,
-    bound_volumes,
-    concurrency,
-    holds_node,
-    is_per_slot,
-    local_sources,
-)
-from swarmd.cluster.scheduler.nodes import host_ports
+from swarmd.cluster.scheduler import volumerules
+from swarmd.cluster.scheduler.bindings import Bindings, holds_node
+from swarmd.cluster.scheduler.mounts import bound_volumes, concurrency, is_per_slot, local_sources
+from swarmd.cluster.scheduler.volumerules import Requirement
 from swarmd.cluster.store import View
 from swarmd.cluster.store.kinds import number
 
@@ -44,13 +37,19 @@ class CopyStatus(Struct, frozen=True):
     tasks: list[api.Task]
 
 
-def inventory(view: View) -> dict[str, list[CopyStatus]]:
-    """Return the copies of all local volumes that are bound or reported, by the volume's name."""
+def inventory(
+    view: View, listed: Mapping[str, Collection[str]] | None = None
+) -> dict[str, list[CopyStatus]]:
+    """Return the copies of all local volumes that are bound or reported, by the volume's name.
+
+    `listed` has, by a node's id, the names of its volumes if they are newer than its report.
+    """
     bindings = Bindings(view)
     reported: defaultdict[str, list[str]] = defaultdict(list)
     users: defaultdict[tuple[str, str], list[api.Task]] = defaultdict(list)
     for node in view.all(api.Node):
-        for name in volumes.reported_volumes(node, volumes.LOCAL_VOLUMES_LABEL):
+        own = volumes.reported_volumes(node, volumes.LOCAL_VOLUMES_LABEL)
+        for name in (listed or {}).get(node.id, own):
             reported[name].append(node.id)
         for task in filter(holds_node, view.by(api.Task, "node", node.id)):
             for name in {*bindings.volumes_of(task), *local_sources(task.spec)}:
@@ -89,7 +88,9 @@ def waiting_tasks(view: View) -> list[tuple[api.Task, Requirement]]:
     bindings, found = Bindings(view), []
     for task in view.by(api.Task, "waiting", number(api.TaskState.PENDING)):
         is_stuck = is_wanted(task) and task.status.message != WAITS_FOR_PREDECESSOR
-        requirement = bindings.requirement(task) if is_stuck and task.status.err else None
+        requirement = (
+            volumerules.requirement(bindings, task) if is_stuck and task.status.err else None
+        )
         if requirement is not None and task.status.err.startswith(requirement.reason):
             found.append((task, requirement))
     return found
@@ -115,11 +116,13 @@ def deploy_warnings(view: View, service: api.Service) -> Iterator[str]:
             f"{name} is updated start-first, so two tasks have the volume {names[0]} at once. That "
             "can damage a database: use the update order stop-first"
         )
-    requirement = bindings.requirement_of(service, names, 1) if names else None
-    if requirement and not any(bindings.allows(service, id) for id in requirement.nodes):
+    requirement = volumerules.requirement_of(bindings, service, names, 1) if names else None
+    if requirement and not any(
+        volumerules.allows(bindings, service, id) for id in requirement.nodes
+    ):
         excluded = ", which its constraints exclude" if requirement.nodes else ""
         yield f"{name} will wait: {requirement.reason}{excluded}. {requirement.advice}"
-    if requirement and bindings.strays(service):
+    if requirement and volumerules.strays(bindings, service):
         yield f"{name} returns to its data, and its tasks elsewhere stop: {requirement.reason}"
     for volume in names:
         yield from _sharing_warnings(view, bindings, service, volume)
@@ -132,33 +135,23 @@ def _sharing_warnings(
     binding, name = bindings.get(volume), service.spec.annotations.name
     if binding.node_of(name):
         return
-    nodes = bindings.locate(volume, service, 1)
+    nodes = volumerules.locate(bindings, volume, service, 1)
     if binding.copies and not nodes:
-        yield (
-            f"{name} gets an empty copy of the volume {volume}, because its constraints "
-            f"exclude the node {binding.copies[0].hostname}, where other services use that volume"
+        first = binding.copies[0]
+        has_conflict = first.node_id in volumerules.nodes_with_port_conflict(
+            bindings, service, volume
         )
-    if len(nodes) == 1 and sum(bindings.allows(service, c.node_id) for c in binding.copies) > 1:
+        cause = "its ports in host mode" if has_conflict else "its constraints"
+        yield (
+            f"{name} gets an empty copy of the volume {volume}, because {cause} exclude the node "
+            f"{first.hostname}, where other services use that volume"
+        )
+    allowed = [c for c in binding.copies if volumerules.allows(bindings, service, c.node_id)]
+    if len(nodes) == 1 and len(allowed) > 1:
         yield (
             f"the volume {volume} has several copies, and {name} gets the one on node "
             f"{bindings.hostname(volume, nodes[0])}. To use another, create it with a constraint"
         )
-    for other in bindings.users_of(volume):
-        other_name = other.spec.annotations.name
-        if other_name == name or _host_ports(service).isdisjoint(_host_ports(other)):
-            continue
-        ids = bindings.locate(volume, other, 0) or [node.id for node in view.all(api.Node)]
-        if any(bindings.allows(service, id) and bindings.allows(other, id) for id in ids):
-            yield (
-                f"{name} and {other_name} share the volume {volume} and so a node, but publish the "
-                "same port in host mode: one of them will wait. If each may have its own copy, "
-                f"use different volume names, or set the label {VOLUME_BINDING_LABEL}=off"
-            )
-
-
-def _host_ports(service: api.Service) -> set[HostPort]:
-    endpoint = api.Endpoint(spec=service.spec.endpoint, ports=service.spec.endpoint.ports)
-    return set(host_ports(api.Task(spec=service.spec.task, endpoint=endpoint)))
 
 
 def release(view: View, volume: str, target: api.Node | None) -> tuple[Binding, list[Copy]]:
@@ -199,7 +192,9 @@ def _undecided(view: View, volume: str, node_id: str) -> list[str]:
     for task, requirement in waiting_tasks(view):
         if requirement.volume == volume and (service := view.get(api.Service, task.service_id)):
             users.append((service, task.slot))
-    found = ((service, bindings.locate(volume, service, slot)) for service, slot in users)
+    found = (
+        (service, volumerules.locate(bindings, volume, service, slot)) for service, slot in users
+    )
     return sorted({s.spec.annotations.name for s, ids in found if len(ids) > 1 and node_id in ids})
 
 

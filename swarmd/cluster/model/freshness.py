@@ -22,9 +22,9 @@ def is_up_to_date(service: api.Service, task: api.Task, node: api.Node | None) -
         return True
     wanted = api.TaskSpec()
     wanted.CopyFrom(service.spec.task)
+    _forget_pull_options(wanted, task)
     if _only_placement_differs(wanted, task.spec) and _node_still_fits(service, node):
         return True
-    _forget_pull_options(wanted, task)
     if wanted != task.spec:
         return False
     if not task.HasField("endpoint"):

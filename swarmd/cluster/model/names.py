@@ -24,6 +24,15 @@ def slot_name(task: api.Task) -> str:
     return f"{task.service_annotations.name}.{task.slot or task.node_id}"
 
 
+def placed_name(task: api.Task, node: api.Node | None) -> str:
+    """Return what messages call a task: `web.2 on h3`, or `agent on h3` for a global service.
+
+    `node` is the task's node; None if it has none yet, or if that was removed.
+    """
+    name = slot_name(task) if task.slot else task.service_annotations.name
+    return name if node is None else f"{name} on {node_name(node)}"
+
+
 def node_name(node: api.Node) -> str:
     """Return what messages call a node: its host name, or its id until it has reported one."""
     return node.description.hostname or node.id

@@ -51,6 +51,22 @@ def is_overlay(network: api.Network) -> bool:
     return network.driver_state.name == "overlay"
 
 
+def is_lan(network: api.Network) -> bool:
+    """True for a macvlan or ipvlan network, which puts containers into the hosts' own network."""
+    return network.driver_state.name in ("ipvlan", "macvlan")
+
+
+def names_warnings(networks: Iterable[api.Network]) -> list[str]:
+    """Return what the user of a service in these networks must know about its name."""
+    return [
+        f"in the {network.driver_state.name} network {network.spec.annotations.name}, a service's "
+        "name leads only to its tasks on the same swarmd node: to reach those on other nodes, add "
+        "an overlay network and use the name SERVICE.NETWORK"
+        for network in networks
+        if is_lan(network)
+    ]
+
+
 def wants_ipv6(spec: api.NetworkSpec) -> bool:
     """True for an overlay network with `--ipv6` or an IPv6 subnet."""
     has_subnet = any(":" in config.subnet for config in spec.ipam.configs)

@@ -24,6 +24,7 @@ RUNNING, COMPLETE, FAILED, REPLACED = "running", "complete", "failed", "replaced
 STILL_RUNNING = "the last run was still in progress"
 MISSED = "no swarmd manager was leading, or the clock was set forward"
 FORCE_LABEL = "force"  # of a request: it replaces a run in progress
+_RESTORED = "restored without a run"  # stored, and read again: do not reword it
 _COMPLETED = api.UpdateStatus.UpdateState.COMPLETED
 _Condition = api.RestartPolicy.RestartCondition
 
@@ -118,7 +119,7 @@ def is_scheduled(spec: api.ServiceSpec) -> bool:
 def is_waiting_job(service: api.Service) -> bool:
     """True for a job that gets tasks only during the runs in its history.
 
-    It has a schedule, or its last update removed one: that starts no run either.
+    It has a schedule, or its last update removed one or came from a rollback: those start no run.
     """
     waits = service.update_status.state == _COMPLETED and has_job_mode(service.spec)
     return waits or is_scheduled(service.spec)
@@ -142,6 +143,18 @@ def keep_waiting(service: api.Service, now: float) -> None:
     service.update_status.CopyFrom(
         api.UpdateStatus(state=_COMPLETED, started_at=at, completed_at=at, message=message)
     )
+
+
+def skip_run(service: api.Service, now: float) -> None:
+    """Give a job its new spec without a run, as a rollback of its stack does. Its last run ends."""
+    service.job_status.job_iteration.index += 1
+    keep_waiting(service, now)
+    service.update_status.message = _RESTORED
+
+
+def was_restored(service: api.Service) -> bool:
+    """True after `skip_run`. The job has run with this spec before, so nobody waits for it."""
+    return is_waiting_job(service) and service.update_status.message == _RESTORED
 
 
 def start_run(service: api.Service, now: float) -> None:

@@ -1,6 +1,6 @@
 """What is stored about local volumes: their bindings, and the volumes that nodes report.
 
-The rules that use these facts are in `swarmd.cluster.scheduler.bindings`.
+The rules that use these facts are in `swarmd.cluster.scheduler.volumerules`.
 """
 
 from __future__ import annotations
@@ -21,8 +21,13 @@ from swarmd.cluster.model.resourcekind import ResourceKind
 LOCAL_VOLUMES_LABEL = "swarmd.volumes"
 SHARED_VOLUMES_LABEL = "swarmd.shared-volumes"
 REPORT_LENGTH_MAX = 16 << 10
+# Labels that the scheduler gives a task, with names of volumes in the same form. The node does not
+# start the task while a stopping one has an exclusive volume, and never creates an existing one.
+EXCLUSIVE_VOLUMES_LABEL = "swarmd.exclusive-volumes"
+EXISTING_VOLUMES_LABEL = "swarmd.existing-volumes"
 
-VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}")
+_NAME_LENGTH_MAX = 255
+VOLUME_NAME = re.compile(rf"[a-zA-Z0-9][a-zA-Z0-9_.-]{{0,{_NAME_LENGTH_MAX - 1}}}")
 # Values of the option `type` with which a volume of the driver `local` keeps nothing on its node.
 _OTHER_STORAGE = ("nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs", "lustre", "tmpfs")
 
@@ -38,6 +43,8 @@ class Copy(Struct, frozen=True):
     services: tuple[str, ...] = ()
     tentative: bool = False
     """True for a new volume, until a task is known to have started with it."""
+    used_by: tuple[str, ...] = ()
+    """The ids of services that have had a container with it. While one exists, it must exist."""
 
 
 class Binding(Struct, frozen=True):
@@ -89,3 +96,16 @@ def reported_volumes(node: api.Node, label: str) -> frozenset[str]:
     """Return the valid names in one of a node's two reports. A Docker Engine reports none."""
     names = node.description.engine.labels.get(label, "")[:REPORT_LENGTH_MAX].split(",")
     return frozenset(filter(VOLUME_NAME.fullmatch, names))
+
+
+def is_reported_missing(node: api.Node, volume: str) -> bool:
+    """True if a ready node has reported all its local volumes, and `volume` is not among them."""
+    report = node.description.engine.labels.get(LOCAL_VOLUMES_LABEL)
+    is_complete = report is not None and len(report) + _NAME_LENGTH_MAX < REPORT_LENGTH_MAX
+    is_ready = node.status.state == api.NodeStatus.State.READY
+    return is_ready and is_complete and volume not in reported_volumes(node, LOCAL_VOLUMES_LABEL)
+
+
+def labelled_volumes(task: api.Task, label: str) -> list[str]:
+    """Return the valid names in one of the two labels that the scheduler gives a task."""
+    return list(filter(VOLUME_NAME.fullmatch, task.annotations.labels.get(label, "").split(",")))

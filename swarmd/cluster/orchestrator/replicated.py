@@ -14,6 +14,7 @@ from swarmd.cluster.orchestrator.changes import ServiceChanges
 from swarmd.cluster.orchestrator.restart import fill, filling, still_stopping
 from swarmd.cluster.orchestrator.rollout import Rollout
 from swarmd.cluster.orchestrator.tasks import created_at
+from swarmd.cluster.scheduler import volumerules
 from swarmd.cluster.scheduler.bindings import Bindings
 
 # While so many tasks of a service have no node, no more are created: if there is no room for these,
@@ -35,7 +36,7 @@ def reconcile(
     `purge`: delete the tasks of slots that are no longer needed, also those of nodes that are down.
     Stock managers do so whenever the service itself was changed.
     """
-    if strays := Bindings(changes.view).strays(changes.service):
+    if strays := volumerules.strays(Bindings(changes.view), changes.service):
         changes.desire(strays, _State.REMOVE)  # The next plan fills a slot if none is left.
         return rollout.observe(changes, progress)
     live, dead = _slots(changes.service, tasks)

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 
 from swarmd import api
 from swarmd.base.timestamps import seconds
+from swarmd.cluster.model.extensions import seconds_to_stop
 from swarmd.cluster.model.moves import is_evicted, origin_of
 from swarmd.cluster.model.schedules import default_restart_condition
 from swarmd.cluster.model.states import has_ended, is_wanted, reported_at
@@ -104,7 +105,7 @@ def release_at(
     others = [other for other in tasks_there if other.id != task.id]
     delay = _delay(service, task, others, view)
     if stopping := [other for other in others if still_stopping(other, view)]:
-        grace = max(seconds(other.spec.container.stop_grace_period) for other in stopping)
+        grace = max(map(seconds_to_stop, stopping))
         delay = max(STOP_WAIT_MIN_SECONDS, grace + STOP_MARGIN_SECONDS, delay)
         if origin_of(task) is not None:  # it was made long before the old task was told to stop
             return max(seconds(other.meta.updated_at) for other in stopping) + delay

@@ -14,6 +14,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from swarmd import api
+from swarmd.cluster.model.logins import is_same_but_for_login
 from swarmd.cluster.model.states import is_running, is_unplaced, is_wanted, reported_at
 from swarmd.cluster.orchestrator import overlap, takeover, updatestatus
 from swarmd.cluster.orchestrator.changes import ServiceChanges
@@ -60,6 +61,10 @@ class Rollout(Struct):
             failed=self.failed.copy(),
         )
 
+    def leads_to(self, spec: api.ServiceSpec) -> bool:
+        """True if this is the update to `spec`. A new registry login does not interrupt it."""
+        return is_same_but_for_login(self.spec, spec)
+
     def apply(
         self, slot: Slot, event: SlotEvent, *, task_id: str = "", delay_end: float = 0.0
     ) -> None:
@@ -90,7 +95,7 @@ def advance(changes: ServiceChanges, rollout: Rollout | None, slots: TasksBySlot
     slots = overlap.resolve_updates(changes, slots)  # This goes on after a pause or the end, too.
     if service.update_status.state in updatestatus.PAUSED:
         return None
-    if rollout is not None and rollout.spec == service.spec:
+    if rollout is not None and rollout.leads_to(service.spec):
         rollout = rollout.copy()
     elif (rollout := _begin(changes, slots)) is None:
         return None
@@ -294,9 +299,10 @@ def _start_slots(changes: ServiceChanges, rollout: Rollout, slots: TasksBySlot) 
 
 
 def _choose_task(changes: ServiceChanges, slot: Slot, tasks: Sequence[api.Task]) -> api.Task | None:
-    """Return the task that is to take over a slot, or None if one has taken over already.
+    """Return the task that is to take over a slot, or None if there is none to wait for.
 
     A task is created unless the slot has one that is up to date, for example after a restart.
+    That task may have taken over already, or the restart policy may have given it up.
     """
     candidates = list(filter(changes.is_up_to_date, tasks))
     if not candidates:
@@ -304,7 +310,8 @@ def _choose_task(changes: ServiceChanges, slot: Slot, tasks: Sequence[api.Task])
     best = max(candidates, key=lambda task: (task.desired_state, task.status.state))
     if not changes.settings.start_first:
         changes.desire((task for task in tasks if task is not best), _State.SHUTDOWN)
-    return best if best.status.state < _State.RUNNING or len(tasks) > 1 else None
+    is_starting = is_wanted(best) and best.status.state < _State.RUNNING
+    return best if is_starting or len(tasks) > 1 else None
 
 
 def replace_tasks(changes: ServiceChanges, slot: Slot, tasks: Sequence[api.Task]) -> api.Task:
@@ -349,7 +356,7 @@ def observe(changes: ServiceChanges, rollout: Rollout | None) -> Rollout | None:
 
     A plan that does not call `advance` must call this, since a failed task may soon be deleted.
     """
-    if rollout is not None and rollout.spec == changes.service.spec:
+    if rollout is not None and rollout.leads_to(changes.service.spec):
         rollout = rollout.copy()
         _monitor(changes, rollout)
     return rollout
@@ -362,7 +369,7 @@ def awaits_task(changes: ServiceChanges, rollout: Rollout | None) -> bool:
     """
     if rollout is None:
         return takeover.is_taking_over(changes)
-    return rollout.spec == changes.service.spec and bool(rollout.awaited())
+    return rollout.leads_to(changes.service.spec) and bool(rollout.awaited())
 
 
 def leaves_out(service: api.Service, rollout: Rollout | None, slot: Slot) -> bool:
@@ -372,4 +379,6 @@ def leaves_out(service: api.Service, rollout: Rollout | None, slot: Slot) -> boo
     """
     if rollout is None:
         return service.update_status.state in updatestatus.COMPLETED
-    return rollout.spec == service.spec and slot not in rollout.active and slot not in rollout.queue
+    return (
+        rollout.leads_to(service.spec) and slot not in rollout.active and slot not in rollout.queue
+    )

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from swarmd import api
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model.freshness import keep_placement, missing_dependencies
+from swarmd.cluster.model.names import placed_name
 from swarmd.cluster.model.networks import ingress_problem
 from swarmd.cluster.model.ports import port_conflict
 from swarmd.cluster.orchestrator.changes import ServiceChanges
@@ -74,7 +75,7 @@ def report_wait(changes: ServiceChanges, new_tasks: Iterable[api.Task], dependen
         if (slow_at := created_at(task) + SLOW_TASK_SECONDS) > changes.now:
             changes.wake(slow_at)
         else:
-            message += f"{WAITING}task {task.id}: {_why_not_running(changes, task)}"
+            message += f"{WAITING}{_name(changes, task)}: {_why_not_running(changes, task)}"
             changes.wake(changes.now + SLOW_TASK_SECONDS)  # Not every step of a task causes a plan.
     if message != status.message:
         changes.edit_service().update_status.message = message
@@ -85,10 +86,14 @@ def _write(changes: ServiceChanges, state: api.UpdateStatus.UpdateState, message
     status.state, status.message = state, message
 
 
+def _name(changes: ServiceChanges, task: api.Task) -> str:
+    return placed_name(task, changes.view.get(api.Node, task.node_id))
+
+
 def _why_not_running(changes: ServiceChanges, task: api.Task) -> str:
     if task.desired_state < _State.RUNNING:
         if old := changes.stopping_predecessor(task):
-            return f"task {old.id} has not stopped yet"
+            return f"the old task {_name(changes, old)} has not stopped yet"
         if task.status.state == _State.READY:
             return "its restart delay is not over"
     if task.status.state == _State.STARTING:

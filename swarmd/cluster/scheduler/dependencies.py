@@ -12,6 +12,7 @@ from swarmd import api
 from swarmd.base.labels import NAMESPACE_LABEL, Dependency
 from swarmd.cluster.model.extensions import dependencies
 from swarmd.cluster.model.jobs import job_size
+from swarmd.cluster.model.schedules import was_restored
 from swarmd.cluster.model.states import is_wanted
 from swarmd.cluster.store import View
 
@@ -61,10 +62,12 @@ def _is_met(view: View, dependency: Dependency, service: api.Service) -> bool:
         return True  # as in Compose, nobody waits for a service that is scaled to 0
     run = service.job_status.job_iteration.index
     tasks = [t for t in view.by(api.Task, "service", service.id) if t.job_iteration.index == run]
+    if not tasks and was_restored(service):
+        return True
     if dependency.optional and any(task.status.state in _FAILED for task in tasks):
         return True
     if dependency.condition == "completed":
-        return _is_complete(service, tasks)
+        return is_complete(service, tasks)
     # A task is STARTING from the start of its container until its health check has passed.
     least = _State.RUNNING if dependency.condition == "healthy" else _State.STARTING
     return any(
@@ -74,7 +77,8 @@ def _is_met(view: View, dependency: Dependency, service: api.Service) -> bool:
     )
 
 
-def _is_complete(service: api.Service, tasks: Sequence[api.Task]) -> bool:
+def is_complete(service: api.Service, tasks: Sequence[api.Task]) -> bool:
+    """Whether enough of `tasks`, those of the service's current run, have completed."""
     complete = [task for task in tasks if task.status.state == _State.COMPLETE]
     if service.spec.HasField("replicated_job"):
         return len(complete) >= job_size(service.spec).total

@@ -10,8 +10,10 @@ from functools import partial
 from swarmd import api
 from swarmd.base.timestamps import timestamp
 from swarmd.cluster.model.states import WAITS_FOR_PREDECESSOR, fits_same_tasks, is_wanted
+from swarmd.cluster.model.transfers import lock_reason
 from swarmd.cluster.model.volumes import BINDINGS, binding_key
 from swarmd.cluster.planning import CHANGES_PER_PLAN_MAX, Change, Create, Together, Update
+from swarmd.cluster.scheduler import volumerules
 from swarmd.cluster.scheduler.bindingchanges import store_binding
 from swarmd.cluster.scheduler.filters import Filter, filters_for, first_failing_filter
 from swarmd.cluster.scheduler.nodes import NodeInfo, Occupancy, Order, version_of
@@ -148,13 +150,10 @@ class Draft:
         wanted = task.spec.resources.reservations
         if wanted.generic:
             changed.assigned_generic_resources.extend(info.free.pick(wanted))
-        self._volumes.attach(changed, info.node)
-        volumes = {use.id: self.view.get(api.Volume, use.id) for use in changed.volumes or ()}
-        is_unchanged = partial(_is_unchanged, info.node, volumes)
-        if local := self.bindings.volumes_of(task):
-            self.changes.append(self._with_bindings(changed, local, is_unchanged))
+        if task.spec.container.mounts:
+            self.changes.append(self._with_volumes(task, changed, info.node))
         else:
-            self.changes.append(Update(changed, is_unchanged))
+            self.changes.append(Update(changed, partial(_is_unchanged, info.node, {})))
         self.assigned.append(changed)
         active_before = info.active
         info.put(changed)
@@ -181,6 +180,15 @@ class Draft:
             elif (status.err, status.message) != (reason, message):
                 self.changes.append(Update(self._with_status(task, status.state, message, reason)))
 
+    def _with_volumes(self, task: api.Task, changed: api.Task, node: api.Node) -> Change:
+        """Return the assignment of a task that has mounts. `changed` is its assigned copy."""
+        self._volumes.attach(changed, node)
+        volumes = {use.id: self.view.get(api.Volume, use.id) for use in changed.volumes or ()}
+        is_unchanged = partial(_is_unchanged, node, volumes)
+        if local := self.bindings.volumes_of(task):
+            return self._with_bindings(changed, local, is_unchanged)
+        return Update(changed, is_unchanged)
+
     def _with_bindings(
         self, task: api.Task, volumes: list[str], is_unchanged: Callable[[View], bool]
     ) -> Together:
@@ -191,12 +199,13 @@ class Draft:
 
         def provided(view: View) -> bool:
             same = all(BINDINGS.find(view, key) == resource for key, resource in read.items())
-            return same and is_unchanged(view)
+            return same and is_unchanged(view) and not lock_reason(view, volumes)
 
+        task.annotations.labels.update(volumerules.task_labels(bindings, service, task))
         changes: list[Create | Update] = [Update(task, provided)]
         for volume in volumes:
             if not bindings.is_shared(volume, task.node_id):
-                is_new = not bindings.locate(volume, service, task.slot)
+                is_new = not volumerules.locate(bindings, volume, service, task.slot)
                 binding = bindings.bind(volume, service, task.node_id, is_new=is_new)
                 changes += store_binding(self.view, binding, self._new_id)
         self._bound.update(dict.fromkeys(volumes))

@@ -39,6 +39,10 @@ class RefusalCache:
         self._until_usage_changes: dict[Demands, str] = {}
         self._until_plan_ends: dict[Demands, str] = {}
 
+    def __bool__(self) -> bool:
+        """False while nothing is remembered, which is the usual state."""
+        return bool(self._until_nodes_change or self._until_usage_changes or self._until_plan_ends)
+
     def get(self, demands: Demands) -> str | None:
         """Return why no node meets `demands`, or None if the nodes must be checked."""
         if not demands.depends_on_tasks:

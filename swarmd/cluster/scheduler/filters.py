@@ -17,8 +17,9 @@ from swarmd.cluster.model.extensions import permissions
 from swarmd.cluster.model.networks import is_overlay
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, lacks_engine
 from swarmd.cluster.model.resources import HostPort
-from swarmd.cluster.scheduler.bindings import Requirement
+from swarmd.cluster.scheduler import volumerules
 from swarmd.cluster.scheduler.nodes import NodeInfo, host_ports
+from swarmd.cluster.scheduler.volumerules import Requirement
 from swarmd.cluster.scheduler.volumes import Volumes, cluster_mounts
 
 Check: TypeAlias = Callable[[NodeInfo], bool]
@@ -97,7 +98,7 @@ def filters_for(task: api.Task, volumes: Volumes) -> list[Filter]:
     filters = [found for make in made if (found := make(task)) is not None]
     if mounts := cluster_mounts(task):
         filters.append(_volumes(mounts, volumes))
-    if requirement := volumes.local.requirement(task):
+    if requirement := volumerules.requirement(volumes.local, task):
         filters.insert(0, _binding(requirement))
     return filters
 

@@ -11,9 +11,12 @@ from typing import NamedTuple
 
 from swarmd import api
 from swarmd.base.timestamps import seconds
+from swarmd.cluster.model.extensions import seconds_to_stop
 from swarmd.cluster.model.names import slot_name
 from swarmd.cluster.model.states import is_wanted
-from swarmd.cluster.scheduler.bindings import Bindings, mounted_volumes
+from swarmd.cluster.scheduler import volumerules
+from swarmd.cluster.scheduler.bindings import Bindings
+from swarmd.cluster.scheduler.mounts import mounted_volumes
 from swarmd.cluster.scheduler.successors import uses_node
 from swarmd.cluster.store import View
 
@@ -33,7 +36,7 @@ def handover_wait(view: View, bindings: Bindings, task: api.Task, now: float) ->
     service = view.get(api.Service, task.service_id)
     if service is None or service.spec.update.order == api.UpdateConfig.UpdateOrder.START_FIRST:
         return None
-    requirement, volumes = bindings.requirement(task), set(bindings.volumes_of(task))
+    requirement, volumes = volumerules.requirement(bindings, task), set(bindings.volumes_of(task))
     waits = []
     for node_id in requirement.nodes if requirement else ():
         node = view.get(api.Node, node_id)
@@ -44,7 +47,7 @@ def handover_wait(view: View, bindings: Bindings, task: api.Task, now: float) ->
             if common and not _is_held_by_orchestrator(task, other):
                 # A node learns of the stop only when it is back, which is its last change at most.
                 told_at = max(seconds(other.meta.updated_at), seconds(node.meta.updated_at))
-                grace = seconds(other.spec.container.stop_grace_period)
+                grace = seconds_to_stop(other)
                 reason = (
                     f"waiting for an earlier task, {slot_name(other)}, to stop: it still has the "
                     f"volume {min(common)} on node {bindings.hostname(min(common), node_id)}"

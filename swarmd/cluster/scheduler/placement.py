@@ -8,9 +8,10 @@ from collections.abc import Sequence
 from swarmd import api
 from swarmd.cluster.model.moves import origin_of
 from swarmd.cluster.model.states import is_wanted
+from swarmd.cluster.model.transfers import lock_reason
 from swarmd.cluster.scheduler.draft import Draft
 from swarmd.cluster.scheduler.explanations import NO_NODE, RefusalCache, no_node
-from swarmd.cluster.scheduler.filters import Filter, demands_of, first_failing_filter
+from swarmd.cluster.scheduler.filters import Demands, Filter, demands_of, first_failing_filter
 from swarmd.cluster.scheduler.handover import handover_wait
 from swarmd.cluster.scheduler.nodes import NodeInfo, version_of
 from swarmd.cluster.scheduler.spread import levels_of
@@ -64,6 +65,8 @@ class Placer:
         draft = self._draft
         if draft.is_full or not draft.may_bind(volumes):
             self.has_deferred = True
+        elif reason := lock_reason(draft.view, volumes):
+            draft.explain([task], reason)
         elif wait := handover_wait(draft.view, draft.bindings, task, draft.now):
             draft.explain([task], wait.reason)
             self.wait_ends.append(wait.until)
@@ -108,9 +111,9 @@ class Placer:
 
     def _place_anywhere(self, tasks: Sequence[api.Task]) -> None:
         """Spread tasks over all nodes that pass their filters. This is the common case."""
-        draft, demands = self._draft, demands_of(tasks[0])
-        is_bound = bool(draft.bindings.volumes_of(tasks[0]))  # `demands` does not say to where
-        if not is_bound and (reason := self._refusals.get(demands)):
+        draft = self._draft
+        demands = self._demands(tasks[0]) if self._refusals else None
+        if demands and (reason := self._refusals.get(demands)):
             draft.explain(tasks, reason)
             return
         group = _Group(draft, tasks)
@@ -128,9 +131,13 @@ class Placer:
             reason = no_node(group.filters, group.filled)
         else:
             reason = no_node(group.filters, rejections)
-            if not fitting and not is_bound:
+            if not fitting and (demands := demands or self._demands(tasks[0])):
                 self._refusals.add(demands, reason, tentative=bool(draft.assigned))
         draft.explain(group.waiting, reason)
+
+    def _demands(self, task: api.Task) -> Demands | None:
+        """Return the key of a task in the `RefusalCache`. One that is bound to a node has none."""
+        return None if self._draft.bindings.volumes_of(task) else demands_of(task)
 
 
 class _Group:
@@ -163,7 +170,8 @@ class _Group:
                 position += 1
             else:  # The assignment moves the node back, and the next one takes this position.
                 draft.assign(self.waiting.popleft(), info)
-                self._check_again(info)
+                if self.waiting:
+                    self._check_again(info)
 
     def spread_over(self, fitting: Sequence[NodeInfo]) -> None:
         """Give each task the best of the `fitting` nodes, until these are full."""

@@ -8,6 +8,7 @@ from operator import attrgetter
 
 from swarmd import api
 from swarmd.cluster.model.states import has_ended, is_wanted
+from swarmd.cluster.model.transfers import TRANSFERS
 from swarmd.cluster.model.volumes import BINDINGS
 from swarmd.cluster.planning import Key, Plan, PlanContext, Planner
 from swarmd.cluster.scheduler.dependencies import DependencyCheck
@@ -43,6 +44,7 @@ class Scheduler(Planner):
     owns = {
         "Task.node_id",
         "Task.status",
+        "Task.annotations",
         "Task.assigned_generic_resources",
         "Task.volumes",
         "Extension",
@@ -84,7 +86,8 @@ class Scheduler(Planner):
             case api.Service() | api.Cluster() if self._has_bound_tasks:
                 return [KEY]
             case api.Resource() as resource:
-                return [KEY] if self._has_bound_tasks and BINDINGS.includes(resource) else []
+                is_about_volumes = BINDINGS.includes(resource) or TRANSFERS.includes(resource)
+                return [KEY] if self._has_bound_tasks and is_about_volumes else []
             case api.Service() as service:
                 return [KEY] if service.spec.annotations.name.lower() in self._awaited else []
             case api.Node() as node if deleted:

@@ -21,6 +21,7 @@ from swarmd.cluster.store.transaction import Action, Event, Transaction
 from swarmd.cluster.store.view import Applied, View
 
 log = logging.getLogger(__name__)
+_SCRATCH_VERSION = 1 << 62  # later than that of any stored object
 
 
 class Batch(Struct, frozen=True, dict=True):
@@ -70,6 +71,13 @@ class Store:
         `version` is the commit index now, `now` seconds since the epoch.
         """
         return Transaction(self._applied, version, now)
+
+    def scratch(self, now: float) -> Transaction:
+        """Start a transaction that is never committed, and so may outlast later entries.
+
+        It sees those entries, except in the objects that it has changed itself.
+        """
+        return Transaction(Applied(self._tables, strict=False), _SCRATCH_VERSION, now)
 
     def commit(self, tx: Transaction, version: int | None) -> None:
         """Apply a leader's transaction after its log entry was committed.

@@ -1,0 +1,100 @@
+"""What is stored about a move or an import of volumes: a table of phases and events.
+
+`cluster.controllers.transfers` decides, and `manager.agentbroker.transfers` talks to the nodes. See
+docs/design/volume-transfers.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from enum import Enum, auto
+
+import msgspec
+from msgspec import Struct
+
+from swarmd.cluster.model.resourcekind import Reader, ResourceKind
+
+# The label of a volume that names the transfer which has created it.
+TRANSFER_LABEL = "swarmd.transfer"
+# The most data in one message, which then stays below 256 KiB.
+CHUNK_BYTES = 240 << 10
+
+
+class Phase(Enum):
+    """How far a transfer is. Before DONE, the binding and the source are unchanged."""
+
+    CHECKING = "checking"  # The nodes are asked for sizes, free space and other copies.
+    STOPPING = "stopping"  # The tasks that have the volumes stop.
+    COPYING = "copying"
+    VERIFYING = "verifying"  # The target reads its copies again, and flushes them to disk.
+    BINDING = "binding"  # The target is told to keep its copies.
+    DISCARDING = "discarding"  # After a failure, the target is told to remove them.
+    DONE = "done"
+    FAILED = "failed"
+
+
+class TransferEvent(Enum):
+    """How a phase has ended."""
+
+    COMPLETED = auto()
+    INTERRUPTED = auto()  # by another leader, a lost connection, or a task that has started
+    FAILED = auto()
+
+
+_P, _E = Phase, TransferEvent
+_AFTER_STOP = {_E.INTERRUPTED: _P.STOPPING, _E.FAILED: _P.DISCARDING}
+
+TRANSITIONS: dict[Phase, dict[TransferEvent, Phase]] = {
+    _P.CHECKING: {_E.COMPLETED: _P.STOPPING, _E.INTERRUPTED: _P.CHECKING, _E.FAILED: _P.FAILED},
+    _P.STOPPING: {_E.COMPLETED: _P.COPYING, _E.FAILED: _P.DISCARDING},
+    _P.COPYING: {_E.COMPLETED: _P.VERIFYING, **_AFTER_STOP},
+    _P.VERIFYING: {_E.COMPLETED: _P.BINDING, **_AFTER_STOP},
+    _P.BINDING: {_E.COMPLETED: _P.DONE, **_AFTER_STOP},
+    _P.DISCARDING: dict.fromkeys(_E, _P.FAILED),
+}
+
+
+class Transfer(Struct, frozen=True):
+    """A move of the volumes that services mount together, or the import of one volume.
+
+    `source_id` is empty for an import. `target_ids` are the nodes that may get the volumes, the
+    best first; after CHECKING there is one. The counts of bytes are for display only.
+    """
+
+    id: str
+    volumes: tuple[str, ...]
+    source_id: str
+    target_ids: tuple[str, ...]
+    phase: Phase = Phase.CHECKING
+    interruptions: int = 0
+    total_bytes: int = 0
+    done_bytes: int = 0
+    error: str = ""
+
+    @property
+    def has_ended(self) -> bool:
+        """True if nothing is left to do."""
+        return self.phase not in TRANSITIONS
+
+    @property
+    def holds_tasks(self) -> bool:
+        """True while tasks must not start with the volumes."""
+        return not self.has_ended and self.phase is not Phase.DISCARDING
+
+
+TRANSFERS = ResourceKind(
+    name="swarmd.volume-transfer",
+    type_url="swarmd/volume-transfer",
+    from_bytes=msgspec.json.Decoder(Transfer).decode,
+    prefix="volume-transfer-",
+    description="Moves and imports of local volumes",
+)
+
+
+def lock_reason(view: Reader, volumes: Collection[str]) -> str:
+    """Return why a task with these bound volumes must wait for a transfer, or ""."""
+    for _, transfer in TRANSFERS.all(view):
+        if transfer.holds_tasks and (common := set(volumes).intersection(transfer.volumes)):
+            verb = "moved" if transfer.source_id else "imported"
+            return f"volume {min(common)} is being {verb}. The task starts when that has ended"
+    return ""
