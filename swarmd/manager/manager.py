@@ -24,12 +24,16 @@ from swarmd.cluster.controllers.rolemanager import (
     TransferLeadership,
 )
 from swarmd.cluster.controllers.signer import Signer, SignExternally
+from swarmd.cluster.controllers.transfers import AskNodes
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.moves import REBALANCES
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
+from swarmd.cluster.model.networkkeys import ROTATION
+from swarmd.cluster.model.revisions import REVISIONS
 from swarmd.cluster.model.schedules import HISTORIES
-from swarmd.cluster.store import Event, Store
-from swarmd.manager.agentbroker import AgentBroker, TaskControl
+from swarmd.cluster.model.transfers import TRANSFERS
+from swarmd.cluster.store import Event, Store, View
+from swarmd.manager.agentbroker import AgentBroker, TaskControl, VolumeControl
 from swarmd.manager.audit.auditlog import AuditLog
 from swarmd.manager.audit.requestlog import RequestLog
 from swarmd.manager.audit.service import AuditService
@@ -37,6 +41,7 @@ from swarmd.manager.caserver import CA, CAServer, NodeCA, StoreAuthorizer
 from swarmd.manager.caserver.external import CfsslClient, ExternalSigner
 from swarmd.manager.commit import Committer
 from swarmd.manager.controlapi import Control, ControlDeps
+from swarmd.manager.controlapi.scratch import scratch_control
 from swarmd.manager.dispatcher import Dispatcher
 from swarmd.manager.leader.group import LeaderGroup
 from swarmd.manager.leader.loops import control_loops
@@ -56,8 +61,10 @@ from swarmd.manager.services.health import HealthService
 from swarmd.manager.services.names import ServiceNames
 from swarmd.manager.services.resource import ResourceAllocator
 from swarmd.manager.watch import StoreWatch
+from swarmd.rpc.address import host_of
 from swarmd.rpc.client import dial
 from swarmd.rpc.inprocess import InProcess
+from swarmd.rpc.limits import MANAGER_WINDOW_BYTES
 from swarmd.rpc.peer import Peer, RpcClient
 from swarmd.rpc.server import Credentials, Server
 
@@ -135,9 +142,8 @@ class Manager:
         self.ready = asyncio.Event()
         """Set while this manager serves as a member of the cluster."""
         self._health = HealthService("Raft")
-        self._health.set(JOIN_TOKENS.name, True)
-        self._health.set(HISTORIES.name, True)
-        self._health.set(REBALANCES.name, True)
+        for feature in (JOIN_TOKENS, HISTORIES, REVISIONS, REBALANCES, ROTATION, TRANSFERS):
+            self._health.set(feature.name, True)
         self._cas = CfsslClient(pair)
         self.audit = AuditLog(
             config.audit, self.store, self.raft.applied_index, clock, lambda: bool(self.raft.id)
@@ -157,6 +163,7 @@ class Manager:
         )
         self._broker = Broker(self.store, entropy)
         self._agent_broker = AgentBroker(self.store)
+        self._volumes = VolumeControl(self._agent_broker, self.committer, entropy)
         self._joining = self._make_joining()
         self._authorizer = StoreAuthorizer(self.store, config.organization, self.raft.is_leader)
         self._raft_service = RaftService(self.raft, self._peers, self._raft_open, self._is_manager)
@@ -181,14 +188,17 @@ class Manager:
         )
 
     def _make_server(self) -> Server:
-        return Server(
+        server = Server(
             self._services,
             self.credentials,
             self._authorizer,
             self.leadership,
             clock=self._clock,
             role_now=self._role_now,
+            manager_addrs=lambda: [member.addr for member in self.raft.members()],
         )
+        server.refusals.node_hosts = self._node_hosts
+        return server
 
     def _role_now(self, node_id: str, shown: str) -> str:
         """Return the role whose limits apply to a certificate with the role `shown`; "" if removed.
@@ -223,8 +233,12 @@ class Manager:
         )
         return OwnAddress(self.raft, requests, self._entropy, self._config.wanted_addr)
 
-    def _make_services(self) -> list[object]:
-        needs = ControlDeps(
+    def scratch(self) -> tuple[RpcClient, View]:
+        """Return a client of Control for a dry run, and the view that shows its writes."""
+        return scratch_control(self.store, self._control_deps())
+
+    def _control_deps(self) -> ControlDeps:
+        return ControlDeps(
             store=self.store,
             committer=self.committer,
             members=self.raft.members,
@@ -233,6 +247,8 @@ class Manager:
             external_cas=self._cas,
             asking=self.audit.asking,
         )
+
+    def _make_services(self) -> list[object]:
         return [
             CA(self._ca),
             NodeCA(self._ca),
@@ -241,7 +257,8 @@ class Manager:
             self._broker.logs,
             self._agent_broker,
             TaskControl(self._agent_broker, self._entropy),
-            Control(needs),
+            self._volumes,
+            Control(self._control_deps()),
             ResourceAllocator(self.committer, self._clock, self._entropy),
             ServiceNames(self.store),
             self._raft_service,
@@ -253,6 +270,14 @@ class Manager:
     def _is_manager(self, node_id: str) -> bool:
         """Whether a node is a manager by its stored role; True while no cluster is stored."""
         return self._authorizer.stored_role(node_id) in (None, MANAGER_ROLE)
+
+    def _node_hosts(self) -> set[str]:
+        nodes = self.store.view().all(api.Node)
+        return {node.status.addr for node in nodes} | {host_of(m.addr) for m in self.members()}
+
+    def handshake_warning(self) -> str:
+        """Return a sentence for `info` while the TLS handshakes of nodes keep failing; else ""."""
+        return self._server.handshake_warning()
 
     @property
     def port(self) -> int:
@@ -314,6 +339,7 @@ class Manager:
             server_name=node_id or MANAGER_ROLE,
             timeout=DIAL_SECONDS,
             clock=self._clock,
+            window_bytes=MANAGER_WINDOW_BYTES,
         )
 
     def _may_join(self, node_id: str) -> bool:
@@ -506,7 +532,7 @@ class Manager:
     def _leader_group(self) -> tuple[LeaderGroup, Reconciler]:
         roles = RoleEffects(self.raft, self._membership)
         reconciler = Reconciler(
-            control_loops(self.raft.members),
+            control_loops(self.raft.members, self._dispatcher.received_keys),
             self.store,
             self.committer.for_loops,
             self._clock,
@@ -515,6 +541,7 @@ class Manager:
                 SignExternally: ExternalSigner(self._cas, self.committer),
                 RemoveRaftMember: roles.remove,
                 TransferLeadership: roles.transfer,
+                AskNodes: self._volumes.carry_out,
             },
             contain_failures=True,
         )

@@ -22,6 +22,7 @@ class Outbox(Generic[M]):
 
     def __init__(self) -> None:
         self._items: deque[M] = deque()
+        self._sizes: deque[int] = deque()  # `ByteSize` encodes the whole message on each call
         self._bytes = 0
         self._changed = asyncio.Event()  # wakes the reader
         self._writable = asyncio.Event()  # wakes the writers
@@ -40,7 +41,8 @@ class Outbox(Generic[M]):
             await self._writable.wait()
         if not self.abandoned:
             self._items.append(item)
-            self._bytes += item.ByteSize()
+            self._sizes.append(size := item.ByteSize())
+            self._bytes += size
             self._changed.set()
 
     async def get(self) -> M | None:
@@ -51,9 +53,8 @@ class Outbox(Generic[M]):
             self._changed.clear()
             await self._changed.wait()
         self._writable.set()
-        item = self._items.popleft()
-        self._bytes -= item.ByteSize()
-        return item
+        self._bytes -= self._sizes.popleft()
+        return self._items.popleft()
 
     def finish(self) -> None:
         """Note that no more messages will be added."""
@@ -64,4 +65,5 @@ class Outbox(Generic[M]):
         """Drop all messages and release the writers, because the reader has gone."""
         self.abandoned = True
         self._items.clear()
+        self._sizes.clear()
         self._writable.set()

@@ -19,6 +19,7 @@ from swarmd.cluster.model.names import node_name, slot_name
 from swarmd.cluster.store import Action, Batch, Store, View
 from swarmd.manager.agentbroker.agents import Agents, not_listening, why_unreachable
 from swarmd.manager.agentbroker.execs import Exec, Execs
+from swarmd.manager.agentbroker.operations import Operations
 from swarmd.rpc.peer import Peer
 
 # How long an exec waits for a node that reconnects, as all do after a change of leader.
@@ -34,10 +35,12 @@ class _LeaderState:
     def __init__(self) -> None:
         self.agents = Agents()
         self.execs = Execs()
+        self.operations = Operations()
+        self.closed = asyncio.Event()
 
     def on_batch(self, batch: Batch) -> None:
         """End the commands of nodes that are down: streams to a dead host look open for long."""
-        if not self.execs.by_id or api.Node not in batch.kinds:
+        if not (self.execs.by_id or self.operations.by_id) or api.Node not in batch.kinds:
             return
         for event in batch.events:
             node = event.object
@@ -47,8 +50,14 @@ class _LeaderState:
                 for one in self.execs.by_id.values():
                     if node.id in (one.node_id, one.caller_id):
                         one.end(Unavailable(f"node {node_name(node)} is down"))
+                for operation in self.operations.by_id.values():
+                    if operation.request.node_id == node.id:
+                        operation.end(Unavailable(f"node {node_name(node)} is down"))
 
     def close(self) -> None:
+        self.closed.set()
+        for operation in self.operations.by_id.values():
+            operation.end(Unavailable(NOT_LEADING))
         for one in self.execs.by_id.values():
             one.end(Unavailable(NOT_LEADING))
         for agent in self.agents.by_node.values():
@@ -120,6 +129,35 @@ class AgentBroker:
         finally:
             one.end(Unavailable(NODE_LOST))
         return api.PublishExecOutputResponse()
+
+    async def accept_volume_operation(
+        self, request: api.AcceptVolumeOperationRequest, peer: Peer
+    ) -> AsyncIterator[api.VolumeInput]:
+        """Stream an operation on a volume, and its input. Raises `NotFound` for other nodes."""
+        operations = self.state.operations
+        operation = operations.open(request.operation_id, "AcceptVolumeOperation", peer.node_id)
+        try:
+            operation.accepted.set()
+            yield api.VolumeInput(operation=operation.request)
+            while (message := await operation.input.get()) is not None:
+                yield message
+        finally:
+            operation.end()
+
+    async def publish_volume_output(
+        self, requests: AsyncIterator[api.VolumeOutput], peer: Peer
+    ) -> api.PublishVolumeOutputResponse:
+        """Receive the output of an operation on a volume. Raises `NotFound` for other nodes."""
+        id = (await anext(requests, api.VolumeOutput())).operation_id
+        operation = self.state.operations.open(id, "PublishVolumeOutput", peer.node_id)
+        try:
+            async for message in requests:
+                if operation.output.finished:
+                    break
+                await operation.output.put(message)
+        finally:
+            operation.end()
+        return api.PublishVolumeOutputResponse()
 
     async def report_stats(
         self, request: api.ReportStatsRequest, peer: Peer

@@ -99,15 +99,19 @@ def matching_tasks(
     filters: api.ListTasksRequest.Filters, tasks: Iterable[api.Task]
 ) -> list[api.Task]:
     """Return those `tasks` that pass all filters, except the filter `up_to_date`."""
-    runtimes = list(filters.runtimes)  # nearly every request has them, and a list is read faster
+    runtimes = unique(filters.runtimes)  # nearly every request has them, and a list is read faster
+    # These are converted once: a request can have a thousand values, and there are many tasks.
+    service_ids, node_ids = set(filters.service_ids), set(filters.node_ids)
+    states, names = set(filters.desired_states), set(filters.names)
+    name_prefixes, id_prefixes = tuple(filters.name_prefixes), tuple(filters.id_prefixes)
     given: list[tuple[object, Callable[[api.Task], bool]]] = [
         (runtimes, lambda task: in_runtimes(task.spec, runtimes)),
-        (filters.service_ids, lambda task: task.service_id in filters.service_ids),
-        (filters.node_ids, lambda task: task.node_id in filters.node_ids),
-        (filters.desired_states, lambda task: task.desired_state in filters.desired_states),
-        (filters.names, lambda task: task_name(task) in filters.names),
-        (filters.name_prefixes, lambda task: begins(task_name(task), filters.name_prefixes)),
-        (filters.id_prefixes, lambda task: begins(task.id, filters.id_prefixes)),
+        (service_ids, lambda task: task.service_id in service_ids),
+        (node_ids, lambda task: task.node_id in node_ids),
+        (states, lambda task: task.desired_state in states),
+        (names, lambda task: task_name(task) in names),
+        (name_prefixes, lambda task: task_name(task).startswith(name_prefixes)),
+        (id_prefixes, lambda task: task.id.startswith(id_prefixes)),
         (filters.labels, lambda task: labelled(task.service_annotations.labels, filters.labels)),
     ]
     for wanted, check in given:

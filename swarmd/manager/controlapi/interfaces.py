@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Protocol
 
 from msgspec import Struct
 
@@ -11,14 +12,22 @@ from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError
 from swarmd.cluster.ca.rotation_start import ExternalCAs
 from swarmd.cluster.model.quorum import Member
-from swarmd.cluster.store import Store
+from swarmd.cluster.store import View
 from swarmd.manager.interfaces import Asking, StoreWriter, not_recorded
+
+
+class StoreReader(Protocol):
+    """The store, or a scratch copy of it."""
+
+    def view(self) -> View:
+        """Return a view of the current state."""
+        ...
 
 
 class ControlDeps(Struct, frozen=True):
     """The other parts of the manager that the Control service uses."""
 
-    store: Store
+    store: StoreReader
     committer: StoreWriter
     members: Callable[[], Sequence[Member]]  # members of the Raft group
     clock: Clock

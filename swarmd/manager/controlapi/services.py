@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from swarmd import api
 from swarmd.base.errors import AlreadyExists, Conflict, FailedPrecondition
+from swarmd.base.labels import SKIP_RUN_LABEL
 from swarmd.base.timestamps import SECONDS_MIN, timestamp
 from swarmd.cluster.model import schedules
 from swarmd.cluster.model.freshness import keep_placement, missing_dependencies
 from swarmd.cluster.model.jobs import has_job_mode, store_size
+from swarmd.cluster.model.logins import is_same_but_for_login, share_login
 from swarmd.cluster.model.statuses import live_node_ids, service_status
 from swarmd.cluster.store import Transaction, View, edit
 from swarmd.manager.controlapi import validate_service as validate
@@ -17,6 +19,7 @@ from swarmd.manager.controlapi.interfaces import NAME_CONFLICT
 from swarmd.manager.controlapi.objects import ObjectCalls, demand, find
 
 _PREVIOUS = api.UpdateServiceRequest.Rollback.PREVIOUS
+_Update = api.UpdateStatus.UpdateState
 
 
 class ServiceCalls(ObjectCalls):
@@ -28,6 +31,7 @@ class ServiceCalls(ObjectCalls):
         """Store a new service with spec version zero."""
         demand(request, "spec")
         spec = request.spec
+        skips_run = _pop_skip_run(spec)
         validate.check_service_spec(spec)
         wanted = api.Service(id=self.new_id(), spec=spec)
         wanted.spec_version.SetInParent()
@@ -39,6 +43,8 @@ class ServiceCalls(ObjectCalls):
             # A stock leader runs a global job only on nodes that are older than this.
             wanted.job_status.last_execution.CopyFrom(timestamp(SECONDS_MIN))
             schedules.keep_waiting(wanted, self.needs.clock.now())
+        elif skips_run:
+            schedules.skip_run(wanted, self.needs.clock.now())
 
         def check(tx: Transaction) -> None:
             validate.check_networks(tx, spec)
@@ -97,10 +103,12 @@ class ServiceCalls(ObjectCalls):
     ) -> api.UpdateServiceResponse:
         """Replace a service's spec and keep the old one, or roll back to the previous spec.
 
-        The spec in a request for a rollback must be valid, too, but is not used. Raises `Conflict`
-        if the spec has changed since the caller read the service.
+        The spec in a request for a rollback must be valid, too, but is not used. A spec that has at
+        most a new registry login is no update. Raises `Conflict` if the spec has changed since the
+        caller read the service.
         """
         demand(request, "service_id", "service_version", "spec")
+        skips_run = _pop_skip_run(request.spec)
         validate.check_service_spec(request.spec)
 
         def change(tx: Transaction) -> api.Service:
@@ -113,10 +121,16 @@ class ServiceCalls(ObjectCalls):
             if request.rollback == _PREVIOUS:
                 self._roll_back(tx, service, last)
             else:
-                _roll_forward(service, request, last)
+                if _is_update(stored, request.spec):
+                    _roll_forward(service, request, last)
+                else:
+                    _confirm(service, request.spec)
+                share_login(service.spec, service.previous_spec)
             store_size(service.spec)
             if schedules.is_scheduled(stored.spec) or schedules.is_scheduled(service.spec):
                 schedules.keep_waiting(service, self.needs.clock.now())
+            elif skips_run:
+                schedules.skip_run(service, self.needs.clock.now())
             elif service.HasField("job_status"):
                 schedules.start_run(service, self.needs.clock.now())
             keep_placement(service.spec, stored.spec)
@@ -159,6 +173,11 @@ class ServiceCalls(ObjectCalls):
         return api.RemoveServiceResponse()
 
 
+def _pop_skip_run(spec: api.ServiceSpec) -> bool:
+    """Remove the label that asks for no run, so that the next update of the job runs it again."""
+    return spec.annotations.labels.pop(SKIP_RUN_LABEL, "") == "true" and has_job_mode(spec)
+
+
 def _committed(tx: Transaction) -> int:
     """Return the highest version that an object can have had before this transaction."""
     return max(0, (tx.version or 0) - 1)
@@ -189,6 +208,26 @@ def _check_update(view: View, stored: api.Service, spec: api.ServiceSpec) -> Non
     validate.check_same_service(present, spec)
 
 
+def _is_update(stored: api.Service, spec: api.ServiceSpec) -> bool:
+    """True if `spec` changes more than the registry login, or continues a paused update."""
+    wanted = api.ServiceSpec()
+    wanted.CopyFrom(spec)
+    store_size(wanted)
+    keep_placement(wanted, stored.spec)
+    is_paused = stored.update_status.state in (_Update.PAUSED, _Update.ROLLBACK_PAUSED)
+    return is_paused or not is_same_but_for_login(wanted, stored.spec)
+
+
+def _confirm(service: api.Service, spec: api.ServiceSpec) -> None:
+    """Store the login of an otherwise unchanged spec. Its version and the previous spec stay."""
+    service.spec.CopyFrom(spec)
+    # A client that waits would take an earlier rollback for the failure of its own request.
+    is_rolled_back = service.update_status.state == _Update.ROLLBACK_COMPLETED
+    # A job that took its last spec without a run must stop waiting, because this request runs it.
+    if is_rolled_back or (schedules.is_waiting_job(service) and not schedules.is_scheduled(spec)):
+        service.ClearField("update_status")
+
+
 def _roll_forward(service: api.Service, request: api.UpdateServiceRequest, last: int) -> None:
     """Make the request's spec the current one, and the current one the previous one.
 
@@ -196,7 +235,7 @@ def _roll_forward(service: api.Service, request: api.UpdateServiceRequest, last:
     update has failed, so the one before it stays the one to roll back to. That needs a caller who
     has seen the pause: a deployer's rights are checked against the service as it was read.
     """
-    paused = service.update_status.state == api.UpdateStatus.UpdateState.PAUSED
+    paused = service.update_status.state == _Update.PAUSED
     has_seen = request.service_version.index == service.meta.version.index
     if not (paused and has_seen and service.HasField("previous_spec")):
         service.previous_spec.CopyFrom(service.spec)

@@ -54,6 +54,7 @@ def check_service_spec(spec: api.ServiceSpec) -> None:
     try:
         labels.dependencies_of(spec.annotations.labels)
         labels.privileges_of(spec.task.container.labels)
+        labels.check_stop_delay(spec.annotations.labels, spec.task.container.labels)
         _check_port_addresses(spec.task, spec.endpoint)
         parse_auto_rebalance(spec.annotations.labels)
     except ValueError as error:

@@ -7,7 +7,7 @@ Aborted, `dispatcher is stopped`. One `LeaderState` object holds the state of on
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager
 
 from swarmd import api
@@ -16,10 +16,12 @@ from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import Aborted, PermissionDenied
 from swarmd.base.timestamps import duration
+from swarmd.cluster.model.networkkeys import KeyTimes
 from swarmd.cluster.model.nodes import swarmd_version
 from swarmd.cluster.store import Store
 from swarmd.manager.dispatcher.assignments import AssignmentSet
 from swarmd.manager.dispatcher.hub import Listener
+from swarmd.manager.dispatcher.keys import Keys
 from swarmd.manager.dispatcher.leaderstate import STOPPED, LeaderState, OnRefused
 from swarmd.manager.dispatcher.writes import check_description, is_published, shortened
 from swarmd.manager.interfaces import StoreWriter
@@ -88,6 +90,10 @@ class Dispatcher:
         """The state of the current leadership; None if this manager does not lead."""
         return self._leader_state
 
+    def received_keys(self) -> Mapping[str, KeyTimes]:
+        """Return the network keys that Docker Engine nodes are known to have, by node id."""
+        return {} if self._leader_state is None else self._leader_state.keys.received
+
     async def run(self, ready: asyncio.Event) -> None:
         """Serve the nodes while this manager leads; cancel this when it loses leadership.
 
@@ -145,13 +151,18 @@ class Dispatcher:
             leader_state.hub.sessions.listen(node_id) as listener,
             self._noting_the_end(leader_state, session_id, peer),
         ):
-            yield self._message(node_id, session_id)
+            # An engine names its previous session for as long as its process lives.
+            restarted = not request.session_id
+            leader_state.keys.open_stream(self._store.view(), node_id, restarted=restarted)
+            for keys in leader_state.keys.next_keys(self._store.view(), node_id):
+                yield self._message(node_id, session_id, keys)
             while True:
                 await listener.wait()
                 leaving = leader_state.closed
                 if not leaving:
                     leaving = leader_state.table.check(node_id, session_id).disconnect
-                yield self._message(node_id, session_id)
+                for keys in leader_state.keys.next_keys(self._store.view(), node_id):
+                    yield self._message(node_id, session_id, keys)
                 if leaving:
                     if not leader_state.closed and leader_state.table.is_current(
                         node_id, session_id
@@ -178,8 +189,9 @@ class Dispatcher:
 
     async def heartbeat(self, request: api.HeartbeatRequest, peer: Peer) -> api.HeartbeatResponse:
         """Note that the node is alive; answer with the seconds until its next heartbeat."""
-        table = self._require().table
-        period = table.heartbeat(peer.node_id, request.session_id, self._clock.monotonic())
+        leader_state, now = self._require(), self._clock.monotonic()
+        period = leader_state.table.heartbeat(peer.node_id, request.session_id, now)
+        leader_state.keys.note_heartbeat(peer.node_id)
         return api.HeartbeatResponse(period=duration(round(period * 1e9)))
 
     async def update_task_status(
@@ -285,17 +297,16 @@ class Dispatcher:
             return str(request.session_id)
         return await leader_state.register(peer.node_id, description, addr)
 
-    def _message(self, node_id: str, session_id: str) -> api.SessionMessage:
+    def _message(self, node_id: str, session_id: str, keys: Keys) -> api.SessionMessage:
         view = self._store.view()
         cluster = view.cluster()
-        message = api.SessionMessage(session_id=session_id)
+        message = api.SessionMessage(session_id=session_id, network_bootstrap_keys=keys)
         if (node := view.get(api.Node, node_id)) is not None:
             message.node.CopyFrom(node)  # takes half the time of the constructor
         for manager_id, addr in self._managers:
             peer = message.managers.add(weight=MANAGER_WEIGHT).peer
             peer.node_id, peer.addr = manager_id, addr
         if cluster is not None:
-            message.network_bootstrap_keys.extend(cluster.network_bootstrap_keys)
             message.RootCA = cluster.root_ca.ca_cert
         return message
 

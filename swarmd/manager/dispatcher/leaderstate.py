@@ -27,6 +27,7 @@ from swarmd.cluster.store.kinds import number
 from swarmd.manager.batches import batched
 from swarmd.manager.dispatcher import budgets, writes
 from swarmd.manager.dispatcher.hub import Hub
+from swarmd.manager.dispatcher.keys import KeyDelivery
 from swarmd.manager.dispatcher.sessions import (
     GRACE_PERIODS,
     GRACE_PERIODS_UNKNOWN,
@@ -34,16 +35,11 @@ from swarmd.manager.dispatcher.sessions import (
     NodeTable,
 )
 from swarmd.manager.interfaces import StoreWriter
+from swarmd.rpc.auth import GIVE_UP
 
 log = logging.getLogger(__name__)
 
 STOPPED = "dispatcher is stopped"
-# A stock engine that cannot open its first session retries without end, and `docker swarm join`
-# ends with a timeout. It gives up, and shows the error, only if the text contains these words.
-GIVE_UP = (
-    ' (sent as "connection error: transport: authentication handshake failed: x509:", '
-    "so that the node stops trying)"
-)
 
 # Reports are written every `FLUSH_SECONDS`, counted from the last write, as in stock managers. When
 # `REPORTS_MAX` are queued, they are written immediately.
@@ -105,6 +101,7 @@ class LeaderState:
         self._clock = clock
         self._leader_id = leader_id
         self.table = NodeTable(entropy)
+        self.keys = KeyDelivery(entropy)
         self.hub = Hub(
             self._read_period, on_node_created=self._expect, on_node_deleted=self._forget
         )
@@ -188,6 +185,7 @@ class LeaderState:
     def _forget(self, node_id: str) -> None:
         """Forget a deleted node, and end its streams."""
         self.table.forget(node_id)
+        self.keys.forget(node_id)
         self._marks.pop(node_id, None)
         self._updates.forget(node_id)
         self._bytes.forget(node_id)

@@ -1,4 +1,4 @@
-"""The service ServiceNames: tells each node which services its overlay networks have.
+"""The service ServiceNames: tells each node which services and nodes its overlay networks have.
 
 See docs/decisions/0083-names.md.
 """
@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import re
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator
 
 from swarmd import api
 from swarmd.base.limits import MIB
 from swarmd.base.ratelimit import LogThrottle
-from swarmd.cluster.model.networks import is_overlay
-from swarmd.cluster.store import Batch, Store, View
+from swarmd.cluster.store import Batch, Store
+from swarmd.manager.services.allocated import AllocatedNetworks
 from swarmd.rpc.peer import Peer
 
 log = logging.getLogger(__name__)
@@ -22,58 +21,23 @@ log.addFilter(LogThrottle())
 
 # The least time between two responses to a node, so that a deployment needs only a few.
 INTERVAL_SECONDS = 0.2
-# Names beyond these limits resolve only while their service has a task, through gossip.
-NAMES_PER_SERVICE_MAX = 256  # in all its networks together
-# Over 10,000 usual services. A response must fit into a gRPC message and, as JSON of a few times
+# About 10,000 usual services. A response must fit into a gRPC message and, as JSON of a few times
 # this size, into the request that also gives the network service its keys and attachments.
 RESPONSE_MAX_BYTES = MIB
 
-_NAME_MAX_LENGTH = 253
-_DNS_NAME = re.compile(r"[\w-]{1,63}(\.[\w-]{1,63})*\.?", re.ASCII)
 
-
-def services_by_network(view: View) -> dict[str, list[api.NamedService]]:
-    """Return the names and virtual IPs of all services, by the id of their overlay network.
-
-    Aliases are free text. Those that are no DNS names are left out.
-    """
-    found: dict[str, list[api.NamedService]] = {}
-    for service in view.all(api.Service):
-        virtual_ips = {vip.network_id: vip.addr for vip in service.endpoint.virtual_ips}
-        count = 0
-        for attachment in service.spec.task.networks or service.spec.networks:
-            network = view.get(api.Network, attachment.target)
-            if network is not None and is_overlay(network):
-                names = [service.spec.annotations.name, *attachment.aliases]
-                allowed = names[: max(0, NAMES_PER_SERVICE_MAX - count)]
-                count += len(names)
-                named = api.NamedService(
-                    network_id=network.id,
-                    names=filter(_is_dns_name, allowed),
-                    virtual_ip=virtual_ips.get(network.id, "").partition("/")[0],
-                )
-                found.setdefault(network.id, []).append(named)
-        if count > NAMES_PER_SERVICE_MAX:
-            log.warning(
-                "service %s has more than %d names: the others resolve only while it has a task",
-                service.spec.annotations.name,
-                NAMES_PER_SERVICE_MAX,
-            )
-    return found
-
-
-def _is_dns_name(name: str) -> bool:
-    return len(name) <= _NAME_MAX_LENGTH and _DNS_NAME.fullmatch(name) is not None
-
-
-def _smallest_that_fit(services: Iterable[api.NamedService]) -> Iterator[api.NamedService]:
-    """Yield the smallest first, so that services with many aliases do not displace others."""
-    size = 0
-    for service in sorted(services, key=lambda service: service.ByteSize()):
+def _smallest_that_fit(response: api.WatchNamesResponse) -> api.WatchNamesResponse:
+    """Leave out the largest services, so that those with many aliases do not displace others."""
+    fitting = api.WatchNamesResponse(networks=response.networks)
+    size = fitting.ByteSize()
+    candidates = [(service, fitting.services) for service in response.services]
+    candidates += [(service, fitting.former_services) for service in response.former_services]
+    for service, field in sorted(candidates, key=lambda candidate: candidate[0].ByteSize()):
         size += api.WatchNamesResponse(services=[service]).ByteSize()
         if size > RESPONSE_MAX_BYTES:
-            return
-        yield service
+            break
+        field.append(service)
+    return fitting
 
 
 class ServiceNames:
@@ -83,16 +47,16 @@ class ServiceNames:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._by_network: dict[str, list[api.NamedService]] | None = None  # None: out of date
-        self._watchers: dict[asyncio.Event, str] = {}  # the node that each one waits for
+        self._networks: AllocatedNetworks | None = None  # None until a node asks
+        self._watchers: dict[str, list[asyncio.Event]] = {}  # by node id
         store.subscribe(self._on_batch)
 
     async def watch_names(
         self, request: api.WatchNamesRequest, peer: Peer
     ) -> AsyncIterator[api.WatchNamesResponse]:
-        """Stream the services of the networks that the caller's node is attached to."""
+        """Stream the services and nodes of the networks that the caller's node is attached to."""
         changed, sent = asyncio.Event(), None
-        self._watchers[changed] = peer.node_id
+        self._watchers.setdefault(peer.node_id, []).append(changed)
         try:
             while True:
                 changed.clear()
@@ -102,34 +66,40 @@ class ServiceNames:
                 await asyncio.sleep(INTERVAL_SECONDS)
                 await changed.wait()
         finally:
-            del self._watchers[changed]
+            self._watchers[peer.node_id].remove(changed)
+            if not self._watchers[peer.node_id]:
+                del self._watchers[peer.node_id]
 
     def _response(self, node_id: str) -> api.WatchNamesResponse:
         view, response = self._store.view(), api.WatchNamesResponse()
-        if self._by_network is None:
-            self._by_network = services_by_network(view)
+        if self._networks is None:
+            self._networks = AllocatedNetworks(view)
         node = view.get(api.Node, node_id)
         for attachment in node.attachments if node is not None else ():
-            response.services.extend(self._by_network.get(attachment.network.id, ()))
+            response.MergeFrom(self._networks.message(view, attachment.network.id))
         if response.ByteSize() <= RESPONSE_MAX_BYTES:
             return response
-        fitting = api.WatchNamesResponse(services=_smallest_that_fit(response.services))
+        fitting = _smallest_that_fit(response)
         log.warning(
-            "the networks of node %s have too many names: those of the %d services with the most "
-            "aliases resolve there only while these services have a task",
+            "the networks of node %s have too many names: it ignores the %d services with the most "
+            "aliases or ports, except for its own tasks",
             node_id,
             len(response.services) - len(fitting.services),
         )
         return fitting
 
     def _on_batch(self, batch: Batch) -> None:
-        objects = [event.object for event in batch.events]
-        nodes = {changed.id for changed in objects if isinstance(changed, api.Node)}
-        concerns_all = batch.restored or any(
-            isinstance(changed, api.Service | api.Network) for changed in objects
-        )
-        if concerns_all:
-            self._by_network = None
-        for watcher, node_id in self._watchers.items():
-            if concerns_all or node_id in nodes:
+        if batch.restored:
+            self._networks = None
+        concerns_all = batch.restored or not batch.kinds.isdisjoint((api.Service, api.Network))
+        node_ids = set(self._watchers if concerns_all else ())
+        if (networks := self._networks) is not None:
+            if concerns_all:
+                networks.reload_services()
+            for network_id in {id for event in batch.events for id in networks.apply(event)}:
+                node_ids.update(networks.nodes_in(network_id))
+        if api.Node in batch.kinds:
+            node_ids.update(event.object.id for event in batch.events)
+        for node_id in node_ids:
+            for watcher in self._watchers.get(node_id, ()):
                 watcher.set()
