@@ -16,8 +16,10 @@ from aiohttp import web
 from swarmd import VERSION
 from swarmd.base import logs
 from swarmd.base.aio import Tasks
+from swarmd.base.version import version_line
 from swarmd.net import descriptors
 from swarmd.worker.network import privileges, protocol
+from swarmd.worker.network.firewall import FirewalldHelper, HostFirewall
 from swarmd.worker.network.layout import Layout
 from swarmd.worker.network.namespaces import KernelError, NetworkNamespace
 from swarmd.worker.network.requirements import missing_requirements
@@ -44,13 +46,15 @@ SHUTDOWN_TIMEOUT_SECONDS = 2.0
 )
 @click.option("--log-level", type=click.Choice(logs.LEVELS), default="info", show_default=True)
 @click.option("--log-format", type=click.Choice(["text", "json"]), default="text")
-@click.version_option(VERSION, prog_name="swarmd-net")
+@click.custom_version_option(lambda _: version_line("swarmd-net"))
 def main(run_dir: Path, namespace: str | None, log_level: str, log_format: str) -> None:
     """Run overlay networks, names, virtual IPs and the routing mesh for one swarmd node."""
     logs.setup(log_level, log_format)
     if missing := missing_requirements():
         raise click.ClickException("; ".join(missing))
     try:
+        layout = Layout.of(str(run_dir))
+        helper = FirewalldHelper(layout.uplink)
         listener = _claim(run_dir)
         if listener is None:
             log.info("a network service already runs for %s", run_dir)
@@ -59,7 +63,8 @@ def main(run_dir: Path, namespace: str | None, log_level: str, log_format: str) 
         router = NetworkNamespace(namespace or f"./{protocol.ROUTER_MOUNT.name}", entered=drop)
         drop()
         host = NetworkNamespace()
-        service = NetworkService(Layout.of(str(run_dir)), Path(), host, router)
+        firewall = HostFirewall(host, layout.uplink, helper)
+        service = NetworkService(layout, Path(), host, router, firewall)
         asyncio.run(_serve(service, listener))
     except (OSError, KernelError) as error:
         raise click.ClickException(f"the network service cannot start: {error}") from error

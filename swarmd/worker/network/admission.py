@@ -12,6 +12,7 @@ from swarmd.base.errors import InvalidArgument, Unavailable
 from swarmd.worker.network.balancing import HostPort
 from swarmd.worker.network.layout import UPLINKS
 from swarmd.worker.network.protocol import Network, NodeConfig, TaskConfig, TaskState
+from swarmd.worker.network.resolvconf import SEARCH_DOMAIN
 from swarmd.worker.network.topology import active_attachments, container_mtu
 
 _MTU_RANGE = range(68, 65486)  # what IPv4 and the VXLAN driver allow
@@ -42,6 +43,16 @@ def check_networks(
         for other in in_use:
             if other.id != network.id:
                 _check_distinct(network, other)
+
+
+def check_names(task: TaskConfig) -> None:
+    """Raise `InvalidArgument` for a name that the engine would resolve in the resolver's place."""
+    aliases = (alias for attachment in task.attachments for alias in attachment.aliases)
+    for name in (task.container_name, *task.task_aliases, *aliases):
+        if name.lower().rstrip(".").endswith(f".{SEARCH_DOMAIN}"):
+            raise InvalidArgument(
+                f"the name {name} is in the reserved domain {SEARCH_DOMAIN}: choose another"
+            )
 
 
 def check_ports(task: TaskConfig, others: Iterable[TaskConfig], mesh: Collection[HostPort]) -> None:

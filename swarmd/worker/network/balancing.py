@@ -9,8 +9,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from msgspec import Struct
 
 from swarmd.worker.network.layout import Layout
-from swarmd.worker.network.protocol import Port, Subnet, TaskConfig, Transport
-from swarmd.worker.network.records import IngressPort
+from swarmd.worker.network.protocol import IngressPort, Port, Subnet, TaskConfig, Transport
 from swarmd.worker.network.topology import Overlay, RemotePeer
 
 _ZONES_COUNT = 65535

@@ -8,6 +8,7 @@ from swarmd.worker.network.objects import (
     Device,
     DeviceAddress,
     ForwardingEntry,
+    Hairpin,
     KernelEntry,
     Neighbour,
     NftChain,
@@ -25,6 +26,7 @@ _ORDER = (
     SecurityPolicy,
     DeviceAddress,
     ForwardingEntry,
+    Hairpin,
     Neighbour,
     StaticRoute,
     RoutingRule,
@@ -96,13 +98,16 @@ def table_script(old: NftTable | None, new: NftTable) -> str:
     With `old` None, whatever the kernel holds under that name is replaced. No change gives "".
     Only chains that differ are written, so the others keep their place in the round robin.
     """
+    if old == new:
+        return ""
     if old is None or not new.chains or _skeleton(old) != _skeleton(new):
         lines = [f"add table {new.name}", f"delete table {new.name}"]
         if new.chains:
             lines.append(f"add table {new.name}")
             for name, content in new.sets.items():
                 kind = "map" if " : " in content.type else "set"
-                lines.append(f"add {kind} {new.name} {name} {{ type {content.type}; }}")
+                body = f"type {content.type}; {content.options}".strip()
+                lines.append(f"add {kind} {new.name} {name} {{ {body} }}")
             lines += _table_changes(NftTable(new.name), new)
     else:
         lines = list(_table_changes(old, new))

@@ -32,6 +32,10 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 CONCURRENT_PROBES_MAX = 200
+# After a join: how long a fault must last, and how long it may take to learn of a tunnel.
+JOIN_FAULT_SECONDS = 5.0
+JOIN_TUNNEL_SECONDS = 3.0
+_RETRY_SECONDS = 0.2
 _ASKED_BACK_MAX = 3  # members that are asked to reach this node
 _TARGETS_PER_HOST_MAX = 3
 _SMALL_PACKET_BYTES = 100
@@ -69,15 +73,39 @@ class NetworkCheck:
         Raises `InvalidArgument` if the request names a network that is not known here.
         """
         overlays, found = self._chosen()
+        tunnels = [self._tunnels(overlay, _balancers(overlay)) for overlay in overlays]
         parts = await self._each(
             lambda test: test,
-            [self._gossip(), self._upstreams(), *map(self._tunnels, overlays)],
+            [self._gossip(), self._upstreams(), *tunnels],
             limited=False,
         )
         found += [one for part in parts for one in part]
         for overlay in overlays:
             found += self._tables(overlay)
         return sorted(found, key=lambda one: one.network)
+
+    async def ports(self) -> tuple[list[Finding], bool]:
+        """Test gossip with `request.peer`, in both directions, and the ingress network's tunnel.
+
+        Returns the faults, and whether a tunnel could be tested. One node that responds through the
+        tunnel is enough: the others' firewalls are not this node's fault.
+        """
+        tunnels = [
+            self._tunnels(overlay, {host: addresses})
+            for overlay in self._overlays
+            if overlay.network.ingress
+            for host, addresses in sorted(_balancers(overlay).items())[:_ASKED_BACK_MAX]
+        ]
+        gossip, *tested = await self._each(
+            lambda test: test, [self._gossip(), *tunnels], limited=False
+        )
+        faults = [finding for finding in gossip if finding.level == "fault"]
+        if self._member.error:
+            faults.append(Finding("fault", self._member.error))
+        # Without gossip the other end does not know this node, whether or not its port is open.
+        if not faults and tested and all(findings[0].level == "fault" for findings in tested):
+            faults = tested[0]
+        return faults, bool(tested)
 
     def _chosen(self) -> tuple[list[Overlay], list[Finding]]:
         wanted = self._request.network
@@ -120,6 +148,9 @@ class NetworkCheck:
         members = {one.address for one in cluster.members.others()}
         absent = self._absent(cluster)
         addresses = sorted(members | absent)
+        if peer := self._request.peer:
+            addresses = [Address(peer, self._node.gossip_port)]
+            absent = set(addresses) - members
         if not addresses:
             return [Finding("ok", "this is the only node in the gossip, so no port was tested")]
 
@@ -195,13 +226,9 @@ class NetworkCheck:
 
     # Tunnels
 
-    async def _tunnels(self, overlay: Overlay) -> list[Finding]:
-        # A node's balancer address responds to ping, and belongs to no container.
-        containers = {one.key for one in overlay.endpoints if one.name != _STOCK_INGRESS_BALANCER}
-        balancers: dict[str, list[IPv4Address]] = {}
-        for address, peer in overlay.remote.items():
-            if peer.record.key not in containers:
-                balancers.setdefault(str(peer.record.host), []).append(address)
+    async def _tunnels(
+        self, overlay: Overlay, balancers: dict[str, list[IPv4Address]]
+    ) -> list[Finding]:
         name = overlay.network.name
         if not balancers:
             return []
@@ -224,7 +251,8 @@ class NetworkCheck:
             needs = f"{port}/udp" + (" and ESP (IP protocol 50)" if network.encrypted else "")
             return (
                 f"no packet comes back from {self._host(host)} through VXLAN on port {port}/udp: "
-                f"allow {needs} between all nodes, in both directions"
+                f"allow {needs} between all nodes, in both directions, and let each node send "
+                "from its data path address"
             )
         mtu = probes.route_mtu(host, port) or network.underlay_mtu
         symptom = "packets are fragmented or lost"
@@ -308,6 +336,34 @@ class NetworkCheck:
             for (servers, source), response in zip(users.items(), responses, strict=True)
             if response is None
         ]
+
+
+async def check_ports(new_check: Callable[[], NetworkCheck]) -> list[Finding]:
+    """Return the faults of `NetworkCheck.ports` that outlast the first seconds after a join.
+
+    Other nodes need a moment to learn of this one. If no tunnel is known by then, none is tested:
+    the other nodes may have no container engine.
+    """
+    now = asyncio.get_running_loop().time
+    began = now()
+    while True:
+        waited = now() - began
+        faults, tested_tunnel = await new_check().ports()
+        if faults and waited >= JOIN_FAULT_SECONDS:
+            return faults
+        if not faults and (tested_tunnel or waited >= JOIN_TUNNEL_SECONDS):
+            return []
+        await asyncio.sleep(_RETRY_SECONDS)
+
+
+def _balancers(overlay: Overlay) -> dict[str, list[IPv4Address]]:
+    """Return by host the addresses that belong to no container. Those respond to ping."""
+    containers = {one.key for one in overlay.endpoints if one.name != _STOCK_INGRESS_BALANCER}
+    balancers: dict[str, list[IPv4Address]] = {}
+    for address, peer in overlay.remote.items():
+        if peer.record.key not in containers:
+            balancers.setdefault(str(peer.record.host), []).append(address)
+    return balancers
 
 
 def _describe_name(service: ExpectedService) -> str:

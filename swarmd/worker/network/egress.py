@@ -17,6 +17,7 @@ from typing import NamedTuple
 from swarmd.base.programs import find_program
 from swarmd.worker.network import probes
 from swarmd.worker.network.changes import table_script
+from swarmd.worker.network.firewall import firewalld_advice
 from swarmd.worker.network.layout import Layout
 from swarmd.worker.network.namespaces import KernelError, NetworkNamespace
 from swarmd.worker.network.objects import NftChain, NftTable
@@ -166,10 +167,7 @@ def describe_trace(layout: Layout, lines: list[str]) -> Finding:
     cause = f"the rule `{drop.rule[:_RULE_MAX_CHARACTERS]}`" if drop.rule else "the policy"
     advice = f"accept packets from the interface {uplink}, and their replies, before it"
     if drop.table == "inet firewalld":
-        advice = (
-            f"run `firewall-cmd --permanent --zone=trusted --add-interface={uplink}` and "
-            "`firewall-cmd --reload`"
-        )
+        advice = firewalld_advice(uplink)
     return Finding(
         "fault",
         f"{subject}: {cause} of the chain {drop.chain} in the table {drop.table} drops their "

@@ -1,7 +1,8 @@
-"""Bring the kernel to a wanted state, with `ip`, `bridge`, `nft` and `conntrack`.
+"""Bring the kernel to a wanted state, with `ip`, `bridge`, `tc`, `nft` and `conntrack`.
 
-A pass compares with what the last pass left. After `refresh`, after a failure and whenever devices
-change, it compares with what the kernel lists, and so repairs what others have changed.
+A pass compares with what the last pass left. After a failure, whenever devices change, and if
+`refresh` finds that the kernel has announced a change, it compares with what the kernel lists, and
+so repairs what others have changed.
 """
 
 from __future__ import annotations
@@ -11,10 +12,13 @@ import contextlib
 from collections.abc import Collection, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Interface
 from itertools import groupby
+from pathlib import Path
+
+from msgspec.structs import replace
 
 from swarmd.base import metrics
-from swarmd.base.programs import find_program
 from swarmd.worker.network import listings
+from swarmd.worker.network.announcements import Announcements
 from swarmd.worker.network.changes import (
     device_settings,
     entry_changes,
@@ -23,6 +27,7 @@ from swarmd.worker.network.changes import (
     table_script,
     untranslated_flows,
 )
+from swarmd.worker.network.firewall import HostFirewall
 from swarmd.worker.network.layout import Layout
 from swarmd.worker.network.namespaces import KernelError, NetworkNamespace
 from swarmd.worker.network.objects import (
@@ -31,6 +36,7 @@ from swarmd.worker.network.objects import (
     Device,
     DeviceAddress,
     ForwardingEntry,
+    Hairpin,
     KernelEntry,
     KernelState,
     NamespaceState,
@@ -41,6 +47,7 @@ from swarmd.worker.network.objects import (
     Translation,
 )
 
+_CONNTRACK_MAX = Path("/proc/sys/net/netfilter/nf_conntrack_max")
 _APPLIED = metrics.counter(
     "network_rules_applied_total", "Commands that changed the kernel's state", "program"
 )
@@ -55,11 +62,18 @@ class _NamespaceApplier:
         self.found = NamespaceState()
         self.errors: list[str] = []
         self.replaced_table = False  # flows may have begun while it was missing
+        self._announcements = Announcements(namespace)
         self._table_names = tables
         self._tables: dict[str, NftTable] = {}  # a table that is not here may hold anything
         self._generation = -1  # that of the ruleset, if nobody else has changed it
 
+    async def has_changed(self) -> bool:
+        """Whether `read` may find anything new. If so, it must be called."""
+        is_announced = await self._announcements.take()
+        return is_announced or await self.namespace.ruleset_generation() != self._generation
+
     async def read(self, queries: Sequence[str], prefix: str) -> str:
+        await self._announcements.take()  # the listing includes these changes
         listing = await self.namespace.run("ip", "-json", "-batch", "-", stdin=_lines(queries))
         fdb = await self.namespace.run("bridge", "-json", "fdb", "show")
         self.found = listings.parse_namespace(listing, fdb, prefix)
@@ -75,6 +89,10 @@ class _NamespaceApplier:
 
     def forget_tables(self) -> None:
         self._tables.clear()
+
+    def forget_device_chains(self) -> None:
+        """A chain on a device may have gone with the device's predecessor."""
+        self._tables = {n: t for n, t in self._tables.items() if not n.startswith("netdev ")}
 
     def note(self, program: str, error: KernelError) -> None:
         _ERRORS.labels(program).inc()
@@ -107,7 +125,11 @@ class _NamespaceApplier:
         """Write each table in a transaction of its own."""
         for name in self._table_names:
             old, new = self._tables.pop(name, None), wanted.get(name, NftTable(name))
-            if script := "" if old == new else table_script(old, new):
+            if name.startswith("netdev "):  # a chain with a hook is named after its device
+                chains = new.chains.items()
+                possible = {n: c for n, c in chains if not c.hook or n in self.found.devices}
+                new = replace(new, chains=possible)
+            if script := table_script(old, new):
                 try:
                     await self.namespace.run("nft", "-f", "-", stdin=script)
                 except KernelError:
@@ -132,6 +154,8 @@ def _batch_of(entry: KernelEntry) -> tuple[str, type | None]:
     """`ip -force` ends at the first `xfrm` line that fails, so those get batches of their own."""
     if isinstance(entry, SecurityAssociation | SecurityPolicy):
         return "ip", type(entry)
+    if isinstance(entry, Hairpin):
+        return "tc", None
     return "bridge" if isinstance(entry, ForwardingEntry) else "ip", None
 
 
@@ -142,19 +166,26 @@ def _lines(lines: Sequence[str]) -> str:
 class Kernel:
     """The host's namespace and the router's. Its methods must not run at the same time."""
 
-    def __init__(self, layout: Layout, host: NetworkNamespace, router: NetworkNamespace) -> None:
+    def __init__(
+        self,
+        layout: Layout,
+        host: NetworkNamespace,
+        router: NetworkNamespace,
+        firewall: HostFirewall,
+    ) -> None:
         self.facts = listings.HostNetworking()
         self.device_errors: dict[str, str] = {}  # why a wanted device does not exist, by name
         self.created_devices: set[str] = set()  # whoever reads this clears it
-        self.firewall_warning = ""
+        self.firewall = firewall
         self._layout = layout
-        self._host = _NamespaceApplier(host, [f"ip {layout.table}"])
-        self._router = _NamespaceApplier(router, ["ip swarmd", "netdev swarmd"])
+        self._host = _NamespaceApplier(host, [f"ip {layout.table}", f"netdev {layout.table}"])
+        self._router = _NamespaceApplier(router, ["ip swarmd", "netdev swarmd", "arp swarmd"])
         self._applied: KernelState | None = None  # None if the kernel may hold something else
         self._refreshed = False
         self._translations: set[Translation] = set()
         self._udp_ports: dict[tuple[str, int], tuple[str, int]] = {}
         self._can_encrypt = False
+        self._forwarding: bool | None = None  # whether FORWARD has our rules, if that is known
 
     @property
     def host_devices(self) -> Collection[str]:
@@ -175,9 +206,17 @@ class Kernel:
         return None
 
     async def refresh(self) -> None:
-        """Read the kernel, so that the next pass repairs it. Raises `KernelError`."""
+        """Read the kernel if it may have changed, so that the next pass repairs it.
+
+        Settings in /proc/sys change unannounced, so that pass always compares them. Raises
+        `KernelError`.
+        """
+        is_complete = self._applied is not None and not self.errors and not self.device_errors
         self._applied, self._refreshed = None, False
-        await self._read()
+        if not is_complete or await self._host.has_changed() or await self._router.has_changed():
+            await self._read()
+        else:
+            await self._read_conntrack_max()
         self._refreshed = True
 
     async def apply(self, wanted: KernelState, spare_devices: bool = False) -> None:
@@ -221,18 +260,29 @@ class Kernel:
         return ""
 
     async def _read(self) -> None:
-        prefix = self._layout.prefix
+        prefix, self._forwarding = self._layout.prefix, None
         listing, _ = await asyncio.gather(
             self._host.read(listings.HOST_QUERIES, prefix),
             self._router.read(listings.ROUTER_QUERIES, ""),
         )
         self.facts = listings.parse_host_networking(listing, prefix)
+        await self._read_conntrack_max()
+        tunnels = [name for name in self.host_devices if name.startswith(f"{prefix}v")]
+        if queries := _lines([f"filter show dev {name} egress" for name in tunnels]):
+            with contextlib.suppress(KernelError):  # adding the filters will tell what is wrong
+                filters = await self._host.namespace.run("tc", "-batch", "-", stdin=queries)
+                self._host.found.entries |= listings.parse_hairpins(filters, f"{prefix}v")
         # A kernel without XFRM holds no states, and `encryption_error` tells of it.
         with contextlib.suppress(KernelError):
             # Not in one batch: `ip` ends after either list.
             ipsec = await self._host.namespace.run("ip", "xfrm", "state", "list", "nokeys")
             ipsec += await self._host.namespace.run("ip", "xfrm", "policy", "list")
             self._host.found.entries |= listings.parse_ipsec(ipsec, self._layout.owner)
+
+    async def _read_conntrack_max(self) -> None:
+        with contextlib.suppress(OSError):  # until the first rule loads the module
+            text = await self._host.namespace.call(_CONNTRACK_MAX.read_text)
+            self.facts = replace(self.facts, conntrack_max=int(text))
 
     async def _apply_devices(self, wanted: KernelState, spare_devices: bool) -> None:
         host, router = self._host, self._router
@@ -254,7 +304,8 @@ class Kernel:
             changed |= bool(settings)
         if changed:
             await router.batch("ip", ["link set lo up"])
-            router.forget_tables()  # a chain on a device may have gone with its predecessor
+            host.forget_device_chains()
+            router.forget_tables()
             await self._read()
 
     async def _delete_devices(self, wanted: KernelState, spare_devices: bool) -> None:
@@ -303,16 +354,12 @@ class Kernel:
     async def _apply_entries(self, wanted: KernelState) -> None:
         host, router = self._host, self._router
         host_goal, router_goal = wanted.host.entries, wanted.router.entries
-        tables = wanted.router.tables
         if self.device_errors:
             host_goal, router_goal = host.possible(host_goal), router.possible(router_goal)
-            if mesh := tables.get("netdev swarmd"):
-                chains = {n: c for n, c in mesh.chains.items() if n in router.found.devices}
-                tables = tables | {mesh.name: NftTable(mesh.name, chains)}
         host_added, host_deleted = entry_changes(host.found.entries, host_goal)
         router_added, router_deleted = entry_changes(router.found.entries, router_goal)
         await asyncio.gather(host.add(host_added, wanted.keys), router.add(router_added, {}))
-        await router.write_tables(tables)
+        await router.write_tables(wanted.router.tables)
         await asyncio.gather(host.delete(host_deleted), router.delete(router_deleted))
         host.found.entries, router.found.entries = set(host_goal), set(router_goal)
 
@@ -351,25 +398,10 @@ class Kernel:
             _APPLIED.labels("conntrack").inc()
 
     async def _allow_forwarding(self, allowed: bool) -> None:
-        """Docker sets the policy of iptables' FORWARD to DROP, which no other table can overrule.
-
-        The rules are appended, so that the operator's own in DOCKER-USER still come first.
-        """
-        if find_program("iptables") is None:
+        if allowed == self._forwarding:
             return
-        host, uplink = self._host.namespace, self._layout.uplink
-        rules = [f"FORWARD -i {uplink} -j ACCEPT", f"FORWARD -o {uplink} -j ACCEPT"]
-        try:
-            present = (await host.run("iptables", "-w", "5", "-S", "FORWARD")).splitlines()
-            for rule in rules:
-                if (f"-A {rule}" in present) != allowed:
-                    await host.run("iptables", "-w", "5", "-A" if allowed else "-D", *rule.split())
-                    _APPLIED.labels("iptables").inc()
-                    await self._host.notice_other_rules()
-            self.firewall_warning = ""
-        except KernelError as error:
-            commands = " and ".join(f"`iptables -A {rule}`" for rule in rules)
-            self.firewall_warning = (
-                f"cannot check the host's FORWARD chain ({error}); if its policy is DROP, "
-                f"published ports and egress need {commands}"
-            )
+        changes = await self.firewall.allow_forwarding(allowed)
+        self._forwarding = None if changes or self.firewall.problems else allowed
+        if changes:
+            _APPLIED.labels("iptables").inc(changes)
+            await self._host.notice_other_rules()

@@ -1,4 +1,4 @@
-"""Parse what `ip`, `bridge` and `conntrack` list into the values that the plan uses. No I/O."""
+"""Parse what `ip`, `bridge`, `tc` and `conntrack` list into the values of the plan. No I/O."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from swarmd.worker.network.objects import (
     Device,
     DeviceAddress,
     ForwardingEntry,
+    Hairpin,
     KernelEntry,
     NamespaceState,
     Neighbour,
@@ -36,6 +37,9 @@ _POLICY = re.compile(
     r"src \S+ dst (\S+) proto (?:udp|17) sport (\d+) dport (\d+)\s+dir out.*? priority (\d+).*"
     rf"(?:\s+tmpl {_ESP})?"
 )
+_HAIRPIN = re.compile(
+    r"pref (\d+) bpf .*handle 0x(\w+) .*bytecode '(.*)'\s+action .*Ingress (Redirect|Mirror)"
+)
 _FLOW = re.compile(r"src=\S+ dst=(\S+) sport=\d+ dport=(\d+) .*?src=(\S+)")
 _CONNECTION = re.compile(r" (\w+) src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+) .*?src=(\S+)")
 
@@ -45,6 +49,7 @@ class HostNetworking(Struct, frozen=True):
 
     addresses: tuple[tuple[str, IPv4Interface], ...] = ()  # each with its device's name
     engine_bridges: tuple[str, ...] = ()
+    conntrack_max: int = 262_144  # entries in the table of each namespace
 
 
 def parse_namespace(ip_output: str, bridge_output: str, prefix: str) -> NamespaceState:
@@ -105,6 +110,14 @@ def parse_ipsec(output: str, owner: int) -> set[KernelEntry]:
             )
             found.add(SecurityPolicy(cidr, int(sport), int(dport), int(priority), state))
     return found
+
+
+def parse_hairpins(output: str, prefix: str) -> set[KernelEntry]:
+    """Return the filters from `tc filter show` of the devices whose names are `prefix` + VNI."""
+    return {
+        Hairpin(f"{prefix}{int(vni, 16)}", int(vni, 16), int(priority), bytecode, action.lower())
+        for priority, vni, bytecode, action in _HAIRPIN.findall(output)
+    }
 
 
 def parse_flows(output: str) -> set[Translation]:

@@ -19,6 +19,7 @@ from swarmd.gossip.cluster import SavedCluster, new_name
 from swarmd.gossip.keys import SUBSYSTEM
 from swarmd.gossip.memberlist import ClusterMember
 from swarmd.gossip.tables import EntryKey, EntryValue
+from swarmd.worker.network import trust
 from swarmd.worker.network.protocol import MemberStatus, Network, NodeConfig, TaskConfig
 from swarmd.worker.network.records import (
     ENDPOINT_TABLE,
@@ -63,9 +64,11 @@ class GossipMember:
         self._unsaved = asyncio.Event()
         self._own: dict[str, tuple[TaskConfig, _Entries]] = {}  # by task id
         self._own_for: tuple[object, ...] = ()  # what else those entries depend on
-        self._stale: set[str] = set()  # networks whose `_records` are out of date
+        self._stale: set[str] = set()  # networks whose `_verdicts` are out of date
         self._parsed: dict[str, _Parsed] = {}
-        self._records: dict[str, NetworkRecords] = {}
+        self._allocations: dict[str, trust.Allocation] = {}
+        self._allocated_for: tuple[object, ...] = ()
+        self._verdicts: dict[str, trust.Verdict] = {}
         self.keys = KeyRing(self._entropy)
         self.error = ""
         """Why the port is not open, and what to do; empty if it is."""
@@ -99,23 +102,31 @@ class GossipMember:
         cluster = server.cluster
         cluster.networkdb.publish(_now(), self._entries(node, tasks, cluster.members.own.name))
         self._collect_changes()
+        self._follow_allocations(node)
         contacts = (*node.managers, *node.peers)
         server.expect_managers(Address(str(ip), node.gossip_port) for ip in contacts)
 
     def records(self) -> Mapping[str, NetworkRecords]:
-        """Return the records by network id. An unchanged network keeps its object."""
+        """Return the records that fit the managers' allocations, by network id.
+
+        An unchanged network keeps its object.
+        """
         cluster = self.cluster
         if cluster is not None and self._stale:
             joined = cluster.networkdb.networks
             self._parsed = {id: self._parsed.get(id, {}) for id in joined}
-            self._records = {
-                id: self._read(cluster, id)
-                if id in self._stale or id not in self._records
-                else self._records[id]
+            self._verdicts = {
+                id: self._verify(cluster, id)
+                if id in self._stale or id not in self._verdicts
+                else self._verdicts[id]
                 for id in joined
             }
             self._stale.clear()
-        return self._records
+        return {id: verdict.records for id, verdict in self._verdicts.items()}
+
+    def ignored_names(self) -> list[str]:
+        """Return the names of other nodes' plain containers that `records` has left out."""
+        return sorted({name for found in self._verdicts.values() for name in found.ignored_names})
 
     async def wait_synced(self, network_ids: Iterable[str]) -> None:
         """Wait until the other nodes' records have arrived: at most 2 s from joining a network."""
@@ -139,7 +150,7 @@ class GossipMember:
         server, self._server, self._has_left = self._server, None, True
         if server is not None:
             server.leave()
-        self._records = {}
+        self._verdicts = {}
         self._state_file.unlink(missing_ok=True)
         self._reconfigured.set()
 
@@ -204,6 +215,20 @@ class GossipMember:
                 entries.setdefault(network, {}).update(values)
         return entries
 
+    def _follow_allocations(self, node: NodeConfig) -> None:
+        told = node.attachments, node.networks, node.services, node.former_services
+        if told != self._allocated_for:
+            old, new = self._allocations, trust.allocations(node)
+            self._stale |= {id for id in old.keys() | new.keys() if old.get(id) != new.get(id)}
+            self._allocations, self._allocated_for = new, told
+
+    def _verify(self, cluster: GossipCluster, network: str) -> trust.Verdict:
+        records = self._read(cluster, network)
+        if network not in self._allocations:
+            return trust.Verdict(records)
+        members = {member.name: member.address.ip for member in cluster.members}
+        return trust.verify(records, self._allocations[network], cluster.members.own.name, members)
+
     def _read(self, cluster: GossipCluster, network: str) -> NetworkRecords:
         known, parsed = self._parsed[network], _Parsed()
         for key, entry in cluster.networkdb.entries(network):
@@ -236,7 +261,7 @@ class GossipMember:
         cluster = self._restore(address) or GossipCluster(
             new_name(self._entropy), address, self._entropy, _now()
         )
-        self._parsed, self._records = {}, {}
+        self._parsed, self._verdicts = {}, {}
         return GossipServer(cluster, self.keys, self._on_activity)
 
     def _restore(self, address: Address) -> GossipCluster | None:

@@ -135,6 +135,8 @@ def _upstreams(task: TaskConfig, subnets: Sequence[IPv4Network]) -> tuple[Upstre
     has_egress = task.other_egress or task.has_egress
     upstreams = []
     for text in task.dns_servers or task.engine_dns_servers:
+        if port := task.own_dns_servers.get(text):
+            upstreams.append(Upstream(str(task.connected[0].address), True, port))
         with suppress(ValueError):
             address = ip_address(text)
             address = getattr(address, "ipv4_mapped", None) or address
@@ -156,11 +158,10 @@ def _find(
     name: str, scope: NameScope, zones: Mapping[str, Zone]
 ) -> tuple[str, set[IPv4Address]] | None:
     """Return a name without its network's, and its addresses in the first network that has it."""
-    candidates = [(id, name) for id, _ in scope.networks]
-    candidates += [(id, name.removesuffix(f".{one.lower()}")) for id, one in scope.networks]
-    for id, candidate in candidates:
-        if candidate in zones[id].addresses:
-            return candidate, zones[id].addresses[candidate]
+    for id, network in scope.networks:
+        for candidate in (name, name.removesuffix(f".{network.lower()}")):
+            if candidate in zones[id].addresses:
+                return candidate, zones[id].addresses[candidate]
     return None
 
 

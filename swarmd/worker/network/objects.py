@@ -1,7 +1,7 @@
 """What the kernel holds or should hold, as values that can be compared. No I/O.
 
 The strings in them are formatted from parsed addresses and numbers, never from a user's or a peer's
-text. `add` and `delete` return lines for `ip -batch`, or for `bridge -batch` in `ForwardingEntry`.
+text. `add` and `delete` return lines for `ip -batch`, or for the program that a class names.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Neighbour(Struct, frozen=True):
 
 
 class ForwardingEntry(Struct, frozen=True):
-    """Tells a VXLAN device to which host it sends the frames for a MAC."""
+    """Tells a VXLAN device to which host it sends the frames for a MAC. For `bridge`."""
 
     device: str
     mac: str
@@ -66,6 +66,29 @@ class ForwardingEntry(Struct, frozen=True):
 
     def delete(self) -> str:
         return f"fdb delete {self.mac} dev {self.device} self"
+
+
+class Hairpin(Struct, frozen=True):
+    """A filter for `tc`: the device receives the outgoing frames that match a BPF program."""
+
+    device: str
+    vni: int  # the filter's handle, because a listing does not name the device
+    priority: int
+    bytecode: str
+    action: str  # "redirect", or "mirror" to send the frames as well
+
+    def add(self) -> str:
+        return (
+            f"qdisc replace dev {self.device} clsact\nfilter replace {self._selector()} "
+            f'protocol all handle {self.vni} bpf bytecode "{self.bytecode}" '
+            f"action mirred ingress {self.action} dev {self.device}"
+        )
+
+    def delete(self) -> str:
+        return f"filter delete {self._selector()}"
+
+    def _selector(self) -> str:
+        return f"dev {self.device} egress pref {self.priority}"
 
 
 class StaticRoute(Struct, frozen=True):
@@ -153,6 +176,7 @@ KernelEntry = (
     DeviceAddress
     | Neighbour
     | ForwardingEntry
+    | Hairpin
     | StaticRoute
     | RoutingRule
     | SecurityAssociation
@@ -165,6 +189,7 @@ class NftSet(Struct, frozen=True):
 
     type: str  # "KEY" for a set, "KEY : VALUE" for a map
     elements: dict[str, str]  # in a set the values are empty
+    options: str = ""  # such as "flags dynamic;" for a set that rules fill
 
 
 class NftChain(Struct, frozen=True):

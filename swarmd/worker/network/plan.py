@@ -15,6 +15,7 @@ from swarmd.worker.network.balancing import (
     router_ports,
     virtual_services,
 )
+from swarmd.worker.network.frames import FrameRules, SenderKey, ingress_tables
 from swarmd.worker.network.ipsec import ENCRYPTED_SOURCE_PORT, add_encryption
 from swarmd.worker.network.layout import ROUTER_UPLINK, Layout, gateway_device, mesh_device
 from swarmd.worker.network.listings import HostNetworking
@@ -40,6 +41,7 @@ from swarmd.worker.network.protocol import (
 from swarmd.worker.network.topology import Overlay, container_mtu
 
 _PLAIN_HOST = HostNetworking()
+_NO_KEY = SenderKey()
 _UPLINK_MTU = 1500
 _MARKED_PRIORITY = 100
 _LOCAL_PRIORITY = 200
@@ -60,7 +62,7 @@ _ROUTER_DEVICE_SYSCTLS = {
 }
 
 
-def plan(
+def plan(  # noqa: PLR0913
     layout: Layout,
     node: NodeConfig,
     tasks: Collection[TaskConfig],
@@ -69,6 +71,7 @@ def plan(
     host: HostNetworking = _PLAIN_HOST,
     former_virtual_ips: Collection[IPv4Address] = (),
     numbers: Mapping[str, int] | None = None,
+    key: SenderKey = _NO_KEY,
 ) -> KernelState:
     """Return the wanted state of the host's namespace and of the router's.
 
@@ -80,7 +83,8 @@ def plan(
     state = KernelState()
     if not overlays:
         return state
-    router_rules = rules.RouterRules(layout)
+    router_rules = rules.RouterRules(layout, key.resolver_mark, host.conntrack_max)
+    frame_rules = FrameRules(layout, key, overlays)
     entries = [entry for overlay in overlays for entry in entry_nodes(overlay)]
     _add_uplink(state, layout)
     _add_reply_routes(state, entries)
@@ -90,6 +94,10 @@ def plan(
         _add_neighbours(state, layout, overlay)
         services = virtual_services(overlay, former_virtual_ips)
         router_rules.add_virtual_services(overlay, services)
+        if overlay.network.ingress:
+            state.router.tables |= {table.name: table for table in ingress_tables(key, overlay)}
+        else:
+            frame_rules.add_overlay(overlay, tasks, services)
         state.router.entries.update(
             DeviceAddress(gateway_device(service.subnet), f"{address!s}/32")
             for address, service in services.items()
@@ -102,12 +110,11 @@ def plan(
     _add_sysctls(state, layout)
 
     host_table = rules.host_table(layout, node, overlays, in_router, host)
-    state.host.tables[host_table.name] = host_table
+    host_tables = (host_table, frame_rules.table())
+    state.host.tables = {table.name: table for table in host_tables if table.chains}
+    state.host.entries |= frame_rules.hairpins
     router_table = router_rules.table(node, overlays, entries)
     state.router.tables[router_table.name] = router_table
-    if mesh := [mesh_device(s) for o in overlays if o.network.ingress for s in o.network.subnets]:
-        mesh_table = rules.mesh_table(mesh)
-        state.router.tables[mesh_table.name] = mesh_table
     state.translations = router_rules.translations
     state.udp_ports = {
         (str(part.address), port.number): target
@@ -124,7 +131,7 @@ def container_interfaces(layout: Layout, task: TaskConfig) -> tuple[ContainerInt
             network_id=attachment.network.id,
             parent=layout.parent(attachment.network, subnet),
             # The tasks of the ingress network have nothing to do with each other.
-            macvlan_mode="private" if attachment.network.ingress else "bridge",
+            macvlan_mode="private" if attachment.network.ingress else "vepa",
             subnet=subnet.cidr,
             gateway=subnet.gateway,
             mtu=container_mtu(attachment.network),
@@ -191,10 +198,11 @@ def _add_subnet(
         _add_veth(state, lower, gateway, mtu, mac_of(subnet.gateway))
     else:
         outward, parent = gateway, layout.parent(network, subnet)
-        macvlan = f"link {lower} type macvlan mode bridge"
+        macvlan = f"link {lower} type macvlan mode"
         state.host.devices[lower] = Device(lower, f"{vxlan} proxy", mtu)
-        state.host.devices[parent] = Device(parent, macvlan, mtu, up=False)
-        state.router.devices[gateway] = Device(gateway, f"{in_router} {macvlan}", mtu)
+        state.host.devices[parent] = Device(parent, f"{macvlan} bridge", mtu, up=False)
+        # It gets no broadcasts. So while the host's rules are missing, it tells nobody its MAC.
+        state.router.devices[gateway] = Device(gateway, f"{in_router} {macvlan} private", mtu)
     state.router.entries.add(DeviceAddress(gateway, f"{subnet.gateway}/32"))
     state.router.entries.add(StaticRoute(outward, str(subnet.cidr)))
     if overlay.balancer in subnet.cidr:
@@ -239,3 +247,5 @@ def _add_sysctls(state: KernelState, layout: Layout) -> None:
         if device != layout.uplink:
             # Not the flag `arp off`, which would silence the VXLAN device's ARP proxy too.
             state.host.sysctls[f"ipv4/conf/{device}/arp_ignore"] = "8"
+            # The device has no address, so the host takes nothing from it, even without rules.
+            state.host.sysctls[f"ipv4/conf/{device}/rp_filter"] = "1"

@@ -17,6 +17,7 @@ Decoding validates every value, so nothing that reaches a command is free text.
 from __future__ import annotations
 
 import enum
+import re
 from ipaddress import IPv4Address, IPv4Network, ip_address
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
@@ -38,11 +39,13 @@ DEFAULT_MANAGER_PORT = 2377
 RETURN_PORTS = (15353, 15354, 15355)
 # Within `service_directory`. The service cannot unmount it: whoever started the service does.
 ROUTER_MOUNT = Path("state/router.ns")
+_LOOPBACK = re.compile(r"127(\.(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])){3}")
 
 Id = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9][A-Za-z0-9_.-]{0,127}\Z")]
 Mac = Annotated[str, Meta(pattern=r"\A[0-9a-f]{2}(:[0-9a-f]{2}){5}\Z")]
 PortNumber = Annotated[int, Meta(ge=1, le=65535)]
 Transport = Literal["tcp", "udp", "sctp"]
+TRANSPORTS: tuple[Transport, ...] = ("tcp", "udp", "sctp")  # by their numbers in messages
 
 
 def service_directory(run_dir: Path) -> Path:
@@ -113,12 +116,39 @@ class NetworkKey(Struct, frozen=True):
         return f"NetworkKey(lamport_time={self.lamport_time})"
 
 
+class IngressPort(Struct, frozen=True, order=True, array_like=True):
+    """A port of the routing mesh."""
+
+    protocol: Transport
+    target: int
+    published: int
+    host_address: str = ""  # the one address on which nodes open it; "" for all
+
+
 class NamedService(Struct, frozen=True):
     """A service in one network as the managers know it, whether or not it has tasks."""
 
     network_id: str
     names: tuple[str, ...]  # its name and its aliases
     virtual_ip: IPv4Address | None = None  # None for dnsrr
+    service_id: str = ""
+    hostname: str = ""  # of its containers; may be a template
+    ports: tuple[IngressPort, ...] = ()
+
+
+class AttachedNode(Struct, frozen=True):
+    """A node in one network as the managers know it."""
+
+    address: IPv4Address  # its own in the network
+    host: IPv4Address | None = None  # from which its session comes
+
+
+class AllocatedNetwork(Struct, frozen=True):
+    """Who may be in a network, according to the managers."""
+
+    id: str
+    attachable: bool = False
+    nodes: tuple[AttachedNode, ...] = ()  # empty if they are too many to list
 
 
 class NodeConfig(Struct, frozen=True):
@@ -140,6 +170,11 @@ class NodeConfig(Struct, frozen=True):
     attachments: tuple[NodeAttachment, ...] = ()
     # In the networks of `attachments`. Empty while the node's manager is a Docker Engine.
     services: tuple[NamedService, ...] = ()
+    # As they were before an update or their removal, while tasks of that time may run.
+    former_services: tuple[NamedService, ...] = ()
+    # The gossip of a network that is not listed is believed unchecked. With None, the managers have
+    # not responded yet, and the service keeps what it has in this field and the two before it.
+    networks: tuple[AllocatedNetwork, ...] | None = ()
 
 
 class Attachment(Struct, frozen=True):
@@ -208,6 +243,16 @@ class TaskConfig(Struct, frozen=True):
     # Whether the task sees the client's address through the mesh. Must be False for a container
     # whose default route may lead elsewhere than to us, such as one that also has a bridge network.
     client_address: bool = True
+    # Whether such a container sees the address of TCP clients nevertheless. A rule in its namespace
+    # then routes by the source address of a reply, which a UDP server usually leaves to the route.
+    routes_replies: bool = False
+
+    @property
+    def own_dns_servers(self) -> dict[str, int]:
+        """Return the `dns_servers` that run in the container itself, each with its return port."""
+        servers = zip(self.dns_servers, RETURN_PORTS, strict=False)
+        # 127.0.0.11 is the engine's resolver, which would ask ours again.
+        return {ip: port for ip, port in servers if _LOOPBACK.fullmatch(ip) and ip != "127.0.0.11"}
 
     @property
     def connected(self) -> tuple[Attachment, ...]:
@@ -229,7 +274,7 @@ class ContainerInterface(Struct, frozen=True):
 
     network_id: str
     parent: str  # the macvlan network's parent device; one per subnet, the same after a reboot
-    macvlan_mode: Literal["bridge", "private"]
+    macvlan_mode: Literal["vepa", "private", "bridge"]  # "bridge" from earlier versions
     subnet: IPv4Network
     gateway: IPv4Address  # also the container's resolver
     mtu: int  # inherited from the parent
@@ -290,6 +335,7 @@ class DataplaneStatus(Struct, frozen=True):
     members: tuple[MemberStatus, ...] = ()
     networks: dict[str, NetworkStatus] = {}  # by id
     broken_tasks: dict[str, str] = {}  # by id: why the task's container has lost a network for good
+    warnings: tuple[str, ...] = ()  # sentences for the user about what is ignored on purpose
 
 
 class ExpectedService(Struct, frozen=True):
@@ -308,6 +354,9 @@ class CheckRequest(Struct, frozen=True):
     hostnames: dict[str, str] = {}  # of the nodes that are ready, by address
     expected_members: tuple[str, ...] = ()  # the addresses of those that should gossip
     services: tuple[ExpectedService, ...] = ()
+    # The address of a node. If set, only the ports are tested, as after a join: gossip with that
+    # node, and the tunnel of the ingress network.
+    peer: str = ""
 
 
 class Finding(Struct, frozen=True):

@@ -35,8 +35,9 @@ FLOW_IDLE_SECONDS = 90.0  # as in docker-proxy
 # Of the connections, and of the flows, one port may have a half and one client (a /64) an eighth.
 PORT_DIVISOR, CLIENT_DIVISOR = 2, 8
 HALF_CLOSED_IDLE_SECONDS = 120.0  # as in the kernel's connection tracking
-# For what a socket has received, and for what it has not sent yet. The kernel would let either grow
-# to megabytes for a peer that does not read.
+# For what a socket has not sent yet, and for what it has received from a task. The kernel would let
+# either grow to megabytes for a client that does not read. A client's receive buffer is left to the
+# kernel, because a fixed size would limit uploads over long distances.
 BUFFER_BYTES = 192 << 10
 PROBLEM_SECONDS = 180.0  # the status reports a refused connection for at least this long
 _DATAGRAM_MAX_BYTES = 65535
@@ -112,6 +113,7 @@ class _Connections:
         self._by_port = Quota(limit // PORT_DIVISOR, limit, _REFUSED.inc)
         self._by_network = Quota(limit // CLIENT_DIVISOR, limit, _REFUSED.inc)
         self._clients: dict[_Client, tuple[str, str]] = {}  # the keys of both quotas
+        self._ports: dict[str, dict[str, dict[_Client, None]]] = {}  # by port and network
         self.tasks = Tasks()
         self.problem = ""  # about the last refusal; the main thread reads it
         self._refused_at = 0.0
@@ -119,22 +121,38 @@ class _Connections:
     def enter(self, client: _Client, port: str, address: str) -> bool:
         """Count a connection from `address`. Returns False if it must be refused."""
         network = network_of(address)
-        if not self._by_port.acquire(port):
-            reason = "too many are open: look for a flood, or spread the clients over more nodes"
-        elif not self._by_network.acquire(network):
-            self._by_port.release(port)
+        if not self._by_network.acquire(network):
             reason = "one client (a /64) has too many open: block it, or let it use IPv4"
+        elif not (self._by_port.acquire(port) or self._displace(port, network)):
+            self._by_network.release(network)
+            reason = "too many are open: look for a flood, or spread the clients over more nodes"
         else:
             self._clients[client] = port, network
+            self._ports.setdefault(port, {}).setdefault(network, {})[client] = None
             return True
         self.problem = f"IPv6 connections to port {port} were refused, because {reason}"
         self._refused_at = asyncio.get_running_loop().time()
         return False
 
+    def _displace(self, port: str, network: str) -> bool:
+        """Take the place of the newest connection of a network that has more of this full port."""
+        networks = self._ports.get(port, {})
+        largest = max(networks.values(), key=len, default={})
+        if len(largest) <= len(networks.get(network, ())) + 1:
+            return False
+        newest = next(reversed(largest))
+        self.leave(newest)
+        newest.reset()
+        return self._by_port.acquire(port)
+
     def leave(self, client: _Client) -> None:
         if keys := self._clients.pop(client, None):
-            self._by_port.release(keys[0])
-            self._by_network.release(keys[1])
+            port, network = keys
+            self._by_port.release(port)
+            self._by_network.release(network)
+            del self._ports[port][network][client]
+            if not self._ports[port][network]:
+                del self._ports[port][network]
 
     async def run(self) -> None:
         """Be the parent of the tasks that connect to the router, and end idle half-closed pairs."""
@@ -187,7 +205,6 @@ class _Side(asyncio.Protocol):
         self.transport = cast(asyncio.Transport, transport)
         # The proxy would otherwise keep the connection of a peer that has vanished for ever.
         self.set_option(socket.SOL_SOCKET, socket.SO_KEEPALIVE, True)
-        self.set_option(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
         self.set_option(socket.SOL_TCP, socket.TCP_NOTSENT_LOWAT, BUFFER_BYTES)
 
     def set_option(self, level: int, option: int, value: int | bytes) -> None:
@@ -297,6 +314,7 @@ class _Server(_Side):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
+        self.set_option(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
         self._client.pair(self)
 
 

@@ -11,25 +11,28 @@ import hashlib
 import re
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv6Address, ip_address
+from itertools import accumulate
 
 from google.protobuf.message import DecodeError
 from msgspec import Struct
 
 from swarmd.api import networkdb
 from swarmd.worker.network.protocol import (
+    TRANSPORTS,
     Attachment,
+    IngressPort,
     Network,
     NodeConfig,
     TaskConfig,
     TaskState,
-    Transport,
     mac_of,
 )
 
 PEER_TABLE = "overlay_peer_table"
 ENDPOINT_TABLE = "endpoint_table"
+# For each of a record's two lists of aliases. Nodes drop a record of 60 KiB, with all its names.
+ALIASES_MAX_BYTES = 16 << 10
 
-_PROTOCOLS: tuple[Transport, ...] = ("tcp", "udp", "sctp")
 _NO_ADDRESS = "<nil>"
 _MAC = re.compile(r"[0-9a-f][02468ace](:[0-9a-f]{2}){5}")  # unicast
 _NAME = re.compile(r"[!-~]{1,253}")
@@ -51,15 +54,6 @@ class PeerRecord(Struct, frozen=True):
     """The routing mesh may send to this address without hiding the client's."""
     owner: str = ""
     key: str = ""
-
-
-class IngressPort(Struct, frozen=True, order=True):
-    """A port of the routing mesh."""
-
-    protocol: Transport
-    target: int
-    published: int
-    host_address: str = ""  # the one address on which nodes open it; "" for all
 
 
 class EndpointRecord(Struct, frozen=True):
@@ -183,7 +177,7 @@ def encode_endpoint(record: EndpointRecord) -> bytes:
 
 def _encode_port(port: IngressPort) -> networkdb.EndpointRecord.Port:
     return networkdb.EndpointRecord.Port(
-        protocol=_PROTOCOLS.index(port.protocol),
+        protocol=TRANSPORTS.index(port.protocol),
         target_port=port.target,
         published_port=port.published,
         host_address=port.host_address,
@@ -229,13 +223,13 @@ def _endpoint(raw: networkdb.EndpointRecord, key: str, owner: str) -> EndpointRe
         virtual_ip=None if raw.virtual_ip in ("", _NO_ADDRESS) else _unicast(raw.virtual_ip),
         ports=tuple(
             IngressPort(
-                _PROTOCOLS[port.protocol],
+                TRANSPORTS[port.protocol],
                 port.target_port,
                 port.published_port,
                 port.host_address and _host_address(port.host_address),
             )
             for port in (*raw.ingress_ports, *raw.bound_ports)
-            if 0 <= port.protocol < len(_PROTOCOLS)
+            if 0 <= port.protocol < len(TRANSPORTS)
             and 0 < port.target_port < 65536
             and 0 < port.published_port < 65536
         ),
@@ -248,8 +242,10 @@ def _endpoint(raw: networkdb.EndpointRecord, key: str, owner: str) -> EndpointRe
 
 
 def _names(names: Iterable[str]) -> tuple[str, ...]:
-    """Managers do not check aliases, and one that is no name must not cost a task its record."""
-    return tuple(name for name in names if _NAME.fullmatch(name))
+    """Managers do not check aliases. Invalid or too many ones must not cost a task its record."""
+    valid = [name for name in names if _NAME.fullmatch(name)]
+    sizes = accumulate(len(name) + 3 for name in valid)  # with the field's tag and length
+    return tuple(name for name, size in zip(valid, sizes, strict=True) if size <= ALIASES_MAX_BYTES)
 
 
 def _host_address(text: str) -> str:

@@ -7,11 +7,13 @@ and either responds with a reset.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import socket
 from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import IPv4Address
+from itertools import compress
 
 from swarmd.worker.network import listings
 from swarmd.worker.network.namespaces import KernelError, NetworkNamespace
@@ -24,6 +26,10 @@ log = logging.getLogger(__name__)
 # How long the router keeps the virtual IP of a connection that it has reset. The address may have
 # gone with the service's last record, and a client whose ARP requests fail sends no packet.
 LINGER_SECONDS = 60.0
+# The gossip drops all records of a node whose network service is away for a few seconds, as during
+# an upgrade. Its containers still run, so their connections are kept while its host responds.
+RESTART_SECONDS = 30.0
+RESPONSE_TIMEOUT_SECONDS = 0.5
 
 
 class ConnectionResets:
@@ -31,19 +37,29 @@ class ConnectionResets:
 
     def __init__(self, router: NetworkNamespace) -> None:
         self._router = router
-        self._addresses: set[IPv4Address] = set()  # of all containers, as of the last `find`
+        # For each container's address: its host ("" for this one), and when it last had a record.
+        self._containers: dict[IPv4Address, tuple[str, float]] = {}
         self._due: list[Connection] = []
         self.destinations: dict[IPv4Address, float] = {}
         """The addresses that clients of reset connections may still send to, and until when."""
 
-    async def find(self, overlays: Iterable[Overlay], now: float) -> None:
+    async def find(self, overlays: Iterable[Overlay], gossip_port: int, now: float) -> None:
         """Note the connections to containers that have lost their record since the last call.
 
         A draining task keeps its record. Only a loss counts, never an absence: a process that has
         just started may not know all records yet.
         """
-        addresses = {ip for overlay in overlays for ip in (*overlay.local, *overlay.remote)}
-        gone, self._addresses = self._addresses - addresses, addresses
+        present: dict[IPv4Address, tuple[str, float]] = {}
+        for overlay in overlays:
+            present |= dict.fromkeys(overlay.local, ("", now))
+            present |= {ip: (str(peer.record.host), now) for ip, peer in overlay.remote.items()}
+        lost = {ip: entry for ip, entry in self._containers.items() if ip not in present}
+        silent = {host for host, seen_at in lost.values() if now < seen_at + RESTART_SECONDS}
+        silent -= {"", *(host for host, _ in present.values())}
+        responses = await asyncio.gather(*(_responds(host, gossip_port) for host in silent))
+        restarting = set(compress(silent, responses))
+        gone = {ip for ip, (host, _) in lost.items() if host not in restarting}
+        self._containers = present | {ip: lost[ip] for ip in lost.keys() - gone}
         self.destinations = {ip: end for ip, end in self.destinations.items() if end > now}
         if not gone:
             return
@@ -66,6 +82,18 @@ class ConnectionResets:
                 await self._router.run("conntrack", "-D", *selector)
         if established := [connection for connection in due if connection.established]:
             await self._router.call(lambda: _prompt_clients(established))
+
+
+async def _responds(host: str, port: int) -> bool:
+    """Return whether the kernel of `host` accepts or refuses a TCP connection."""
+    try:
+        with socket.socket() as sock, suppress(ConnectionRefusedError):
+            sock.setblocking(False)
+            async with asyncio.timeout(RESPONSE_TIMEOUT_SECONDS):
+                await asyncio.get_running_loop().sock_connect(sock, (host, port))
+    except OSError:
+        return False
+    return True
 
 
 def _prompt_clients(connections: Iterable[Connection]) -> None:

@@ -37,12 +37,19 @@ _PROTOCOL_NUMBERS = {"tcp": 6, "udp": 17, "sctp": 132}
 _TRANSPORTS = "meta l4proto { 6, 17, 132 }"
 _CLAMP_MSS = "tcp flags syn / syn,rst tcp option maxseg size set rt mtu"
 _PORT = "inet_proto . inet_service"
+# A container may have this share of the router's conntrack table. The kernel walks a list to count,
+# so a container's flows are spread over many lists. Shorter ones would fill up too unevenly.
+_FLOWS_SHARE, _FLOWS_PER_LIST = 1 / 4, 128
+# Managers allocate VXLAN ids from here on. Lower ones usually belong to the host's own tunnels.
+_FIRST_ALLOCATED_VNI = 4096
+_LIMIT_FLOWS = "ct state new ip saddr @local_addresses jump limit-flows"
 _UPLINK = f'"{ROUTER_UPLINK}"'
 _ROUTER_SETS = {
     "containers": "ifname . ether_addr . ipv4_addr",  # what a local container may send as
     "local_addresses": "ipv4_addr",
     "egress": "ipv4_addr",  # local containers that may reach the outside
     "hidden_clients": "ipv4_addr",  # local containers that are not to see the client's address
+    "routed_replies": "ipv4_addr",  # those of them that see it nevertheless, with TCP
     "direct_peers": "ipv4_addr",  # remote tasks to which the mesh keeps the client's address
     "virtual_ips": "ifname . ipv4_addr : verdict",
     "published_ports": f"ipv4_addr . {_PORT} : verdict",
@@ -53,7 +60,8 @@ _ROUTER_SETS = {
 class RouterRules:
     """Collects the router's table, and the translations of UDP flows that it allows."""
 
-    def __init__(self, layout: Layout) -> None:
+    def __init__(self, layout: Layout, resolver_mark: int, conntrack_max: int) -> None:
+        self._resolver_mark, self._conntrack_max = resolver_mark, conntrack_max
         self.translations: set[Translation] = set()
         self._layout = layout
         self._chains: dict[str, NftChain] = {}
@@ -68,6 +76,8 @@ class RouterRules:
             self._elements["egress"] |= addresses
         if not task.client_address:
             self._elements["hidden_clients"] |= addresses
+        if task.routes_replies:
+            self._elements["routed_replies"] |= addresses
         for attachment in connected:
             subnet = attachment.network.subnet_of(attachment.address)
             assert subnet is not None
@@ -140,8 +150,14 @@ class RouterRules:
             **_reply_routing(overlays, entries),
             **_translation(self._layout, overlays),
             **_filters(self._layout, node, overlays),
+            **_flow_limit(self._conntrack_max),
+            **_resolver_marking(overlays, self._resolver_mark),
         }
         sets = {name: NftSet(kind, self._elements[name]) for name, kind in _ROUTER_SETS.items()}
+        sets["flows"] = NftSet("ipv4_addr . mark", {}, "flags dynamic; size 1048576;")
+        sets["throttled"] = NftSet(
+            "ipv4_addr", {}, "flags dynamic,timeout; timeout 1s; size 65535;"
+        )
         return NftTable("ip swarmd", chains, sets)
 
 
@@ -156,6 +172,30 @@ def _round_robin(actions: Sequence[str]) -> NftChain:
             for left, action in zip(range(len(actions), 0, -1), sorted(actions), strict=True)
         )
     )
+
+
+def _flow_limit(conntrack_max: int) -> dict[str, NftChain]:
+    """Return the chain `limit-flows`, which drops a new flow of a container that has its share."""
+    lists = max(1, int(conntrack_max * _FLOWS_SHARE / _FLOWS_PER_LIST))
+    return {
+        "limit-flows": _chain(
+            "ip saddr @throttled counter drop",  # counting again for each packet of a flood is slow
+            f"meta mark set numgen inc mod {lists}",
+            f"add @flows {{ ip saddr . meta mark ct count over {_FLOWS_PER_LIST} }} "
+            "add @throttled { ip saddr } drop",
+            "meta mark set 0",
+        )
+    }
+
+
+def _resolver_marking(overlays: Sequence[Overlay], mark: int) -> dict[str, NftChain]:
+    """Mark DNS responses from a gateway's address. The host drops those that lack the mark."""
+    rule = _with(
+        f"th sport 53 ip saddr {{}} oifname {{}} meta mark set {mark}",
+        list(_gateways(overlays)),
+        _gateway_devices(overlays),
+    )
+    return {"mark-resolver": _chain(rule, hook=_hook("filter", "postrouting", 101))}
 
 
 def _hop_compensation() -> dict[str, NftChain]:
@@ -190,11 +230,14 @@ def _source_checks(
         name = f"from-{overlay.network.subnets[0].vni}"
         rules = [
             f"ip daddr != {subnets} meta mark set {EGRESS_MARK} jump raise-ttl",
+            # Each look-up would count among the container's flows for half a minute.
+            f"ip daddr {_literal(list(_gateways([overlay])))} udp dport 53 notrack",
             "iifname . ether saddr . ip saddr @containers accept",
         ]
         if not overlay.network.ingress:
             # Containers of other hosts reply to the balancer address.
-            rules.append(f"ip saddr != @local_addresses ip saddr {subnets} meta mark 0 accept")
+            remote = f"ip saddr != @local_addresses ip saddr {subnets}"
+            rules.append(f"ip daddr {overlay.balancer} {remote} accept")
         chains[name] = NftChain((*rules, "drop"))
         by_device |= dict.fromkeys(_gateway_devices([overlay]), f"goto {name}")
     by_device |= dict.fromkeys(_mesh_devices(overlays), "goto from-mesh")
@@ -229,7 +272,9 @@ def _reply_routing(
         ),
         "mark-own-replies": _chain(restore, hook=_hook("route", "output", -150)),
         "skip-conntrack": _chain(
-            f"meta mark {UNTRACKED_MARK} notrack", hook=_hook("filter", "output", -300)
+            f"meta mark {UNTRACKED_MARK} notrack",
+            _with("ip saddr {} udp sport 53 notrack", list(_gateways(overlays))),
+            hook=_hook("filter", "output", -300),
         ),
     }
 
@@ -271,6 +316,7 @@ def _translation(layout: Layout, overlays: Sequence[Overlay]) -> dict[str, NftCh
         ),
         _with("snat to oifname map {}", mesh_sources),
         _with("ip saddr {} snat to oifname map {}", unroutable, sources),
+        "meta l4proto 6 ip daddr @routed_replies accept",
         _with("ip daddr @hidden_clients snat to oifname map {}", sources),
         hook=_hook("nat", "postrouting", 100),
     )
@@ -304,6 +350,7 @@ def _filters(layout: Layout, node: NodeConfig, overlays: Sequence[Overlay]) -> d
             f"icmp type time-exceeded ip saddr {layout.host_address} ip saddr set oifname map {{}}",
             {device: gateway for gateway, device in gateways.items()},
         ),
+        _LIMIT_FLOWS,
         # Between subnets each direction passes another host's router, so conntrack sees only half.
         _with("iifname . oifname {} accept", within_network),
         "ct state established,related accept",
@@ -317,6 +364,9 @@ def _filters(layout: Layout, node: NodeConfig, overlays: Sequence[Overlay]) -> d
         "ct state established,related accept",
         "ct state invalid drop",
         'iifname "lo" accept',
+        _LIMIT_FLOWS,
+        "ip saddr != @local_addresses icmp type echo-request "
+        "limit rate over 500/second burst 1000 packets drop",
         _with(
             "iifname {} ip saddr @local_addresses ip daddr {} "
             "meta l4proto {{ 6, 17 }} th dport 53 accept",
@@ -337,17 +387,6 @@ def _filters(layout: Layout, node: NodeConfig, overlays: Sequence[Overlay]) -> d
     return {"filter-forward": forward, "filter-input": local}
 
 
-def mesh_table(devices: Iterable[str]) -> NftTable:
-    """Return the table that lets the router take frames sent to its tasks' ingress MACs."""
-    chains = {
-        device: _chain(
-            "meta pkttype set host", hook=f'type filter hook ingress device "{device}" priority 0'
-        )
-        for device in devices
-    }
-    return NftTable("netdev swarmd", chains)
-
-
 def host_table(
     layout: Layout,
     node: NodeConfig,
@@ -358,9 +397,9 @@ def host_table(
     """Return the host's table: published ports, egress, and the guards of encrypted networks."""
     uplink, router = f'"{layout.uplink}"', layout.router_address
     bridges = [f'"{name}"' for name in host.engine_bridges]
-    tunnel = f"udp dport {node.vxlan_port} jump peers-only"
-    hosts = {str(peer.record.host): "" for one in overlays for peer in one.remote.values()}
+    tunnel = f"udp dport {node.vxlan_port}"
     has_gwbridge_subnet = any(_GWBRIDGE in address.network for _, address in host.addresses)
+    from_containers = f"iifname {_literal([uplink, *bridges])}"
     to_ports = "dnat ip addr . port to meta l4proto . th dport map @ports"
     everywhere, bound = {}, {}
     for port, (address, number) in router_ports.items():
@@ -378,7 +417,7 @@ def host_table(
         ),
         "publish-to-others": _chain(
             "ip daddr != 127.0.0.0/8 jump publish",
-            "" if has_gwbridge_subnet else f"iifname {uplink} ip daddr {_GWBRIDGE} goto as-host",
+            "" if has_gwbridge_subnet else f"{from_containers} ip daddr {_GWBRIDGE} goto as-host",
             hook=_hook("nat", "prerouting", -101),
         ),
         "publish-to-host": _chain("jump publish", hook=_hook("nat", "output", -101)),
@@ -394,13 +433,9 @@ def host_table(
             f'iifname "{layout.prefix}i*" drop',
             hook=_hook("filter", "prerouting", -300),
         ),
-        # Containers in bridge networks must not send VXLAN either, unless they are nodes.
-        "peers-only": _chain("ip saddr @peer_hosts fib saddr . iif oif exists return", "drop"),
-        "filter-input": _chain(
-            _with(f"iifname {{}} {tunnel}", bridges), hook=_hook("filter", "input", -1)
-        ),
+        **_tunnel_guards(node, overlays, host),
         "filter-forward": _chain(
-            _with(f"iifname {{}} oifname != {{}} {tunnel}", bridges, bridges),
+            _with(f"iifname {{}} oifname != {{}} {tunnel} jump peers-only", bridges, bridges),
             # The host's own MTU may be smaller than a container's, and ICMP does not always arrive.
             f"iifname {uplink} {_CLAMP_MSS}",
             f"oifname {uplink} {_CLAMP_MSS}",
@@ -412,22 +447,69 @@ def host_table(
             hook=_hook("filter", "forward", -1),
         ),
     }
+    sets = {
+        "peer_hosts": NftSet("ipv4_addr", dict.fromkeys(_peer_hosts(node, overlays), "")),
+        "ports": NftSet(f"{_PORT} : ipv4_addr . inet_service", everywhere),
+        "bound_ports": NftSet(f"ipv4_addr . {_PORT} : ipv4_addr . inet_service", bound),
+    }
+    return NftTable(f"ip {layout.table}", chains, sets)
+
+
+def _peer_hosts(node: NodeConfig, overlays: Iterable[Overlay]) -> set[str]:
+    """Return the addresses from which other nodes send VXLAN.
+
+    A Docker Engine lets the route choose the source, which need not be its data path address.
+    The managers see that source, if the node's session takes the same route.
+    """
+    advertised = {peer.record.host for overlay in overlays for peer in overlay.remote.values()}
+    seen = {peer.host for network in node.networks or () for peer in network.nodes}
+    return {str(host) for host in advertised | seen if host and host != node.data_path_address}
+
+
+def _tunnel_guards(
+    node: NodeConfig, overlays: Sequence[Overlay], host: HostNetworking
+) -> dict[str, NftChain]:
+    """Let only nodes send VXLAN, and only with IPsec in encrypted networks."""
+    tunnel = f"udp dport {node.vxlan_port}"
+    vni = f"{tunnel} @th,96,24"  # the VXLAN id lies 96 bits into the UDP packet
+    plain = [str(s.vni) for o in overlays if not o.network.encrypted for s in o.network.subnets]
     encrypted = [str(s.vni) for o in overlays if o.network.encrypted for s in o.network.subnets]
+    bridges = [f'"{name}"' for name in host.engine_bridges]
+    own = node.data_path_address
+    devices = {device for device, address in host.addresses if address.ip == own}
+    siblings = {str(address.ip) for device, address in host.addresses if device in devices}
+    chains = {
+        # Containers in bridge networks must not send VXLAN either, unless they are nodes.
+        "peers-only": _chain("ip saddr @peer_hosts fib saddr . iif oif exists return", "drop"),
+        "filter-input": _chain(
+            _with(f"{tunnel} iifname {{}} jump peers-only", bridges),
+            _with(f"{vni} {{}} ip saddr != @peer_hosts counter drop", plain + encrypted),
+            hook=_hook("filter", "input", -1),
+        ),
+        # Peers trust this host's address. Only the kernel's tunnels may use it for that port: no
+        # process, such as the engine's port proxy, and no container that the host masquerades.
+        "tunnels-only": _chain(
+            "meta skuid >= 0 drop", 'meta iifkind "bridge" fib saddr type local drop'
+        ),
+        "filter-output": _chain(
+            f"{vni} >= {_FIRST_ALLOCATED_VNI} jump tunnels-only",
+            _with(
+                f"{vni} {{}} jump tunnels-only", [n for n in plain if int(n) < _FIRST_ALLOCATED_VNI]
+            ),
+            # The route chooses an interface's first address, but peers expect the advertised one.
+            _with(f"{vni} {{}} ip saddr {{}} ip saddr set {own}", plain, siblings - {str(own)}),
+            hook=_hook("filter", "postrouting", 200),
+        ),
+    }
     if encrypted:
-        # The VXLAN id lies 96 bits into the UDP packet.
-        match = f"udp dport {node.vxlan_port} @th,96,24 {_literal(encrypted)}"
+        match = f"{vni} {_literal(encrypted)}"
         chains["no-plain-text-in"] = _chain(
             f"{match} meta secpath missing drop", hook=_hook("filter", "input", -300)
         )
         chains["no-plain-text-out"] = _chain(
             f"{match} rt ipsec missing drop", hook=_hook("filter", "postrouting", 0)
         )
-    sets = {
-        "peer_hosts": NftSet("ipv4_addr", hosts),
-        "ports": NftSet(f"{_PORT} : ipv4_addr . inet_service", everywhere),
-        "bound_ports": NftSet(f"ipv4_addr . {_PORT} : ipv4_addr . inet_service", bound),
-    }
-    return NftTable(f"ip {layout.table}", chains, sets)
+    return chains
 
 
 def _hook(kind: str, hook: str, priority: int, policy: str = "accept") -> str:

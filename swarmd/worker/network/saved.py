@@ -10,9 +10,12 @@ import logging
 from pathlib import Path
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from swarmd.base.entropy import Entropy, new_id
 from swarmd.base.errors import InvalidArgument
 from swarmd.worker.network import protocol
+from swarmd.worker.network.frames import SenderKey
 from swarmd.worker.network.protocol import NodeConfig, TaskConfig
 
 log = logging.getLogger(__name__)
@@ -37,6 +40,7 @@ class SavedConfig:
         self.broken = self._read(directory / "broken.json", dict[str, str]) or {}
         # The `bound_numbers` that the kernel may hold.
         self.bound_numbers = self._read(directory / "ports.json", dict[str, int]) or {}
+        self.sender_key = self._read(directory / "key.json", SenderKey) or self._new_sender_key()
         instance = self._read(directory / "instance.json", str)
         self.is_new = not (instance and self.node and self._complete)  # swarmd must tell all again
         self.instance = self._new_instance() if self.is_new or not instance else instance
@@ -66,6 +70,9 @@ class SavedConfig:
     def delete_task(self, task_id: str) -> None:
         """Remove a task, if it is known."""
         self.set_broken(task_id, "")
+        if task_id in self.sender_key.exempt:
+            self.sender_key = replace(self.sender_key, exempt=self.sender_key.exempt - {task_id})
+            self._write("key.json", self.sender_key)
         if self.tasks.pop(task_id, None):
             (self._directory / f"task-{task_id}.json").unlink(missing_ok=True)
 
@@ -74,7 +81,12 @@ class SavedConfig:
         for path in self._directory.glob("*.json"):
             path.unlink()
         self.node, self.tasks, self.broken, self.bound_numbers = None, {}, {}, {}
-        self.instance = self._new_instance()
+        self.instance, self.sender_key = self._new_instance(), self._new_sender_key()
+
+    def _new_sender_key(self) -> SenderKey:
+        key = SenderKey(new_id(self._entropy).encode(), exempt=frozenset(self.tasks))
+        self._write("key.json", key)
+        return key
 
     def _new_instance(self) -> str:
         instance = new_id(self._entropy)

@@ -23,8 +23,9 @@ from swarmd.worker.network.balancing import (
     published_ports,
     router_ports,
 )
-from swarmd.worker.network.check import NetworkCheck
+from swarmd.worker.network.check import NetworkCheck, check_ports
 from swarmd.worker.network.egress import EgressCheck
+from swarmd.worker.network.firewall import HostFirewall
 from swarmd.worker.network.inspection import network_status
 from swarmd.worker.network.kernel import Kernel
 from swarmd.worker.network.layout import Layout
@@ -50,6 +51,7 @@ from swarmd.worker.network.requirements import missing_programs
 from swarmd.worker.network.resets import ConnectionResets
 from swarmd.worker.network.resolver import Resolver
 from swarmd.worker.network.saved import SavedConfig
+from swarmd.worker.network.sourceports import source_ports, within_budget
 
 log = logging.getLogger(__name__)
 
@@ -57,6 +59,11 @@ REPAIR_INTERVAL_SECONDS = 4.0
 # Deleting a device takes its containers' interfaces with it. So a service that finds devices but no
 # saved tasks leaves swarmd this long to name the tasks again.
 ADOPTION_SECONDS = 30.0
+
+_IGNORED_NAMES = (
+    "names of containers on other nodes do not resolve here, because they could hide a service or "
+    "an outside domain ({}): use names without dots that no service has, or a service's alias"
+)
 
 _PASS_SECONDS = metrics.histogram("network_apply_seconds", "Time to plan and apply a change")
 _FAILED_PASSES = metrics.counter("network_apply_failures_total", "Changes that were not applied")
@@ -69,11 +76,16 @@ class NetworkService:
     """
 
     def __init__(
-        self, layout: Layout, directory: Path, host: NetworkNamespace, router: NetworkNamespace
+        self,
+        layout: Layout,
+        directory: Path,
+        host: NetworkNamespace,
+        router: NetworkNamespace,
+        firewall: HostFirewall,
     ) -> None:
         self._layout = layout
         self._router = router
-        self._kernel = Kernel(layout, host, router)
+        self._kernel = Kernel(layout, host, router, firewall)
         self._ports = PortHolder()
         self._proxy = Ipv6Proxy()
         self._resets = ConnectionResets(router)
@@ -134,6 +146,13 @@ class NetworkService:
             used = {a.network.id for task in self.config.tasks.values() for a in task.attachments}
             kept = [own for own in old.attachments if own.network.id in used - named]
             node = replace(node, attachments=(*node.attachments, *kept))
+            if node.networks is None:
+                node = replace(
+                    node,
+                    services=old.services,
+                    former_services=old.former_services,
+                    networks=old.networks,
+                )
         if node != old:
             self.config.put_node(node)
             self._changed.set()
@@ -143,6 +162,7 @@ class NetworkService:
 
         Raises `InvalidArgument` if the task can never run here, `Unavailable` if it may later.
         """
+        admission.check_names(task)
         await self._require_encryption(task)
         self._require_member()
         old = self.config.tasks.get(task.id)
@@ -198,6 +218,7 @@ class NetworkService:
     def status(self) -> DataplaneStatus:
         """Return what `info` and `network inspect` show."""
         node, records = self.config.node, self.member.records()
+        ignored = self.member.ignored_names()
         return DataplaneStatus(
             version=SERVICE_VERSION,
             pid=os.getpid(),
@@ -210,20 +231,25 @@ class NetworkService:
                 for network_id, found in records.items()
             },
             broken_tasks=self.config.broken,
+            warnings=(_IGNORED_NAMES.format(", ".join(ignored[:5])),) if ignored else (),
         )
 
     async def check(self, request: CheckRequest) -> list[Finding]:
         """Test the networks from this node. Raises `InvalidArgument` for an unknown network."""
+        if request.peer:
+            return await check_ports(lambda: self._new_check(request))
         await self._settle(repair=True)
-        node = self.config.node
-        if node is None:
-            raise Unavailable("the network service does not know its node yet")
+        check = self._new_check(request)
         found = [Finding("fault", text) for text in self.status().problems]
-        tasks = list(self.config.tasks.values())
-        check = NetworkCheck(request, node, tasks, self.member, self.resolver, self._router)
         if self._kernel.uplink_address:
             found += await self._egress.run(self._layout, self._kernel.facts.addresses)
         return found + await check.run()
+
+    def _new_check(self, request: CheckRequest) -> NetworkCheck:
+        node, tasks = self.config.node, list(self.config.tasks.values())
+        if node is None:
+            raise Unavailable("the network service does not know its node yet")
+        return NetworkCheck(request, node, tasks, self.member, self.resolver, self._router)
 
     def _require_member(self) -> None:
         if self._has_left:
@@ -292,7 +318,7 @@ class NetworkService:
             self.member.error,
             self.resolver.error,
             self._proxy.problem(),
-            self._kernel.firewall_warning,
+            *self._kernel.firewall.problems,
             *(self._device_problem(own.network) for own in (node.attachments if node else ())),
             *(f"the kernel rejected a change: {error}" for error in self._kernel.errors[:3]),
             *self._port_problems,
@@ -339,11 +365,12 @@ class NetworkService:
         overlays = topology.overlays(node, tasks, records)
         self._ports.reserve_for(node)
         ports = await self._hold_ports(published_ports(overlays, tasks), tasks)
-        await self._resets.find(overlays, began)
+        await self._resets.find(overlays, node.gossip_port, began)
         host, former = self._kernel.facts, self._resets.destinations
         numbers = bound_numbers(ports, self.config.bound_numbers)
         self.config.put_bound_numbers(self.config.bound_numbers | numbers)
-        wanted = plan(self._layout, node, tasks, overlays, ports, host, former, numbers)
+        key = self.config.sender_key
+        wanted = plan(self._layout, node, tasks, overlays, ports, host, former, numbers, key)
         try:
             await self._kernel.apply(wanted, spare_devices=began < self._adopting_until)
         finally:
@@ -361,13 +388,14 @@ class NetworkService:
         """Hold these ports and no others. Returns those that the host can pass to the router."""
         own = {HostPort.of(port) for task in tasks for port in task.ports if port.mode == "host"}
         self._mesh_ports = ports.keys() - own
+        ports, excess = within_budget(ports, source_ports())
         await self._proxy.serve_only({port.ipv6 for port, targets in ports.items() if targets})
         failed = self._ports.hold_only(ports)
         self._port_problems = [
             describe_failure(part, error)
             for part, error in failed.items()
             if error.errno != errno.EADDRNOTAVAIL or part in own
-        ]
+        ] + ([excess] if excess else [])
         # A program that has only the IPv6 part of a port does not take the IPv4 part away.
         return {p: targets for p, targets in ports.items() if (p.ipv4 or p) not in failed}
 

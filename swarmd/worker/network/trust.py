@@ -1,0 +1,186 @@
+"""Compares other nodes' gossip records with what the managers have allocated. No I/O.
+
+Whoever has the gossip key can write any record, under any member's name. The managers decide which
+hosts are in a network, and which services it has, with their names, virtual IPs and ports. Gossip
+only adds the addresses of the tasks, and the names of plain containers.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from ipaddress import IPv4Address, IPv6Address
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from swarmd.worker.network.protocol import AllocatedNetwork, NamedService, Network, NodeConfig
+from swarmd.worker.network.records import EndpointRecord, NetworkRecords, PeerRecord
+
+# The last label is a number or a task's id, so neither a top-level domain nor a network's name.
+_INSIDE_NAME = re.compile(r"[^.]+|.*\.([0-9]+|[0-9a-z]{25})")
+_SHORT_ID = re.compile(r"[0-9a-f]{12}")
+_TASK_SUFFIX = re.compile(r"\.([0-9]+|[0-9a-z]{25})\.[0-9a-z]{25}")
+
+
+class Allocation(Struct, frozen=True):
+    """All that the managers say about one network."""
+
+    network: Network
+    allocated: AllocatedNetwork
+    services: tuple[NamedService, ...]
+    former_services: tuple[NamedService, ...]
+
+
+class Verdict(Struct, frozen=True):
+    """The records that are believed, and the names of plain containers that are not."""
+
+    records: NetworkRecords
+    ignored_names: tuple[str, ...] = ()
+
+
+def allocations(node: NodeConfig) -> dict[str, Allocation]:
+    """Return by id those of the node's networks that the managers have described."""
+    networks = {own.network.id: own.network for own in node.attachments}
+    return {
+        allocated.id: Allocation(
+            networks[allocated.id],
+            allocated,
+            tuple(named for named in node.services if named.network_id == allocated.id),
+            tuple(named for named in node.former_services if named.network_id == allocated.id),
+        )
+        for allocated in node.networks or ()
+        if allocated.id in networks
+    }
+
+
+def verify(
+    records: NetworkRecords, allocation: Allocation, own_name: str, members: Mapping[str, str]
+) -> Verdict:
+    """Return the part of a network's records that fits its allocation.
+
+    Records under the gossip name `own_name` are this node's. `members` has the address of each
+    member of the gossip by its name.
+    """
+    peers = tuple(_peers(records.peers, allocation, own_name, members))
+    located = {(peer.owner, peer.ip) for peer in peers}
+    versions: dict[str, list[NamedService]] = {}
+    for service in (*allocation.services, *allocation.former_services):
+        versions.setdefault(service.service_id, []).append(service)
+    taken = {_canonical(name) for service in allocation.services for name in service.names}
+    endpoints: list[EndpointRecord | None] = []
+    ignored: set[str] = set()
+    for record in records.endpoints:
+        if record.owner == own_name:
+            endpoints.append(record)
+        elif (record.owner, record.ip) not in located:
+            continue
+        elif record.service_id:
+            endpoints.append(_task(record, versions.get(record.service_id, ()), taken))
+        elif allocation.allocated.attachable:
+            names = (record.name, *record.task_aliases)
+            free = [name for name in names if _is_free(name, taken)]
+            ignored.update(set(names).difference(free))
+            if free:
+                endpoints.append(
+                    EndpointRecord(
+                        name=free[0],
+                        ip=record.ip,
+                        task_aliases=tuple(free[1:]),
+                        disabled=record.disabled,
+                        owner=record.owner,
+                        key=record.key,
+                    )
+                )
+    return Verdict(NetworkRecords(peers, tuple(filter(None, endpoints))), tuple(sorted(ignored)))
+
+
+def _peers(
+    peers: Sequence[PeerRecord], allocation: Allocation, own_name: str, members: Mapping[str, str]
+) -> Iterator[PeerRecord]:
+    """Yield the records that lead to a node of the network, and claim no other's address."""
+    hosts_by_address = _node_hosts(peers, allocation.allocated, members)
+    hosts = {host for found in hosts_by_address.values() for host in found}
+    virtual_ips = {service.virtual_ip for service in allocation.services}
+    for peer in peers:
+        if peer.owner == own_name or (
+            allocation.network.subnet_of(peer.ip) is not None
+            and peer.ip not in virtual_ips
+            and (not hosts_by_address or peer.host in hosts_by_address.get(peer.ip, hosts))
+        ):
+            yield peer
+
+
+def _node_hosts(
+    peers: Sequence[PeerRecord], allocated: AllocatedNetwork, members: Mapping[str, str]
+) -> dict[IPv4Address, set[IPv4Address | IPv6Address]]:
+    """Return the VXLAN endpoints of each node, by the node's own address in the network.
+
+    The managers know only where a node's session comes from. With a separate data path address, or
+    behind NAT, the endpoint is that of the record for the node's own address. If there are several,
+    those that agree with the managers count.
+    """
+    claims: dict[IPv4Address, list[PeerRecord]] = {node.address: [] for node in allocated.nodes}
+    for peer in peers:
+        if peer.ip in claims:
+            claims[peer.ip].append(peer)
+    hosts = {}
+    for node in allocated.nodes:
+        claimed, seen_at = claims[node.address], str(node.host)
+        best = (
+            [peer for peer in claimed if peer.host == node.host]
+            or [peer for peer in claimed if members.get(peer.owner) == seen_at]
+            or claimed
+        )
+        hosts[node.address] = {peer.host for peer in best} | ({node.host} if node.host else set())
+    return hosts
+
+
+def _task(
+    record: EndpointRecord, versions: Sequence[NamedService], taken: Collection[str]
+) -> EndpointRecord | None:
+    """Return a task's record with only the names and ports of its service; None if it has none."""
+    versions = [
+        service
+        for service in versions
+        if service.virtual_ip == record.virtual_ip and record.service_name in service.names[:1]
+    ]
+    suffix = record.name.removeprefix(record.service_name)
+    if not versions or suffix == record.name or not _TASK_SUFFIX.fullmatch(suffix):
+        return None
+    names = {name for service in versions for name in service.names}
+    ports = {port for service in versions for port in service.ports} if record.ports else ()
+    return replace(
+        record,
+        ports=tuple(port for port in record.ports if port in ports),
+        aliases=tuple(name for name in record.aliases if name in names),
+        task_aliases=tuple(
+            name
+            for name in record.task_aliases
+            if name in names
+            or _SHORT_ID.fullmatch(name)
+            or any(_is_hostname(name, service.hostname, taken) for service in versions)
+        ),
+    )
+
+
+def _is_hostname(name: str, template: str, taken: Collection[str]) -> bool:
+    """Whether `name` can be the host name of a task whose spec has `template`.
+
+    A node expands the template, also with its own host name. So a domain counts only if the spec
+    spells it out.
+    """
+    if "}}" not in template:
+        return name == template
+    start, end = template.partition("{{")[0], template.rpartition("}}")[2]
+    return name.startswith(start) and name.endswith(end) and ("." in end or _is_free(name, taken))
+
+
+def _is_free(name: str, taken: Collection[str]) -> bool:
+    """Whether `name` hides neither a name outside the swarm nor one of the services' `taken`."""
+    name = _canonical(name)
+    return name not in taken and _INSIDE_NAME.fullmatch(name) is not None
+
+
+def _canonical(name: str) -> str:
+    return name.lower().removesuffix(".")
