@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
 
 from swarmd import api
 from swarmd.base.aio import changes
 from swarmd.base.errors import FailedPrecondition, SwarmError
 from swarmd.cluster.model.names import node_name
-from swarmd.manager.manager import Manager
+
+if TYPE_CHECKING:
+    from swarmd.manager.manager import Manager
 
 log = logging.getLogger(__name__)
 

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from swarmd import api
 from swarmd.base.backoff import Backoff
 from swarmd.base.errors import PermissionDenied, SwarmError
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.names import MANAGER_ROLE, WORKER_ROLE
-from swarmd.manager.dispatcher.leaderstate import GIVE_UP
-from swarmd.manager.manager import Manager
 from swarmd.manager.raft.node import RaftNode
 from swarmd.node.certificate import NodeCertificate
 from swarmd.node.dependencies import NodeDeps
@@ -19,10 +18,14 @@ from swarmd.node.discovery import fetch_managers
 from swarmd.node.lifecycle import RoleEvent
 from swarmd.node.picker import ManagerPicker
 from swarmd.node.remotes import Remotes
-from swarmd.rpc.auth import BAD_FORWARDER, REMOVED
-from swarmd.rpc.peer import RpcClient
+from swarmd.rpc.auth import BAD_FORWARDER, GIVE_UP, REMOVED
+from swarmd.rpc.peer import HandshakeFailed, RpcClient
+from swarmd.rpc.refusals import FAILURES_MIN
 from swarmd.worker.agent import Agent
 from swarmd.worker.agent.describe import describe
+
+if TYPE_CHECKING:
+    from swarmd.manager.manager import Manager
 
 DIAL_SECONDS = 5.0
 # Pauses before the agent of a manager returns from another manager to its own.
@@ -61,6 +64,11 @@ class AgentHost:
         """Set when the first session with a manager begins."""
         self.rejection = ""
         """Why managers refuse this worker, which has not registered yet."""
+        self.handshake_error = ""
+        """Why TLS handshakes with managers have failed repeatedly since the last session."""
+        self.handshakes_fail = asyncio.Event()
+        """Set when `handshake_error` is first filled."""
+        self._failed_handshakes = 0
         self.removed = False
         """True if, since the last session, a manager has said that this node was removed."""
         self.picker = ManagerPicker(certificate.identity.node_id, remotes, deps.entropy)
@@ -123,6 +131,8 @@ class AgentHost:
             await network.describe(description)
         if volumes := self._deps.volumes:
             await volumes.describe(description)
+        if former_tasks := self._deps.former_tasks:
+            await former_tasks.refresh(self.certificate.identity.node_id)
         return description
 
     def on_managers(self, managers: Sequence[api.WeightedPeer]) -> None:
@@ -171,13 +181,22 @@ class AgentHost:
             self._session_sent_node = False
             if isinstance(error, PermissionDenied):
                 self._note_rejection(error.message)
+            elif isinstance(error, HandshakeFailed):
+                self._note_failed_handshake(error)
         else:
+            self.handshake_error, self._failed_handshakes = "", 0
             self.rejection, self.removed = "", False
             # `on_node` is not called if the node is the same as in the last session.
             raft = manager.raft if (manager := self._manager()) else None
             if raft and raft.membership.is_removed(raft.id) and _is_promoted(self._node):
                 self._report(RoleEvent.PROMOTED)
         self.picker.observe(in_session=error is None)
+
+    def _note_failed_handshake(self, error: HandshakeFailed) -> None:
+        self._failed_handshakes += 1
+        if self._failed_handshakes >= FAILURES_MIN:
+            self.handshake_error = error.explanation
+            self.handshakes_fail.set()
 
     def _note_rejection(self, message: str) -> None:
         certificate, identity = self.certificate, self.certificate.identity

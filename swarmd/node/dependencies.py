@@ -9,6 +9,7 @@ from msgspec import Struct
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.manager.audit.requestlog import RequestLog
+from swarmd.node.formertasks import FormerTasks
 from swarmd.node.identity import Dial
 from swarmd.node.network import NodeNetwork
 from swarmd.node.volumes import VolumeReport
@@ -30,3 +31,4 @@ class NodeDeps(Struct, frozen=True):
     network: NodeNetwork | None = None
     requests: RequestLog | None = None  # other managers search it through this node's manager
     volumes: VolumeReport | None = None
+    former_tasks: FormerTasks | None = None

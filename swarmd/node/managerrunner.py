@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
 from swarmd.base.aio import SerialExecutor, Tasks
 from swarmd.cluster.ca import envelope
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.managers import Remote
-from swarmd.manager.manager import Manager, ManagerConfig
 from swarmd.manager.raft.membership.join import CannotJoin
 from swarmd.manager.raft.node import MemberFiles, NotMember, RaftNode
 from swarmd.node.addresschange import follow_address
@@ -22,6 +22,9 @@ from swarmd.node.keystore import KeyStore
 from swarmd.node.memberlog import MemberLog
 from swarmd.node.remotes import NoRemotes
 from swarmd.node.statedir import NodeSettings, StateDir
+
+if TYPE_CHECKING:
+    from swarmd.manager.manager import Manager
 
 
 class ManagerRunner:
@@ -71,13 +74,7 @@ class ManagerRunner:
         """
         deps, certificate = self._deps, self._certificate
         await self._executor.run(partial(ensure_log_key, self._keys, deps.entropy))
-        manager = Manager(
-            self._config(),
-            lambda: certificate.identity.pair,
-            lambda: certificate.root_pem,
-            deps.clock,
-            deps.entropy,
-        )
+        manager = self._create_manager()
         locker = AutolockKeeper(
             self._keys,
             manager.store,
@@ -140,26 +137,37 @@ class ManagerRunner:
             raise NoRemotes(text)
         return sorted(others, key=lambda one: -weights[one])
 
-    def _config(self) -> ManagerConfig:
-        file, identity = self._keys.file(), self._certificate.identity
+    def _create_manager(self) -> Manager:
+        # The only place that loads the manager's services, so that a worker has no memory in them.
+        from swarmd.manager.manager import Manager, ManagerConfig
+
+        deps, certificate = self._deps, self._certificate
+        file, identity = self._keys.file(), certificate.identity
         keys = [key for key in (file.pending_dek, file.dek) if key]
         member_files = MemberFiles(
             directory=self._state.raft,
             node_id=identity.node_id,
             addr=self.settings.advertise_addr or self.settings.listen_addr,
-            encryptor=envelope.secretbox(keys[0], self._deps.entropy),
+            encryptor=envelope.secretbox(keys[0], deps.entropy),
             decryptor=envelope.decryptor(*keys),
             alone=self._alone,
             opened=self.log.note,
         )
-        return ManagerConfig(
+        config = ManagerConfig(
             member_files=member_files,
             organization=identity.organization,
             listen=(self.settings.listen_addr,),
             start=self._start,
-            tick_seconds=self._deps.tick_seconds,
+            tick_seconds=deps.tick_seconds,
             joiner=self.log if self._start is None else None,
             wanted_addr=self.settings.advertise_addr,
             audit=self._state.audit,
-            requests=self._deps.requests,
+            requests=deps.requests,
+        )
+        return Manager(
+            config,
+            lambda: certificate.identity.pair,
+            lambda: certificate.root_pem,
+            deps.clock,
+            deps.entropy,
         )

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from functools import partial
+from typing import TYPE_CHECKING
 
 from swarmd.base.aio import SerialExecutor, Tasks, first_of, subscribed, until, until_true
 from swarmd.base.listeners import Listeners
 from swarmd.cluster.ca.certificates import Identity
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.managers import Remote
-from swarmd.manager.manager import Manager
 from swarmd.manager.raft.membership.join import CannotJoin
 from swarmd.manager.raft.node import NotMember, RaftNode
 from swarmd.node.agenthost import AgentHost, client_of
@@ -32,6 +32,9 @@ from swarmd.node.managerrunner import ManagerRunner
 from swarmd.node.remotes import Remotes
 from swarmd.node.statedir import NodeSettings, StateDir
 from swarmd.rpc.tls import Credentials
+
+if TYPE_CHECKING:
+    from swarmd.manager.manager import Manager
 
 log = logging.getLogger(__name__)
 

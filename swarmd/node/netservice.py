@@ -9,7 +9,8 @@ import os
 import signal
 import stat
 import subprocess
-from contextlib import closing, suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
 from pathlib import Path
 
 from swarmd.base.errors import Unavailable
@@ -62,16 +63,26 @@ class ServiceProcess:
 
     async def ended(self) -> None:
         """Return when the service's process has ended, or at once if there is none."""
-        with suppress(OSError):
-            path = protocol.socket_path(self._run_dir)
-            reader, writer = await asyncio.open_unix_connection(path)
-            with closing(writer):
+        async with self._then_wait_for_end():
+            pass
+
+    @asynccontextmanager
+    async def _then_wait_for_end(self) -> AsyncIterator[None]:
+        """Connect first: Python 3.13 prints a traceback if a closing server gets a new client."""
+        try:
+            reader, writer = await asyncio.open_unix_connection(protocol.socket_path(self._run_dir))
+        except OSError:
+            yield
+            return
+        with closing(writer):
+            yield
+            with suppress(OSError):
                 await reader.read()
 
     async def leave(self) -> None:
         """Have the service remove all that it made, and end. Raises `Unavailable`."""
-        await self.client.leave()
-        await self.ended()
+        async with self._then_wait_for_end():
+            await self.client.leave()
         # It fails under systemd, where the unit keeps the router's namespace, now empty.
         mount = protocol.service_directory(self._run_dir) / protocol.ROUTER_MOUNT
         ctypes.CDLL(None).umount2(bytes(mount), _MNT_DETACH | _UMOUNT_NOFOLLOW)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv4Address, IPv4Network
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 from swarmd import api
 from swarmd.base.aio import Tasks, race, until
@@ -21,28 +21,30 @@ from swarmd.cluster.model.networks import ipv6_problem, is_overlay
 from swarmd.cluster.model.nodes import NO_OVERLAY_LABEL, SUBNETS_LABEL, swarmd_version
 from swarmd.cluster.store import Store, View
 from swarmd.http.errors import HTTPError
-from swarmd.manager.manager import Manager
 from swarmd.node.gossip import GossipNode, ManagerGossip, contact_addresses
 from swarmd.node.netcheck import check_request, nodes_without_overlay
 from swarmd.node.netservice import OTHER_VERSION, ServiceProcess
-from swarmd.node.servicenames import follow_services
+from swarmd.node.servicenames import Allocations, follow_services
 from swarmd.node.statedir import NodeSettings
 from swarmd.node.subnets import LocalSubnets
 from swarmd.rpc.address import split
 from swarmd.worker.agent import Agent
 from swarmd.worker.executor.client import EngineConnector
 from swarmd.worker.executor.endpoints import Endpoints
-from swarmd.worker.executor.overlay import default_mtu_of, node_attachment
+from swarmd.worker.executor.engineoptions import EngineOptionsReader
+from swarmd.worker.executor.overlay import node_attachment
 from swarmd.worker.executor.tasknetworks import TaskNetworks
 from swarmd.worker.network import protocol, requirements
 from swarmd.worker.network.protocol import (
     CheckRequest,
     DataplaneStatus,
     Finding,
-    NamedService,
     NetworkKey,
     NodeConfig,
 )
+
+if TYPE_CHECKING:
+    from swarmd.manager.manager import Manager
 
 log = logging.getLogger(__name__)
 
@@ -55,8 +57,11 @@ NO_ENGINE = "this node has no container engine: run the check on a node that run
 GRACE_SECONDS = 30.0
 RETRY_SECONDS = 1.0
 STATUS_INTERVAL_SECONDS = 5.0
-# The engine's API does not tell its default options for networks.
-ENGINE_CONFIG = Path("/etc/docker/daemon.json")
+CONFIGURED_TIMEOUT_SECONDS = 20.0
+NO_IPTABLES = (
+    "the engine's option iptables=false does not apply to swarmd, whose published ports bypass "
+    "this host's INPUT rules: filter them in the FORWARD chain, or publish them on one address"
+)
 
 
 class NodeNetwork:
@@ -83,6 +88,7 @@ class NodeNetwork:
         self.endpoints = Endpoints(self.client, self.why_unusable)
         self.tasks = TaskNetworks(engine, self.endpoints)
         self._subnets = LocalSubnets(engine)
+        self._engine = EngineOptionsReader(engine)
         self._store: Store | None = None  # of this node's manager
         self.relay: ManagerGossip | None = None
         """This manager's part in the gossip, while the service does not have the port."""
@@ -95,7 +101,7 @@ class NodeNetwork:
         """What the service said last; None while it is away."""
         self._keys: Sequence[api.EncryptionKey] = ()
         self._managers: tuple[IPv4Address, ...] = ()
-        self._services: tuple[NamedService, ...] = ()
+        self._allocations = Allocations()
         self._settings: Callable[[], NodeSettings] = NodeSettings
         self._has_engine: bool | None = None  # None until the node has described itself
         self._failure = ""
@@ -130,11 +136,14 @@ class NodeNetwork:
         networks = [attachment.network for attachment in self.node.attachments]
         found += self._subnets.warnings(networks)
         found += map(ipv6_problem, networks if self.uses_service else ())
-        found.append(self.tasks.dns.warning)
+        found += [*self.tasks.warnings(), self._engine.options.problem]
+        has_ports = any(config.ports for config in self.endpoints.wanted.values())
+        found.append(NO_IPTABLES if has_ports and not self._engine.options.iptables else "")
+        found += self._allocations.warnings(networks if self.uses_service else ())
         if self.relay is not None:
             found.append(self.relay.warning())
         if self.status is not None:
-            found += self.status.problems
+            found += self.status.problems + self.status.warnings
             if self.status.version != protocol.SERVICE_VERSION:
                 found.append(OTHER_VERSION.format(self.status.version, protocol.SERVICE_VERSION))
         return list(filter(None, found))
@@ -174,6 +183,24 @@ class NodeNetwork:
             for name, why in sorted(others.items())
         ]
         return found + await self.client.check(request)
+
+    async def check_ports(self) -> list[Finding]:
+        """Return the faults of the ports between this node, which has just joined, and a manager.
+
+        A node without overlay networks has none. Raises `Unavailable`.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CONFIGURED_TIMEOUT_SECONDS):
+                await self._until(self._is_configured)
+        if not self.uses_service or self._sent is None or not self._sent.managers:
+            return []
+        managers, joined = self._sent.managers, _ipv4(self._settings().remote_addr)
+        peer = joined if joined in managers else managers[0]
+        return await self.client.check(CheckRequest(peer=str(peer)))
+
+    def _is_configured(self) -> bool:
+        """True once the service knows this node, or it is clear that no service is used."""
+        return self._sent is not None or (self._has_engine is not None and not self.uses_service)
 
     async def used_subnets(self) -> frozenset[IPv4Network]:
         """Return the subnets that overlay networks should avoid on this node."""
@@ -221,8 +248,8 @@ class NodeNetwork:
         self._managers = tuple(sorted(one for one in found if one and not one.is_loopback))
         self._changed.set()
 
-    def _on_services(self, services: tuple[NamedService, ...]) -> None:
-        self._services = services
+    def _on_services(self, allocations: Allocations) -> None:
+        self._allocations = allocations
         self._changed.set()
 
     async def run(self, settings: Callable[[], NodeSettings], agent: Agent) -> None:
@@ -259,6 +286,7 @@ class NodeNetwork:
 
     async def _supervise(self) -> None:
         before = self.status
+        await self._engine.refresh()
         try:
             status = await self._process.find_or_start()
             if self.node.id and status.node_id not in ("", self.node.id):
@@ -292,9 +320,7 @@ class NodeNetwork:
         advertise = next(filter(None, map(_ipv4, known)), None)
         if not node.id or not self._keys or advertise is None:
             return None
-        attachments, mtu = [], 0
-        with suppress(OSError):
-            mtu = default_mtu_of(ENGINE_CONFIG.read_bytes())
+        attachments, mtu = [], self._engine.options.overlay_mtu
         for one in node.attachments:
             with suppress(ValueError):  # its tasks are rejected with the reason
                 attachments += [node_attachment(one, mtu)] if is_overlay(one.network) else []
@@ -310,7 +336,9 @@ class NodeNetwork:
             managers=tuple(one for one in self._managers if one != advertise),
             peers=self._stock_nodes(),
             attachments=tuple(attachments),
-            services=self._services,
+            services=self._allocations.services,
+            former_services=self._allocations.former_services,
+            networks=self._allocations.networks,
         )
 
     def _stock_nodes(self) -> tuple[IPv4Address, ...]:

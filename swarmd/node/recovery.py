@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from swarmd import api
 from swarmd.cluster.model.recovery import KnownManager, RecoveryPreview
-from swarmd.manager.manager import Manager
+
+if TYPE_CHECKING:
+    from swarmd.manager.manager import Manager
 
 
 async def preview_recovery(manager: Manager, node_id: str) -> RecoveryPreview:

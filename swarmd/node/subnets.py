@@ -21,6 +21,7 @@ from swarmd.cluster.model.networks import is_overlay, original_of
 from swarmd.cluster.model.nodes import SUBNETS_MAX, parse_subnets
 from swarmd.http.errors import HTTPError
 from swarmd.worker.executor.client import EngineConnector
+from swarmd.worker.executor.dialect import Dialect
 
 log = logging.getLogger(__name__)
 
@@ -40,12 +41,14 @@ class LocalSubnets:
     def __init__(self, engine: EngineConnector, routes_file: Path = ROUTES_FILE) -> None:
         self._engine = engine
         self._routes_file = routes_file
+        self._asked: Dialect | None = None  # a new object after each restart of the engine
+        self._pools: list[IPv4Network] = []  # they change only then
         self._users: dict[IPv4Network, str] = {}  # what uses each subnet now
         self.reported: frozenset[IPv4Network] = frozenset()
         """The subnets for the node's description.
 
-        A change of the description costs a new session, which ends `task exec`. So the set only
-        grows, and not for the bridge networks that come and go in the engine's built-in pools.
+        Each change of the description is written to the Raft log. So the set only grows, and not
+        for the bridge networks that come and go in the engine's built-in pools.
         """
 
     async def refresh(self) -> None:
@@ -53,13 +56,15 @@ class LocalSubnets:
         try:
             calls = self._engine.calls()
             networks = dict(_engine_subnets(await calls.get("/networks") or []))
-            pools = (await calls.get("/info")).get("DefaultAddressPools") or []
-            bases = parse_subnets(pool["Base"] for pool in pools)
+            if (dialect := await self._engine.dialect()) is not self._asked:
+                pools = (await calls.get("/info")).get("DefaultAddressPools") or []
+                self._pools = list(parse_subnets(pool["Base"] for pool in pools))
+                self._asked = dialect
         except (SwarmError, HTTPError, LookupError, TypeError, AttributeError) as error:
             log.debug("the engine's networks are unknown: %s", error)
             return
         self._users = dict(self._routes()) | networks
-        added = {_widened(subnet) for subnet in (*self._users, *bases)} - self.reported
+        added = {_widened(subnet) for subnet in (*self._users, *self._pools)} - self.reported
         if not self.reported or not all(map(_is_from_built_in_pool, added)):
             capacity = SUBNETS_MAX - len(self.reported)
             self.reported = self.reported.union(sorted(added)[:capacity])

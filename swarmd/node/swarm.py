@@ -12,12 +12,12 @@ import logging
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from socket import gethostname
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
 from swarmd import api
-from swarmd.base.aio import SerialExecutor, Tasks, cancel_and_wait, first_of
+from swarmd.base.aio import SerialExecutor, Tasks, cancel_and_wait, first_of, until
 from swarmd.base.backoff import Backoff
 from swarmd.base.errors import FailedPrecondition, SwarmError, Unauthenticated, Unavailable
 from swarmd.cluster.allocator.networks import first_subnet
@@ -25,7 +25,6 @@ from swarmd.cluster.ca.errors import InvalidKEK
 from swarmd.cluster.model.defaults import ClusterStart
 from swarmd.cluster.model.managers import Remote
 from swarmd.cluster.model.recovery import RecoveryPreview
-from swarmd.manager.manager import Manager
 from swarmd.manager.raft.node import NodeStopped
 from swarmd.manager.raft.wal import RaftDisk
 from swarmd.node.addresschange import check_new_address
@@ -48,7 +47,11 @@ from swarmd.node.swarmstate import (
     SwarmState,
     step,
 )
+from swarmd.rpc.peer import HandshakeFailed
 from swarmd.worker.executor import Executor, NoExecutor, remove_abandoned
+
+if TYPE_CHECKING:
+    from swarmd.manager.manager import Manager
 
 log = logging.getLogger(__name__)
 
@@ -73,7 +76,7 @@ class CannotStart(SwarmError):
 
 
 class JoinInProgress(SwarmError):
-    """The join took too long to wait for; it continues in the background."""
+    """The join continues in the background. The text says what hinders it, if that is known."""
 
 
 class SwarmNode:
@@ -89,6 +92,7 @@ class SwarmNode:
         self._files = state
         self._deps = deps
         self.network = deps.network
+        self.former_tasks = deps.former_tasks
         self._readdress = readdress
         self._executor = SerialExecutor("node-state")
         self._tasks: Tasks | None = None
@@ -104,6 +108,8 @@ class SwarmNode:
         """
         self.joined_drained = False
         """True if the last join asked for the availability drain, though the operator did not."""
+        self._join_handshake_error = ""  # that has ended the last join
+        self._join_wait_over = asyncio.Event()
         self.membership: Membership | None = None
         self.settings = NodeSettings()
         self._keys: KeyStore | None = None  # open while a membership runs
@@ -112,6 +118,13 @@ class SwarmNode:
     def local_state(self) -> LocalNodeState:
         """The state that `docker info` shows."""
         return LOCAL_STATES[self._state]
+
+    @property
+    def handshake_error(self) -> str:
+        """Why this node's TLS handshakes with managers fail, or did in its last join; or ""."""
+        if self.membership is not None:
+            return self.membership.host.handshake_error
+        return self._join_handshake_error
 
     async def run(self, ready: asyncio.Event) -> None:
         """Continue from the state on disk, set `ready`, then accept commands until cancelled.
@@ -353,17 +366,19 @@ class SwarmNode:
     async def join(self, options: JoinOptions) -> None:
         """Join a cluster; return when this node is registered.
 
-        Raises `JoinInProgress` after 20 seconds.
+        Raises `JoinInProgress` after 20 seconds, or as soon as its TLS handshakes keep failing.
         """
         async with self._command:
             self._require_state(LocalNodeState.INACTIVE)
             self.settings = options.settings
             self._handle(SwarmEvent.JOIN)
+            wait_over = self._join_wait_over = asyncio.Event()
             task = self._spawn(self._join(options), "node-join")
+            task.add_done_callback(lambda _: wait_over.set())
             self._membership_task = task
-        done, _ = await asyncio.wait({task}, timeout=READY_SECONDS_MAX)
-        if not done:
-            raise JoinInProgress
+        await until(wait_over, READY_SECONDS_MAX)
+        if not task.done():
+            raise JoinInProgress(self.handshake_error)
         if task.cancelled():
             raise WrongNodeState("the join was given up")
         error = task.result()
@@ -378,6 +393,8 @@ class SwarmNode:
         except SwarmError as error:
             self._membership_task = None  # that is the current task
             await self._undo(error)
+            if isinstance(error, HandshakeFailed):
+                self._join_handshake_error = f"the last join has failed: {error.explanation}"
             return error
         return None
 
@@ -452,6 +469,7 @@ class SwarmNode:
 
     def _handle(self, event: SwarmEvent) -> None:
         before, self._state = self._state, step(self._state, event)
+        self._join_handshake_error = ""
         log.debug("%s: from %s to %s", event.name, before.name, self._state.name)
 
     def _require_state(self, local_state: LocalNodeState) -> None:
@@ -532,6 +550,7 @@ class SwarmNode:
                 tasks.spawn(membership.run(ready), "membership")
                 if self._state in JOINS:
                     tasks.spawn(membership.host.end_if_rejected(), "join-rejection")
+                    tasks.spawn(self._end_wait_at(membership.host.handshakes_fail), "join-stall")
                 await ready.wait()
                 self.error = ""
                 self._handle(SwarmEvent.READY)
@@ -539,6 +558,10 @@ class SwarmNode:
                 await asyncio.Event().wait()
         finally:
             self.membership = None
+
+    async def _end_wait_at(self, event: asyncio.Event) -> None:
+        await event.wait()
+        self._join_wait_over.set()
 
     async def _undo(self, error: BaseException) -> None:
         """Delete the state of a cluster that could not start.

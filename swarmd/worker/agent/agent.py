@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from copy import deepcopy
 from functools import partial
 from typing import Any, Protocol
 
@@ -74,6 +75,14 @@ def next_backoff(seconds: float) -> float:
     It is twice as long plus 0.1 s, but at most 8 s.
     """
     return min(BACKOFF_SECONDS_FIRST + 2 * seconds, BACKOFF_SECONDS_MAX)
+
+
+def _without_labels(description: api.NodeDescription) -> api.NodeDescription:
+    """Leave out the reports of volumes and subnets, whose changes must not end `task exec`."""
+    rest = deepcopy(description)
+    rest.engine.labels.clear()
+    rest.engine.SetInParent()
+    return rest
 
 
 class Agent:
@@ -143,7 +152,7 @@ class Agent:
         self._recheck.set()
 
     def redescribe(self) -> None:
-        """Describe the node again, and open a new session if the description has changed."""
+        """Describe the node again, and send the description if it has changed."""
         self._recheck.set()
 
     async def publish_description(self) -> None:
@@ -249,16 +258,16 @@ class Agent:
     ) -> None:
         self._reported = {}
 
-        def registered() -> None:
+        def registered(stored: api.NodeDescription) -> None:
             self._session_id = session.id
             self._backoff, self._error = 0.0, ""
             self._report_due.set()  # a new leader may not have our former reports
             self._host.on_session(None)
             ready.set()
             opened.set()
-            self._published = description
+            self._published = stored
             self._registered.set()
-            if is_stopping(description):
+            if is_stopping(stored):
                 self._announced.set()
 
         opened = asyncio.Event()
@@ -269,14 +278,15 @@ class Agent:
                 tasks.spawn(self._report(session), "agent-reports")
                 for stream in streams:
                     tasks.spawn(stream(), "agent-stream")
-                await self._until_described_anew(description)
+                await self._keep_described(session, description)
         except BaseExceptionGroup as group:
             _, others = group.split(SwarmError)
             if others is not None:
                 raise
             raise first_of(group) from None
 
-    async def _until_described_anew(self, description: api.NodeDescription) -> None:
+    async def _keep_described(self, session: Session, description: api.NodeDescription) -> None:
+        """Send the changes of the engine's labels. Returns when a new session must be opened."""
         while True:
             try:
                 async with asyncio.timeout(DESCRIBE_SECONDS):
@@ -292,9 +302,13 @@ class Agent:
                 # expires. It then accepts the heartbeats, but lists the node as down.
                 log.warning("agent: listed as down during a session, opening a new one")
                 return
-            if await self._description() != description:
+            current = await self._description()
+            if _without_labels(current) != _without_labels(description):
                 log.info("agent: this node's description changed, opening a new session")
                 return
+            if current != description:
+                description = current
+                session.update_description(description)
 
     async def _report(self, session: Session) -> None:
         """Send new task statuses to the manager, whenever there are some."""

@@ -1,4 +1,4 @@
-"""Reads the logs that a client asked for, and groups them into messages for the log broker."""
+"""Reads the logs that a client asked for, as messages for the log broker."""
 
 from __future__ import annotations
 
@@ -14,11 +14,8 @@ from swarmd.worker.executor.base import Phase
 
 log = logging.getLogger(__name__)
 
-# Maximum lines read from containers and not sent yet, per client. When full, reading waits.
-LINES_WAITING_MAX = 256
-# With so many lines or bytes a message to the broker is full. A line has about 256 KiB at most.
-LINES_GATHERED_MAX = 64
-BYTES_GATHERED_MAX = 64 << 10
+# Maximum batches of lines that wait to be sent, per client. When full, reading waits.
+BATCHES_WAITING_MAX = 4
 LOOK_SECONDS = 1.0
 
 
@@ -27,32 +24,18 @@ class LogBatcher:
 
     def __init__(self, subscription_id: str) -> None:
         self._id = subscription_id
-        self._lines: asyncio.Queue[api.LogMessage | None] = asyncio.Queue(LINES_WAITING_MAX)
+        self._batches: asyncio.Queue[api.PublishLogsMessage | None]
+        self._batches = asyncio.Queue(BATCHES_WAITING_MAX)
 
-    async def put(self, line: api.LogMessage | None) -> None:
-        """Add a line, after waiting for room. None marks the end."""
-        await self._lines.put(line)
+    async def put(self, batch: api.PublishLogsMessage | None) -> None:
+        """Add a batch of lines, after waiting for room. None marks the end."""
+        await self._batches.put(batch)
 
     async def messages(self) -> AsyncIterator[api.PublishLogsMessage]:
-        """Yield the messages that carry the lines to the manager, until the log ends.
-
-        Lines that wait are sent together; the last message closes the log.
-        """
-        line: api.LogMessage | None
-        while (line := await self._lines.get()) is not None:
-            message = api.PublishLogsMessage(subscription_id=self._id, messages=[line])
-            size = line.ByteSize()
-            while len(message.messages) < LINES_GATHERED_MAX and size < BYTES_GATHERED_MAX:
-                if self._lines.empty():
-                    break
-                line = self._lines.get_nowait()
-                if line is None:
-                    break
-                message.messages.append(line)
-                size += line.ByteSize()
-            yield message
-            if line is None:
-                break
+        """Yield the messages that carry the lines to the manager. The last one closes the log."""
+        while (batch := await self._batches.get()) is not None:
+            batch.subscription_id = self._id
+            yield batch
         yield api.PublishLogsMessage(subscription_id=self._id, close=True)
 
 
@@ -95,8 +78,8 @@ async def _copy(
     try:
         if options.follow:
             await _until_started(worker, task)
-        async for line in worker.executor.logs(task, options):
-            await batcher.put(line)
+        async for batch in worker.executor.logs(task, options):
+            await batcher.put(batch)
     except SwarmError as error:
         log.warning("the log of task %s cannot be read: %s", task.id, error)
     except Exception:  # no log may end the daemon

@@ -1,4 +1,4 @@
-"""Takes the leader's requests for commands in tasks and for stats. Only swarmd leaders have any."""
+"""Takes the leader's requests for commands, stats and volumes. Only swarmd leaders have any."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from swarmd.rpc.peer import RpcClient
 from swarmd.worker.agent.execs import serve_exec
 from swarmd.worker.agent.session import CALL_SECONDS, opened
 from swarmd.worker.agent.stats import StatsCollector
+from swarmd.worker.agent.volumes import serve_volume_operation
 from swarmd.worker.agent.worker import Worker
 
 log = logging.getLogger(__name__)
@@ -58,6 +59,11 @@ class Requests:
         if request.exec_id:
             work = serve_exec(client, self._worker, request.exec_id)
             self._tasks.spawn(_logged("a command in a task", work), "agent-exec")
+        elif request.volume_operation_id:
+            work = serve_volume_operation(
+                client, self._worker.executor, request.volume_operation_id
+            )
+            self._tasks.spawn(_logged("an operation on a volume", work), "agent-volume")
         elif request.stats and (self._reporting is None or self._reporting.done()):
             work = _logged("a report of stats", self._report(client))
             self._reporting = self._tasks.spawn(work, "agent-stats")

@@ -33,6 +33,8 @@ INITIATION_TIMED_OUT = "session initiation timed out"
 NO_BEGINNING = "the manager's assignments begin in the middle"
 STREAM_ENDED = "the manager ended the {} stream"
 
+OnRegistered = Callable[[api.NodeDescription], None]
+
 
 @asynccontextmanager
 async def opened(stream: AsyncIterator[Any]) -> AsyncIterator[AsyncIterator[Any]]:
@@ -67,30 +69,34 @@ class Session:
         self._client = client
         self._owner = owner
         self._sending: dict[str, asyncio.Task[None]] = {}  # by log subscription
+        self._registered = asyncio.Event()
+        self._descriptions: asyncio.Queue[api.NodeDescription] = asyncio.Queue()
 
-    async def run(
-        self, description: api.NodeDescription, on_registered: Callable[[], None]
-    ) -> None:
-        """Register, call `on_registered`, and serve until something fails; never returns normally.
+    async def run(self, description: api.NodeDescription, on_registered: OnRegistered) -> None:
+        """Register, and serve until something fails; never returns normally.
 
-        Raises the first SwarmError of any of its calls.
+        `on_registered` is called with each description that the manager has stored. Raises the
+        first SwarmError of any of its calls.
         """
-        request = api.SessionRequest(description=description, session_id=self.id)
-        async with opened(self._client.server_stream("Dispatcher/Session", request)) as stream:
-            first = await self._first(stream)
-            self.id = first.session_id
-            await self._owner.on_message(first)
-            on_registered()
-            try:
-                async with Tasks() as tasks:
-                    tasks.spawn(self._listen(stream), "agent-session")
-                    tasks.spawn(self._heartbeats(), "agent-heartbeat")
-                    tasks.spawn(self._assignments(), "agent-assignments")
-                    tasks.spawn(self._subscriptions(), "agent-subscriptions")
-                    await asyncio.Event().wait()
-            except BaseExceptionGroup as group:
-                _, others = group.split(SwarmError)
-                raise first_of(others if others is not None else group) from None
+        try:
+            async with Tasks() as tasks:
+                listening = tasks.spawn(self._listen(description, on_registered), "agent-session")
+                await self._registered.wait()
+                tasks.spawn(self._heartbeats(), "agent-heartbeat")
+                tasks.spawn(self._assignments(), "agent-assignments")
+                tasks.spawn(self._subscriptions(), "agent-subscriptions")
+                while True:
+                    changed = await self._descriptions.get()
+                    listening.cancel()
+                    await asyncio.wait([listening])
+                    listening = tasks.spawn(self._listen(changed, on_registered), "agent-session")
+        except BaseExceptionGroup as group:
+            _, others = group.split(SwarmError)
+            raise first_of(others if others is not None else group) from None
+
+    def update_description(self, description: api.NodeDescription) -> None:
+        """Send another description, by repeating the Session call. All other calls continue."""
+        self._descriptions.put_nowait(description)
 
     async def report(self, statuses: Sequence[tuple[str, api.TaskStatus]]) -> None:
         """Send task statuses, in several calls if there are many."""
@@ -117,9 +123,16 @@ class Session:
             raise Unavailable(STREAM_ENDED.format("session")) from None
         return message
 
-    async def _listen(self, stream: AsyncIterator[Any]) -> None:
-        async for message in stream:
-            await self._owner.on_message(message)
+    async def _listen(self, description: api.NodeDescription, on_registered: OnRegistered) -> None:
+        request = api.SessionRequest(description=description, session_id=self.id)
+        async with opened(self._client.server_stream("Dispatcher/Session", request)) as stream:
+            first = await self._first(stream)
+            self.id = first.session_id
+            await self._owner.on_message(first)
+            on_registered(description)
+            self._registered.set()
+            async for message in stream:
+                await self._owner.on_message(message)
         raise Unavailable(STREAM_ENDED.format("session"))
 
     async def _heartbeats(self) -> None:

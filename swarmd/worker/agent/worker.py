@@ -20,6 +20,8 @@ from swarmd.base.backoff import Backoff
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import Entropy
 from swarmd.base.errors import SwarmError, Unavailable
+from swarmd.cluster.model.states import has_ended, is_wanted
+from swarmd.cluster.model.volumes import EXCLUSIVE_VOLUMES_LABEL, labelled_volumes
 from swarmd.worker.agent.lifecycle import Action, Step, decide, failed, status_after
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.executor.base import Container, Executor, Health, Phase, TaskFailed
@@ -255,7 +257,8 @@ class Runner:
             case Action.PREPARE:
                 await self._unless_ended(self._executor.prepare(task, self._worker.book.payloads))
             case Action.START:
-                await self._executor.start(task)
+                if not await self._is_volume_held(task):
+                    await self._executor.start(task)
             case Action.STOP:
                 await self._executor.stop(task)
             case Action.WATCH:
@@ -264,6 +267,19 @@ class Runner:
                 if task.status.state > api.TaskState.RUNNING:
                     self._executor.erase_secrets(self.id)
                 await self.changed.wait()
+
+    async def _is_volume_held(self, task: api.Task) -> bool:
+        """True if a container that has to stop still has one of the task's exclusive volumes.
+
+        Managers do not know of a task that they have deleted or orphaned while this node was away.
+        """
+        for volume in labelled_volumes(task, EXCLUSIVE_VOLUMES_LABEL):
+            for task_id in await self._executor.tasks_using(volume):
+                other = self._worker.book.tasks.get(task_id)
+                if other is None or not is_wanted(other) or has_ended(other):
+                    log.debug("task %s waits: task %s still has %s", self.id, task_id, volume)
+                    return True
+        return False
 
     async def _look(self, task: api.Task) -> Container | None:
         """Return the state of the task's container.

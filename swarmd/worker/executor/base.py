@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from typing import Protocol
 
 from msgspec import Struct, field
@@ -168,6 +168,10 @@ class Executor(Protocol):
         """Return the ids of the tasks that have a container or files on this node, `node_id`."""
         ...
 
+    async def tasks_using(self, volume: str) -> list[str]:
+        """Return the ids of the tasks whose containers have processes, and mount `volume`."""
+        ...
+
     async def abandon(self, node_id: str) -> None:
         """Note that this node, `node_id`, leaves its swarm. The note outlasts a restart."""
         ...
@@ -178,8 +182,11 @@ class Executor(Protocol):
 
     def logs(
         self, task: api.Task, options: api.LogSubscriptionOptions
-    ) -> AsyncIterator[api.LogMessage]:
-        """Iterate over the container's output; with `options.follow` until the container ends."""
+    ) -> AsyncIterator[api.PublishLogsMessage]:
+        """Iterate over the container's output; with `options.follow` until the container ends.
+
+        Each item is a batch of lines that fits into one message to a manager.
+        """
         ...
 
     async def exec(self, task: api.Task, spec: api.ExecSpec) -> Process:
@@ -188,6 +195,12 @@ class Executor(Protocol):
 
     async def sample(self, task: api.Task) -> Sample | None:
         """Return the counters of the task's container; None unless it runs."""
+        ...
+
+    def operate_on_volume(
+        self, operation: api.VolumeOperation, data: AsyncIterator[bytes]
+    ) -> AsyncGenerator[api.VolumeOutput, None]:
+        """Do what the leader asks with a local volume. `data` is the archive to write."""
         ...
 
 
@@ -241,8 +254,18 @@ class NoExecutor:
         """Return an empty list; there are no containers."""
         return []
 
+    async def tasks_using(self, volume: str) -> list[str]:
+        """Return an empty list; there are no containers."""
+        return []
+
     async def exec(self, task: api.Task, spec: api.ExecSpec) -> Process:
         """Refuse the command: raise `TaskFailed`."""
+        raise TaskFailed(NO_EXECUTOR)
+
+    def operate_on_volume(
+        self, operation: api.VolumeOperation, data: AsyncIterator[bytes]
+    ) -> AsyncGenerator[api.VolumeOutput, None]:
+        """Refuse the operation: raise `TaskFailed`."""
         raise TaskFailed(NO_EXECUTOR)
 
     async def sample(self, task: api.Task) -> Sample | None:
@@ -251,8 +274,8 @@ class NoExecutor:
 
     async def logs(
         self, task: api.Task, options: api.LogSubscriptionOptions
-    ) -> AsyncIterator[api.LogMessage]:
+    ) -> AsyncIterator[api.PublishLogsMessage]:
         """Return no lines; there are no containers."""
-        nothing: tuple[api.LogMessage, ...] = ()
+        nothing: tuple[api.PublishLogsMessage, ...] = ()
         for message in nothing:
             yield message

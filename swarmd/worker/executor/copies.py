@@ -57,8 +57,17 @@ class NetworkCopies:
         self, config: TaskConfig, result: TaskResult
     ) -> list[LocalEndpoint]:
         """Return a container's endpoints in the copies of its overlay networks."""
-        existing = {network["Name"] for network in await self._copies()}
-        return overlay_endpoints(config, result, await self._engine.dialect(), existing)
+        existing = {network["Name"]: network for network in await self._copies()}
+        endpoints = overlay_endpoints(config, result, await self._engine.dialect(), existing)
+        for endpoint in endpoints:
+            options = existing.get(endpoint.name, {}).get("Options") or {}
+            if "bridge" in (options.get("macvlan_mode"), options.get("mode")):
+                log.warning(
+                    "containers in %s can forge ARP, because an earlier version has created that "
+                    "network on this node: drain the node once to have it created again",
+                    endpoint.name,
+                )
+        return endpoints
 
     async def ensure(self, endpoints: Sequence[LocalEndpoint]) -> dict[str, str]:
         """Create those of the networks that the engine lacks. Returns the copies' ids by name."""

@@ -79,6 +79,21 @@ add rule ip swarmd source ct status dnat meta l4proto { 6, 17 } th dport 53 masq
 """
 _ROUTE_LOCALNET = "echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet"
 _TO_PORT_53 = "meta l4proto { 6, 17 } th dport 53"
+# A DNS server in the container gets the query from loopback, since it may allow no other client.
+_OWN_SERVER = """
+add rule ip swarmd back ip saddr {node} meta l4proto {{ 6, 17 }} th dport {port} dnat to {server}:53
+add chain ip swarmd local {{ type nat hook input priority 99; }}
+flush chain ip swarmd local
+add rule ip swarmd local ct status dnat ip saddr {node} ip daddr 127.0.0.0/8 snat to 127.0.0.1
+"""
+# Replies from the address to which published ports lead return through the router.
+_REPLY_ROUTES = """
+ip route replace throw {subnet} table {table}
+ip route replace default via {gateway} table {table}
+ip rule delete table {table} 2>/dev/null || true
+ip rule add from {address} table {table}
+"""
+_REPLY_TABLE = 15353
 
 
 def redirect_script(config: TaskConfig, result: TaskResult, info: Json) -> str:
@@ -93,10 +108,14 @@ def redirect_script(config: TaskConfig, result: TaskResult, info: Json) -> str:
 
 
 def _route_script(config: TaskConfig, result: TaskResult, info: Json) -> str:
-    """Return the commands that add a route to each other subnet of the container's networks."""
+    """Return the commands that add routes: for replies, and to each other subnet of a network."""
     if len(info["NetworkSettings"].get("Networks") or {}) < 2:
         return ""  # the default route leads there
-    return "".join(
+    first = result.interfaces[0]
+    replies = _REPLY_ROUTES.format(
+        subnet=first.subnet, gateway=first.gateway, address=first.address, table=_REPLY_TABLE
+    )
+    return (replies if config.routes_replies else "") + "".join(
         f"ip route replace {subnet.cidr} via {interface.gateway}\n"
         for attachment, interface in zip(config.connected, result.interfaces, strict=True)
         for subnet in attachment.network.subnets
@@ -108,10 +127,15 @@ def _look_up_script(config: TaskConfig, result: TaskResult, info: Json) -> str:
     """Return the script that leads a container's look-ups to the resolver; "" if they go there."""
     interface = result.interfaces[0]
     if not config.dns_redirected:
-        action = f"{_TO_PORT_53} dnat to {interface.gateway}"
+        ranks = [attachment.rank for attachment in config.connected]
+        action = f"{_TO_PORT_53} dnat to {result.interfaces[ranks.index(min(ranks))].gateway}"
         rules = "".join(
             f"add rule ip swarmd ask ip daddr {server} {action}\n"
             for server in _servers_to_bypass(result, info)
+        )
+        rules += "".join(
+            _OWN_SERVER.format(node=result.node_address, server=server, port=port)
+            for server, port in config.own_dns_servers.items()
         )
         return f'nft "{_CHAINS}{rules}"\n{_ROUTE_LOCALNET}' if rules else ""
     return _REDIRECT.format(

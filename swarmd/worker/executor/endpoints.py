@@ -43,10 +43,11 @@ class Endpoints:
         self.wanted: dict[str, TaskConfig] = {}
         self.broken: Mapping[str, str] = {}
         """Why a task's container has lost a network for good, by the task's id."""
-        self.on_broken: Callable[[str], None] = lambda task_id: None
+        self.on_change: Callable[[str], None] = lambda task_id: None
+        """Called for a task that is broken, or that the service has got late."""
         self._applied: dict[str, tuple[TaskConfig, TaskResult]] = {}
         self._unsent: set[str] = set()
-        self._drained_at: dict[str, float] = {}
+        self._withdrawn_at: dict[str, float] = {}
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._synced = asyncio.Event()
 
@@ -68,10 +69,10 @@ class Endpoints:
         return self._applied.get(task_id)
 
     def note_broken(self, reasons: Mapping[str, str]) -> None:
-        """Take `DataplaneStatus.broken_tasks`, and call `on_broken` for each of them."""
+        """Take `DataplaneStatus.broken_tasks`, and call `on_change` for each of them."""
         self.broken = reasons
         for task_id in reasons:
-            self.on_broken(task_id)
+            self.on_change(task_id)
 
     async def require(self, config: TaskConfig) -> TaskResult:
         """Add or change a task and wait until that is in force. Raises `TaskFailed`."""
@@ -107,17 +108,18 @@ class Endpoints:
         config = self.wanted.get(task_id)
         if config is not None and config.state is TaskState.SERVING:
             await self.update(replace(config, state=TaskState.DRAINING))
-            self._drained_at[task_id] = asyncio.get_running_loop().time() + DRAIN_SECONDS
+            self._withdrawn_at[task_id] = asyncio.get_running_loop().time()
 
-    async def drain(self, task_id: str) -> None:
-        """Withdraw a task, and return when it may be stopped."""
+    async def drain(self, task_id: str, seconds: float | None = None) -> None:
+        """Withdraw a task, and return `seconds` after that, by default `DRAIN_SECONDS`."""
         await self.withdraw(task_id)
-        if task_id in self._drained_at:
-            await asyncio.sleep(self._drained_at[task_id] - asyncio.get_running_loop().time())
+        if task_id in self._withdrawn_at:
+            end = self._withdrawn_at[task_id] + (DRAIN_SECONDS if seconds is None else seconds)
+            await asyncio.sleep(end - asyncio.get_running_loop().time())
 
     async def delete(self, task_id: str) -> bool:
         """Remove a task. Returns whether there was one."""
-        self._drained_at.pop(task_id, None)
+        self._withdrawn_at.pop(task_id, None)
         if self.wanted.pop(task_id, None) is None:
             return False
         await self._try_send(task_id)
@@ -140,10 +142,12 @@ class Endpoints:
         self._synced = asyncio.Event()
         for task_id in list(self._unsent):
             await self._try_send(task_id)
+            if task_id in self._applied:
+                self.on_change(task_id)
 
     def forget(self) -> None:
         """Drop all tasks: the node has left its swarm, and the service has removed them."""
-        for known in (self.wanted, self._applied, self._unsent, self._drained_at):
+        for known in (self.wanted, self._applied, self._unsent, self._withdrawn_at):
             known.clear()
 
     async def _try_send(self, task_id: str) -> None:

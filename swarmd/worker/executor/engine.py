@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping
 from contextlib import ExitStack, aclosing, suppress
 from copy import deepcopy
 from functools import partial
@@ -51,7 +51,8 @@ from swarmd.worker.executor.pull import pull_image
 from swarmd.worker.executor.status import container_of, finished_at, stopped_from_outside
 from swarmd.worker.executor.tasknetworks import TaskNetworks
 from swarmd.worker.executor.usage import Sample, container_sample
-from swarmd.worker.executor.volumes import create_volumes
+from swarmd.worker.executor.volumedata import VolumeData
+from swarmd.worker.executor.volumes import check_existing_volumes, create_volumes
 
 T = TypeVar("T")
 # Maximum seconds to wait for an engine's response that a container has stopped. Then it is asked
@@ -62,6 +63,7 @@ STOP_SECONDS_MAX = 3600.0
 CREATE_GRACE_SECONDS = 10.0
 # How many past events a Docker Engine keeps.
 EVENTS_KEPT = 256
+_ACTIVE_STATES = ("running", "paused", "stopping")  # Only Podman has the last one.
 
 
 class EngineExecutor:
@@ -92,8 +94,7 @@ class EngineExecutor:
         self._clock = clock
         self._networks = networks or TaskNetworks(engine, Endpoints.without_service())
         self._api_sockets = api_sockets or {}
-        self.task_volumes: set[str] = set()
-        """The sources of all mounts that tasks have had since the start."""
+        self._volumes = VolumeData(engine, records.with_name("unfinished-volumes"))
         self._allowed_privileges = allowed_privileges
         # When the events were last asked for again, as after a restart of the engine; at first 0.
         self._followed_at: float | None = None
@@ -114,7 +115,7 @@ class EngineExecutor:
             # Request events from now on, so that none is lost before the engine reads the request.
             target = calls.target("/events", filters=filters, since=int(self._clock.now()))
             self._followed_at = self._clock.now() if self._followed_at is not None else 0.0
-            self._networks.endpoints.on_broken = changed
+            self._networks.endpoints.on_change = changed
             changed("")
             async with aclosing(calls.lines("GET", target)) as events:
                 async for event in events:
@@ -161,7 +162,10 @@ class EngineExecutor:
                 elif wanted and not seen.exit_code:
                     seen = replace(seen, stopped=await self._was_stopped(info))
                 self._networks.verify(task, info)
-            return await self._networks.observe(task, partial(self._spec, task), seen)
+            seen = await self._networks.observe(task, partial(self._spec, task), seen)
+            if info is not None and wanted:
+                await self._networks.redirect(task, info)
+            return seen
 
     async def prepare(self, task: api.Task, payloads: Payloads) -> None:
         """Pull the image, write secrets and configs to memory, create volumes and the container.
@@ -178,6 +182,7 @@ class EngineExecutor:
                 files = with_host_owners(files, await self._calls().get("/info"))
         with translated():
             calls, dialect = self._calls(), await self._engine.dialect()
+            await check_existing_volumes(calls, task, spec)
         failure = await pull_image(calls, dialect, spec)
         self._records.put(task.id, ContainerRecord(task_name(task)))
         try:
@@ -194,7 +199,7 @@ class EngineExecutor:
         try:
             with translated():
                 body = await dialect.adapt_create_request(calls, spec, body)
-                self.task_volumes.update(mount.source for mount in spec.mounts)
+                await self._volumes.refuse_unfinished(spec)
                 await create_volumes(calls, spec)
                 async with self._networks.prepared(task, spec) as endpoints:
                     connect_all = dialect.creates_with_all_networks
@@ -215,15 +220,17 @@ class EngineExecutor:
             with translated("starting container failed: "):
                 dialect = await self._engine.dialect()
                 await dialect.check_image(self._calls(), info)
+                spec = await self._spec(task)
+                await self._volumes.refuse_unfinished(spec)
                 start = partial(self._calls().post, f"{_path(info)}/start")
-                await self._networks.start(task, await self._spec(task), info, start)
+                await self._networks.start(task, spec, info, start)
 
     async def stop(self, task: api.Task) -> None:
         """Send the stop signal, and SIGKILL after the grace period.
 
-        The container's settings contain both.
+        The container's settings contain both. The task's stop delay comes first.
         """
-        await self._networks.endpoints.drain(task.id)
+        await self._networks.drain(task)
         if info := await self._container(task):
             await self._stop(info)
 
@@ -239,6 +246,7 @@ class EngineExecutor:
         go with their last container.
         """
         self._networks.attachments.forget(task_id)
+        self._networks.dns.forget(task_id)
         record = self._records.get(task_id)
         if record is None:
             with translated():
@@ -272,8 +280,18 @@ class EngineExecutor:
                 task_id = task_by_name(listed)
                 if task_id and self._records.get(task_id) is None:
                     self._records.put(task_id, ContainerRecord(listed["Names"][0], listed["Id"]))
+            await self._volumes.remove_leftovers()
         self._networks.attachments.sweep()
         return sorted({*self._records.all(), *self._networks.endpoints.task_ids()})
+
+    async def tasks_using(self, volume: str) -> list[str]:
+        """Return the ids of the tasks whose containers have processes, and mount `volume`."""
+        listed = await self._list(volume, by="volume")
+        active = (
+            c for c in listed if c.get("State") in _ACTIVE_STATES and self._records.is_task(c)
+        )
+        ids = (task_of(container["Labels"]) for container in active)
+        return [task_id for task_id in ids if self._records.get(task_id) is not None]
 
     async def abandon(self, node_id: str) -> None:
         """Note on disk that all tasks are to be removed. This needs no engine."""
@@ -287,7 +305,7 @@ class EngineExecutor:
 
     async def logs(
         self, task: api.Task, options: api.LogSubscriptionOptions
-    ) -> AsyncIterator[api.LogMessage]:
+    ) -> AsyncIterator[api.PublishLogsMessage]:
         """Read the container's log with the given options."""
         info = await self._container(task)
         with translated():
@@ -301,10 +319,10 @@ class EngineExecutor:
             target = calls.target(f"{_path(info)}/logs", **query_of(options))
             async with aclosing(calls.pieces("GET", target)) as pieces:
                 async for piece in pieces:
-                    for message in reader.feed(piece):
-                        yield message
-        for message in reader.rest():
-            yield message
+                    for batch in reader.feed(piece):
+                        yield batch
+        for batch in reader.rest():
+            yield batch
 
     async def exec(self, task: api.Task, spec: api.ExecSpec) -> Process:
         """Return a command for the task's running container, not started yet.
@@ -316,6 +334,12 @@ class EngineExecutor:
             if info is None or container_of(info).phase is not Phase.RUNNING:
                 raise TaskFailed(f"the container of task {task.id} is not running")
         return EngineProcess(self._calls(), info, spec)
+
+    def operate_on_volume(
+        self, operation: api.VolumeOperation, data: AsyncIterator[bytes]
+    ) -> AsyncGenerator[api.VolumeOutput, None]:
+        """Do what the leader asks with a local volume. See `VolumeData.operate`."""
+        return self._volumes.operate(operation, data)
 
     async def sample(self, task: api.Task) -> Sample | None:
         """Return the counters of the task's container; None unless it runs."""

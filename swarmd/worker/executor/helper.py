@@ -13,6 +13,7 @@ from contextlib import suppress
 from http import HTTPStatus
 
 from swarmd.http.errors import HTTPError
+from swarmd.http.jsonclient import JsonClient
 from swarmd.worker.executor.client import EngineConnector
 from swarmd.worker.executor.container import Json
 
@@ -24,7 +25,7 @@ MEMORY_MAX_KIB = 256 << 10
 _EMPTY_TAR = bytes(10240)
 # Docker Engine and Podman both end an import with a message whose status is the image's id.
 _IMPORTED_ID = re.compile(r'"status": ?"(?:sha256:)?([0-9a-f]{64})"')
-_PROGRAM_DIRECTORIES = tuple(filter(os.path.isdir, ("/usr", "/bin", "/sbin", "/lib", "/lib64")))
+PROGRAM_DIRECTORIES = tuple(filter(os.path.isdir, ("/usr", "/bin", "/sbin", "/lib", "/lib64")))
 
 
 class HelperContainer:
@@ -48,7 +49,7 @@ class HelperContainer:
             "Tty": True,  # so that the log is plain text
             "HostConfig": {
                 "NetworkMode": network_mode,
-                "Binds": [f"{path}:{path}:ro" for path in _PROGRAM_DIRECTORIES],
+                "Binds": [f"{path}:{path}:ro" for path in PROGRAM_DIRECTORIES],
                 "CapDrop": ["ALL"],
                 # Whatever the engine's defaults are.
                 "Init": False,
@@ -63,12 +64,12 @@ class HelperContainer:
             calls, path = self._calls(), f"/containers/{NAME}"
             await self._remove()  # after a crash
             try:
-                request["Image"] = await self._import_image()
+                request["Image"] = await import_empty_image(calls, IMAGE)
                 await calls.post("/containers/create", request, name=NAME)
                 await calls.post(f"{path}/start")
                 async with asyncio.timeout(TIMEOUT_SECONDS):
                     status = (await calls.post(f"{path}/wait"))["StatusCode"]
-                output = await self._text("GET", calls.target(f"{path}/logs", stdout=1, stderr=1))
+                output = await _text(calls, "GET", calls.target(f"{path}/logs", stdout=1, stderr=1))
             except TimeoutError:
                 text = f"the container {NAME} did not end within {TIMEOUT_SECONDS:g} seconds"
                 raise HTTPError(HTTPStatus.INTERNAL_SERVER_ERROR, text) from None
@@ -79,23 +80,28 @@ class HelperContainer:
             raise HTTPError(HTTPStatus.INTERNAL_SERVER_ERROR, text)
         return output
 
-    async def _import_image(self) -> str:
-        """Import the empty image and return its id. A task's pull could take over its tag."""
-        target = self._calls().target("/images/create", fromSrc="-", repo=IMAGE)
-        progress = await self._text("POST", target, _EMPTY_TAR)
-        if not (ids := _IMPORTED_ID.findall(progress)):
-            text = f"the engine did not import the image {IMAGE}: {progress.strip()[:400]}"
-            raise HTTPError(HTTPStatus.INTERNAL_SERVER_ERROR, text)
-        return str(ids[-1])
-
-    async def _text(self, method: str, target: str, archive: bytes = b"") -> str:
-        client = self._calls().client
-        head, data = await client.call(method, target, archive, "application/x-tar" * bool(archive))
-        if head.status >= HTTPStatus.BAD_REQUEST:
-            client.decode(head, data)
-        return data.decode(errors="replace")
-
     async def _remove(self) -> None:
         for path in (f"/containers/{NAME}", f"/images/{IMAGE}"):
             with suppress(HTTPError):  # it is not there, or the next run removes it
                 await self._calls().delete(path, force=1)
+
+
+async def import_empty_image(calls: JsonClient, tag: str) -> str:
+    """Import an empty image and return its id, because a task's pull could take over its `tag`.
+
+    Raises `HTTPError`.
+    """
+    target = calls.target("/images/create", fromSrc="-", repo=tag)
+    progress = await _text(calls, "POST", target, _EMPTY_TAR)
+    if not (ids := _IMPORTED_ID.findall(progress)):
+        text = f"the engine did not import the image {tag}: {progress.strip()[:400]}"
+        raise HTTPError(HTTPStatus.INTERNAL_SERVER_ERROR, text)
+    return str(ids[-1])
+
+
+async def _text(calls: JsonClient, method: str, target: str, archive: bytes = b"") -> str:
+    client = calls.client
+    head, data = await client.call(method, target, archive, "application/x-tar" * bool(archive))
+    if head.status >= HTTPStatus.BAD_REQUEST:
+        client.decode(head, data)
+    return data.decode(errors="replace")

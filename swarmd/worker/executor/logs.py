@@ -7,10 +7,10 @@ feed. Each text starts with its time and, if the engine supports them, its detai
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import struct
+from collections.abc import Iterable, Iterator
+from typing import TypeAlias
 from urllib.parse import unquote_plus
-
-from google.protobuf.timestamp_pb2 import Timestamp
 
 from swarmd import api
 from swarmd.gocompat.durations import SECOND
@@ -23,10 +23,17 @@ FRAME_BYTES_MAX = 1 << 20
 # The pieces of a line are joined up to this size; a longer line is sent in parts.
 LINE_MAX_BYTES = 256 << 10
 PIECE_BYTES = 16 << 10
+# A batch of lines is full at this size. Each line counts `_OVERHEAD_BYTES` for its ids and time.
+BATCH_BYTES = 16 << 10
+_OVERHEAD_BYTES = 128
+_HEADER = struct.Struct(">BxxxI")
+
+# The stream's number, nanoseconds since the epoch if the line has a time, details, and data.
+_Line: TypeAlias = tuple[int, int | None, bytes, bytes]
 
 
 class LogReader:
-    """Parses the log stream of an engine piece by piece, and returns its lines as messages."""
+    """Parses the log stream of an engine piece by piece, and returns its lines in batches."""
 
     def __init__(self, context: api.LogContext, *, terminal: bool, details: bool = True) -> None:
         """`terminal`: the container has a terminal, which changes the format of the stream.
@@ -38,27 +45,33 @@ class LogReader:
         self._terminal = terminal
         self._details = details
         self._data = bytearray()
-        self._begun: dict[int, api.LogMessage] = {}  # by stream: a line without its end
+        self._is_malformed = False
+        self._begun: dict[int, _Line] = {}  # by stream: a line without its end
 
-    def feed(self, data: bytes) -> Iterator[api.LogMessage]:
-        """Yield the messages that `data` completes. Raises `ValueError` if it is no log stream."""
+    def feed(self, data: bytes) -> Iterator[api.PublishLogsMessage]:
+        """Yield the lines that `data` completes. Raises `ValueError` if it is no log stream."""
         self._data += data
-        while (found := self._next()) is not None:
-            stream, text = found
-            message = self._message(stream, text)
-            if (begun := self._begun.pop(stream, None)) is not None:
-                begun.data += message.data
-                message = begun
-            if message.data.endswith(b"\n") or len(message.data) >= LINE_MAX_BYTES:
-                yield message
-            else:
-                self._begun[stream] = message
+        yield from self._batches(self._whole_lines())
+        if self._is_malformed:
+            raise ValueError("the engine's log stream cannot be read")
 
-    def rest(self) -> Iterator[api.LogMessage]:
+    def rest(self) -> Iterator[api.PublishLogsMessage]:
         """Yield the last lines if they had no line end. Call this at the stream's end."""
-        yield from self._begun.values()
+        lines = list(self._begun.values())
         if self._terminal and self._data:
-            yield self._message(1, self._take(0, len(self._data)))
+            lines.append(self._parse(1, self._take(0, len(self._data))))
+        return self._batches(lines)
+
+    def _whole_lines(self) -> Iterator[_Line]:
+        while (found := self._next()) is not None:
+            stream, _, _, data = line = self._parse(*found)
+            if (begun := self._begun.pop(stream, None)) is not None:
+                data = begun[3] + data
+                line = (*begun[:3], data)
+            if data.endswith(b"\n") or len(data) >= LINE_MAX_BYTES:
+                yield line
+            else:
+                self._begun[stream] = line
 
     def _next(self) -> tuple[int, bytes] | None:
         if self._terminal:
@@ -68,49 +81,53 @@ class LogReader:
             if not end:
                 return None
             return 1, self._take(0, end)
-        if len(self._data) < 8:
+        if len(self._data) < _HEADER.size:
             return None
-        size = int.from_bytes(self._data[4:8], "big")
-        if size > FRAME_BYTES_MAX or self._data[0] > 2:
-            raise ValueError("the engine's log stream cannot be read")
-        if len(self._data) < 8 + size:
+        stream, size = _HEADER.unpack_from(self._data)
+        if stream > 2 or size > FRAME_BYTES_MAX:
+            self._is_malformed = True
+        if self._is_malformed or len(self._data) < _HEADER.size + size:
             return None
-        return self._data[0], self._take(8, 8 + size)
+        return stream, self._take(_HEADER.size, _HEADER.size + size)
 
     def _take(self, start: int, end: int) -> bytes:
         piece = bytes(self._data[start:end])
         del self._data[:end]
         return piece
 
-    def _message(self, stream: int, text: bytes) -> api.LogMessage:
-        message = api.LogMessage(
-            context=self._context, stream=STREAMS.get(stream, api.LogStream.LOG_STREAM_STDOUT)
-        )
-        word, space, rest = text.partition(b" ")
-        stamp = _timestamp_of(word)
-        if stamp is None or not space:
-            message.data = text
-            return message
-        message.timestamp.CopyFrom(stamp)
+    def _parse(self, stream: int, text: bytes) -> _Line:
+        word, space, data = text.partition(b" ")
+        time = parse_time(word.decode("ascii", "replace"))
+        if time is None or not space:
+            return stream, None, b"", text
+        details = b""
         if self._details:
-            word, _, rest = rest.partition(b" ")
-            for pair in filter(None, word.decode("utf-8", "replace").split(",")):
-                key, _, value = pair.partition("=")
-                message.attrs.add(key=unquote_plus(key), value=unquote_plus(value))
-        if self._terminal and len(rest) > PIECE_BYTES:
+            details, _, data = data.partition(b" ")
+        if self._terminal and len(data) > PIECE_BYTES:
             # Each piece of a long line begins with the time and details of the first.
-            rest = rest.replace(text[: len(text) - len(rest)], b"")
-        message.data = rest
-        return message
+            data = data.replace(text[: len(text) - len(data)], b"")
+        return stream, time, details, data
 
-
-def _timestamp_of(word: bytes) -> Timestamp | None:
-    """Parse the time that engines write before each line; None if `word` is no time."""
-    time = parse_time(word.decode("ascii", "replace"))
-    if time is None:
-        return None
-    seconds, nanos = divmod(time, SECOND)
-    return Timestamp(seconds=seconds, nanos=nanos)
+    def _batches(self, lines: Iterable[_Line]) -> Iterator[api.PublishLogsMessage]:
+        batch, size = api.PublishLogsMessage(), 0
+        for stream, time, details, data in lines:
+            message = batch.messages.add()
+            message.context.CopyFrom(self._context)
+            message.stream = STREAMS.get(stream) or STREAMS[1]
+            message.data = data
+            if time is not None:
+                stamp = message.timestamp
+                stamp.seconds, stamp.nanos = divmod(time, SECOND)
+            if details:
+                for pair in filter(None, details.decode("utf-8", "replace").split(",")):
+                    key, _, value = pair.partition("=")
+                    message.attrs.add(key=unquote_plus(key), value=unquote_plus(value))
+            size += len(details) + len(data) + _OVERHEAD_BYTES
+            if size >= BATCH_BYTES:
+                yield batch
+                batch, size = api.PublishLogsMessage(), 0
+        if size:
+            yield batch
 
 
 def query_of(options: api.LogSubscriptionOptions) -> dict[str, str]:

@@ -12,6 +12,7 @@ from swarmd import api
 from swarmd.cluster.model.networks import (
     OVERLAY_COPY_PREFIX,
     copy_name,
+    is_lan,
     is_overlay,
     is_predefined,
     original_of,
@@ -33,6 +34,7 @@ class LocalEndpoint(Struct, frozen=True):
     settings: Json = {}  # the container's EndpointSettings
     interface: ContainerInterface | None = None  # for an overlay network
     embedded_dns: bool = True  # whether the engine's resolver is asked first, as in Docker
+    is_foreign: bool = False  # a task's overlay network that is not of the task's own stack
 
 
 def node_endpoints(networks: Iterable[api.Network]) -> list[LocalEndpoint]:
@@ -74,12 +76,15 @@ def overlay_endpoints(
         # Always with a MAC: since version 28 the engine would draw one that no peer knows.
         address = {"IPv4Address": str(interface.address)}
         endpoint = {"IPAMConfig": address, "MacAddress": interface.mac}
-        found.append(LocalEndpoint(request["Name"], request, endpoint, interface, not podman))
+        is_foreign = bool(config.service_id and attachment.rank)
+        found.append(
+            LocalEndpoint(request["Name"], request, endpoint, interface, not podman, is_foreign)
+        )
     return found
 
 
 def with_options(endpoint: LocalEndpoint, task: api.Task, dialect: Dialect) -> LocalEndpoint:
-    """Add the `driver-opt`s of the task's attachment to its endpoint.
+    """Add the `driver-opt`s of the task's attachment to its endpoint, and its names in a LAN.
 
     Raises `TaskFailed` for what the engine would ignore.
     """
@@ -89,12 +94,17 @@ def with_options(endpoint: LocalEndpoint, task: api.Task, dialect: Dialect) -> L
             f"the network {name} has --config-from, which Podman lacks: run the service on nodes "
             "with Docker Engine"
         )
+    settings = dict(endpoint.settings)
     for attachment in task.networks:
-        options = dict(attachment.driver_attachment_opts)
-        if options and attachment.network.spec.annotations.name == name:
+        if attachment.network.spec.annotations.name != name:
+            continue
+        if options := dict(attachment.driver_attachment_opts):
             dialect.check_endpoint_options(options)
-            return replace(endpoint, settings=endpoint.settings | {"DriverOpts": options})
-    return endpoint
+            settings["DriverOpts"] = options
+        if is_lan(attachment.network):
+            names = [task.service_annotations.name, *attachment.aliases]
+            settings["Aliases"] = [*names, *(f"tasks.{alias}" for alias in names)]
+    return replace(endpoint, settings=settings)
 
 
 def interface_fault(
@@ -149,14 +159,37 @@ def with_networks(
     if len(named) > 1 or first.settings:
         configs = {endpoint.name: endpoint.settings for endpoint in named}
         body["NetworkingConfig"] = {"EndpointsConfig": configs}
-    if gateways := [one.interface.gateway for one in endpoints if one.interface]:
+    ranked = sorted(endpoints, key=lambda endpoint: endpoint.is_foreign)
+    if gateways := [endpoint.interface.gateway for endpoint in ranked if endpoint.interface]:
         host["PortBindings"] = {}
         if dns is not None:
             embedded = all(endpoint.embedded_dns for endpoint in endpoints)
-            host |= {"Dns": [str(gateways[0])]} | _search_settings(host, dns, embedded=embedded)
+            host["Dns"] = [str(gateways[0])]
+            is_mixed = ranked[0].is_foreign != ranked[-1].is_foreign
+            if embedded and is_mixed and len(gateways) == len(endpoints):
+                host |= _own_names_first(host, dns)
+            else:
+                host |= _search_settings(host, dns, embedded=embedded)
         if len(endpoints) > 1:
             host["Sysctls"] = _multihomed_sysctls(host) | (host.get("Sysctls") or {})
     return body
+
+
+def _own_names_first(host: Json, defaults: ResolvConf) -> Json:
+    """Return the fields of the HostConfig with which look-ups pass the engine's resolver by.
+
+    The engine would answer with a local container of any network, also for a name of the task's
+    own stack. It knows no name in the search domain, which works from the first instruction.
+    `redirect_script` sees that domain, and then leads all other look-ups past the engine, too.
+    """
+    options = [
+        option for option in host.get("DnsOptions") or defaults.options if option != "ndots:0"
+    ]
+    if not any(option.startswith("ndots:") for option in options):
+        options.append("ndots:1")
+    search = host.get("DnsSearch") or defaults.search
+    others = [domain for domain in search if domain not in (".", SEARCH_DOMAIN)]
+    return {"DnsOptions": options, "DnsSearch": [SEARCH_DOMAIN, *others]}
 
 
 def _search_settings(host: Json, defaults: ResolvConf, *, embedded: bool) -> Json:

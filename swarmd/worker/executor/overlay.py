@@ -5,7 +5,6 @@ All raise `ValueError`, with a text for the user, for an object that describes n
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Address, IPv4Network, ip_interface, ip_network
 from typing import Literal
@@ -30,7 +29,6 @@ from swarmd.worker.network.protocol import (
 VNI_OPTION = "com.docker.network.driver.overlay.vxlanid_list"
 MTU_OPTION = "com.docker.network.driver.mtu"
 SHORT_ID_LENGTH = 12
-_DEFAULT_MTU_RANGE = range(576, 65536)
 _HOST = api.PortConfig.PublishMode.HOST
 _TRANSPORTS: dict[int, protocol.Transport] = {
     api.PortConfig.Protocol.TCP: "tcp",
@@ -83,15 +81,6 @@ def node_attachment(attachment: api.NetworkAttachment, default_mtu: int = 0) -> 
     return NodeAttachment(network_of(attachment.network, default_mtu), _address(attachment))
 
 
-def default_mtu_of(daemon_json: bytes) -> int:
-    """Return the MTU that an engine's daemon.json sets for overlay networks; 0 if it sets none."""
-    try:
-        mtu = int(json.loads(daemon_json)["default-network-opts"]["overlay"][MTU_OPTION])
-    except (ValueError, LookupError, TypeError):
-        return 0
-    return mtu if mtu in _DEFAULT_MTU_RANGE else 0
-
-
 def task_attachment(
     attachment: api.NetworkAttachment,
     virtual_ips: Iterable[api.Endpoint.VirtualIP] = (),
@@ -124,6 +113,9 @@ def task_config(
     virtual_ips = task.endpoint.virtual_ips
     # Such a task is rejected, unless an earlier version has already started it.
     ports = () if task_ports_problem(task) else task.endpoint.ports
+    wants_address = label.lower() not in ("false", "0")
+    only_overlays = len(overlays) == len(task.networks)
+    has_host_port = any(port.publish_mode == _HOST for port in ports)
     return TaskConfig(
         id=task.id,
         state=state,
@@ -142,7 +134,8 @@ def task_config(
         other_egress=any(
             not (is_overlay(one.network) or one.network.spec.internal) for one in task.networks
         ),
-        client_address=label.lower() not in ("false", "0") and len(overlays) == len(task.networks),
+        client_address=wants_address and only_overlays,
+        routes_replies=wants_address and has_host_port and not only_overlays,
     )
 
 

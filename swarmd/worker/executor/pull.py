@@ -40,4 +40,6 @@ async def pull_image(calls: JsonClient, dialect: Dialect, spec: api.ContainerSpe
         failure = str(error)
     if failure:
         log.info("pulling %s failed: %s", image, failure)
+    if not auth and images.asks_for_login(failure):
+        failure += "; the service has no registry login: send one with --with-registry-auth"
     return failure

@@ -164,6 +164,7 @@ def container_config(
         "PortBindings"
     )
     publishes = ours_to_publish and (starting or info["State"].get("Running"))
+    ports = tuple(_ports(info, requested)) if publishes else ()
     return replace(
         config,
         state=TaskState.SERVING if running else TaskState.PREPARED,
@@ -175,10 +176,11 @@ def container_config(
             for one in attachments
         ),
         task_aliases=tuple(dict.fromkeys(filter(None, aliases))),
-        ports=tuple(_ports(info, requested)) if publishes else (),
+        ports=ports,
         dns_servers=tuple(requested.get("Dns") or ()),
         dns_redirected=not configured_gateways(info),
         client_address=alone,
+        routes_replies=bool(ports) and not alone,
     )
 
 

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 from msgspec.structs import replace
 
 from swarmd import api
+from swarmd.cluster.model.extensions import stop_delay
 from swarmd.cluster.model.networks import is_predefined
+from swarmd.http.errors import HTTPError
 from swarmd.http.jsonclient import segment
 from swarmd.worker.executor.attachments import ContainerAttacher
 from swarmd.worker.executor.base import Container, Health, Phase, TaskFailed
@@ -26,6 +30,9 @@ from swarmd.worker.executor.networks import (
 from swarmd.worker.executor.overlay import has_overlay, port_status, task_config
 from swarmd.worker.network.protocol import TaskConfig, TaskState
 from swarmd.worker.network.resolvconf import ResolvConf
+from swarmd.worker.network.sourceports import budget_problem, source_ports
+
+log = logging.getLogger(__name__)
 
 RUNNING = api.TaskState.RUNNING
 
@@ -65,11 +72,24 @@ class TaskNetworks:
         Raises `TaskFailed` if the engine then gives it another address or MAC than it was asked to.
         """
         await self.copies.start(info, await self._require(task, spec), start)
-        if applied := self.endpoints.applied(task.id):
+        if self.endpoints.applied(task.id):
             info = await self._engine.calls().get(f"/containers/{segment(info['Id'])}/json")
             self.verify(task, info)
-            await self.dns.redirect(task.id, info, redirect_script(*applied, info))
-            self.dns.forget(task.id)  # a task is started once, and keeps its networks
+            await self.redirect(task, info)
+
+    async def redirect(self, task: api.Task, info: Json) -> None:
+        """Give a running container the rules and routes that it needs, unless that is done.
+
+        swarmd may have ended just after the container's start, so every inspection calls this. A
+        failure ends only a task that is starting.
+        """
+        if applied := self.endpoints.applied(task.id):
+            try:
+                await self.dns.redirect(task.id, info, redirect_script(*applied, info))
+            except HTTPError as error:
+                if task.status.state < RUNNING:
+                    raise
+                log.warning("%s", error.message)
 
     def verify(self, task: api.Task, info: Json) -> None:
         """Raise `TaskFailed` if the task's container runs without its addresses or MACs."""
@@ -112,6 +132,26 @@ class TaskNetworks:
             await self.endpoints.update(await self._config(task, await spec(), state, seen.id))
         return replace(seen, ports=port_status(self.endpoints.host_ports(task.id)))
 
+    def warnings(self) -> list[str]:
+        """Return what an operator should know about the names and ports of containers."""
+        return [
+            self.dns.warning,
+            *(
+                f"{config.container_name} sees a node's address in place of its UDP clients' "
+                "addresses: to see them, connect it to overlay networks only"
+                for config in self.endpoints.wanted.values()
+                if config.routes_replies and any(port.protocol == "udp" for port in config.ports)
+            ),
+        ]
+
+    async def drain(self, task: api.Task) -> None:
+        """Take a task out of service, and return when its stop delay is over."""
+        delay = stop_delay(task)
+        if has_overlay(task):
+            await self.endpoints.drain(task.id, delay)
+        elif delay and task.status.state == RUNNING:  # a proxy may find it by its host's port
+            await asyncio.sleep(delay)
+
     async def release(self, task_id: str) -> None:
         """Free the addresses and ports of a task whose container has ended."""
         if await self.endpoints.delete(task_id):
@@ -124,6 +164,9 @@ class TaskNetworks:
         await self.copies.remove_unused()
 
     async def _require(self, task: api.Task, spec: api.ContainerSpec) -> list[LocalEndpoint]:
+        ports = ((port.protocol, port.published_port) for port in task.endpoint.ports)
+        if problem := budget_problem(ports, source_ports()):
+            raise TaskFailed(problem)
         found = node_endpoints(one.network for one in task.networks)
         if has_overlay(task):
             config = await self._config(task, spec, TaskState.PREPARED)
