@@ -15,6 +15,7 @@ from aiohttp.typedefs import Handler
 from swarmd.base.clock import Clock
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import InvariantViolation, SwarmError
+from swarmd.cluster.access.principal import Role
 from swarmd.engineapi import registry
 from swarmd.engineapi.audit import Auditor
 from swarmd.engineapi.authentication import Authenticator
@@ -44,12 +45,14 @@ from swarmd.engineapi.routes import (
     schedules,
     secrets,
     services,
+    stacks,
     stats,
     swarm,
     system,
     taskchanges,
     tokens,
     users,
+    volumedata,
     volumes,
 )
 from swarmd.engineapi.routes.engine import pass_on
@@ -67,6 +70,7 @@ _TABLES: tuple[Table, ...] = (
     events.ROUTES,
     services.ROUTES,
     schedules.ROUTES,
+    stacks.ROUTES,
     secrets.ROUTES,
     logs.ROUTES,
     execs.ROUTES,
@@ -78,6 +82,7 @@ _TABLES: tuple[Table, ...] = (
     tokens.ROUTES,
     moves.ROUTES,
     volumes.ROUTES,
+    volumedata.ROUTES,
     users.ROUTES,
     audit.ROUTES,
     taskchanges.ROUTES,
@@ -209,6 +214,11 @@ class EngineAPI:
                 f"{self._newest[0]}.{self._newest[1]}"
             )
         call = RestCall(request, path, version, self._replies)
+        if call.principal.role is Role.ADMIN:
+            return await self._serve(route, call)
+        return await self.context.fair_share.run(call.principal.name, self._serve(route, call))
+
+    async def _serve(self, route: Route, call: RestCall) -> web.StreamResponse:
         async with self._writes.turn(call):
             return await route(await authorize(self.context, call), call)
 

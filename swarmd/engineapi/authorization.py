@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Literal
 from weakref import WeakValueDictionary
@@ -28,7 +28,7 @@ from swarmd.engineapi.call import RestCall, Subject
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.control import ControlClient
 from swarmd.engineapi.errors import HTTPError, bad_request
-from swarmd.engineapi.lookups import CONFIG, NETWORK, SECRET, SERVICE, TASK, ObjectKind, find
+from swarmd.engineapi.lookups import CONFIG, NETWORK, SECRET, SERVICE, ObjectKind, find
 from swarmd.engineapi.permissions import Permission, rule_of
 
 # How many missing rights a 403 names, and in how many characters each.
@@ -47,7 +47,9 @@ _WRITES: dict[type[Message], tuple[Literal["create", "update", "remove"], Object
     api.CreateNetworkRequest: ("create", NETWORK),
     api.RemoveNetworkRequest: ("remove", NETWORK),
 }
-_READS = ("Control/Get", "Control/List", "TaskControl/GetStats")
+# These wait for nodes, and cost the leader little meanwhile.
+_READS_AT_NODES = ("TaskControl/GetStats", "VolumeControl/GetVolumeSizes")
+_READS = ("Control/Get", "Control/List", *_READS_AT_NODES)
 _ROLLBACK = api.UpdateConfig.FailureAction.ROLLBACK
 _PAUSED = api.UpdateStatus.UpdateState.PAUSED
 _NO_AUTOMATIC_ROLLBACK = (
@@ -62,15 +64,17 @@ class Forbidden(HTTPError):
 
     def __init__(self, call: RestCall, needs: Sequence[Need]) -> None:
         principal, action = call.principal, rule_of(call.request).action
-        reasons = "; ".join(map(_explain, needs[:REASONS_MAX]))
+        reasons = "; ".join(map(explain, needs[:REASONS_MAX]))
         reasons += f"; and {len(needs) - REASONS_MAX} more" if needs[REASONS_MAX:] else ""
+        self.needs = needs
         call.audit.detail = f"needs {needs[0].right[:REASON_LENGTH_MAX]}"
         super().__init__(
             403, f"permission denied: {action} by {principal.name} ({principal.role}): {reasons}"
         )
 
 
-def _explain(need: Need) -> str:
+def explain(need: Need) -> str:
+    """Return a text like "it publishes the port 80 (needs the grant port:80)"."""
     kind, _, name = need.right[:REASON_LENGTH_MAX].partition(":")
     right = f"the {kind} {name}" if kind in ("role", "stack") else f"the grant {kind}:{name}"
     return f"{need.reason[:REASON_LENGTH_MAX]} (needs {right})"
@@ -93,7 +97,7 @@ class WriteQueue:
         """Wait for the client's earlier writes. Reads, shells and other roles do not wait."""
         rule = rule_of(call.request)
         is_write = rule.permission is Permission.DEPLOY and call.request.method != "GET"
-        if call.principal.role is not Role.DEPLOYER or not is_write or rule.target is TASK:
+        if call.principal.role is not Role.DEPLOYER or not is_write or rule.streams:
             yield
             return
         await call.body()  # first, so that a stalled upload does not block the user's other writes
@@ -197,7 +201,11 @@ class RestrictedClient(ControlClient):
         """Check the call, restrict the service in it, make it, and return its response."""
         if not method.startswith(_READS):
             await self._check_write(method, request)
-        response = await super().unary(method, request)
+        share = self._context.fair_share
+        calls = share.reads if method.startswith(_READS) else share.writes
+        turn = calls.turn(self._principal.name)
+        async with nullcontext() if method in _READS_AT_NODES else turn:
+            response = await super().unary(method, request)
         self._redact(response)
         return response
 

@@ -272,10 +272,24 @@ class Backend(Protocol):
         """
         ...
 
+    def scratch(self) -> tuple[RpcClient, View]:
+        """Return a client of Control that writes only to a scratch copy, and a view of that copy.
+
+        It begins as the local manager's state, which may lag. Raises `Unavailable` without one.
+        """
+        ...
+
     async def check_network(self, reference: str) -> Sequence[NetworkFinding]:
         """Test an overlay network (a name or the start of an id), or with "" all, from this node.
 
         Raises `NotFound`, `InvalidArgument`, `Unavailable`.
+        """
+        ...
+
+    async def check_ports(self) -> Sequence[NetworkFinding]:
+        """Return the faults of the ports for gossip and VXLAN between this node and a manager.
+
+        Raises `Unavailable`.
         """
         ...
 

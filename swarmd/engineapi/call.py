@@ -62,7 +62,7 @@ class AuditNotes(Struct):
     subject: Subject | None = None
     detail: str = ""
     change: str = ""  # if managers record the change themselves: its key in `cluster.audit.search`
-    skipped: bool = False  # the response has nothing for which its route is audited
+    skipped: bool = False  # the request changed nothing, and read nothing that is audited
 
 
 _NOTES_KEY = web.RequestKey("notes", AuditNotes)

@@ -18,6 +18,7 @@ from swarmd.engineapi.control import CALL_SECONDS, ControlClient
 from swarmd.engineapi.engine import EngineClient, EngineFacts
 from swarmd.engineapi.errors import HTTPError, plain, unavailable
 from swarmd.engineapi.eventlog import EventLog
+from swarmd.engineapi.fairshare import FairShare
 from swarmd.engineapi.interfaces import Interfaces
 from swarmd.engineapi.listenertls import ListenerTLS
 from swarmd.engineapi.localnetworks import LocalNetworks
@@ -69,6 +70,7 @@ class Context(Struct):
     # This manager's scheduled backups; None if it makes none.
     backups: Callable[[], BackupSummary | None] = lambda: None
     task_texts: TaskJsonCache = field(default_factory=TaskJsonCache)
+    fair_share: FairShare = field(default_factory=FairShare)
     # Only in the copy for one request of a viewer or deployer: see `authorization`.
     restrict: Callable[[ControlClient], ControlClient] | None = None
     _seen: tuple[RpcClient, str] | None = None

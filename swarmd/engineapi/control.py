@@ -11,7 +11,7 @@ from msgspec import Struct
 from swarmd import api
 from swarmd.base.errors import AlreadyExists
 from swarmd.cluster.model.resourcekind import ResourceKind
-from swarmd.rpc.stubs import CAStub, ControlStub, LogsStub, TaskControlStub
+from swarmd.rpc.stubs import CAStub, ControlStub, LogsStub, TaskControlStub, VolumeControlStub
 
 # Time limit in seconds of one manager call for a REST request (moby swarmRequestTimeout).
 CALL_SECONDS = 20.0
@@ -19,7 +19,7 @@ CALL_SECONDS = 20.0
 T = TypeVar("T")
 
 
-class ControlClient(ControlStub, CAStub, LogsStub, TaskControlStub):
+class ControlClient(ControlStub, CAStub, LogsStub, TaskControlStub, VolumeControlStub):
     """All gRPC methods that routes call. Each call is forwarded to the leader."""
 
     def resources(self, kind: ResourceKind[T]) -> Resources[T]:

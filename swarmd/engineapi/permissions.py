@@ -32,14 +32,22 @@ class Rule(Struct, frozen=True):
     """Whether a success is written to the audit log. A 403 always is."""
     target: ObjectKind[Any] | None = None
     """The kind of the object in the path, which must be in one of a deployer's stacks."""
+    streams: bool = False
+    """Whether the request can last for long, so that a deployer's writes must not wait for it."""
 
 
 def _read(action: str, *, audited: bool = False) -> Rule:
     return Rule(Permission.READ, action, audited)
 
 
-def _deploy(action: str, target: ObjectKind[Any] | None = None, *, audited: bool = True) -> Rule:
-    return Rule(Permission.DEPLOY, action, audited, target)
+def _deploy(
+    action: str,
+    target: ObjectKind[Any] | None = None,
+    *,
+    audited: bool = True,
+    streams: bool = False,
+) -> Rule:
+    return Rule(Permission.DEPLOY, action, audited, target, streams)
 
 
 def _admin(action: str, *, audited: bool = True) -> Rule:
@@ -101,6 +109,14 @@ RULES: dict[tuple[str, str], Rule] = {
     ("POST", "/swarmd/services/{id}/run"): _deploy("service-run", SERVICE),
     ("GET", "/distribution/{id}/json"): _deploy("image-lookup", audited=False),
     ("POST", "/auth"): _deploy("registry-login"),
+    # Revisions. The routes check the stack, and try each step with the client's rights.
+    ("GET", "/swarmd/stacks"): _read("stack-list"),
+    ("GET", "/swarmd/stacks/{id}"): _read("stack-inspect"),
+    ("GET", "/swarmd/stacks/{id}/diff"): _read("stack-diff"),
+    ("POST", "/swarmd/stacks/{id}/deploy"): _deploy("stack-deploy"),
+    ("POST", "/swarmd/stacks/{id}/rollback"): _deploy("stack-rollback"),
+    ("POST", "/swarmd/stacks/{id}/lock"): _deploy("stack-lock"),
+    ("DELETE", "/swarmd/stacks/{id}/revisions"): _deploy("stack-remove"),
     # Drains and rebalances. The route that starts rebalances checks the stack of each service.
     ("POST", "/swarmd/nodes/{id}/drain"): _admin("node-drain"),
     ("GET", "/swarmd/drains"): _read("drain-list"),
@@ -111,13 +127,19 @@ RULES: dict[tuple[str, str], Rule] = {
     ("GET", "/swarmd/volumes"): _read("volume-list"),
     ("GET", "/swarmd/volumes/{id}"): _read("volume-inspect"),
     ("POST", "/swarmd/volumes/{id}/release"): _admin("volume-release"),
+    ("DELETE", "/swarmd/volumes/{id}"): _admin("volume-remove"),
+    ("POST", "/swarmd/volumes/{id}/move"): _admin("volume-move"),
+    ("GET", "/swarmd/transfers/{id}"): _read("volume-move-inspect"),
+    # These two count as a shell in a service that has the volume, which their routes check.
+    ("POST", "/swarmd/volumes/{id}/export"): _deploy("volume-export", streams=True),
+    ("POST", "/swarmd/volumes/{id}/import"): _deploy("volume-import", streams=True),
     # Tasks
     ("GET", "/tasks"): _read("task-list"),
     ("GET", "/tasks/{id}"): _read("task-inspect"),
     ("GET", "/tasks/{id}/logs"): _read("task-logs"),
     ("GET", "/tasks/{id}/why"): _read("task-explain"),
     ("GET", "/swarmd/tasks/changes"): _read("task-watch"),
-    ("POST", "/swarmd/tasks/{id}/exec"): _deploy("task-exec", TASK),
+    ("POST", "/swarmd/tasks/{id}/exec"): _deploy("task-exec", TASK, streams=True),
     ("GET", "/swarmd/stats"): _read("stats"),
     # Secrets and configs
     ("GET", "/secrets"): _read("secret-list"),
@@ -139,6 +161,8 @@ RULES: dict[tuple[str, str], Rule] = {
     ("POST", "/networks/prune"): _admin("network-prune"),
     ("GET", "/swarmd/gossip"): _read("gossip-list"),
     ("GET", "/swarmd/network/check"): _admin("network-check", audited=False),
+    ("POST", "/swarmd/network/rotation"): _admin("network-keys-rotate"),
+    ("GET", "/swarmd/network/rotation"): _admin("network-keys-inspect", audited=False),
     # The engine's containers
     ("GET", "/containers/json"): _admin("container-list", audited=False),
     ("GET", "/containers/{id}/json"): _admin("container-inspect", audited=False),

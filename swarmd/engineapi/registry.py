@@ -56,6 +56,12 @@ def credentials(header: str) -> dict[str, str]:
     return {key.lower(): value for key, value in found.items() if isinstance(value, str)}
 
 
+def has_login(header: str) -> bool:
+    """Whether an X-Registry-Auth header has a password or a token."""
+    found = credentials(header)
+    return any(found.get(key) for key in ("password", "auth", "identitytoken", "registrytoken"))
+
+
 async def describe_apart(image: ImageReference, auth: Mapping[str, str]) -> Json:
     """Run `describe` in a process of its own, and return its result.
 

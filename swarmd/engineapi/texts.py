@@ -39,10 +39,11 @@ CERTIFICATE_EARLY = (
     "join again. If this leaves no manager with a quorum, do not leave on all of them: run "
     "`swarmctl init --force-new-cluster` on one, and let the other nodes join that."
 )
-JOIN_TIMEOUT = (
-    "Timeout was reached before node joined. The attempt to join the swarm will continue in "
-    'the background. Use the "docker info" command to see the current swarm status of your node.'
+JOIN_CONTINUES = (
+    "The attempt to join the swarm will continue in the background. "
+    'Use the "docker info" command to see the current swarm status of your node.'
 )
+JOIN_TIMEOUT = f"Timeout was reached before node joined. {JOIN_CONTINUES}"
 WRONG_UNLOCK_KEY = "swarm could not be unlocked: invalid key provided"
 MALFORMED_UNLOCK_KEY = "invalid key string"
 NOT_LOCKED = "swarm is not locked"
@@ -113,6 +114,7 @@ NEEDS_SWARMD_LEADER = (
     "drains without a gap",
     "rebalancing",
     "scheduled jobs",
+    "new network keys after a node's removal",
     "task exec",
     "stats",
 )

@@ -27,6 +27,8 @@ REFRESH_SECONDS = LEASE_SECONDS / 2
 # Maximum seconds that open connections last without word from a leader: enough for an election.
 # They take no new request in this time.
 UNCONFIRMED_SECONDS_MAX = 10.0
+# Users that are looked up at the leader at a time. Each request of a revoked user needs that.
+LOOKUPS_MAX = 4
 
 
 class _Lease(Struct, frozen=True):
@@ -44,17 +46,23 @@ class UserSessions:
         self._leases: dict[str, _Lease] = {}  # by the user's name
         self._sessions: dict[Handler, User] = {}
         self._opened = asyncio.Event()
+        self._lookups = asyncio.Semaphore(LOOKUPS_MAX)
 
     async def lookup(self, name: str, fingerprint: str) -> User | None:
         """Return the user `name`, whose client has shown `fingerprint`; None if there is none.
 
         Raises `SwarmError` if the lease is over and no leader responds.
         """
+        if not self._is_leased(name, fingerprint):
+            async with self._lookups:
+                if not self._is_leased(name, fingerprint):
+                    await self._read([name], CALL_SECONDS)
+        return self._leases[name].user
+
+    def _is_leased(self, name: str, fingerprint: str) -> bool:
         lease, now = self._leases.get(name), asyncio.get_running_loop().time()
         known = lease.user if lease is not None and now < lease.asked_at + LEASE_SECONDS else None
-        if known is None or known.fingerprint != fingerprint:  # it may be a new certificate
-            await self._read([name], CALL_SECONDS)
-        return self._leases[name].user
+        return known is not None and known.fingerprint == fingerprint  # it may be a new certificate
 
     def add(self, connection: Handler, user: User) -> None:
         """End `connection` when `user`, the result of `lookup`, changes, expires or is revoked."""

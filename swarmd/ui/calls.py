@@ -34,9 +34,13 @@ READS = frozenset(
         "/swarmd/drains",
         "/swarmd/schedules",
         "/swarmd/services/*/audit",
+        "/swarmd/stacks",
+        "/swarmd/stacks/*",
+        "/swarmd/stacks/*/diff",
         "/swarmd/stats",
         "/swarmd/tasks/changes",
         "/swarmd/tokens",
+        "/swarmd/volumes",
         "/swarmd/whoami",
         "/tasks",
         "/tasks/*/why",
@@ -45,12 +49,16 @@ READS = frozenset(
 CHANGES = frozenset(
     {
         ("DELETE", "/nodes/*"),
+        ("DELETE", "/services/*"),  # the rollback of a stack removes and creates services
         ("DELETE", "/swarmd/tokens/*"),
         ("GET", "/distribution/*/json"),  # makes the daemon ask a registry
         ("POST", "/nodes/*/update"),
         ("POST", "/services/*/update"),
+        ("POST", "/services/create"),
         ("POST", "/swarmd/nodes/*/drain"),
         ("POST", "/swarmd/services/*/run"),
+        ("POST", "/swarmd/stacks/*/lock"),
+        ("POST", "/swarmd/stacks/*/rollback"),
         ("POST", "/swarmd/tokens"),
     }
 )

@@ -10,6 +10,7 @@ import asyncio
 import struct
 from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, closing, suppress
+from functools import lru_cache
 from typing import Any
 from urllib.parse import quote_plus
 
@@ -160,6 +161,7 @@ class _LogWriter:
         self._joiner = LineJoiner()
         self._sorter: LineSorter | None = None
         self._errors: list[str] = []
+        self._unsent: list[bytes] = []
         self._work = 0
 
     async def copy(
@@ -181,7 +183,8 @@ class _LogWriter:
                 if self._errors:
                     # The response has begun, so an error can only be written into the stream.
                     line = f"Error grabbing logs: {'; '.join(self._errors)}\n".encode()
-                    await self._response.write(line if self._tty else _framed(_SYSTEM_ERROR, line))
+                    self._unsent.append(line if self._tty else _framed(_SYSTEM_ERROR, line))
+                await self._flush()
 
     async def _receive(self, messages: AsyncIterator[Any]) -> None:
         try:
@@ -190,6 +193,7 @@ class _LogWriter:
                     for message in batch.messages:
                         if (line := self._joiner.add(message)) is not None:
                             await self._take(line)
+                    await self._flush()
         except SwarmError as error:
             self._errors.append(error.status_text)
         for line in self._joiner.take_all():
@@ -201,12 +205,13 @@ class _LogWriter:
                 await asyncio.sleep(UNFINISHED_LINE_SECONDS)
                 for line in self._joiner.take_idle():
                     await self._take(line)
+                await self._flush()
 
     async def _take(self, message: api.LogMessage) -> None:
         line = log_line(message, details=self._details, timestamps=self._timestamps)
         text = line if self._tty else _framed(message.stream, line)
         if self._sorter is None:
-            await self._response.write(text)
+            self._unsent.append(text)
         else:
             self._sorter.add(message, text)
             try:
@@ -223,15 +228,20 @@ class _LogWriter:
     async def _send_sorted(self) -> None:
         sorter, self._sorter = self._sorter, None
         for text in sorter.texts() if sorter is not None else ():
-            if text:
-                await self._response.write(text)
+            self._unsent.append(text)
             await self._count(len(text))
 
     async def _count(self, work: int) -> None:
         self._work += _LINE_WORK + work
         if self._work >= _ITERATION_WORK:  # `write` only waits for a slow client
             self._work = 0
+            await self._flush()
             await asyncio.sleep(0)
+
+    async def _flush(self) -> None:
+        data, self._unsent = b"".join(self._unsent), []
+        if data:
+            await self._response.write(data)
 
 
 async def _as_generator(messages: AsyncIterator[Any]) -> Any:
@@ -254,17 +264,22 @@ def log_line(message: api.LogMessage, *, details: bool, timestamps: bool) -> byt
         # Log times always have nine digits.
         out = f"{stamp[:19]}.{message.timestamp.nanos:09d}Z ".encode()
     if details:
-        where = message.context
-        fits = message.ByteSize() - len(message.data) <= DETAILS_BYTES_MAX
-        pairs = {attr.key: attr.value for attr in message.attrs} if fits else {}
-        pairs |= {
-            f"{_PREFIX}.node.id": where.node_id,
-            f"{_PREFIX}.service.id": where.service_id,
-            f"{_PREFIX}.task.id": where.task_id,
-        }
-        shown = (f"{quote_plus(key)}={quote_plus(pairs[key])}" for key in sorted(pairs))
-        out += ",".join(shown).encode() + b" "
+        where, attrs = message.context, message.attrs
+        fits = attrs and message.ByteSize() - len(message.data) <= DETAILS_BYTES_MAX
+        pairs = tuple((attr.key, attr.value) for attr in attrs) if fits else ()
+        out += _details_text(where.node_id, where.service_id, where.task_id, pairs)
     return out + message.data
+
+
+@lru_cache(maxsize=32)  # all lines of a task have the same details
+def _details_text(node: str, service: str, task: str, attrs: tuple[tuple[str, str], ...]) -> bytes:
+    pairs = dict(attrs) | {
+        f"{_PREFIX}.node.id": node,
+        f"{_PREFIX}.service.id": service,
+        f"{_PREFIX}.task.id": task,
+    }
+    shown = (f"{quote_plus(key)}={quote_plus(pairs[key])}" for key in sorted(pairs))
+    return ",".join(shown).encode() + b" "
 
 
 ROUTES: Table = {

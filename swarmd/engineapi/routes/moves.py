@@ -28,7 +28,7 @@ from swarmd.cluster.controllers.moving import is_live
 from swarmd.cluster.controllers.rebalance import Preview, local_data, preview
 from swarmd.cluster.model import moves
 from swarmd.cluster.model.moves import DRAIN_TIMEOUT_SECONDS, REBALANCES, Rebalance, RebalanceState
-from swarmd.cluster.model.names import node_name, slot_name
+from swarmd.cluster.model.names import node_name, placed_name, slot_name
 from swarmd.cluster.scheduler.bindings import Bindings
 from swarmd.engineapi.authorization import acting_for
 from swarmd.engineapi.call import RestCall, subject_of
@@ -48,7 +48,8 @@ _CANNOT = (
 )
 _BOUND_VOLUMES = (
     "node {} has volumes whose tasks cannot run on another node: {}. Nothing was changed. With "
-    "`swarmctl node drain --leave-waiting`, these tasks stop and wait until it is active again"
+    "`swarmctl node drain --move-volumes`, the volumes move to other nodes first. With "
+    "`--leave-waiting`, these tasks stop and wait until the node is active again"
 )
 _PAUSED_WARNING = (
     "the leader (node {}) is a stock manager or an older swarmd: no task moves until a swarmd "
@@ -133,7 +134,9 @@ def _drain_json(drain: DrainProgress, now: float) -> dict[str, Any]:
         "Tasks": [
             {
                 "ID": each.task.id,
-                "Name": slot_name(each.task),
+                "Name": slot_name(each.task)
+                if each.task.slot
+                else placed_name(each.task, drain.node),
                 "ServiceID": each.task.service_id,
                 "State": each.step.value,
                 "Reason": each.reason,

@@ -60,6 +60,10 @@ _UNIQUE_SINCE = (1, 44)
 _STATUS_SINCE = (1, 52)
 # An engine looks for an unknown plugin for 15 seconds, and a plugin may be slow itself.
 CREATE_TIMEOUT_SECONDS = 120.0
+_NO_GWBRIDGE = (
+    ": on a swarmd node, containers in overlay networks have no address there. To reach one from "
+    "the host, publish its port on 127.0.0.1"
+)
 _IN_USE = re.compile(r"network [0-9A-Za-z]+ is in use")
 
 
@@ -176,7 +180,7 @@ def _unique(names: dict[str, str], term: str, ambiguous: str) -> str:
             return matches[0]
         if matches:
             raise bad_request(ambiguous.format(term=term, count=len(matches), by=by))
-    raise not_found(f"network {term} not found")
+    raise not_found(f"network {term} not found{_NO_GWBRIDGE if term == 'docker_gwbridge' else ''}")
 
 
 async def _local(context: Context, call: RestCall, id: str, on_engine: list[Json]) -> Json:
@@ -221,7 +225,7 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
             call.subject = Subject("network", str(created.get("Id", "")), name)
         await _report_subnets(context)
         return call.replies.json(created, 201)
-    await _check_create(context, fields, name, unique=_wants_unique(call, fields))
+    await check_create(context, fields, name, unique=_wants_unique(call, fields))
     spec = network_spec(fields)
     await _report_subnets(context)
     reply = await context.control().create_network(spec=spec)
@@ -282,7 +286,7 @@ def _wants_unique(call: RestCall, fields: Fields) -> bool:
     return call.version >= _UNIQUE_SINCE or fields.flag("CheckDuplicate")
 
 
-async def _check_create(context: Context, fields: Fields, name: str, *, unique: bool) -> None:
+async def check_create(context: Context, fields: Fields, name: str, *, unique: bool) -> None:
     """Check a request for a new network, as a stock engine does before it asks a manager.
 
     `unique`: also refuse a name that another network on this node has.

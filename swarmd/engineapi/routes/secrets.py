@@ -92,7 +92,11 @@ class _StoredRoutes(Struct, frozen=True):
             version = api.Version(index=call.object_version(noun))
         except HTTPError:
             raise bad_request(f"invalid {noun} version") from None
-        await self._change(context, call, "update", spec=spec, **{f"{noun}_version": version})
+        # No object has the version 0. With it, clients only have the manager compare the data.
+        call.audit.skipped = version.index == 0
+        fields = {"spec": spec, f"{noun}_version": version}
+        old = await self._change(context, call, "update", **fields)
+        call.audit.skipped = old.spec.annotations.labels == spec.annotations.labels
         return call.replies.empty()
 
     async def _remove(self, context: Context, call: RestCall) -> web.StreamResponse:
@@ -100,12 +104,14 @@ class _StoredRoutes(Struct, frozen=True):
         await self._change(context, call, "remove")
         return call.replies.empty(204)
 
-    async def _change(self, context: Context, call: RestCall, verb: str, **fields: Any) -> None:
+    async def _change(self, context: Context, call: RestCall, verb: str, **fields: Any) -> Any:
+        """Update or remove an object, and return it as it was before."""
         control = context.control()
         found = await find(control, self.kind, call.ident)
         call.subject = subject_of(found)
         fields[f"{self.kind.noun}_id"] = found.id
         await getattr(control, f"{verb}_{self.kind.noun}")(**fields)
+        return found
 
 
 ROUTES: Table = {

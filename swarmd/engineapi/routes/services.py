@@ -7,8 +7,13 @@ from aiohttp import web
 from swarmd import api
 from swarmd.base.entropy import base36
 from swarmd.base.errors import NotFound, SwarmError
+from swarmd.base.images import registry_of
 from swarmd.base.labels import NAMESPACE_LABEL
 from swarmd.cluster.access.policy import may_keep_credentials
+from swarmd.cluster.audit.specs import describe_change
+from swarmd.cluster.model.logins import login_of, share_login
+from swarmd.cluster.model.networks import names_warnings
+from swarmd.cluster.model.schedules import was_restored
 from swarmd.cluster.model.tasksocket import apply_socket_label, check_socket_label
 from swarmd.cluster.scheduler.why import Verdict, verdicts
 from swarmd.cluster.store.view import View
@@ -28,6 +33,7 @@ from swarmd.engineapi.convert.task import task_json
 from swarmd.engineapi.errors import HTTPError, plain
 from swarmd.engineapi.filters import SERVICE_KEYS, TASK_KEYS, task_filters
 from swarmd.engineapi.lookups import NETWORK, NODE, SERVICE, TASK, find, only_match
+from swarmd.engineapi.registry import has_login
 from swarmd.engineapi.routes import Table, schedules, volumes
 from swarmd.engineapi.routes.distribution import AUTH_HEADER, pinned
 
@@ -39,6 +45,7 @@ _LOCAL_NETWORK = (
     "used, such as those created with the overlay driver."
 )
 _NO_NONE = "could not find the corresponding predefined swarm network: network none not found"
+_LOGIN_KEPT = "service {name} keeps its stored login for {registry}: --with-registry-auth sent none"
 _UNPINNED = (
     "image {image} could not be accessed on a registry to record\nits digest. Each node will "
     "access {image} independently,\npossibly leading to different nodes running different\n"
@@ -121,7 +128,7 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     _limit_socket(spec, None)
     networks = await _resolve_networks(context, control, spec)
     auth = call.request.headers.get(AUTH_HEADER, "")
-    if auth:
+    if has_login(auth):
         spec.task.container.pull_options.registry_auth = auth
     warnings = [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
     warnings += apply_profile(call, spec, networks)
@@ -129,6 +136,7 @@ async def create_service(context: Context, call: RestCall) -> web.StreamResponse
     call.subject = subject_of(reply.service)
     warnings += volumes.deploy_warnings(context, spec, reply.service.id)
     warnings += network_warnings(context, call, spec, networks)
+    warnings += names_warnings(networks.values())
     out: Json = {"ID": reply.service.id}
     if warnings:
         out["Warnings"] = warnings
@@ -214,22 +222,34 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     call.subject = subject_of(service)
     _limit_socket(spec, service.spec)
     _keep_scale(fields, spec, service.spec)
-    _carry_auth(call, spec, service)
-    warnings = [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
+    warnings = _carry_auth(call, spec, service)
+    warnings += [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
     warnings += apply_profile(call, spec, networks)
     rollback = _rollback(call.query.get("rollback", ""))
     call.audit.detail = "rollback" if rollback else ""
-    await control.update_service(
+    reply = await control.update_service(
         service_id=service.id,
         service_version=api.Version(index=version),
         spec=spec,
         rollback=rollback,
     )
+    _note_change(call, service, reply.service)
     warnings += update_warnings(control)
     if not rollback:
         warnings += volumes.deploy_warnings(context, spec, service.id)
         warnings += network_warnings(context, call, spec, networks)
+        joined = networks.keys() - {item.target for item in service.spec.task.networks}
+        warnings += names_warnings(networks[id] for id in sorted(joined))
     return call.replies.json({"Warnings": warnings or None})
+
+
+def _note_change(call: RestCall, old: api.Service, new: api.Service) -> None:
+    """Tell the audit log what an update changed, or that it had no effect."""
+    changed = describe_change(old.spec, new.spec)
+    if not changed and old.job_status != new.job_status:
+        changed = "run ended" if was_restored(new) else "new run"
+    call.audit.detail = ": ".join(filter(None, (call.audit.detail, changed)))
+    call.audit.skipped = not call.audit.detail and old.spec_version == new.spec_version
 
 
 def _keep_scale(fields: Fields, spec: api.ServiceSpec, current: api.ServiceSpec) -> None:
@@ -240,17 +260,22 @@ def _keep_scale(fields: Fields, spec: api.ServiceSpec, current: api.ServiceSpec)
         spec.replicated.replicas = current.replicated.replicas
 
 
-def _carry_auth(call: RestCall, spec: api.ServiceSpec, service: api.Service) -> None:
+def _carry_auth(call: RestCall, spec: api.ServiceSpec, service: api.Service) -> list[str]:
     """Set the registry credentials in `spec`: those of the request, else those of `service`.
 
     The client chooses by `registryAuthFrom` whether these come from the current or the previous
-    spec.
+    spec. Returns a warning if the request has an empty login, and the stored one stays.
     """
     options = spec.task.container.pull_options
     auth = call.request.headers.get(AUTH_HEADER, "")
-    if auth:
+    if has_login(auth):
         options.registry_auth = auth
-        return
+        return []
+    if auth:  # as clients send it with --with-registry-auth if they are not logged in
+        share_login(service.spec, spec)
+        name, registry = spec.annotations.name, registry_of(spec.task.container.image)
+        kept = _LOGIN_KEPT.format(name=name, registry=registry)
+        return [kept] if has_login(login_of(spec)) else []
     source = call.query.get("registryAuthFrom", "")
     if source not in ("", "spec", "previous-spec"):
         raise HTTPError(500, "unsupported registryAuthFrom value")
@@ -262,9 +287,10 @@ def _carry_auth(call: RestCall, spec: api.ServiceSpec, service: api.Service) -> 
     if not before.task.HasField("container"):
         raise HTTPError(500, "service does not use container tasks")
     former = before.task.container
-    is_kept = may_keep_credentials(call.principal, spec.task.container.image, former.image)
+    is_kept = may_keep_credentials(call.principal, spec.task.container, former.image)
     if former.HasField("pull_options") and is_kept:
         options.CopyFrom(former.pull_options)
+    return []
 
 
 def _rollback(text: str) -> api.UpdateServiceRequest.Rollback:

@@ -5,6 +5,8 @@ The shapes of requests and responses are in docs/design/volumes.md.
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -16,7 +18,7 @@ from swarmd.cluster.controllers import volumes
 from swarmd.cluster.controllers.volumes import CopyStatus
 from swarmd.cluster.model.names import slot_name
 from swarmd.cluster.model.volumes import BINDINGS, binding_key
-from swarmd.cluster.scheduler.bindings import local_sources
+from swarmd.cluster.scheduler.mounts import local_sources
 from swarmd.engineapi.call import RestCall, Subject
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.errors import HTTPError, not_found
@@ -25,17 +27,33 @@ from swarmd.engineapi.routes import Table
 
 # /info names this many volumes for which tasks wait.
 INFO_WARNINGS_MAX = 10
+SIZES_TIMEOUT_SECONDS = 5.0
 
 
 async def list_volumes(context: Context, call: RestCall) -> web.StreamResponse:
-    """Return all local volumes with their copies, from this manager's own state."""
-    found = _inventory(context)
-    return call.replies.json([_volume_json(name, copies) for name, copies in found.items()])
+    """Return all local volumes with their copies, from this manager's own state.
+
+    With `?sizes=1`, the nodes that respond in time add their sizes and correct their reports.
+    """
+    return call.replies.json(list((await _listing(context, call)).values()))
 
 
 async def get_volume(context: Context, call: RestCall) -> web.StreamResponse:
     """Return one volume by its exact name. Raises `HTTPError` (404)."""
-    return call.replies.json(_volume_json(call.ident, _copies(context, call.ident)))
+    if (found := (await _listing(context, call)).get(call.ident)) is None:
+        raise not_found(f"volume {call.ident} not found")
+    return call.replies.json(found)
+
+
+async def _listing(context: Context, call: RestCall) -> dict[str, dict[str, Any]]:
+    control, sizes = context.control(), dict[str, Mapping[str, int]]()
+    with suppress(SwarmError, TimeoutError):  # The list needs no leader, and no swarmd as leader.
+        async with asyncio.timeout(SIZES_TIMEOUT_SECONDS):
+            if call.flag("sizes"):
+                nodes = (await control.get_volume_sizes()).nodes
+                sizes = {node_id: facts.sizes for node_id, facts in nodes.items()}
+    found = context.backend.read(lambda view: volumes.inventory(view, sizes))
+    return {name: _volume_json(name, copies, sizes) for name, copies in found.items()}
 
 
 async def release_volume(context: Context, call: RestCall) -> web.StreamResponse:
@@ -80,7 +98,9 @@ def _copies(context: Context, name: str) -> list[CopyStatus]:
     return copies
 
 
-def _volume_json(name: str, copies: list[CopyStatus]) -> dict[str, Any]:
+def _volume_json(
+    name: str, copies: list[CopyStatus], sizes: Mapping[str, Mapping[str, int]]
+) -> dict[str, Any]:
     return {
         "Name": name,
         "Copies": [
@@ -88,6 +108,7 @@ def _volume_json(name: str, copies: list[CopyStatus]) -> dict[str, Any]:
                 "NodeID": copy.node_id,
                 "Hostname": copy.hostname,
                 "NodeState": copy.node_state,
+                "Size": sizes.get(copy.node_id, {}).get(name),
                 "Bound": copy.is_bound,
                 "Services": copy.services,
                 "Tasks": [slot_name(task) for task in copy.tasks],

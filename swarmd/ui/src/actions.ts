@@ -4,7 +4,7 @@ import { Refused } from "./api.js";
 import type { App } from "./app.js";
 import { type Child, type Described, h, patch } from "./dom.js";
 import { lacksEngine, quorum, removal } from "./facts.js";
-import { differences } from "./history.js";
+import { differences, isForced } from "./history.js";
 import { type Json, type Node, type Service, strings, sub, text } from "./objects.js";
 import { changeList } from "./parts.js";
 import { sentence } from "./reasons.js";
@@ -16,7 +16,7 @@ const MANY_TASKS = 100;
 const LOOKUP_MAX = 5000; // milliseconds that a registry has to answer
 
 /** Ask before a change. Resolves to "yes" or, if `more` is a field, to its text; to "" when the user cancels. */
-function ask(question: string, action: string, more?: Child): Promise<string> {
+export function ask(question: string, action: string, more?: Child): Promise<string> {
   const dialog = document.createElement("dialog");
   const answer = (event: Event): void => {
     event.preventDefault();
@@ -159,7 +159,7 @@ async function restart(app: App, service: Service): Promise<void> {
 
 async function rollBack(app: App, service: Service): Promise<void> {
   const changes = differences(service.spec, service.previous ?? {}, app.swarm.networkName);
-  if (!(await ask(`Undo the last change of ${service.name}?`, "Roll back", changeList(changes)))) return;
+  if (!(await ask(`Undo the last change of ${service.name}?`, "Roll back", changeList(changes, isForced(service.spec, service.previous ?? {}))))) return;
   const query = { rollback: "previous", registryAuthFrom: "previous-spec" };
   await update(app, `/services/${service.id}`, `${service.name} returns to its previous settings.`, (spec) => spec, query);
 }

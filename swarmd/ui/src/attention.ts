@@ -5,7 +5,8 @@ import { type Progress, hasEnded, isOpen, isWanted, progress, quorum, removal } 
 import type { Swarm } from "./model.js";
 import { byName } from "./model.js";
 import type { Node, Schedule } from "./objects.js";
-import { ofTask, pauseCause, sentence, troubles } from "./reasons.js";
+import { mixedText, ofTask, pauseCause, sentence, troubles } from "./reasons.js";
+import { stackAddress } from "./settings.js";
 import { count, list, span } from "./words.js";
 
 export interface Notice {
@@ -24,6 +25,7 @@ export function notices(swarm: Swarm, now: number, ours: boolean): Notice[] {
     ...aboutManagers(swarm),
     ...aboutNodes(swarm, ours),
     ...aboutDrains(swarm),
+    ...aboutStacks(swarm),
     ...aboutServices(swarm, now),
     ...aboutNodeCertificates(swarm, now),
     ...aboutCertificates(swarm, now),
@@ -94,6 +96,11 @@ function aboutDrains(swarm: Swarm): Notice[] {
     ];
     return { level: first || timedOut ? "warn" : "note", text: text.filter(Boolean).join(" "), href: `#/topology/${node}` };
   });
+}
+
+function aboutStacks(swarm: Swarm): Notice[] {
+  const mixed = [...swarm.stacks.values()].filter((stack) => stack.isMixed);
+  return mixed.map((stack) => ({ level: "warn", text: mixedText(stack), href: stackAddress(stack.name) }));
 }
 
 /** Say what is wrong with a scheduled job, or return an empty text. */

@@ -39,7 +39,9 @@ export function authorsSection(app: App, service: Service): Child {
   const entries = [...items(known.response, "Entries")].reverse();
   const line = (entry: Json): Child => {
     const [at, action, detail] = [time(entry, "Time"), text(entry, "Action"), text(entry, "Detail")];
-    const words = detail === "rollback" ? "rolled it back" : `${ACTIONS[action] ?? action}${detail && ` (${detail})`}`;
+    const words = /^rollback(:|$)/.test(detail)
+      ? detail.replace("rollback", "rolled it back")
+      : `${ACTIONS[action] ?? action}${detail && `: ${detail}`}`;
     return h(
       "li",
       null,

@@ -2,7 +2,7 @@
 
 import { isBroken } from "./facts.js";
 import type { Happening, Swarm } from "./model.js";
-import type { Json, Service } from "./objects.js";
+import { type Json, type Service, sub } from "./objects.js";
 import { failure } from "./reasons.js";
 import { type NetworkName, setting } from "./settings.js";
 import { image } from "./words.js";
@@ -51,6 +51,12 @@ export function differences(before: Json, after: Json, network: NetworkName = (i
     found.push({ setting: name, before, after });
   }
   return found;
+}
+
+/** Whether one of two specs of a service asks for new tasks, as `service update --force` does. */
+export function isForced(before: Json, after: Json): boolean {
+  const count = (spec: Json): unknown => sub(spec, "TaskTemplate")["ForceUpdate"] ?? 0;
+  return count(before) !== count(after);
 }
 
 /** Shorten the digest of an image. */

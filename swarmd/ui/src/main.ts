@@ -15,6 +15,7 @@ import { state } from "./parts.js";
 import { isAdmin, roleText } from "./rights.js";
 import { followSchedules } from "./schedules.js";
 import { SERVICES } from "./services.js";
+import { followStacks } from "./stacks.js";
 import { TOPOLOGY } from "./topology.js";
 import { WHY } from "./why.js";
 import { clock, count } from "./words.js";
@@ -118,7 +119,7 @@ class Page {
     patch(main, loaded ? view.show(app) : this.#waiting());
     document.documentElement.dataset["live"] = { live: "yes", connecting: "no", lost: "lost" }[this.#feed.line];
     main.dataset["view"] = name;
-    if (loaded) for (const follow of [view.follow, followDrains, followSchedules]) follow?.(app);
+    if (loaded) for (const follow of [view.follow, followDrains, followSchedules, followStacks]) follow?.(app);
     if (loaded && (!this.#view || this.#address !== location.hash)) this.#arrived(name);
     const ended = performance.now();
     const owed = Math.max(this.#rests, begun - SAVED_MAX) + (1 + REST) * (ended - begun);

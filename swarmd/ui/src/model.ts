@@ -2,7 +2,7 @@
 
 import type { Validity } from "./certificate.js";
 import { hasEnded, remembered } from "./facts.js";
-import type { Cluster, Drain, Network, Node, Schedule, Service, Task, Usage, User } from "./objects.js";
+import type { Cluster, Drain, Network, Node, Schedule, Service, Stack, Task, Usage, User } from "./objects.js";
 
 interface Stored {
   readonly id: string;
@@ -43,6 +43,8 @@ export class Swarm {
   /** By the id of the node, and of the service. */
   drains: ReadonlyMap<string, Drain> = new Map();
   schedules: ReadonlyMap<string, Schedule> = new Map();
+  /** The stacks that have revisions, by name. */
+  stacks: ReadonlyMap<string, Stack> = new Map();
   /** The id of the node whose daemon answers, and what it warns of. */
   self = "";
   warnings: readonly string[] = [];

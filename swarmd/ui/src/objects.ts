@@ -140,6 +140,20 @@ export interface Drain {
   readonly tasks: readonly DrainTask[];
 }
 
+/** The summary of a stack's revisions. A number of 0 stands for none. */
+export interface Stack {
+  readonly name: string;
+  /** The newest revision, and what has become of it. */
+  readonly revision: number;
+  readonly outcome: string;
+  /** The revision of each service by its name. */
+  readonly services: ReadonlyMap<string, number>;
+  /** Whether they are on different revisions, although no deploy is writing. */
+  readonly isMixed: boolean;
+  /** The revision that a rollback restores by default. */
+  readonly rollbackTo: number;
+}
+
 export interface Run {
   readonly iteration: number;
   readonly trigger: string;
@@ -383,6 +397,18 @@ export function drain(json: Json, before: ReadonlyMap<string, Drain>): Drain {
       state: text(task, "State"),
       reason: text(task, "Reason"),
     })),
+  };
+}
+
+export function stack(json: Json): Stack {
+  const services = sub(json, "Services");
+  return {
+    name: text(json, "Name"),
+    revision: number(json, "Revision"),
+    outcome: text(json, "Outcome"),
+    services: new Map(Object.keys(services).map((name) => [name, number(services, name)])),
+    isMixed: json["Mixed"] === true && json["Locked"] !== true,
+    rollbackTo: number(json, "RollbackTo"),
   };
 }
 

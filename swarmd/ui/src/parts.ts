@@ -25,9 +25,9 @@ export function meter(label: string, part: number, whole: number, text: string):
   );
 }
 
-/** Show settings with their values before and after a change. */
-export function changeList(changes: readonly Difference[]): Described {
-  if (changes.length === 0) return h("p.quiet", null, "No setting differs, but tasks are replaced.");
+/** Show settings with their values before and after a change. `isForced`: it replaces the tasks anyway. */
+export function changeList(changes: readonly Difference[], isForced: boolean): Described {
+  if (changes.length === 0) return h("p.quiet", null, isForced ? "No setting differs, but tasks are replaced." : "No setting differs.");
   return h("ul.changes", null, changes.map(changed));
 }
 

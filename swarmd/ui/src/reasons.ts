@@ -3,8 +3,8 @@
 import { hasEnded, isBroken, isWanted, progress } from "./facts.js";
 import type { Swarm } from "./model.js";
 import { byName } from "./model.js";
-import type { Service, Task } from "./objects.js";
-import { count, image, span } from "./words.js";
+import type { Service, Stack, Task } from "./objects.js";
+import { count, image, list, span } from "./words.js";
 
 /** One slot of a service whose task does not run, or did not for long. */
 export interface Case {
@@ -203,4 +203,12 @@ const ADVICE: readonly (readonly [RegExp, string])[] = [
 /** Return what may help against a reason, or an empty text. */
 export function advice(why: string): string {
   return ADVICE.find(([pattern]) => pattern.test(why))?.[1] ?? "";
+}
+
+/** Say which services of a stack are on which revision, and what to do about it. */
+export function mixedText({ name, services, rollbackTo }: Stack): string {
+  const groups = [...Map.groupBy(services.keys(), (service) => services.get(service) ?? 0)].filter(([revision]) => revision > 0);
+  const sides = groups.sort(([a], [b]) => b - a).map(([revision, names]) => `${list(names)} on ${revision}`);
+  const way = rollbackTo ? `Deploy it again, or roll it back to revision ${rollbackTo}.` : "Deploy it again.";
+  return `The services of the stack ${name} are on different revisions: ${sides.join("; ")}. ${way}`;
 }

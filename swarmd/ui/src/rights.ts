@@ -12,9 +12,12 @@ export const isAdmin = ({ swarm }: App): boolean => !swarm.user || swarm.user.ro
 export const mayAdminister = (app: App): boolean => app.api.session.changes && isAdmin(app);
 
 /** Whether the page may change this service. */
-export function mayChange(app: App, service: Service): boolean {
+export const mayChange = (app: App, service: Service): boolean => mayChangeStack(app, stackOf(service.spec));
+
+/** Whether the page may change the services of this stack. */
+export function mayChangeStack(app: App, stack: string): boolean {
   const { user } = app.swarm;
-  const isOwn = user?.role === "deployer" && user.stacks.includes(stackOf(service.spec));
+  const isOwn = user?.role === "deployer" && user.stacks.includes(stack);
   return app.api.session.changes && (isAdmin(app) || isOwn);
 }
 

@@ -1,18 +1,19 @@
-// The view "Services": all of them, or one with its update, tasks, history and log.
+// The view "Services": all of them, those of a stack, or one with its update, tasks, history and log.
 
 import { serviceActions } from "./actions.js";
 import type { App, View } from "./app.js";
 import { authorsSection, followAuthors } from "./authors.js";
 import { type Child, type Described, h } from "./dom.js";
 import { hasEnded, isUpdating, isWanted, progress, progressText, updated } from "./facts.js";
-import { type Moment, differences, moments } from "./history.js";
+import { type Moment, differences, isForced, moments } from "./history.js";
 import { Log, type Line } from "./logs.js";
 import { byName } from "./model.js";
 import { type Json, type Service, type Task, items, sub, text } from "./objects.js";
 import { type Column, type Tone, changeList, empty, facts, link, meter, state, table, taskPlace, taskTone } from "./parts.js";
 import { pauseCause, sentence, troubles } from "./reasons.js";
 import { scheduleList, scheduleSection, scheduleState } from "./schedules.js";
-import { stackOf, stackSettings, taskSettings } from "./settings.js";
+import { stackAddress, stackOf, stackSettings, taskSettings } from "./settings.js";
+import { followStack, shownStack, stackPage } from "./stacks.js";
 import { followUsage, usageColumns, usageText } from "./usage.js";
 import { ago, clock, count, image } from "./words.js";
 
@@ -35,7 +36,22 @@ function show(app: App): Child {
   if (!id) return overview(app);
   const service = app.swarm.services.get(id);
   if (service) return one(app, service);
-  return [h("h1", null, "This service was removed"), h("p", null, link("#/services", "All services"))];
+  const stack = shownStack(app);
+  if (stack) return stackPage(app, stack, servicesOf(app, stack), serviceColumns(app));
+  const title = id === "stack" ? "This stack was removed" : "This service was removed";
+  return [h("h1", null, title), h("p", null, link("#/services", "All services"))];
+}
+
+const servicesOf = ({ swarm }: App, stack: string): Service[] => byName(swarm.services).filter(({ spec }) => stackOf(spec) === stack);
+
+function serviceColumns(app: App): Column<Service>[] {
+  return [
+    { title: "Name", cell: (service) => link(`#/services/${service.id}`, service.name) },
+    { title: "Tasks", cell: (service) => running(app, service) },
+    { title: "Update", cell: (service) => updateState(app, service) },
+    { title: "Image", class: "wide text", cell: (service) => h("code", null, image(service.image)) },
+    { title: "Ports", class: "wide", cell: (service) => service.ports.join(", ") || "–" },
+  ];
 }
 
 function overview(app: App): Child {
@@ -44,13 +60,7 @@ function overview(app: App): Child {
     const example = h("code", null, "docker service create --name web --replicas 3 --publish 80:80 nginx");
     return [h("h1", null, "Services"), empty("There are no services yet", "Create one: ", example)];
   }
-  const columns: Column<Service>[] = [
-    { title: "Name", cell: (service) => link(`#/services/${service.id}`, service.name) },
-    { title: "Tasks", cell: (service) => running(app, service) },
-    { title: "Update", cell: (service) => updateState(app, service) },
-    { title: "Image", class: "wide text", cell: (service) => h("code", null, image(service.image)) },
-    { title: "Ports", class: "wide", cell: (service) => service.ports.join(", ") || "–" },
-  ];
+  const columns = serviceColumns(app);
   const typed = (event: Event): void => {
     search = (event.target as HTMLInputElement).value;
     app.refresh();
@@ -78,7 +88,7 @@ function overview(app: App): Child {
       return h(
         "section.stack",
         { key: `stack ${name}` },
-        !isAlone && h("h2", null, h("bdi", null, title)),
+        !isAlone && h("h2", null, name ? link(stackAddress(name), title) : title),
         table(isAlone ? "Services" : title, columns, services, (service) => service.id),
       );
     }),
@@ -178,7 +188,7 @@ function updateSection(app: App, service: Service): Child {
     h("p", null, state(tone, words), " ", h("span.quiet", null, ago(time, app.now))),
     update && meter("Tasks that run with these settings", done, wanted, `${done} of ${wanted}`),
     update?.state.includes("paused") && h("p.problem", null, pauseCause(service, app.swarm.tasksOf(service.id))),
-    previous && changeList(changes),
+    previous && changeList(changes, isForced(previous, service.spec)),
   );
 }
 
@@ -296,6 +306,8 @@ function nameNetworks(app: App, service: Service): void {
 /** Follow the log that the address names, and no other. */
 function follow(app: App): void {
   const shown = app.swarm.services.get(app.path[0] ?? "");
+  const stack = shownStack(app);
+  if (stack) followStack(app, stack, servicesOf(app, stack));
   if (shown) nameNetworks(app, shown);
   if (shown && app.path[1] !== "log") {
     followUsage(app, shown.id);

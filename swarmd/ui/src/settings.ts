@@ -70,6 +70,9 @@ export function stackOf(spec: Json): string {
   return text(sub(spec, "Labels"), "com.docker.stack.namespace");
 }
 
+/** Return the address of a stack's page. */
+export const stackAddress = (name: string): string => `#/services/stack/${encodeURIComponent(name)}`;
+
 /** Return title and text of how a service stands to other services and to nodes. The text is empty if it is not set. */
 export function stackSettings(spec: Json, network: NetworkName): [string, string][] {
   const template = sub(spec, "TaskTemplate");

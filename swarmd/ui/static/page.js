@@ -355,6 +355,8 @@ var Swarm = class {
   /** By the id of the node, and of the service. */
   drains = /* @__PURE__ */ new Map();
   schedules = /* @__PURE__ */ new Map();
+  /** The stacks that have revisions, by name. */
+  stacks = /* @__PURE__ */ new Map();
   /** The id of the node whose daemon answers, and what it warns of. */
   self = "";
   warnings = [];
@@ -498,6 +500,7 @@ __export(reasons_exports, {
   advice: () => advice,
   failure: () => failure,
   grouped: () => grouped,
+  mixedText: () => mixedText,
   ofTask: () => ofTask,
   pauseCause: () => pauseCause,
   reason: () => reason,
@@ -733,279 +736,22 @@ var ADVICE = [
 function advice(why) {
   return ADVICE.find(([pattern]) => pattern.test(why))?.[1] ?? "";
 }
-
-// src/attention.ts
-var ROOT_WARNING = 90 * 864e5;
-function notices(swarm, now, ours) {
-  const found = [
-    ...swarm.lost ? [{ level: "bad", text: sentence(swarm.lost) }] : [],
-    ...aboutManagers(swarm),
-    ...aboutNodes(swarm, ours),
-    ...aboutDrains(swarm),
-    ...aboutServices(swarm, now),
-    ...aboutNodeCertificates(swarm, now),
-    ...aboutCertificates(swarm, now),
-    ...swarm.warnings.filter((text2) => !text2.includes("two-manager")).map((text2) => ({ level: "warn", text: text2.replace(/^WARNING: /, "") }))
-  ];
-  const levels = ["bad", "warn", "note"];
-  return found.sort((a, b) => levels.indexOf(a.level) - levels.indexOf(b.level));
-}
-function aboutManagers(swarm) {
-  const { managers, reachable, spare, leader } = quorum(swarm.nodes.values());
-  const away = [...swarm.nodes.values()].filter((node2) => node2.reachability === "unreachable");
-  if (managers > 0 && spare < 0) {
-    const text2 = `Only ${reachable} of ${managers} managers answer: nothing can be changed until more are back.`;
-    return [{ level: "bad", text: text2 }];
-  }
-  if (managers > 0 && !leader) return [{ level: "bad", text: "The managers have no leader." }];
-  const found = [];
-  if (away.length > 0) {
-    const verb = away.length === 1 ? "does" : "do";
-    const rest = spare === 0 ? "No other may be lost." : `${count(spare, "other")} may be lost.`;
-    const text2 = `${count(away.length, "manager")} ${verb} not answer: ${names(away)}. ${rest}`;
-    found.push({ level: spare === 0 ? "bad" : "warn", text: text2, href: `#/topology/${away[0]?.id}` });
-  } else if (managers === 1 && swarm.nodes.size > 1) {
-    const text2 = "There is one manager. Without it nothing can be changed; three can lose one.";
-    found.push({ level: "note", text: text2, href: "#/join" });
-  } else if (managers === 2) {
-    const text2 = "Nothing can be changed without both of the two managers; three can lose one.";
-    found.push({ level: "warn", text: text2, href: "#/join" });
-  } else if (managers > 1 && managers % 2 === 0) {
-    const text2 = `${managers} managers can lose no more than ${managers - 1} can.`;
-    found.push({ level: "note", text: text2 });
-  }
-  return found;
-}
-var names = (nodes2) => list(nodes2.map((node2) => node2.name));
-function aboutNodes(swarm, ours) {
-  const nodes2 = byName(swarm.nodes);
-  const found = [];
-  const down = nodes2.filter((node2) => node2.state === "down" && node2.reachability !== "unreachable");
-  const [first] = down;
-  if (first) {
-    const verb = down.length === 1 ? "is" : "are";
-    const way = `If ${down.length === 1 ? "it" : first.name} will not return: ${removal(swarm, first, ours)}`;
-    const text2 = `${count(down.length, "node")} ${verb} down: ${names(down)}. ${way}`;
-    const place = down.length === 1 ? `/${first.id}` : "";
-    found.push({ level: "warn", text: text2, href: `#/topology${place}` });
-  }
-  if (nodes2.length > 0 && swarm.services.size > 0 && !nodes2.some(isOpen)) {
-    const text2 = "No node takes new tasks: all are down, paused, drained or without a container engine.";
-    found.push({ level: "bad", text: text2, href: "#/join" });
-  }
-  return found;
-}
-function aboutDrains(swarm) {
-  return [...swarm.drains.values()].map(({ node: node2, left, moving, timedOut, tasks: tasks2 }) => {
-    const blocked = tasks2.filter((task2) => task2.state === "blocked");
-    const [first] = blocked;
-    const text2 = [
-      `${swarm.nodes.get(node2)?.name ?? node2} is being drained: ${count(left, "task")} left, ${moving} moving.`,
-      first && `${list(blocked.map(({ name }) => name))} cannot move. ${sentence(first.reason)}`,
-      timedOut && "Its time limit has passed."
-    ];
-    return { level: first || timedOut ? "warn" : "note", text: text2.filter(Boolean).join(" "), href: `#/topology/${node2}` };
-  });
-}
-function aboutSchedule(name, { error, runs }) {
-  if (error) return `${name} does not run. ${sentence(error)}`;
-  const last3 = runs.find((run) => run.result === "complete" || run.result === "failed");
-  return last3?.result === "failed" ? `The last run of ${name} failed. ${last3.error && sentence(last3.error)}`.trim() : "";
-}
-function aboutServices(swarm, now) {
-  const found = [];
-  const troubled = new Map(troubles(swarm, now).map((trouble) => [trouble.service.id, trouble]));
-  for (const service2 of byName(swarm.services)) {
-    const state2 = service2.update?.state ?? "";
-    const trouble = troubled.get(service2.id);
-    const tasks2 = swarm.tasksOf(service2.id);
-    const { running: running2, wanted } = progress(service2, tasks2);
-    const schedule2 = swarm.scheduleOf(service2);
-    const failure2 = schedule2 && aboutSchedule(service2.name, schedule2);
-    if (failure2) {
-      found.push({ level: "warn", text: failure2, href: `#/services/${service2.id}` });
-    } else if (state2 === "paused" || state2 === "rollback_paused") {
-      const what = state2 === "paused" ? "update" : "rollback";
-      const text2 = `The ${what} of ${service2.name} is paused. ${pauseCause(service2, tasks2)}`;
-      found.push({ level: "bad", text: text2, href: `#/services/${service2.id}` });
-    } else if (trouble) {
-      const verb = service2.mode.endsWith("job") ? "has completed" : "runs";
-      const text2 = `${service2.name} ${verb} ${running2} of ${wanted} tasks. ${ofTask(trouble.summary)}`;
-      const level = running2 === 0 && wanted > 0 ? "bad" : "warn";
-      found.push({ level, text: text2, href: `#/why/${service2.id}` });
-    } else if (state2 === "rollback_completed") {
-      const text2 = `${service2.name} was rolled back to its previous version.`;
-      found.push({ level: "note", text: text2, href: `#/services/${service2.id}` });
-    }
-  }
-  return found;
-}
-function aboutNodeCertificates(swarm, now) {
-  const late = byName(swarm.nodes).filter((node2) => {
-    const own = swarm.certificates.get(node2.id);
-    return node2.state === "ready" && own !== void 0 && own.end - now < (own.end - own.start) / 10;
-  });
-  const [first] = late;
-  if (!first) return [];
-  const rest = span(Math.min(...late.map((node2) => swarm.certificates.get(node2.id)?.end ?? now)) - now);
-  const text2 = late.length === 1 ? `The certificate of ${first.name} was not renewed. It ends in ${rest}.` : `The certificates of ${names(late)} were not renewed. The first ends in ${rest}.`;
-  return [{ level: "warn", text: text2, href: `#/topology/${first.id}` }];
-}
-function aboutCertificates(swarm, now) {
-  const { cluster: cluster2 } = swarm;
-  if (!cluster2) return [];
-  if (cluster2.rotating) {
-    const nodes2 = [...swarm.nodes.values()];
-    const done = nodes2.filter((node2) => node2.issuer === cluster2.issuer).length;
-    const text3 = `The root certificate is being replaced: ${done} of ${nodes2.length} nodes have a new certificate.`;
-    return [{ level: "note", text: text3 }];
-  }
-  const end = validity(cluster2.root)?.end ?? 0;
-  if (end === 0 || end - now > ROOT_WARNING) return [];
-  const text2 = end < now ? "The root certificate has expired: no node can connect." : `The root certificate expires in ${span(end - now)}. Replace it with: swarmctl ca --rotate`;
-  return [{ level: end < now ? "bad" : "warn", text: text2 }];
-}
-function taskCounts(swarm) {
-  const sum = { running: 0, wanted: 0 };
-  for (const service2 of swarm.services.values()) {
-    const tasks2 = swarm.tasksOf(service2.id);
-    const own = progress(service2, tasks2);
-    const isJob = service2.mode.endsWith("job");
-    sum.running += isJob ? tasks2.filter((task2) => task2.state === "running").length : own.running;
-    if (service2.scheduled) sum.wanted += tasks2.filter((task2) => isWanted(task2) && !hasEnded(task2)).length;
-    else sum.wanted += isJob ? own.wanted - own.running : own.wanted;
-  }
-  return sum;
+function mixedText({ name, services: services2, rollbackTo }) {
+  const groups = [...Map.groupBy(services2.keys(), (service2) => services2.get(service2) ?? 0)].filter(([revision]) => revision > 0);
+  const sides = groups.sort(([a], [b]) => b - a).map(([revision, names2]) => `${list(names2)} on ${revision}`);
+  const way = rollbackTo ? `Deploy it again, or roll it back to revision ${rollbackTo}.` : "Deploy it again.";
+  return `The services of the stack ${name} are on different revisions: ${sides.join("; ")}. ${way}`;
 }
 
-// src/dom.ts
-var dom_exports = {};
-__export(dom_exports, {
-  h: () => h,
-  patch: () => patch
+// src/settings.ts
+var settings_exports = {};
+__export(settings_exports, {
+  setting: () => setting,
+  stackAddress: () => stackAddress,
+  stackOf: () => stackOf,
+  stackSettings: () => stackSettings,
+  taskSettings: () => taskSettings
 });
-var shown = /* @__PURE__ */ new WeakMap();
-function h(tag, props, ...children) {
-  const own = props ?? {};
-  if (!tag.includes(".")) return { tag, props: own, children: flat(children) };
-  const [name = "div", ...classes] = tag.split(".");
-  const all = own["class"] ? [...classes, own["class"]] : classes;
-  return { tag: name, props: { ...own, class: all.join(" ") }, children: flat(children) };
-}
-function flat(children, into = []) {
-  for (const child of children) {
-    if (child === null || child === void 0 || child === false || child === "") continue;
-    if (Array.isArray(child)) flat(child, into);
-    else if (typeof child === "number") into.push(String(child));
-    else into.push(child);
-  }
-  return into;
-}
-function patch(parent, ...children) {
-  const focused = document.activeElement;
-  const after = flat(children);
-  patchChildren(parent, shown.get(parent) ?? [], after);
-  shown.set(parent, after);
-  if (focused instanceof HTMLElement && focused !== document.activeElement && focused.isConnected) {
-    focused.focus({ preventScroll: true });
-  }
-}
-function keyOf(item) {
-  return typeof item === "string" ? void 0 : item.props.key;
-}
-function sameKind(before2, after) {
-  if (typeof before2 === "string" || typeof after === "string") return typeof before2 === typeof after;
-  return before2.tag === after.tag && before2.props.key === after.props.key;
-}
-function patchChildren(parent, before2, after) {
-  const isAlike = before2.length === after.length && before2.every((was, at) => sameKind(was, after[at]));
-  if (!isAlike || after.length === 0) return rearrange(parent, before2, after);
-  for (let at = 0, node2 = parent.firstChild; node2 && at < after.length; at += 1, node2 = node2.nextSibling) {
-    if (before2[at] !== after[at]) change(node2, before2[at], after[at]);
-  }
-}
-function rearrange(parent, before2, after) {
-  const nodes2 = Array.from(parent.childNodes);
-  const from = matches(before2, after);
-  const kept2 = new Set(from);
-  nodes2.forEach((node2, at) => {
-    if (!kept2.has(at)) node2.remove();
-  });
-  let place = parent.firstChild;
-  after.forEach((item, at) => {
-    const old = from[at] ?? -1;
-    const node2 = nodes2[old];
-    const was = before2[old];
-    if (node2 === void 0 || was === void 0) {
-      parent.insertBefore(create(item), place);
-      return;
-    }
-    if (was !== item) change(node2, was, item);
-    if (node2 === place) place = node2.nextSibling;
-    else parent.insertBefore(node2, place);
-  });
-}
-function matches(before2, after) {
-  const keyed = /* @__PURE__ */ new Map();
-  const free = [];
-  before2.forEach((item, at) => {
-    const key = keyOf(item);
-    if (key === void 0) free.push(at);
-    else keyed.set(key, at);
-  });
-  let next = 0;
-  return after.map((item) => {
-    const key = keyOf(item);
-    const at = key === void 0 ? free[next] : keyed.get(key);
-    const old = at === void 0 ? void 0 : before2[at];
-    if (at === void 0 || old === void 0 || !sameKind(old, item)) return -1;
-    if (key === void 0) next += 1;
-    else keyed.delete(key);
-    return at;
-  });
-}
-function create(item) {
-  if (typeof item === "string") return document.createTextNode(harmless(item));
-  const element2 = document.createElement(item.tag);
-  for (const name in item.props) set(element2, name, void 0, item.props[name]);
-  for (const child of item.children) element2.append(typeof child === "string" ? harmless(child) : create(child));
-  return element2;
-}
-function change(node2, before2, after) {
-  if (typeof after === "string" || typeof before2 === "string") {
-    if (before2 !== after) node2.data = harmless(String(after));
-    return;
-  }
-  const element2 = node2;
-  for (const name of Object.keys(before2.props)) {
-    if (!(name in after.props)) set(element2, name, before2.props[name], void 0);
-  }
-  for (const [name, value] of Object.entries(after.props)) {
-    set(element2, name, before2.props[name], value);
-  }
-  patchChildren(element2, before2.children, after.children);
-}
-function set(element2, name, before2, after) {
-  if (name === "key") return;
-  if (name === "value" || name === "checked") {
-    const input = element2;
-    if (before2 !== after) Object.assign(input, { [name]: after });
-  } else if (before2 === after) {
-    return;
-  } else if (name === "style") {
-    const rules = after ?? {};
-    for (const rule of Object.keys(before2 ?? {})) {
-      if (!(rule in rules)) element2.style.removeProperty(rule);
-    }
-    for (const [rule, value] of Object.entries(rules)) element2.style.setProperty(rule, value);
-  } else if (name.startsWith("on")) {
-    Object.assign(element2, { [name]: after ?? null });
-  } else if (after === null || after === void 0 || after === false) {
-    element2.removeAttribute(name);
-  } else {
-    element2.setAttribute(name, after === true ? "" : harmless(String(after)));
-  }
-}
 
 // src/objects.ts
 var objects_exports = {};
@@ -1020,6 +766,7 @@ __export(objects_exports, {
   row: () => row,
   schedule: () => schedule,
   service: () => service,
+  stack: () => stack,
   strings: () => strings,
   sub: () => sub,
   task: () => task,
@@ -1231,6 +978,17 @@ function drain(json, before2) {
     }))
   };
 }
+function stack(json) {
+  const services2 = sub(json, "Services");
+  return {
+    name: text(json, "Name"),
+    revision: number(json, "Revision"),
+    outcome: text(json, "Outcome"),
+    services: new Map(Object.keys(services2).map((name) => [name, number(services2, name)])),
+    isMixed: json["Mixed"] === true && json["Locked"] !== true,
+    rollbackTo: number(json, "RollbackTo")
+  };
+}
 function schedule(json) {
   return {
     service: text(json, "ServiceID"),
@@ -1250,6 +1008,373 @@ function schedule(json) {
       error: text(run, "Error")
     }))
   };
+}
+
+// src/settings.ts
+var DURATIONS = /^(Delay|Interval|Monitor|StartInterval|StartPeriod|StopGracePeriod|Timeout|Window)$/;
+var isObject = (value) => typeof value === "object" && value !== null;
+function setting(name, value, network2) {
+  if (Array.isArray(value)) {
+    if (value.some(isObject)) return value.map((item) => entry(name, item, network2)).join(", ");
+    if (name === "Test") return value[0] === "NONE" ? "turned off" : value.slice(1).join(" ");
+    return value.join(name === "Args" || name === "Command" ? " " : ", ");
+  }
+  if (isObject(value)) {
+    return Object.entries(value).map(([key, part]) => `${key} ${setting(key, part, network2)}`).join(" ");
+  }
+  if (typeof value !== "number") return String(value);
+  if (DURATIONS.test(name)) return duration(value);
+  if (name.endsWith("Bytes") && value > 0) return bytes(value);
+  return name === "NanoCPUs" ? String(value / 1e9) : String(value);
+}
+function duration(nanos) {
+  const seconds = nanos / 1e9;
+  return seconds >= 120 && seconds % 60 === 0 ? `${seconds / 60} min` : `${seconds} s`;
+}
+function entry(name, item, network2) {
+  switch (name) {
+    case "Secrets":
+    case "Configs":
+      return file(text(item, "SecretName") || text(item, "ConfigName"), sub(item, "File"));
+    case "Networks": {
+      const aliases = items(item, "Aliases").join(", ");
+      return network2(text(item, "Target")) + (aliases && ` (as ${aliases})`);
+    }
+    case "Mounts": {
+      const { Source, Target, Type, ReadOnly, ...options2 } = item;
+      const words2 = [Type, ReadOnly && "read-only", ...Object.values(options2).map((one2) => setting("", one2, network2))];
+      return `${Source ? `${Source} at ` : ""}${Target} (${words2.filter(Boolean).join(", ")})`;
+    }
+    case "Ports":
+      return port(item);
+    default:
+      return setting("", item, network2);
+  }
+}
+function file(name, target) {
+  const [path, mode2] = [text(target, "Name"), number(target, "Mode")];
+  const owner = `${text(target, "UID") || 0}:${text(target, "GID") || 0}`;
+  const notes = [owner !== "0:0" && `owner ${owner}`, mode2 !== 0 && mode2 !== 292 && `mode 0${mode2.toString(8)}`].filter(Boolean);
+  return `${name}${path && path !== name ? ` as ${path}` : ""}${notes.length > 0 ? ` (${notes.join(", ")})` : ""}`;
+}
+var GOALS = { healthy: "is healthy", completed: "has completed" };
+var PRIVILEGES = ["devices", "gpus", "ipc", "pid", "privileged", "security-opt"];
+function stackOf(spec) {
+  return text(sub(spec, "Labels"), "com.docker.stack.namespace");
+}
+var stackAddress = (name) => `#/services/stack/${encodeURIComponent(name)}`;
+function stackSettings(spec, network2) {
+  const template = sub(spec, "TaskTemplate");
+  const labels = sub(sub(template, "ContainerSpec"), "Labels");
+  const awaited = text(sub(spec, "Labels"), "swarmd.depends-on").split(",").filter(Boolean);
+  const conditions = awaited.map((one2) => one2.split(":")).map(([name, goal]) => `${name} ${GOALS[goal ?? ""] ?? "has started"}`);
+  const networks = items(items(template, "Networks").length > 0 ? template : spec, "Networks");
+  return [
+    ["Stack", stackOf(spec)],
+    ["Networks", setting("Networks", networks, network2)],
+    ["Starts when", conditions.join(" and ")],
+    ["Privileges", PRIVILEGES.filter((name) => text(labels, `swarmd.${name}`)).join(", ")]
+  ];
+}
+function taskSettings(spec, network2) {
+  const template = sub(spec, "TaskTemplate");
+  const container = sub(template, "ContainerSpec");
+  const list2 = (from, name) => setting(name, items(from, name), network2);
+  const check = sub(container, "Healthcheck");
+  const every = number(check, "Interval") ? `every ${duration(number(check, "Interval"))}` : "";
+  const variables = items(container, "Env").map((variable) => String(variable).split("=")[0]);
+  return [
+    ["Secrets", list2(container, "Secrets")],
+    ["Configs", list2(container, "Configs")],
+    ["Mounts", list2(container, "Mounts")],
+    ["Variables", variables.join(", ")],
+    ["Health check", [list2(check, "Test"), every].filter(Boolean).join(", ")],
+    ["Limits", resources(sub(sub(template, "Resources"), "Limits"))],
+    ["Reserved", resources(sub(sub(template, "Resources"), "Reservations"))],
+    ["Constraints", list2(sub(template, "Placement"), "Constraints")]
+  ];
+}
+function resources(json) {
+  const [nanos, memory] = [number(json, "NanoCPUs"), number(json, "MemoryBytes")];
+  return [nanos && `${nanos / 1e9} CPU`, memory && `${bytes(memory)} of memory`].filter(Boolean).join(", ");
+}
+
+// src/attention.ts
+var ROOT_WARNING = 90 * 864e5;
+function notices(swarm, now, ours) {
+  const found = [
+    ...swarm.lost ? [{ level: "bad", text: sentence(swarm.lost) }] : [],
+    ...aboutManagers(swarm),
+    ...aboutNodes(swarm, ours),
+    ...aboutDrains(swarm),
+    ...aboutStacks(swarm),
+    ...aboutServices(swarm, now),
+    ...aboutNodeCertificates(swarm, now),
+    ...aboutCertificates(swarm, now),
+    ...swarm.warnings.filter((text2) => !text2.includes("two-manager")).map((text2) => ({ level: "warn", text: text2.replace(/^WARNING: /, "") }))
+  ];
+  const levels = ["bad", "warn", "note"];
+  return found.sort((a, b) => levels.indexOf(a.level) - levels.indexOf(b.level));
+}
+function aboutManagers(swarm) {
+  const { managers, reachable, spare, leader } = quorum(swarm.nodes.values());
+  const away = [...swarm.nodes.values()].filter((node2) => node2.reachability === "unreachable");
+  if (managers > 0 && spare < 0) {
+    const text2 = `Only ${reachable} of ${managers} managers answer: nothing can be changed until more are back.`;
+    return [{ level: "bad", text: text2 }];
+  }
+  if (managers > 0 && !leader) return [{ level: "bad", text: "The managers have no leader." }];
+  const found = [];
+  if (away.length > 0) {
+    const verb = away.length === 1 ? "does" : "do";
+    const rest = spare === 0 ? "No other may be lost." : `${count(spare, "other")} may be lost.`;
+    const text2 = `${count(away.length, "manager")} ${verb} not answer: ${names(away)}. ${rest}`;
+    found.push({ level: spare === 0 ? "bad" : "warn", text: text2, href: `#/topology/${away[0]?.id}` });
+  } else if (managers === 1 && swarm.nodes.size > 1) {
+    const text2 = "There is one manager. Without it nothing can be changed; three can lose one.";
+    found.push({ level: "note", text: text2, href: "#/join" });
+  } else if (managers === 2) {
+    const text2 = "Nothing can be changed without both of the two managers; three can lose one.";
+    found.push({ level: "warn", text: text2, href: "#/join" });
+  } else if (managers > 1 && managers % 2 === 0) {
+    const text2 = `${managers} managers can lose no more than ${managers - 1} can.`;
+    found.push({ level: "note", text: text2 });
+  }
+  return found;
+}
+var names = (nodes2) => list(nodes2.map((node2) => node2.name));
+function aboutNodes(swarm, ours) {
+  const nodes2 = byName(swarm.nodes);
+  const found = [];
+  const down = nodes2.filter((node2) => node2.state === "down" && node2.reachability !== "unreachable");
+  const [first] = down;
+  if (first) {
+    const verb = down.length === 1 ? "is" : "are";
+    const way = `If ${down.length === 1 ? "it" : first.name} will not return: ${removal(swarm, first, ours)}`;
+    const text2 = `${count(down.length, "node")} ${verb} down: ${names(down)}. ${way}`;
+    const place = down.length === 1 ? `/${first.id}` : "";
+    found.push({ level: "warn", text: text2, href: `#/topology${place}` });
+  }
+  if (nodes2.length > 0 && swarm.services.size > 0 && !nodes2.some(isOpen)) {
+    const text2 = "No node takes new tasks: all are down, paused, drained or without a container engine.";
+    found.push({ level: "bad", text: text2, href: "#/join" });
+  }
+  return found;
+}
+function aboutDrains(swarm) {
+  return [...swarm.drains.values()].map(({ node: node2, left, moving, timedOut, tasks: tasks2 }) => {
+    const blocked = tasks2.filter((task2) => task2.state === "blocked");
+    const [first] = blocked;
+    const text2 = [
+      `${swarm.nodes.get(node2)?.name ?? node2} is being drained: ${count(left, "task")} left, ${moving} moving.`,
+      first && `${list(blocked.map(({ name }) => name))} cannot move. ${sentence(first.reason)}`,
+      timedOut && "Its time limit has passed."
+    ];
+    return { level: first || timedOut ? "warn" : "note", text: text2.filter(Boolean).join(" "), href: `#/topology/${node2}` };
+  });
+}
+function aboutStacks(swarm) {
+  const mixed = [...swarm.stacks.values()].filter((stack2) => stack2.isMixed);
+  return mixed.map((stack2) => ({ level: "warn", text: mixedText(stack2), href: stackAddress(stack2.name) }));
+}
+function aboutSchedule(name, { error, runs }) {
+  if (error) return `${name} does not run. ${sentence(error)}`;
+  const last3 = runs.find((run) => run.result === "complete" || run.result === "failed");
+  return last3?.result === "failed" ? `The last run of ${name} failed. ${last3.error && sentence(last3.error)}`.trim() : "";
+}
+function aboutServices(swarm, now) {
+  const found = [];
+  const troubled = new Map(troubles(swarm, now).map((trouble) => [trouble.service.id, trouble]));
+  for (const service2 of byName(swarm.services)) {
+    const state2 = service2.update?.state ?? "";
+    const trouble = troubled.get(service2.id);
+    const tasks2 = swarm.tasksOf(service2.id);
+    const { running: running2, wanted } = progress(service2, tasks2);
+    const schedule2 = swarm.scheduleOf(service2);
+    const failure2 = schedule2 && aboutSchedule(service2.name, schedule2);
+    if (failure2) {
+      found.push({ level: "warn", text: failure2, href: `#/services/${service2.id}` });
+    } else if (state2 === "paused" || state2 === "rollback_paused") {
+      const what = state2 === "paused" ? "update" : "rollback";
+      const text2 = `The ${what} of ${service2.name} is paused. ${pauseCause(service2, tasks2)}`;
+      found.push({ level: "bad", text: text2, href: `#/services/${service2.id}` });
+    } else if (trouble) {
+      const verb = service2.mode.endsWith("job") ? "has completed" : "runs";
+      const text2 = `${service2.name} ${verb} ${running2} of ${wanted} tasks. ${ofTask(trouble.summary)}`;
+      const level = running2 === 0 && wanted > 0 ? "bad" : "warn";
+      found.push({ level, text: text2, href: `#/why/${service2.id}` });
+    } else if (state2 === "rollback_completed") {
+      const text2 = `${service2.name} was rolled back to its previous version.`;
+      found.push({ level: "note", text: text2, href: `#/services/${service2.id}` });
+    }
+  }
+  return found;
+}
+function aboutNodeCertificates(swarm, now) {
+  const late = byName(swarm.nodes).filter((node2) => {
+    const own = swarm.certificates.get(node2.id);
+    return node2.state === "ready" && own !== void 0 && own.end - now < (own.end - own.start) / 10;
+  });
+  const [first] = late;
+  if (!first) return [];
+  const rest = span(Math.min(...late.map((node2) => swarm.certificates.get(node2.id)?.end ?? now)) - now);
+  const text2 = late.length === 1 ? `The certificate of ${first.name} was not renewed. It ends in ${rest}.` : `The certificates of ${names(late)} were not renewed. The first ends in ${rest}.`;
+  return [{ level: "warn", text: text2, href: `#/topology/${first.id}` }];
+}
+function aboutCertificates(swarm, now) {
+  const { cluster: cluster2 } = swarm;
+  if (!cluster2) return [];
+  if (cluster2.rotating) {
+    const nodes2 = [...swarm.nodes.values()];
+    const done = nodes2.filter((node2) => node2.issuer === cluster2.issuer).length;
+    const text3 = `The root certificate is being replaced: ${done} of ${nodes2.length} nodes have a new certificate.`;
+    return [{ level: "note", text: text3 }];
+  }
+  const end = validity(cluster2.root)?.end ?? 0;
+  if (end === 0 || end - now > ROOT_WARNING) return [];
+  const text2 = end < now ? "The root certificate has expired: no node can connect." : `The root certificate expires in ${span(end - now)}. Replace it with: swarmctl ca --rotate`;
+  return [{ level: end < now ? "bad" : "warn", text: text2 }];
+}
+function taskCounts(swarm) {
+  const sum = { running: 0, wanted: 0 };
+  for (const service2 of swarm.services.values()) {
+    const tasks2 = swarm.tasksOf(service2.id);
+    const own = progress(service2, tasks2);
+    const isJob = service2.mode.endsWith("job");
+    sum.running += isJob ? tasks2.filter((task2) => task2.state === "running").length : own.running;
+    if (service2.scheduled) sum.wanted += tasks2.filter((task2) => isWanted(task2) && !hasEnded(task2)).length;
+    else sum.wanted += isJob ? own.wanted - own.running : own.wanted;
+  }
+  return sum;
+}
+
+// src/dom.ts
+var dom_exports = {};
+__export(dom_exports, {
+  h: () => h,
+  patch: () => patch
+});
+var shown = /* @__PURE__ */ new WeakMap();
+function h(tag, props, ...children) {
+  const own = props ?? {};
+  if (!tag.includes(".")) return { tag, props: own, children: flat(children) };
+  const [name = "div", ...classes] = tag.split(".");
+  const all = own["class"] ? [...classes, own["class"]] : classes;
+  return { tag: name, props: { ...own, class: all.join(" ") }, children: flat(children) };
+}
+function flat(children, into = []) {
+  for (const child of children) {
+    if (child === null || child === void 0 || child === false || child === "") continue;
+    if (Array.isArray(child)) flat(child, into);
+    else if (typeof child === "number") into.push(String(child));
+    else into.push(child);
+  }
+  return into;
+}
+function patch(parent, ...children) {
+  const focused = document.activeElement;
+  const after = flat(children);
+  patchChildren(parent, shown.get(parent) ?? [], after);
+  shown.set(parent, after);
+  if (focused instanceof HTMLElement && focused !== document.activeElement && focused.isConnected) {
+    focused.focus({ preventScroll: true });
+  }
+}
+function keyOf(item) {
+  return typeof item === "string" ? void 0 : item.props.key;
+}
+function sameKind(before2, after) {
+  if (typeof before2 === "string" || typeof after === "string") return typeof before2 === typeof after;
+  return before2.tag === after.tag && before2.props.key === after.props.key;
+}
+function patchChildren(parent, before2, after) {
+  const isAlike = before2.length === after.length && before2.every((was, at) => sameKind(was, after[at]));
+  if (!isAlike || after.length === 0) return rearrange(parent, before2, after);
+  for (let at = 0, node2 = parent.firstChild; node2 && at < after.length; at += 1, node2 = node2.nextSibling) {
+    if (before2[at] !== after[at]) change(node2, before2[at], after[at]);
+  }
+}
+function rearrange(parent, before2, after) {
+  const nodes2 = Array.from(parent.childNodes);
+  const from = matches(before2, after);
+  const kept2 = new Set(from);
+  nodes2.forEach((node2, at) => {
+    if (!kept2.has(at)) node2.remove();
+  });
+  let place = parent.firstChild;
+  after.forEach((item, at) => {
+    const old = from[at] ?? -1;
+    const node2 = nodes2[old];
+    const was = before2[old];
+    if (node2 === void 0 || was === void 0) {
+      parent.insertBefore(create(item), place);
+      return;
+    }
+    if (was !== item) change(node2, was, item);
+    if (node2 === place) place = node2.nextSibling;
+    else parent.insertBefore(node2, place);
+  });
+}
+function matches(before2, after) {
+  const keyed = /* @__PURE__ */ new Map();
+  const free = [];
+  before2.forEach((item, at) => {
+    const key = keyOf(item);
+    if (key === void 0) free.push(at);
+    else keyed.set(key, at);
+  });
+  let next = 0;
+  return after.map((item) => {
+    const key = keyOf(item);
+    const at = key === void 0 ? free[next] : keyed.get(key);
+    const old = at === void 0 ? void 0 : before2[at];
+    if (at === void 0 || old === void 0 || !sameKind(old, item)) return -1;
+    if (key === void 0) next += 1;
+    else keyed.delete(key);
+    return at;
+  });
+}
+function create(item) {
+  if (typeof item === "string") return document.createTextNode(harmless(item));
+  const element2 = document.createElement(item.tag);
+  for (const name in item.props) set(element2, name, void 0, item.props[name]);
+  for (const child of item.children) element2.append(typeof child === "string" ? harmless(child) : create(child));
+  return element2;
+}
+function change(node2, before2, after) {
+  if (typeof after === "string" || typeof before2 === "string") {
+    if (before2 !== after) node2.data = harmless(String(after));
+    return;
+  }
+  const element2 = node2;
+  for (const name of Object.keys(before2.props)) {
+    if (!(name in after.props)) set(element2, name, before2.props[name], void 0);
+  }
+  for (const [name, value] of Object.entries(after.props)) {
+    set(element2, name, before2.props[name], value);
+  }
+  patchChildren(element2, before2.children, after.children);
+}
+function set(element2, name, before2, after) {
+  if (name === "key") return;
+  if (name === "value" || name === "checked") {
+    const input = element2;
+    if (before2 !== after) Object.assign(input, { [name]: after });
+  } else if (before2 === after) {
+    return;
+  } else if (name === "style") {
+    const rules = after ?? {};
+    for (const rule of Object.keys(before2 ?? {})) {
+      if (!(rule in rules)) element2.style.removeProperty(rule);
+    }
+    for (const [rule, value] of Object.entries(rules)) element2.style.setProperty(rule, value);
+  } else if (name.startsWith("on")) {
+    Object.assign(element2, { [name]: after ?? null });
+  } else if (after === null || after === void 0 || after === false) {
+    element2.removeAttribute(name);
+  } else {
+    element2.setAttribute(name, after === true ? "" : harmless(String(after)));
+  }
 }
 
 // src/parts.ts
@@ -1281,9 +1406,9 @@ function meter(label, part, whole, text2) {
     h("span.bar", { "aria-hidden": "true" }, h("span", { style: { width: `${share * 100}%` } }))
   );
 }
-function changeList(changes) {
-  if (changes.length === 0) return h("p.quiet", null, "No setting differs, but tasks are replaced.");
-  return h("ul.changes", null, changes.map(changed));
+function changeList(changes2, isForced2) {
+  if (changes2.length === 0) return h("p.quiet", null, isForced2 ? "No setting differs, but tasks are replaced." : "No setting differs.");
+  return h("ul.changes", null, changes2.map(changed));
 }
 function changed({ setting: setting2, before: before2, after }) {
   const none = h("span.quiet", null, "not set");
@@ -1347,107 +1472,13 @@ function taskName(task2, service2, node2) {
   return `${own}${hasSlot(task2, service2) ? "." : " on "}${taskPlace(task2, service2, node2)}`;
 }
 
-// src/settings.ts
-var settings_exports = {};
-__export(settings_exports, {
-  setting: () => setting,
-  stackOf: () => stackOf,
-  stackSettings: () => stackSettings,
-  taskSettings: () => taskSettings
-});
-var DURATIONS = /^(Delay|Interval|Monitor|StartInterval|StartPeriod|StopGracePeriod|Timeout|Window)$/;
-var isObject = (value) => typeof value === "object" && value !== null;
-function setting(name, value, network2) {
-  if (Array.isArray(value)) {
-    if (value.some(isObject)) return value.map((item) => entry(name, item, network2)).join(", ");
-    if (name === "Test") return value[0] === "NONE" ? "turned off" : value.slice(1).join(" ");
-    return value.join(name === "Args" || name === "Command" ? " " : ", ");
-  }
-  if (isObject(value)) {
-    return Object.entries(value).map(([key, part]) => `${key} ${setting(key, part, network2)}`).join(" ");
-  }
-  if (typeof value !== "number") return String(value);
-  if (DURATIONS.test(name)) return duration(value);
-  if (name.endsWith("Bytes") && value > 0) return bytes(value);
-  return name === "NanoCPUs" ? String(value / 1e9) : String(value);
-}
-function duration(nanos) {
-  const seconds = nanos / 1e9;
-  return seconds >= 120 && seconds % 60 === 0 ? `${seconds / 60} min` : `${seconds} s`;
-}
-function entry(name, item, network2) {
-  switch (name) {
-    case "Secrets":
-    case "Configs":
-      return file(text(item, "SecretName") || text(item, "ConfigName"), sub(item, "File"));
-    case "Networks": {
-      const aliases = items(item, "Aliases").join(", ");
-      return network2(text(item, "Target")) + (aliases && ` (as ${aliases})`);
-    }
-    case "Mounts": {
-      const { Source, Target, Type, ReadOnly, ...options2 } = item;
-      const words2 = [Type, ReadOnly && "read-only", ...Object.values(options2).map((one2) => setting("", one2, network2))];
-      return `${Source ? `${Source} at ` : ""}${Target} (${words2.filter(Boolean).join(", ")})`;
-    }
-    case "Ports":
-      return port(item);
-    default:
-      return setting("", item, network2);
-  }
-}
-function file(name, target) {
-  const [path, mode2] = [text(target, "Name"), number(target, "Mode")];
-  const owner = `${text(target, "UID") || 0}:${text(target, "GID") || 0}`;
-  const notes = [owner !== "0:0" && `owner ${owner}`, mode2 !== 0 && mode2 !== 292 && `mode 0${mode2.toString(8)}`].filter(Boolean);
-  return `${name}${path && path !== name ? ` as ${path}` : ""}${notes.length > 0 ? ` (${notes.join(", ")})` : ""}`;
-}
-var GOALS = { healthy: "is healthy", completed: "has completed" };
-var PRIVILEGES = ["devices", "gpus", "ipc", "pid", "privileged", "security-opt"];
-function stackOf(spec) {
-  return text(sub(spec, "Labels"), "com.docker.stack.namespace");
-}
-function stackSettings(spec, network2) {
-  const template = sub(spec, "TaskTemplate");
-  const labels = sub(sub(template, "ContainerSpec"), "Labels");
-  const awaited = text(sub(spec, "Labels"), "swarmd.depends-on").split(",").filter(Boolean);
-  const conditions = awaited.map((one2) => one2.split(":")).map(([name, goal]) => `${name} ${GOALS[goal ?? ""] ?? "has started"}`);
-  const networks = items(items(template, "Networks").length > 0 ? template : spec, "Networks");
-  return [
-    ["Stack", stackOf(spec)],
-    ["Networks", setting("Networks", networks, network2)],
-    ["Starts when", conditions.join(" and ")],
-    ["Privileges", PRIVILEGES.filter((name) => text(labels, `swarmd.${name}`)).join(", ")]
-  ];
-}
-function taskSettings(spec, network2) {
-  const template = sub(spec, "TaskTemplate");
-  const container = sub(template, "ContainerSpec");
-  const list2 = (from, name) => setting(name, items(from, name), network2);
-  const check = sub(container, "Healthcheck");
-  const every = number(check, "Interval") ? `every ${duration(number(check, "Interval"))}` : "";
-  const variables = items(container, "Env").map((variable) => String(variable).split("=")[0]);
-  return [
-    ["Secrets", list2(container, "Secrets")],
-    ["Configs", list2(container, "Configs")],
-    ["Mounts", list2(container, "Mounts")],
-    ["Variables", variables.join(", ")],
-    ["Health check", [list2(check, "Test"), every].filter(Boolean).join(", ")],
-    ["Limits", resources(sub(sub(template, "Resources"), "Limits"))],
-    ["Reserved", resources(sub(sub(template, "Resources"), "Reservations"))],
-    ["Constraints", list2(sub(template, "Placement"), "Constraints")]
-  ];
-}
-function resources(json) {
-  const [nanos, memory] = [number(json, "NanoCPUs"), number(json, "MemoryBytes")];
-  return [nanos && `${nanos / 1e9} CPU`, memory && `${bytes(memory)} of memory`].filter(Boolean).join(", ");
-}
-
 // src/rights.ts
 var isAdmin = ({ swarm }) => !swarm.user || swarm.user.role === "admin";
 var mayAdminister = (app) => app.api.session.changes && isAdmin(app);
-function mayChange(app, service2) {
+var mayChange = (app, service2) => mayChangeStack(app, stackOf(service2.spec));
+function mayChangeStack(app, stack2) {
   const { user: user2 } = app.swarm;
-  const isOwn = user2?.role === "deployer" && user2.stacks.includes(stackOf(service2.spec));
+  const isOwn = user2?.role === "deployer" && user2.stacks.includes(stack2);
   return app.api.session.changes && (isAdmin(app) || isOwn);
 }
 function roleText({ role: role2, stacks }) {
@@ -1863,6 +1894,7 @@ var history_exports = {};
 __export(history_exports, {
   differences: () => differences,
   eventText: () => eventText,
+  isForced: () => isForced,
   moments: () => moments
 });
 var MOMENTS_MAX = 20;
@@ -1888,6 +1920,10 @@ function differences(before2, after, network2 = (id) => id) {
     found.push({ setting: name, before: before3, after: after2 });
   }
   return found;
+}
+function isForced(before2, after) {
+  const count2 = (spec) => sub(spec, "TaskTemplate")["ForceUpdate"] ?? 0;
+  return count2(before2) !== count2(after);
 }
 var digest = (name) => name.replace(/(@sha256:[0-9a-f]{8})[0-9a-f]+$/, "$1");
 function leaves(value, network2, path = [], found = /* @__PURE__ */ new Map()) {
@@ -2019,17 +2055,17 @@ var Feed = class {
     await this.api.connect();
     const begun = Date.now();
     const since = this.#unseenSince(begun);
-    const changes = await this.#openChanges(since, signal);
+    const changes2 = await this.#openChanges(since, signal);
     const query = { filters: { scope: ["swarm"] }, since };
-    const stream = lines(changes ?? await this.api.open("/events", query, signal));
-    this.ours = changes !== null;
+    const stream = lines(changes2 ?? await this.api.open("/events", query, signal));
+    this.ours = changes2 !== null;
     await this.#readAll(stream, signal);
     this.line = "live";
     this.swarm.lost = "";
     connected();
     this.changed();
     const readers = [this.#followStream(stream, begun + this.#skew), this.#readRarely(signal), this.#watch(signal)];
-    if (!changes) readers.push(this.#readTasks(signal), this.#readAllTasks(signal));
+    if (!changes2) readers.push(this.#readTasks(signal), this.#readAllTasks(signal));
     const ended = Promise.race(readers).then(() => Promise.reject(new Error("a stream ended")));
     await Promise.race([ended, hidden(signal)]);
   }
@@ -2249,12 +2285,12 @@ var readAt3 = -1;
 var permanentTokens = {};
 var permanentVersion = -1;
 function show3(app) {
-  const { changes } = app.api.session;
+  const { changes: changes2 } = app.api.session;
   if (!isAdmin(app)) return [h("h1", null, "Join a node"), empty("Only admins can add nodes", "Ask one for the command.")];
   return [
     h("h1", null, "Join a node"),
     h("p", null, "A machine with Docker or swarmd becomes a node when you run one command on it."),
-    !changes ? readOnly(app) : app.feed.ours ? limited(app) : permanent(app),
+    !changes2 ? readOnly(app) : app.feed.ours ? limited(app) : permanent(app),
     arrivals2(app),
     app.feed.ours && openTokens(app),
     app.feed.ours && hasPermanent() && h("details", { key: "permanent" }, h("summary", null, "Permanent tokens"), permanent(app))
@@ -2681,6 +2717,7 @@ function scheduleSection(app, own) {
 // src/actions.ts
 var actions_exports = {};
 __export(actions_exports, {
+  ask: () => ask2,
   doubt: () => doubt,
   fault: () => fault,
   nodeActions: () => nodeActions,
@@ -2804,8 +2841,8 @@ async function restart(app, service2) {
   await update2(app, `/services/${service2.id}`, `The tasks of ${service2.name} are replaced.`, change3, KEEP_LOGIN);
 }
 async function rollBack(app, service2) {
-  const changes = differences(service2.spec, service2.previous ?? {}, app.swarm.networkName);
-  if (!await ask2(`Undo the last change of ${service2.name}?`, "Roll back", changeList(changes))) return;
+  const changes2 = differences(service2.spec, service2.previous ?? {}, app.swarm.networkName);
+  if (!await ask2(`Undo the last change of ${service2.name}?`, "Roll back", changeList(changes2, isForced(service2.spec, service2.previous ?? {})))) return;
   const query = { rollback: "previous", registryAuthFrom: "previous-spec" };
   await update2(app, `/services/${service2.id}`, `${service2.name} returns to its previous settings.`, (spec) => spec, query);
 }
@@ -2933,7 +2970,7 @@ function authorsSection(app, service2) {
   const entries2 = [...items(known.response, "Entries")].reverse();
   const line = (entry2) => {
     const [at, action, detail3] = [time2(entry2, "Time"), text(entry2, "Action"), text(entry2, "Detail")];
-    const words2 = detail3 === "rollback" ? "rolled it back" : `${ACTIONS[action] ?? action}${detail3 && ` (${detail3})`}`;
+    const words2 = /^rollback(:|$)/.test(detail3) ? detail3.replace("rollback", "rolled it back") : `${ACTIONS[action] ?? action}${detail3 && `: ${detail3}`}`;
     return h(
       "li",
       null,
@@ -3043,6 +3080,217 @@ function plainLines() {
   };
 }
 
+// src/rollback.ts
+var VERBS = { create: "Add", update: "Change", remove: "Remove" };
+var NO_LOGIN = "A service that is added gets no registry login. For a private image, use swarmctl stack rollback --with-registry-auth.";
+function serviceChanges(services2) {
+  const item = (service2) => h(
+    "li",
+    null,
+    `${VERBS[text(service2, "Action")] ?? ""} `,
+    h("strong", null, h("bdi", null, text(service2, "Name"))),
+    strings(service2, "Details").map((line) => h("code", null, line))
+  );
+  return h("ul.service-changes", null, services2.map(item));
+}
+async function rollBackStack(app, name, target, newest) {
+  const path = `/swarmd/stacks/${encodeURIComponent(name)}`;
+  const request = { Revision: target, After: newest };
+  try {
+    const trial = await app.api.post(`${path}/rollback`, { ...request, DryRun: true });
+    const errors = strings(trial, "Errors");
+    if (errors.length > 0) throw new Error(errors.join("; "));
+    if (items(trial, "Steps").length === 0) return app.tell(`${name} already has the services of revision ${target}.`);
+    if (!await ask2(`Roll back the stack ${name} to revision ${target}?`, "Roll back", preview(trial))) return;
+    app.tell(`Rolling back ${name}. Keep this page open until all services are written \u2026`);
+    const begun = await app.api.post(`${path}/rollback`, request);
+    const failure2 = await carryOut(app, `${path}/lock`, number(begun, "Revision"), items(begun, "Steps"));
+    app.tell(failure2 || `The services of ${name} return to revision ${target}.`);
+  } catch (error) {
+    app.tell(`Not rolled back: ${messageOf(error)}`);
+  }
+}
+var messageOf = (error) => error instanceof Error ? error.message : String(error);
+function preview(trial) {
+  const steps = items(trial, "Steps");
+  const adds = steps.some((step) => step["Action"] === "create");
+  const notes = ["Data in volumes is not touched.", ...adds ? [NO_LOGIN] : [], ...strings(trial, "Warnings")];
+  const list2 = h("div.preview", { tabindex: 0, role: "group", "aria-label": "Changes" }, serviceChanges(steps));
+  return [list2, notes.map((note) => h("p.quiet.text", null, note))];
+}
+async function carryOut(app, lock, revision, steps) {
+  if (revision === 0) return "";
+  try {
+    for (const step of steps) {
+      await app.api.post(lock, { Revision: revision });
+      await send(app, step);
+    }
+    return "";
+  } catch (error) {
+    return `The rollback has stopped halfway. Start it again to complete it. The reason: ${messageOf(error)}`;
+  } finally {
+    await app.api.post(lock, { Revision: revision, Release: true }).catch(() => {
+    });
+  }
+}
+function send({ api }, step) {
+  const [old, spec] = [sub(step, "Old"), sub(step, "Spec")];
+  if (step["Action"] === "create") return api.post("/services/create", spec);
+  if (step["Action"] === "remove") return api.delete(`/services/${text(old, "ID")}`);
+  return api.post(`/services/${text(old, "ID")}/update`, spec, { version: String(sub(old, "Version")["Index"]) });
+}
+
+// src/stacks.ts
+var PAUSE_MILLISECONDS5 = 15e3;
+var DEPLOYING_PAUSE_MILLISECONDS = 1500;
+var TONES2 = {
+  deploying: "busy",
+  succeeded: "good",
+  failed: "bad",
+  interrupted: "warn"
+};
+var Reading = class {
+  #asked = "";
+  #known = null;
+  #poll = new Poll((_, response) => {
+    if (response) this.#known = { place: this.#asked, response };
+    return PAUSE_MILLISECONDS5;
+  });
+  /** Read again from time to time, and at once if `place` or `version` is new. */
+  follow(app, place, version2, read6) {
+    this.#poll.follow(app, `${place} ${version2}`, () => {
+      this.#asked = place;
+      return read6();
+    });
+  }
+  at(place) {
+    return this.#known?.place === place ? this.#known.response : null;
+  }
+};
+var [history2, changes, volumes] = [new Reading(), new Reading(), new Reading()];
+var summaries = new Poll(({ swarm }, response) => {
+  const found = items(response ?? {}, "Stacks").map(stack);
+  if (response) swarm.stacks = new Map(found.map((summary2) => [summary2.name, summary2]));
+  return found.some(({ outcome }) => outcome === "deploying") ? DEPLOYING_PAUSE_MILLISECONDS : PAUSE_MILLISECONDS5;
+});
+var versionOf = (services2) => `${services2.length} ${services2.reduce((sum, { version: version2 }) => sum + version2, 0)}`;
+function followStacks(app) {
+  const members2 = [...app.swarm.services.values()].filter((service2) => stackOf(service2.spec));
+  if (members2.length === 0 && app.swarm.stacks.size === 0) return;
+  summaries.follow(app, versionOf(members2), async () => ({ Stacks: await app.api.list("/swarmd/stacks") }));
+}
+function shownStack({ swarm, path }) {
+  if (path[0] !== "stack") return "";
+  const names2 = [...swarm.stacks.keys(), ...[...swarm.services.values()].map((service2) => stackOf(service2.spec))];
+  return names2.find((name) => encodeURIComponent(name) === path[1]) ?? "";
+}
+function pickedRevision(app, name) {
+  const revisions = items(history2.at(name) ?? {}, "Revisions");
+  return revisions.find((revision) => String(revision["Number"]) === app.path[2]) ?? revisions.at(-1);
+}
+var placeOf = (name, revision) => `${name} ${number(revision, "Number")} ${text(revision, "CreatedAt")}`;
+function followStack(app, name, services2) {
+  const [escaped, version2] = [encodeURIComponent(name), versionOf(services2)];
+  const summary2 = app.swarm.stacks.get(name);
+  history2.follow(app, name, `${version2} ${summary2?.revision} ${summary2?.outcome}`, () => app.api.get(`/swarmd/stacks/${escaped}`));
+  volumes.follow(app, "", `${name} ${version2} ${summary2?.outcome}`, async () => ({ Volumes: await app.api.list("/swarmd/volumes") }));
+  const picked = pickedRevision(app, name);
+  if (!picked) return;
+  const query = { to: String(picked["Number"]) };
+  changes.follow(app, placeOf(name, picked), "", () => app.api.get(`/swarmd/stacks/${escaped}/diff`, query));
+}
+function stackPage(app, name, services2, columns2) {
+  const response = history2.at(name);
+  const summary2 = response && stack(response);
+  const isRecorded = summary2 !== null && summary2.revision > 0;
+  const revisionColumn = {
+    title: "Revision",
+    cell: (service2) => summary2?.services.get(service2.name) || h("span.quiet", null, "changed by hand")
+  };
+  const shown2 = isRecorded ? columns2.toSpliced(1, 0, revisionColumn) : columns2;
+  return [
+    h("div.title", null, h("p", null, link("#/services", "Services")), h("h1", null, h("bdi", null, `Stack ${name}`))),
+    summary2?.isMixed && h("p.problem", { key: "mixed" }, mixedText(summary2)),
+    section("Services", table(`Services of ${name}`, shown2, services2, (service2) => service2.id)),
+    section("Revisions", revisionList(app, name, response)),
+    changeSection(app, name),
+    volumeSection(app, name, services2)
+  ];
+}
+function section(title, ...children) {
+  return h("section.release", { key: title }, h("h2", null, title), children);
+}
+function revisionList(app, name, response) {
+  if (!app.feed.ours) return h("p.quiet", null, "Revisions need a swarmd manager, and this one is a Docker Engine.");
+  if (!response) return h("p.quiet", null, "The revisions have not been read yet.");
+  const [summary2, unavailable] = [stack(response), text(response, "Unavailable")];
+  const [rows, picked] = [items(response, "Revisions").toReversed(), pickedRevision(app, name)];
+  const numberOf = (row2) => number(row2, "Number");
+  const title = (row2) => {
+    const props = { href: `${stackAddress(name)}/${numberOf(row2)}`, "aria-current": row2 === picked && "true" };
+    return h("a.short", props, `Revision ${numberOf(row2)}`);
+  };
+  const outcome = (row2) => [
+    state(TONES2[text(row2, "Outcome")] ?? "idle", text(row2, "Outcome")),
+    text(row2, "Reason") && h("p.quiet.text", null, text(row2, "Reason"))
+  ];
+  const restore = (row2) => {
+    const why = text(row2, "Unrestorable");
+    if (numberOf(row2) === summary2.revision && numberOf(row2) !== summary2.rollbackTo) return null;
+    if (why) return h("span.quiet.text", null, `It cannot be restored: ${why}.`);
+    const onclick = () => rollBackStack(app, name, numberOf(row2), summary2.revision);
+    const style = numberOf(row2) === summary2.rollbackTo && summary2.outcome !== "succeeded" ? "main" : "";
+    return h("button.short", { type: "button", class: style, onclick }, `Roll back to ${numberOf(row2)}`);
+  };
+  const columns2 = [
+    { title: "Revision", cell: title },
+    { title: "Outcome", cell: outcome },
+    { title: "Created", class: "wide short", cell: (row2) => clock(time2(row2, "CreatedAt"), app.now) },
+    { title: "User", class: "wide", cell: (row2) => h("bdi", null, text(row2, "User") || "\u2013") },
+    { title: "Action", class: "wide", cell: (row2) => [actionText(row2), text(row2, "Message") && h("p.quiet.text", null, text(row2, "Message"))] }
+  ];
+  if (mayChangeStack(app, name) && !unavailable) columns2.push({ title: "", cell: restore });
+  return [
+    unavailable && h("p.problem", null, sentence(unavailable)),
+    rows.length > 0 ? table(`Revisions of ${name}`, columns2, rows, (row2) => String(numberOf(row2))) : h("p.quiet", null, "There are none yet. Each ", h("code", null, "swarmctl stack deploy"), " that changes the stack records one.")
+  ];
+}
+function actionText(revision) {
+  const [action, target] = [text(revision, "Action"), number(revision, "RollbackTo")];
+  if (target) return `rollback to ${target}`;
+  return action === "adopt" ? "the state before a deploy" : action;
+}
+function changeSection(app, name) {
+  const picked = pickedRevision(app, name);
+  const response = picked && changes.at(placeOf(name, picked));
+  if (!response) return null;
+  const [from, to, services2] = [number(response, "From"), number(response, "To"), items(response, "Services")];
+  const title = from ? `Changes from revision ${from} to ${to}` : `Settings of revision ${to}`;
+  return section(title, services2.length > 0 ? serviceChanges(services2) : h("p.quiet", null, "No setting differs."));
+}
+function volumeSection(app, name, services2) {
+  const names2 = new Set(services2.map((service2) => service2.name));
+  const mounts = services2.flatMap(({ spec }) => items(sub(sub(spec, "TaskTemplate"), "ContainerSpec"), "Mounts"));
+  const sources = new Set(mounts.map((mount) => text(mount, "Source")));
+  const rows = items(volumes.at("") ?? {}, "Volumes").flatMap((volume) => {
+    const copies = items(volume, "Copies");
+    const isOwn = sources.has(text(volume, "Name")) || copies.some((copy) => strings(copy, "Services").some((bound) => names2.has(bound)));
+    return isOwn ? copies.map((copy) => ({ ...copy, Name: volume["Name"] })) : [];
+  });
+  const node2 = (row2) => {
+    const [id, hostname] = [text(row2, "NodeID"), text(row2, "Hostname")];
+    return app.swarm.nodes.has(id) ? link(`#/topology/${id}`, hostname) : hostname;
+  };
+  const columns2 = [
+    { title: "Volume", class: "text", cell: (row2) => h("bdi", null, text(row2, "Name")) },
+    { title: "Node", cell: node2 },
+    { title: "Node's state", cell: (row2) => state(text(row2, "NodeState") === "ready" ? "good" : "warn", text(row2, "NodeState")) },
+    { title: "Bound services", class: "wide text", cell: (row2) => strings(row2, "Services").join(", ") || "\u2013" },
+    { title: "In use by", class: "wide text", cell: (row2) => strings(row2, "Tasks").join(", ") || "\u2013" }
+  ];
+  return rows.length > 0 && section("Volumes", table(`Volumes of ${name}`, columns2, rows, (row2) => `${row2["Name"]} ${row2["NodeID"]}`));
+}
+
 // src/services.ts
 var UPDATES2 = {
   updating: ["busy", "updating"],
@@ -3060,7 +3308,20 @@ function show5(app) {
   if (!id) return overview(app);
   const service2 = app.swarm.services.get(id);
   if (service2) return one(app, service2);
-  return [h("h1", null, "This service was removed"), h("p", null, link("#/services", "All services"))];
+  const stack2 = shownStack(app);
+  if (stack2) return stackPage(app, stack2, servicesOf(app, stack2), serviceColumns(app));
+  const title = id === "stack" ? "This stack was removed" : "This service was removed";
+  return [h("h1", null, title), h("p", null, link("#/services", "All services"))];
+}
+var servicesOf = ({ swarm }, stack2) => byName(swarm.services).filter(({ spec }) => stackOf(spec) === stack2);
+function serviceColumns(app) {
+  return [
+    { title: "Name", cell: (service2) => link(`#/services/${service2.id}`, service2.name) },
+    { title: "Tasks", cell: (service2) => running(app, service2) },
+    { title: "Update", cell: (service2) => updateState(app, service2) },
+    { title: "Image", class: "wide text", cell: (service2) => h("code", null, image(service2.image)) },
+    { title: "Ports", class: "wide", cell: (service2) => service2.ports.join(", ") || "\u2013" }
+  ];
 }
 function overview(app) {
   const { swarm } = app;
@@ -3068,13 +3329,7 @@ function overview(app) {
     const example = h("code", null, "docker service create --name web --replicas 3 --publish 80:80 nginx");
     return [h("h1", null, "Services"), empty("There are no services yet", "Create one: ", example)];
   }
-  const columns2 = [
-    { title: "Name", cell: (service2) => link(`#/services/${service2.id}`, service2.name) },
-    { title: "Tasks", cell: (service2) => running(app, service2) },
-    { title: "Update", cell: (service2) => updateState(app, service2) },
-    { title: "Image", class: "wide text", cell: (service2) => h("code", null, image(service2.image)) },
-    { title: "Ports", class: "wide", cell: (service2) => service2.ports.join(", ") || "\u2013" }
-  ];
+  const columns2 = serviceColumns(app);
   const typed = (event) => {
     search2 = event.target.value;
     app.refresh();
@@ -3101,7 +3356,7 @@ function overview(app) {
       return h(
         "section.stack",
         { key: `stack ${name}` },
-        !isAlone && h("h2", null, h("bdi", null, title)),
+        !isAlone && h("h2", null, name ? link(stackAddress(name), title) : title),
         table(isAlone ? "Services" : title, columns2, services2, (service2) => service2.id)
       );
     }),
@@ -3171,7 +3426,7 @@ function details(app, service2) {
         ["Changed", ago(changedAt(service2), app.now)]
       )
     ),
-    history2(app, service2)
+    history3(app, service2)
   ];
 }
 var changedAt = (service2) => service2.scheduled && service2.update?.completed || service2.updated;
@@ -3180,7 +3435,7 @@ function updateSection(app, service2) {
   if ((!service2.update || service2.scheduled) && !previous) return null;
   const completed = service2.update?.completed ?? 0;
   const update3 = service2.scheduled || completed > 0 && service2.updated - completed > 2e3 ? null : service2.update;
-  const changes = previous ? differences(previous, service2.spec, app.swarm.networkName) : [];
+  const changes2 = previous ? differences(previous, service2.spec, app.swarm.networkName) : [];
   const [tone, words2] = UPDATES2[update3?.state ?? ""] ?? ["idle", "changed"];
   const { running: done, wanted } = updated(service2, app.swarm.tasksOf(service2.id));
   const time3 = update3?.completed || update3?.started || changedAt(service2);
@@ -3191,7 +3446,7 @@ function updateSection(app, service2) {
     h("p", null, state(tone, words2), " ", h("span.quiet", null, ago(time3, app.now))),
     update3 && meter("Tasks that run with these settings", done, wanted, `${done} of ${wanted}`),
     update3?.state.includes("paused") && h("p.problem", null, pauseCause(service2, app.swarm.tasksOf(service2.id))),
-    previous && changeList(changes)
+    previous && changeList(changes2, isForced(previous, service2.spec))
   );
 }
 function tasks(app, service2) {
@@ -3221,7 +3476,7 @@ function nodeOf(app, task2) {
   const node2 = app.swarm.nodes.get(task2.node);
   return node2 ? link(`#/topology/${node2.id}`, node2.name) : "none yet";
 }
-function history2(app, service2) {
+function history3(app, service2) {
   const found = moments(service2, app.swarm);
   return h(
     "section",
@@ -3295,6 +3550,8 @@ function nameNetworks(app, service2) {
 }
 function follow4(app) {
   const shown2 = app.swarm.services.get(app.path[0] ?? "");
+  const stack2 = shownStack(app);
+  if (stack2) followStack(app, stack2, servicesOf(app, stack2));
   if (shown2) nameNetworks(app, shown2);
   if (shown2 && app.path[1] !== "log") {
     followUsage(app, shown2.id);
@@ -3787,7 +4044,7 @@ var Page = class {
     patch(main, loaded ? view.show(app) : this.#waiting());
     document.documentElement.dataset["live"] = { live: "yes", connecting: "no", lost: "lost" }[this.#feed.line];
     main.dataset["view"] = name;
-    if (loaded) for (const follow7 of [view.follow, followDrains, followSchedules]) follow7?.(app);
+    if (loaded) for (const follow7 of [view.follow, followDrains, followSchedules, followStacks]) follow7?.(app);
     if (loaded && (!this.#view || this.#address !== location.hash)) this.#arrived(name);
     const ended = performance.now();
     const owed = Math.max(this.#rests, begun - SAVED_MAX) + (1 + REST) * (ended - begun);

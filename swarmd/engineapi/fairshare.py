@@ -1,0 +1,108 @@
+"""Limits what the requests of all viewers and deployers together cost this node and the leader.
+
+Raft runs in the same event loop as the REST API. However many requests these users send, they get
+half of its time, and only one read and one write are at the leader at a time. Users take turns.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+import types
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
+
+from swarmd.base.ratelimit import TokenBucket
+
+BURST_MILLISECONDS = 50
+MILLISECONDS_PER_SECOND = 500
+# A call to another manager takes at most this long on the network and on the disks. What it takes
+# beyond that counts as work of the leader, up to the maximum: the leader may have been lost.
+ROUND_TRIP_MILLISECONDS = 50
+CALL_MILLISECONDS_MAX = 1000
+
+T = TypeVar("T")
+
+
+class _Turns:
+    """Lets one task in at a time. A user's further tasks wait behind those of other users."""
+
+    def __init__(self) -> None:
+        self._all = asyncio.Lock()
+        self._users: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+
+    @asynccontextmanager
+    async def of(self, user: str) -> AsyncIterator[None]:
+        async with self._users.setdefault(user, asyncio.Lock()), self._all:
+            yield
+
+
+class LeaderCalls:
+    """Lets one call go to the leader at a time. After a slow one, the next waits as long again."""
+
+    def __init__(self) -> None:
+        self._turns = _Turns()
+        self._next_at = 0.0  # in the event loop's time
+
+    @asynccontextmanager
+    async def turn(self, user: str) -> AsyncIterator[None]:
+        """Wait for the turn of a call, which the block makes."""
+        loop = asyncio.get_running_loop()
+        async with self._turns.of(user):
+            if (seconds := self._next_at - loop.time()) > 0:
+                await asyncio.sleep(seconds)
+            begun = loop.time()
+            try:
+                yield
+            finally:
+                work = (loop.time() - begun) * 1000 - ROUND_TRIP_MILLISECONDS
+                self._next_at = loop.time() + min(work, CALL_MILLISECONDS_MAX) / 1000
+
+
+class FairShare:
+    """The share of one node's viewers and deployers."""
+
+    def __init__(self) -> None:
+        self._bucket = TokenBucket(BURST_MILLISECONDS, MILLISECONDS_PER_SECOND)
+        self._steps = _Turns()
+        # Apart, so that a write that waits for a quorum holds up no read.
+        self.reads, self.writes = LeaderCalls(), LeaderCalls()
+
+    @types.coroutine
+    def run(self, user: str, request: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
+        """Await `request`. Each time that it is ready to go on, it first waits for its turn.
+
+        So a request pays for the processor time that it takes, and a stream that is idle is free.
+        """
+        step: Callable[[], Any] = partial(request.send, None)
+        while True:
+            try:
+                yield from self._turn(user).__await__()
+            except BaseException as error:  # the task was cancelled
+                step = partial(request.throw, error)
+            begun = time.thread_time()
+            try:
+                awaited = step()
+            except StopIteration as end:
+                result: T = end.value
+                return result
+            finally:
+                self._charge((time.thread_time() - begun) * 1000)
+            try:
+                step = partial(request.send, (yield awaited))
+            except GeneratorExit:
+                request.close()
+                raise
+            except BaseException as error:
+                step = partial(request.throw, error)
+
+    async def _turn(self, user: str) -> None:
+        async with self._steps.of(user):
+            if seconds := self._bucket.wait_seconds(asyncio.get_running_loop().time()):
+                await asyncio.sleep(seconds + 0.001)  # timers may round down to milliseconds
+
+    def _charge(self, milliseconds: float) -> None:
+        self._bucket.take(asyncio.get_running_loop().time(), amount=milliseconds)
