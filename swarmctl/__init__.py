@@ -4,5 +4,5 @@ It depends only on that API, not on the daemon's code, so it works with a stock 
 reading at `__main__.main`, then `cli`.
 """
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 COMMIT = "dev"  # the commit a wheel was built from; scripts/backend.py sets it in the wheel

@@ -10,48 +10,75 @@ import click
 from click.exceptions import NoArgsIsHelpError
 from click.shell_completion import ShellComplete, get_completion_class
 
-from swarmctl import COMMIT, __version__
 from swarmctl.clickext import Group
-from swarmctl.commands import (
-    audit,
-    backup,
-    ca,
-    events,
-    info,
-    network,
-    node,
-    preflight,
-    recover,
-    secret_config,
-    stats,
-    swarm,
-    system,
-    task,
-    token,
-    ui,
-    update_address,
-    user,
-    version,
-    volume,
-)
-from swarmctl.commands.service.group import service
 from swarmctl.errors import CliError
 from swarmctl.output import echo, warn
-from swarmctl.stack.commands import stack
 
 PROGRAM = "swarmctl"
 DOCKER_HINT = 'Type "swarmctl" in place of "docker", which may talk to another daemon.'
 # Without -H, docker would ask the engine, which is in no swarm and advises to start a second one.
-DOCKER_COMMANDS = ("container", "exec", "image", "logs", "ps", "run")
+DOCKER_COMMANDS = ("container", "exec", "image", "run")
 DOCKER_COMMAND_HINT = (
     "docker has that command. Let it talk to swarmd, which passes on what is for the engine:\n"
     "    docker -H unix:///run/swarmd/swarmd.sock ..."
 )
 EXEC_HINT = "For a task on any node: swarmctl task exec -it SERVICE sh"
+RESTART_HINT = "Use `swarmctl service update --force SERVICE`, which replaces its tasks in turn."
+# Commands that people try, by their group and name, and what they are looking for.
+MEANT = {
+    ("swarmctl", "logs"): "Use `swarmctl service logs SERVICE` or `swarmctl stack logs STACK`.",
+    ("swarmctl", "ps"): "Use `swarmctl task ls` for all tasks, or `swarmctl service ps SERVICE`.",
+    ("swarmctl", "restart"): RESTART_HINT,
+    ("service", "restart"): RESTART_HINT,
+    ("stack", "restart"): RESTART_HINT,
+}
 INVALID_OPTION_EXIT_CODE = 125
 
+SWARM_COMMANDS = {
+    "ca": "swarmctl.commands.ca:ca",
+    "init": "swarmctl.commands.swarm:init",
+    "join": "swarmctl.commands.swarm:join",
+    "join-token": "swarmctl.commands.swarm:join_token",
+    "leave": "swarmctl.commands.swarm:leave",
+    "unlock": "swarmctl.commands.swarm:unlock",
+    "unlock-key": "swarmctl.commands.swarm:unlock_key",
+    "update": "swarmctl.commands.swarm:update",
+}
+COMMANDS = {
+    **SWARM_COMMANDS,  # `swarmctl init` is short for `swarmctl swarm init`
+    "audit": "swarmctl.commands.audit:audit",
+    "backup": "swarmctl.commands.backup:backup",
+    "config": "swarmctl.commands.secret_config:config",
+    "events": "swarmctl.commands.events:events",
+    "info": "swarmctl.commands.info:info",
+    "network": "swarmctl.commands.network:network",
+    "node": "swarmctl.commands.node:node",
+    "preflight": "swarmctl.commands.preflight:preflight",
+    "recover": "swarmctl.commands.recover:recover",
+    "secret": "swarmctl.commands.secret_config:secret",
+    "service": "swarmctl.commands.service.group:service",
+    "stack": "swarmctl.stack.commands:stack",
+    "stats": "swarmctl.commands.stats:stats",
+    "system": "swarmctl.commands.system:system",
+    "task": "swarmctl.commands.task:task",
+    "token": "swarmctl.commands.token:token",
+    "ui": "swarmctl.commands.ui:ui",
+    "update-address": "swarmctl.commands.update_address:update_address",
+    "user": "swarmctl.commands.user:user",
+    "version": "swarmctl.commands.version:version",
+    "volume": "swarmctl.commands.volume:volume",
+}
 
-@click.group(PROGRAM, cls=Group, context_settings={"help_option_names": ["-h", "--help"]})
+
+def _version(_: click.Context) -> str:
+    from swarmd.base.version import version_line  # its imports would delay every command
+
+    return version_line(PROGRAM)
+
+
+@click.group(
+    PROGRAM, cls=Group, lazy=COMMANDS, context_settings={"help_option_names": ["-h", "--help"]}
+)
 @click.option(
     "--context",
     "-c",
@@ -65,9 +92,7 @@ INVALID_OPTION_EXIT_CODE = 125
 @click.option("--tlscert", metavar="FILE", help="Path to TLS certificate file.")
 @click.option("--tlskey", metavar="FILE", help="Path to TLS key file.")
 @click.option("--tlsverify", is_flag=True, help="Use TLS and verify the remote.")
-@click.version_option(
-    __version__, "--version", "-v", message=f"{PROGRAM} version %(version)s, build {COMMIT}"
-)
+@click.custom_version_option(_version, "--version", "-v")
 def cli(**_: object) -> None:
     """Manage a swarm."""
     # `options.pass_client` reads these options when a command needs the daemon.
@@ -98,43 +123,7 @@ def completion(shell: str) -> None:
     echo(ShellComplete.source(completer(cli, {}, PROGRAM, "_SWARMCTL_COMPLETE")))
 
 
-# `swarmctl init` is short for `swarmctl swarm init`.
-_SWARM_COMMANDS = [
-    ca.ca,
-    swarm.init,
-    swarm.join,
-    swarm.join_token,
-    swarm.leave,
-    swarm.unlock,
-    swarm.unlock_key,
-    swarm.update,
-]
-for _command in (
-    *_SWARM_COMMANDS,
-    Group("swarm", _SWARM_COMMANDS, help="Manage Swarm."),
-    audit.audit,
-    backup.backup,
-    events.events,
-    info.info,
-    network.network,
-    node.node,
-    preflight.preflight,
-    recover.recover,
-    secret_config.config,
-    secret_config.secret,
-    service,
-    stack,
-    stats.stats,
-    system.system,
-    task.task,
-    token.token,
-    ui.ui,
-    update_address.update_address,
-    user.user,
-    version.version,
-    volume.volume,
-):
-    cli.add_command(_command)
+cli.add_command(Group("swarm", lazy=SWARM_COMMANDS, help="Manage Swarm."))
 
 
 def main(args: Sequence[str] | None = None) -> int:
@@ -149,6 +138,8 @@ def main(args: Sequence[str] | None = None) -> int:
         error.show()
         return 0
     except click.UsageError as error:
+        if meant := _meant(error):  # in place of click's guess by the spelling
+            error = click.UsageError(meant, error.ctx)
         error.show()
         if any(error.message.startswith(f"No such command {name!r}") for name in DOCKER_COMMANDS):
             warn(DOCKER_COMMAND_HINT)
@@ -164,6 +155,15 @@ def main(args: Sequence[str] | None = None) -> int:
         if 'use "docker swarm ' in error.message.lower() and sys.stderr.isatty():
             warn(DOCKER_HINT)
         return error.status
+
+
+def _meant(error: click.UsageError) -> str:
+    """Return the message for an unknown command that is one of `MEANT`, else ""."""
+    for (group, name), hint in MEANT.items():
+        unknown = f"No such command {name!r}."
+        if error.ctx and error.ctx.command.name == group and error.message.startswith(unknown):
+            return f"{unknown} {hint}"
+    return ""
 
 
 def _open_standard_streams() -> None:

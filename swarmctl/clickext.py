@@ -9,6 +9,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from pkgutil import resolve_name
 from typing import Any
 
 import click
@@ -58,16 +59,30 @@ class Command(click.Command):
 
 
 class Group(Command, click.Group):
-    """A group that also finds its commands by their aliases."""
+    """A group that also finds its commands by their aliases, and can import them on demand."""
 
     command_class = Command
 
+    def __init__(self, *args: Any, lazy: Mapping[str, str] | None = None, **kwargs: Any) -> None:
+        """`lazy` maps names of commands to "module:attribute", which is imported on first use."""
+        super().__init__(*args, **kwargs)
+        self._lazy = lazy or {}
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        """Return the names of all commands in alphabetical order, without importing any."""
+        return sorted({*self.commands, *self._lazy})
+
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Return the command with this name or alias, or None."""
-        for command in self.commands.values():
+        if cmd_name in self._lazy:
+            self.add_command(resolve_name(self._lazy[cmd_name]), cmd_name)
+        if cmd_name in self.commands:
+            return self.commands[cmd_name]
+        for name in self.list_commands(ctx):
+            command = self.get_command(ctx, name)
             if isinstance(command, Command) and cmd_name in command.aliases:
                 return command
-        return super().get_command(ctx, cmd_name)
+        return None
 
 
 def _normalize(

@@ -6,9 +6,11 @@ import codecs
 import contextlib
 import http.client
 import json
+import select
 import socket
 import ssl
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import chain
 from typing import Any
 from urllib.parse import urlencode
 
@@ -190,6 +192,30 @@ class Client:
     def upload(self, path: str, data: bytes, query: Mapping[str, str] | None = None) -> Response:
         """Send a POST request with a tar file."""
         return self.call("POST", path, query, data)
+
+    def upload_stream(
+        self, path: str, pieces: Iterable[bytes], query: Mapping[str, str]
+    ) -> Response:
+        """Send a POST request with a tar stream. It stops early if the daemon responds early."""
+        target = f"/v{self.api_version}{path}?{urlencode(query)}"
+        # After a first response, TLS has no session tickets left that would look like a second.
+        self._send("GET", "/_ping").content()
+        connection = self._connection
+        try:
+            connection.putrequest("POST", target)
+            connection.putheader("Content-Type", "application/x-tar")
+            connection.putheader("Transfer-Encoding", "chunked")
+            connection.endheaders()
+            with contextlib.suppress(BrokenPipeError, ConnectionResetError):
+                for piece in chain(filter(None, pieces), [b""]):
+                    if select.select([connection.sock], [], [], 0)[0]:
+                        break
+                    connection.send(b"%x\r\n%b\r\n" % (len(piece), piece))
+            self._last = Response(connection.getresponse())
+        except (OSError, http.client.HTTPException) as error:
+            self.close()
+            raise self._explain(error) from None
+        return self._checked(self._last, target)
 
     def upgrade(self, path: str, body: Any) -> tuple[socket.socket, bytes]:
         """Send a POST request that makes the connection a raw stream, on which the daemon begins.

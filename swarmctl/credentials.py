@@ -8,8 +8,8 @@ from __future__ import annotations
 import json
 import os
 import subprocess
-from base64 import b64decode, urlsafe_b64encode
-from collections.abc import Mapping
+from base64 import b64decode, urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from swarmctl.contexts import settings_folder
@@ -34,6 +34,21 @@ def for_image(image: str) -> str:
     found = find(_config(os.environ), registry)
     text = json.dumps({key: value for key, value in found.items() if value}, separators=(",", ":"))
     return urlsafe_b64encode(text.encode()).decode()
+
+
+def has_login(header: str) -> bool:
+    """Whether a result of `for_image` has a password or a token."""
+    known = json.loads(urlsafe_b64decode(header)) if header else {}
+    return not known.keys().isdisjoint({"password", "identitytoken", "registrytoken"})
+
+
+def no_login_warning(references: Iterable[str]) -> str:
+    """Return the warning for --with-registry-auth without a login for these images."""
+    registries = ", ".join(sorted({images.registry_of(image) or image for image in references}))
+    return (
+        f"warning: --with-registry-auth has no login to send for {registries}: "
+        "run `docker login` first"
+    )
 
 
 def _config(env: Mapping[str, str]) -> dict[str, Any]:

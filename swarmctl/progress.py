@@ -14,7 +14,8 @@ _BAR_WIDTH_MIN = 110  # minimum columns of a terminal for progress bars
 class ProgressLines:
     """Shows progress lines. Each has a name, by which it is updated.
 
-    If the output is not a terminal, lines with a bar are left out, as docker does.
+    If the output is not a terminal, lines with a bar are left out, as docker does. So are lines
+    that repeat what was last said under their name.
     """
 
     def __init__(self, out: TextIO, columns: int = 0, *, quiet: bool = False) -> None:
@@ -23,12 +24,13 @@ class ProgressLines:
         self._terminal = is_terminal(out)
         self._columns = columns or self._width()
         self._lines: list[str] = []
+        self._printed: dict[str, str] = {}
 
     def _width(self) -> int:
         if not self._terminal:
             return 200
         try:
-            return os.get_terminal_size(self._out.fileno()).columns
+            return os.get_terminal_size(self._out.fileno()).columns or 200
         except OSError:
             return 200
 
@@ -39,7 +41,8 @@ class ProgressLines:
         text = printable(text, keep="")
         bar = self._bar(done, total, unit)
         if not self._terminal:
-            if not total:
+            if not total and self._printed.get(name) != text:
+                self._printed[name] = text
                 self._out.write(f"{name}: {text}\n")
                 self._out.flush()
             return
@@ -47,8 +50,16 @@ class ProgressLines:
             self._lines.append(name)
             self._out.write("\n")
         up = len(self._lines) - self._lines.index(name)
-        self._out.write(f"\x1b[{up}A\x1b[2K\r{name}: {text} {bar}\r\x1b[{up}B")
+        line = f"{name}: {text} {bar}"
+        if len(line) > self._columns:  # a line that wraps could not be redrawn
+            line = f"{line[: self._columns - 1]}…"
+        self._out.write(f"\x1b[{up}A\x1b[2K\r{line}\r\x1b[{up}B")
         self._out.flush()
+
+    def reserve(self, name: str) -> None:
+        """On a terminal, show an empty line, so that lines appear in order."""
+        if self._terminal:
+            self.line(name, " ")
 
     def note(self, text: str) -> None:
         """Print a separate line. Lines before it are not redrawn any more."""

@@ -13,8 +13,9 @@ from typing import Any
 from swarmctl.client import Client
 from swarmctl.errors import ApiError, CliError
 from swarmctl.output import warn
-from swarmd.base.labels import NAMESPACE_LABEL, VERSION_OF_LABEL
+from swarmd.base.labels import VERSION_OF_LABEL
 from swarmd.gocompat.times import parse_time
+from swarmd.stackplan.steps import stack_of as stack_of
 
 Json = dict[str, Any]
 KINDS = ("secret", "config")
@@ -36,11 +37,6 @@ def versions_of(name: str, stored: Iterable[Json]) -> list[Json]:
 
 def _created_at(stored: Json) -> float:
     return parse_time(stored.get("CreatedAt", "")) or 0
-
-
-def stack_of(stored: Json) -> str:
-    """Return the name of the stack that an object of the API belongs to, or ""."""
-    return str((stored.get("Spec", stored).get("Labels") or {}).get(NAMESPACE_LABEL, ""))
 
 
 def named(kind: str, name: str, stored: Sequence[Json]) -> list[Json]:
@@ -135,12 +131,14 @@ def family_of(version: Json, stored: Iterable[Json]) -> list[Json]:
 
 
 def remove_unused(client: Client, kind: str, old_versions: Sequence[Json]) -> list[Json]:
-    """Remove those of `old_versions` that no service, rollback or task needs. Returns the rest."""
+    """Remove those of `old_versions` that no service, revision or task needs. Returns the rest."""
     gone = unused(kind, old_versions, client.get("/services").json() or []) if old_versions else []
     # After a paused update, tasks can be older than the previous spec.
     tasks = client.get("/tasks").json() or [] if gone else []
     live = [task for task in tasks if task["Status"]["State"] not in _ENDED]
     gone = unused(kind, gone, ({"Spec": {"TaskTemplate": task["Spec"]}} for task in live))
+    kept = _kept_by_revisions(client) if gone else set()
+    gone = [version for version in gone if version["ID"] not in kept]
     for each in gone:
         try:
             client.delete(f"/{kind}s/{each['ID']}")
@@ -150,6 +148,15 @@ def remove_unused(client: Client, kind: str, old_versions: Sequence[Json]) -> li
         else:
             warn(f"Removed {kind} {each['Spec']['Name']}, which no rollback needs any more")
     return [each for each in old_versions if each not in gone]
+
+
+def _kept_by_revisions(client: Client) -> set[str]:
+    try:
+        return {id for stack in client.get("/swarmd/stacks").json() for id in stack["Keeps"]}
+    except ApiError as error:
+        if error.code not in (403, 404):  # as from a manager without revisions
+            raise
+        return set()
 
 
 def remove_displaced(client: Client, service: Json) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 from urllib.parse import quote
 
 from swarmctl.client import Client
-from swarmctl.errors import CliError, raise_all
+from swarmctl.errors import CliError, only_swarmd, raise_all
 from swarmctl.output import echo
 
 
@@ -87,3 +87,9 @@ def network_names(client: Client) -> list[str]:
 def service_names(client: Client) -> list[str]:
     """Return service names, for completion."""
     return sorted(service["Spec"]["Name"] for service in client.get("/services").json())
+
+
+def volume_names(client: Client) -> list[str]:
+    """Return the names of the local volumes of all nodes."""
+    with only_swarmd("list the volumes of all nodes"):
+        return [found["Name"] for found in client.get("/swarmd/volumes").json()]

@@ -6,10 +6,9 @@ Both only ask the managers and watch, so the work goes on if the command is inte
 from __future__ import annotations
 
 import math
-import signal
 import sys
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import click
@@ -17,19 +16,17 @@ import click
 from swarmctl.clickext import Command
 from swarmctl.client import Client
 from swarmctl.commands.lookup import node_names, node_path, own_node, path_of, service_names
-from swarmctl.errors import ApiError, CliError, ConnectError, only_swarmd, raise_all
+from swarmctl.commands.volumedata import move_volumes_off
+from swarmctl.errors import ApiError, CliError, only_swarmd, raise_all
 from swarmctl.humanize import printable
 from swarmctl.options import complete_from, filter_query, pass_client
 from swarmctl.output import echo, warn
 from swarmctl.paramtypes import DURATION
+from swarmctl.polling import poll
 from swarmctl.progress import ProgressLines
 from swarmctl.tabwriter import align
 from swarmd.base.labels import DRAIN_LABEL
 from swarmd.gocompat.durations import SECOND
-
-POLL_SECONDS = 0.5
-# For so long the managers may fail to respond, as during an election, before a command gives up.
-OUTAGE_SECONDS = 60.0
 
 Json = dict[str, Any]
 _ON_NODE = ("assigned", "accepted", "preparing", "ready", "starting", "running")
@@ -53,25 +50,6 @@ class _Progress:
             if text not in self._warned:
                 self._warned.add(text)
                 warn(f"WARNING: {text}")
-
-
-def _wait(is_done: Callable[[], bool], goes_on: str) -> None:
-    """Poll until `is_done`. `goes_on` tells the user what to do if the command ends earlier."""
-    responded = time.monotonic()
-    try:
-        while True:
-            try:
-                if is_done():
-                    return
-                responded = time.monotonic()
-            except (ApiError, ConnectError) as error:
-                if isinstance(error, ApiError) and error.code < 500:
-                    raise
-                if time.monotonic() - responded > OUTAGE_SECONDS:
-                    raise CliError(f"{error.message}\n{goes_on}") from None
-            time.sleep(POLL_SECONDS)
-    except KeyboardInterrupt:
-        raise CliError(goes_on, 128 + signal.SIGINT) from None
 
 
 class _DrainWatch:
@@ -148,6 +126,11 @@ def _count(number: int, noun: str) -> str:
     is_flag=True,
     help="Stop tasks whose volumes are on the node; they wait until it is active again.",
 )
+@click.option(
+    "--move-volumes",
+    is_flag=True,
+    help="First move the volumes that bind services to the node; their tasks stop meanwhile.",
+)
 @click.option("--quiet", "-q", is_flag=True, help="Suppress progress output.")
 @click.option(
     "--timeout",
@@ -162,12 +145,17 @@ def drain(
     timeout: int | None,
     detach: bool,
     leave_waiting: bool,
+    move_volumes: bool,
     quiet: bool,
 ) -> None:
     """Move all tasks off a node, a few at a time, and wait until it is empty.
 
     Making the node active again cancels the drain.
     """
+    if move_volumes and leave_waiting:
+        raise CliError("--move-volumes cannot be combined with --leave-waiting")
+    if move_volumes:
+        move_volumes_off(client, reference, quiet=quiet)
     path = f"/swarmd{node_path(own_node(client, reference))}/drain"
     request = {"Timeout": timeout} | ({"LeaveWaiting": True} if leave_waiting else {})
     with only_swarmd("drain a node step by step"):
@@ -178,7 +166,7 @@ def drain(
         echo(reference)
         return
     watch = _DrainWatch(client, reply["NodeID"], reference, progress)
-    _wait(
+    poll(
         watch.is_done,
         f"The drain goes on. `swarmctl node drain {reference}` shows its progress, and "
         f"`swarmctl node update --availability active {reference}` cancels it.",
@@ -257,7 +245,7 @@ def _follow(client: Client, names: dict[str, str], progress: _Progress) -> None:
                 progress.line(names[id], "; ".join(filter(None, (counted, each["Message"]))))
         return all(each["State"] != "running" for each in latest.values())
 
-    _wait(is_done, "The rebalance goes on. `swarmctl service rebalance --cancel` stops it.")
+    poll(is_done, "The rebalance goes on. `swarmctl service rebalance --cancel` stops it.")
     errors = []
     for id, name in names.items():
         if id not in latest:

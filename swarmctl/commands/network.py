@@ -13,6 +13,7 @@ from swarmctl.clickext import Group
 from swarmctl.client import Client
 from swarmctl.commands.lookup import network_names, path_of
 from swarmctl.commands.network_check import check
+from swarmctl.commands.network_keys import rotate_keys
 from swarmctl.commands.peers import peers
 from swarmctl.errors import ApiError, CliError
 from swarmctl.humanize import natural_key, short_id
@@ -325,3 +326,4 @@ def prune(client: Client, filters: Filters, force: bool) -> None:
 
 network.add_command(check)
 network.add_command(peers)
+network.add_command(rotate_keys)

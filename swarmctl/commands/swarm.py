@@ -17,6 +17,7 @@ from swarmctl.commands.lookup import node_path, swarmd_version
 from swarmctl.commands.secretfile import only_one, read_secret
 from swarmctl.commands.token_rotation import INTERVAL_DEFAULT, INTERVAL_LABEL
 from swarmctl.errors import ApiError, CliError, only_swarmd
+from swarmctl.humanize import printable
 from swarmctl.options import (
     AVAILABILITIES,
     Options,
@@ -40,6 +41,12 @@ PERMANENT_LABEL = "swarmd.permanent-tokens"
 _NO_ENGINE = (
     "WARNING: this node has no usable container engine, and gets no tasks until it has one. If an "
     "engine runs here, `swarmctl info` says why it is not used."
+)
+_OPEN_PORTS = (
+    "Overlay networks and published ports need 7946/tcp, 7946/udp and 4789/udp between all nodes. "
+    "Allow the package's profile on each node, with `ufw allow from SUBNET to any app swarmd` or "
+    "with `firewall-cmd --permanent --add-rich-rule='rule family=ipv4 source address=SUBNET "
+    "service name=swarmd accept' && firewall-cmd --reload`. Then run `swarmctl network check`."
 )
 _NO_ADDRESS = (
     "could not choose an IP address to advertise",
@@ -197,6 +204,17 @@ def join(client: Client, options: Options, address: str) -> None:
     for warning in joined.get("Warnings") or ():
         warn(f"WARNING: {warning}")
     _warn_of_networks(info)
+    with contextlib.suppress(CliError):  # the node has joined; a Docker Engine lacks the path
+        _warn_of_ports(client)
+
+
+def _warn_of_ports(client: Client) -> None:
+    """Print which ports of overlay networks are closed between this node and the swarm."""
+    faults = client.get("/swarmd/network/check", {"only": "ports"}).json()
+    for fault in faults:
+        warn(printable(f"WARNING: {fault['Text']}", keep=""))
+    if faults:
+        warn(_OPEN_PORTS)
 
 
 @click.command(cls=Command)

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import signal
 import sys
-import threading
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -16,7 +14,7 @@ import click
 from swarmctl.clickext import Command
 from swarmctl.client import Client
 from swarmctl.commands.lookup import fetch_service, path_of
-from swarmctl.commands.service.logs import frames
+from swarmctl.commands.service.task_failure import last_lines
 from swarmctl.commands.task_table import Names, Task, task_name
 from swarmctl.errors import ApiError, CliError
 from swarmctl.humanize import ago, natural_key, printable
@@ -25,8 +23,6 @@ from swarmctl.output import echo
 from swarmctl.tabwriter import align
 from swarmd.gocompat.units import size_text
 
-LOG_LINES = 10
-LOG_TIMEOUT_SECONDS = 5.0
 # Tasks of a service that are explained in full, and tasks named as having the same problem.
 SHOWN_MAX = 5
 _FAILED = ("failed", "rejected", "orphaned")
@@ -171,7 +167,7 @@ def _explain(client: Client, names: Names, task_id: str, alike: list[str] | None
     if _state(task) == "failed" and (task["Status"].get("ContainerStatus") or {}).get(
         "ContainerID"
     ):
-        echo("\n" + _last_lines(client, task))
+        echo("\n" + last_lines(client, task))
 
 
 def _summary(task: Task, names: Names, alike: list[str]) -> Iterator[tuple[str, str]]:
@@ -209,31 +205,3 @@ def _cause(task: Task) -> str:
     if code in _EXIT_CODES:
         return f"exit code {code}: usually, {_EXIT_CODES[code]}"
     return f"its command ended with exit code {code}" if code > 0 else ""
-
-
-def _last_lines(client: Client, task: Task) -> str:
-    """Return the end of a task's log with a heading, or why there is none."""
-    data, errors = bytearray(), []
-    reader = client.clone()
-
-    def read() -> None:
-        query = {"stdout": "1", "stderr": "1", "tail": str(LOG_LINES)}
-        try:
-            with contextlib.closing(reader):
-                chunks = reader.get(f"{path_of('task', task['ID'])}/logs", query).chunks()
-                is_tty = (task.get("Spec", {}).get("ContainerSpec") or {}).get("TTY")
-                for _, piece in ((1, chunk) for chunk in chunks) if is_tty else frames(chunks):
-                    data.extend(piece)
-        except CliError as error:
-            errors.append(error.message)
-
-    # A node that has just died never ends its log, and the rest of the explanation must not wait.
-    thread = threading.Thread(target=read, daemon=True)
-    thread.start()
-    thread.join(LOG_TIMEOUT_SECONDS)
-    lines = bytes(data).decode("utf-8", "replace").splitlines()[-LOG_LINES:]
-    if lines:
-        return "\n".join(["Last log lines:", *(f"  {printable(line)}" for line in lines)])
-    if thread.is_alive() or errors:
-        return printable(f"Its log cannot be read: {errors[0] if errors else 'no response'}")
-    return "Its log is empty."

@@ -1,27 +1,30 @@
-"""The local volumes of all nodes: ls, inspect, release. `docker volume` sees one engine only."""
+"""The local volumes of all nodes. `docker volume` sees one engine only."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import click
 
 from swarmctl.clickext import Group
 from swarmctl.client import Client
-from swarmctl.commands.lookup import node_names, own_node, path_of
+from swarmctl.commands import volumedata
+from swarmctl.commands.lookup import node_names, own_node, path_of, volume_names
 from swarmctl.errors import ApiError, CliError, ConnectError, only_swarmd
 from swarmctl.humanize import printable
 from swarmctl.options import complete_from, format_option, list_format_option, pass_client
 from swarmctl.output import Listing, echo, print_objects, warn
 from swarmctl.prompt import confirmed
 from swarmd.gocompat.template import Struct
+from swarmd.gocompat.units import size_text
 
 Json = dict[str, Any]
 
 _KIND = "swarmd/volume"  # its path is /swarmd/volumes
-_TITLES = {"Name": "NAME", "Node": "NODE", "State": "STATE", "UsedBy": "USED BY"}
+_SIZES = {"sizes": "1"}
+_TITLES = {"Name": "NAME", "Node": "NODE", "State": "STATE", "Size": "SIZE", "UsedBy": "USED BY"}
 _LISTING = Listing({**_TITLES, "NodeID": "NODE ID"}, _TITLES, {})
 
 
@@ -30,14 +33,14 @@ def volume() -> None:
     """Manage the local volumes of all nodes."""
 
 
-def _volumes(client: Client) -> list[Json]:
+for _command in (volumedata.export, volumedata.import_, volumedata.move, volumedata.rm):
+    volume.add_command(_command)
+
+
+def _volumes(client: Client, query: Mapping[str, str] | None = None) -> list[Json]:
     with only_swarmd("list the volumes of all nodes"):
-        found: list[Json] = client.get("/swarmd/volumes").json()
+        found: list[Json] = client.get("/swarmd/volumes", query).json()
     return found
-
-
-def _names(client: Client) -> list[str]:
-    return [found["Name"] for found in _volumes(client)]
 
 
 @volume.command(aliases=["list"])
@@ -47,10 +50,10 @@ def _names(client: Client) -> list[str]:
 def ls(client: Client, output_format: str, quiet: bool) -> None:
     """List local volumes, with one line for each node that has a copy."""
     if quiet:
-        for name in _names(client):
+        for name in volume_names(client):
             echo(name)
         return
-    rows = [_row(found, copy) for found in _volumes(client) for copy in found["Copies"]]
+    rows = [_row(found, copy) for found in _volumes(client, _SIZES) for copy in found["Copies"]]
     _LISTING.print(rows, output_format, False)
 
 
@@ -60,6 +63,7 @@ def _row(found: Json, copy: Json) -> Struct:
     if copy["NodeState"] != "ready":
         state += f" (node {copy['NodeState']})"
     fields = {"Name": found["Name"], "Node": copy["Hostname"], "NodeID": copy["NodeID"]}
+    fields["Size"] = "N/A" if copy.get("Size") is None else size_text(copy["Size"])
     users = ", ".join(copy["Services"] or copy["Tasks"])
     return Struct("*volume.volumeContext", fields | {"State": state, "UsedBy": users})
 
@@ -67,7 +71,11 @@ def _row(found: Json, copy: Json) -> Struct:
 @volume.command()
 @format_option("-f")
 @click.argument(
-    "names", nargs=-1, required=True, metavar="VOLUME...", shell_complete=complete_from(_names)
+    "names",
+    nargs=-1,
+    required=True,
+    metavar="VOLUME...",
+    shell_complete=complete_from(volume_names),
 )
 @pass_client
 def inspect(client: Client, names: Sequence[str], output_format: str) -> None:
@@ -75,7 +83,7 @@ def inspect(client: Client, names: Sequence[str], output_format: str) -> None:
 
     def fetch(name: str) -> tuple[Struct, str]:
         with only_swarmd("inspect the volumes of all nodes"):
-            raw = client.get(path_of(_KIND, name)).text()
+            raw = client.get(path_of(_KIND, name), _SIZES).text()
         found = json.loads(raw)
         return Struct("volume.Volume", found, found), raw
 
@@ -90,7 +98,7 @@ def inspect(client: Client, names: Sequence[str], output_format: str) -> None:
     shell_complete=complete_from(node_names),
     help="Bind the volume to this node, and use the copy that it has.",
 )
-@click.argument("name", metavar="VOLUME", shell_complete=complete_from(_names))
+@click.argument("name", metavar="VOLUME", shell_complete=complete_from(volume_names))
 @pass_client
 def release(client: Client, name: str, node: str | None, force: bool) -> None:
     """Give up the binding of a volume, so that its tasks can start on another node.

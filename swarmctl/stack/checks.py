@@ -11,9 +11,10 @@ from collections.abc import Iterator
 from swarmctl.commands.service import schedule
 from swarmctl.stack.compose import Json
 from swarmctl.stack.convert import Stack
-from swarmctl.stack.ports import duplicates, published_ports, with_several_targets
 from swarmctl.versions import KINDS, references
 from swarmd.base import images
+from swarmd.base.labels import check_stop_delay
+from swarmd.stackplan.ports import duplicates, published_ports, with_several_targets
 
 _NAME = re.compile(r"[a-zA-Z0-9]([\w-]{0,61}[a-zA-Z0-9])?", re.ASCII)
 _FILE_NAME = re.compile(r"[a-zA-Z0-9]([\w.-]{0,62}[a-zA-Z0-9])?", re.ASCII)
@@ -113,6 +114,10 @@ def _label_errors(spec: Json) -> Iterator[tuple[str, str]]:
         schedule.check(spec)
     except ValueError as error:
         yield "deploy.labels", str(error)
+    try:
+        check_stop_delay(spec["Labels"], spec["TaskTemplate"]["ContainerSpec"].get("Labels", {}))
+    except ValueError as error:
+        yield "labels", str(error)
 
 
 def _task_errors(task: Json) -> Iterator[tuple[str, str]]:

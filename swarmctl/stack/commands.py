@@ -15,7 +15,7 @@ import click
 
 from swarmctl.clickext import Group
 from swarmctl.client import Client
-from swarmctl.commands.lookup import path_of
+from swarmctl.commands.lookup import path_of, swarmd_version
 from swarmctl.commands.service import listing
 from swarmctl.commands.service.logs import log_options, print_logs
 from swarmctl.commands.task_table import print_tasks, task_table_options
@@ -35,11 +35,10 @@ from swarmctl.options import (
 )
 from swarmctl.output import Listing, echo, warn
 from swarmctl.paramtypes import CSV, DURATION
-from swarmctl.stack import compose
+from swarmctl.stack import compose, release, revisions
 from swarmctl.stack import deploy as calls
 from swarmctl.stack.convert import convert
-from swarmctl.stack.keys import Report
-from swarmctl.stack.plan import plan
+from swarmctl.stack.history import print_changes, print_revisions
 from swarmctl.versions import stack_of
 from swarmd.base.labels import NAMESPACE_LABEL
 from swarmd.gocompat.durations import SECOND
@@ -90,19 +89,36 @@ def _stack_argument(name: str = "name", **settings: Any) -> Decorator[Any]:
     return click.argument(name, callback=_check_name, shell_complete=complete, **settings)
 
 
-def _raise_errors(report: Report) -> None:
-    for line in report.warnings:
-        warn(f"warning: {line}")
-    if report.errors:
-        raise CliError("\n".join([*report.errors, "Nothing was deployed."]))
+_release_options = combine(
+    click.option("--detach", "-d", is_flag=True, help="Exit instead of waiting for the services."),
+    click.option("--dry-run", is_flag=True, help="Print what would change, and change nothing."),
+    click.option("--message", "-m", default="", help="Note to show in the stack's history."),
+    click.option("--quiet", "-q", is_flag=True, help="Suppress progress output."),
+    click.option(
+        "--wait-timeout",
+        type=DURATION,
+        default="0s",
+        help="Fail if the services have not come up in this time.  [default: no limit]",
+    ),
+    click.option(
+        "--with-registry-auth",
+        is_flag=True,
+        help="Send registry authentication details to Swarm agents.",
+    ),
+)
+
+
+def _settings(options: Options, *own: str) -> release.Settings:
+    """Return the values of `_release_options`, and of the command's `own` options."""
+    names = ("detach", "dry-run", "message", "quiet", "with-registry-auth", *own)
+    values = {name.replace("-", "_"): options[name] for name in names}
+    return release.Settings(timeout_seconds=options["wait-timeout"] / SECOND, **values)
 
 
 @stack.command(aliases=["up"])
 @_source_options
-@click.option("--detach", "-d", is_flag=True, help="Exit instead of waiting for the services.")
-@click.option("--dry-run", is_flag=True, help="Print what would change, and change nothing.")
+@click.option("--atomic", is_flag=True, help="Roll the whole stack back if a service fails.")
 @click.option("--prune", is_flag=True, help="Prune services that are no longer referenced.")
-@click.option("--quiet", "-q", is_flag=True, help="Suppress progress output.")
 @click.option(
     "--resolve-image",
     type=click.Choice(["always", "changed", "never"]),
@@ -110,17 +126,7 @@ def _raise_errors(report: Report) -> None:
     show_default=True,
     help="Query the registry to resolve image digest and supported platforms.",
 )
-@click.option(
-    "--wait-timeout",
-    type=DURATION,
-    default="0s",
-    help="Fail if the services have not come up in this time.  [default: no limit]",
-)
-@click.option(
-    "--with-registry-auth",
-    is_flag=True,
-    help="Send registry authentication details to Swarm agents.",
-)
+@_release_options
 @_stack_argument(metavar="[STACK]", required=False)
 @pass_options
 @pass_client
@@ -129,28 +135,54 @@ def deploy(client: Client, options: Options, name: str | None) -> None:
 
     Without STACK, the name is the one in the file, else that of its directory.
     """
+    settings = _settings(options, "atomic", "prune", "resolve-image")
+    if settings.atomic and settings.detach:
+        raise CliError("--atomic must wait for the services, so it cannot be used with --detach")
     nodes = client.get("/nodes").json() or []
     client.require("swarmctl stack deploy", (1, 41))
     elsewhere = len(nodes) > 1 or client.endpoint.scheme != "unix"
     project = compose.load(_source(options), name or "", find_relative_binds=elsewhere)
-    wanted = convert(project, tuple(map(int, client.api_version.split("."))))
-    stored = calls.read_stored(client, wanted, nodes)
-    headers = calls.registry_headers(wanted, stored) if options["with-registry-auth"] else {}
-    if not wanted.report.errors:
-        calls.resolve_images(client, wanted, stored, options["resolve-image"], headers)
-    steps = plan(wanted, stored, prune=options["prune"])
-    _raise_errors(wanted.report)
-    if not steps:
-        echo(f"Stack {wanted.name} is up to date")
-    if options["dry-run"]:
-        for step in steps:
-            echo("\n    ".join([f"Would {step.action} {step.kind} {step.name}", *step.details]))
-        return
-    calls.apply(client, steps, headers)
-    if not options["detach"]:
-        changed = {step.name for step in steps if step.kind == "service"}
-        seconds = options["wait-timeout"] / SECOND
-        calls.wait(client, wanted, changed, quiet=options["quiet"], timeout_seconds=seconds)
+    api_version = tuple(map(int, client.api_version.split(".")))
+    wanted = convert(project, api_version, has_docker_nodes=not all(map(swarmd_version, nodes)))
+    release.carry_out(client, release.prepare_deploy(client, wanted, nodes, settings), settings)
+
+
+@stack.command()
+@click.option("--run-jobs", is_flag=True, help="Run the revision's jobs again, such as migrations.")
+@_release_options
+@_stack_argument(metavar="STACK")
+@click.argument("revision", type=click.IntRange(1), required=False, metavar="[REVISION]")
+@pass_options
+@pass_client
+def rollback(client: Client, options: Options, name: str, revision: int | None) -> None:
+    """Restore all services of a stack to an earlier revision.
+
+    Without REVISION, it is the last good one before the present release. The services get back
+    their images, settings, secrets and configs. Data in volumes is not touched.
+    """
+    settings = _settings(options, "run-jobs")
+    revisions.require_history(client, name, "rollback")
+    prepared = release.prepare_rollback(client, name, revision or 0, settings)
+    release.carry_out(client, prepared, settings)
+
+
+@stack.command()
+@list_format_option
+@_stack_argument(metavar="STACK")
+@click.argument("numbers", type=click.IntRange(1), nargs=-1, metavar="[[FROM] TO]")
+@pass_client
+def history(client: Client, output_format: str, name: str, numbers: Sequence[int]) -> None:
+    """List the revisions of a stack, or show what changed between two.
+
+    With one number, show what that revision changed.
+    """
+    if len(numbers) > 2 or (numbers and output_format):
+        raise click.UsageError("expected --format, one revision, or two revisions")
+    found = revisions.require_history(client, name, "history")
+    if numbers:
+        print_changes(client, name, *(0, *numbers)[-2:])
+    else:
+        print_revisions(found, output_format)
 
 
 @stack.command()
@@ -261,7 +293,7 @@ def logs(client: Client, options: Options, name: str, keys: Sequence[str]) -> No
 @_stack_argument("names", metavar="STACK...", nargs=-1, required=True)
 @pass_client
 def rm(client: Client, detach: bool, names: Sequence[str]) -> None:
-    """Remove one or more stacks. Their volumes stay."""
+    """Remove one or more stacks, with their revisions. Their volumes stay."""
     errors = []
     for name in names:
         found = [
@@ -276,6 +308,8 @@ def rm(client: Client, detach: bool, names: Sequence[str]) -> None:
             warn(f"Nothing found in stack: {name}")
         elif not all(removed):
             errors.append(CliError(f"failed to remove some resources from stack: {name}"))
+        if all(removed):
+            revisions.remove(client, name)
         while not detach and not errors and _has_live_tasks(client, name):
             time.sleep(calls.POLL_SECONDS)
     raise_all(errors)

@@ -137,6 +137,7 @@ def load(source: Source, name: str = "", *, find_relative_binds: bool = False) -
         arguments.append(f"--project-name={plain}")
     model = parse_model(run_config(arguments, source.stdin, "--format=json"))
     _complete_bind_options(model)
+    _complete_ipam_options(model, source, arguments)
     relative = {}
     if find_relative_binds and (binds := dict(_binds(model))):
         options = ("--format=json", "--no-path-resolution", "--no-env-resolution")
@@ -169,6 +170,29 @@ def _complete_bind_options(model: Json) -> None:
         text = run_config(arguments, json.dumps(probe).encode(), show_warnings=False)
         for bind in incomplete:
             bind["create_host_path"] = "create_host_path" not in text
+
+
+def _complete_ipam_options(model: Json, source: Source, arguments: Sequence[str]) -> None:
+    """Put back the `ipam.options` of networks, which Compose 2 prints only if not interpolating."""
+    networks = (model.get("networks") or {}).items()
+    ipams = {key: entry["ipam"] for key, entry in networks if "ipam" in (entry or {})}
+    incomplete = {key: ipam for key, ipam in ipams.items() if "options" not in ipam}
+    written = _as_written(source, arguments).get("networks") or {} if incomplete else {}
+    for key, ipam in incomplete.items():
+        options = ((written.get(key) or {}).get("ipam") or {}).get("options")
+        if options and "$" in str(options):
+            warn(f"warning: networks.{key}.ipam.options: ignored: variables there need Compose 5")
+        elif options:
+            ipam["options"] = {name: str(value) for name, value in options.items()}
+
+
+def _as_written(source: Source, arguments: Sequence[str]) -> Json:
+    """Return the model without interpolation; empty if the files need their variables."""
+    options = ("--format=json", "--no-interpolate")
+    try:
+        return dict(json.loads(run_config(arguments, source.stdin, *options, show_warnings=False)))
+    except CliError:
+        return {}
 
 
 def _binds(model: Json) -> Iterator[tuple[tuple[str, str], str]]:
@@ -213,12 +237,7 @@ def _read(path: Path) -> bytes | str:
 
 def _included_secret(key: str, source: Source, arguments: Sequence[str]) -> bytes:
     """Return what a secret gets from the `.env` of an included file, or nothing."""
-    options = ("--format=json", "--no-interpolate")
-    try:
-        raw = json.loads(run_config(arguments, source.stdin, *options, show_warnings=False))
-    except CliError:  # some files cannot be read without their variables
-        return b""
-    entry = (raw.get("secrets") or {}).get(key) or {}
+    entry = (_as_written(source, arguments).get("secrets") or {}).get(key) or {}
     return str(entry.get(_VALUE_KEY) or "").encode()
 
 

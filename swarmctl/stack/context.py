@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from swarmctl.stack.compose import Json, Project
-from swarmctl.stack.keys import Report
 from swarmd.base.labels import NAMESPACE_LABEL
+from swarmd.stackplan.report import Report
 
 PREDEFINED_NETWORKS = ("bridge", "host")
 
@@ -17,6 +17,7 @@ class Context:
 
     project: Project
     api_version: tuple[int, ...]
+    has_docker_nodes: bool = False
     report: Report = field(default_factory=Report)
 
     def section(self, name: str) -> Json:
@@ -36,6 +37,8 @@ class Context:
         entry = self.entry(section, key)
         name: str = entry.get("name") or key
         made_up = name == f"{self.project.model['name']}_{key}" and not entry.get("external")
+        if made_up and section == "networks":
+            return self.service_name(key)  # the name of a swarm's network has no dots either
         return f"{self.project.name}_{key}" if made_up else name
 
     def labels(self, own: Json | None) -> dict[str, str]:

@@ -8,10 +8,11 @@ from dataclasses import dataclass, field
 from swarmctl.commands.service.spec import omit_empty
 from swarmctl.stack.compose import Json, Project
 from swarmctl.stack.context import PREDEFINED_NETWORKS, Context
-from swarmctl.stack.keys import Report, check_keys
+from swarmctl.stack.keys import check_keys
 from swarmctl.stack.mounts import label_volume_groups
 from swarmctl.stack.service import ServiceConverter, isolated_network
 from swarmctl.versions import KINDS
+from swarmd.stackplan.report import Report
 
 
 @dataclass
@@ -30,9 +31,11 @@ class Stack:
     files: dict[tuple[str, str], Json] = field(default_factory=dict)
 
 
-def convert(project: Project, api_version: tuple[int, ...]) -> Stack:
+def convert(
+    project: Project, api_version: tuple[int, ...], has_docker_nodes: bool = False
+) -> Stack:
     """Return the stack for `project`. Its report names all that does not take effect."""
-    context = Context(project, api_version)
+    context = Context(project, api_version, has_docker_nodes)
     stack = Stack(project.name, context.report)
     check_keys(project.model, context.report)
     services = context.section("services")
@@ -46,9 +49,14 @@ def convert(project: Project, api_version: tuple[int, ...]) -> Stack:
             stack.networks[name] = _network(context, key, name, {"internal": True})
     label_volume_groups(stack.services.values())
     used = {key for service in services.values() for key in service.get("networks") or ()}
+    first_keys = dict.fromkeys(stack.networks, "")  # the key in the file, by name
     for key, entry in context.section("networks").items():
         name = context.object_name("networks", key)
         if key in used and not entry.get("external") and name not in PREDEFINED_NETWORKS:
+            if name in stack.networks and "." in key + first_keys[name]:
+                text = f"would have the name {name}, like {first_keys[name]}: give it a `name:`"
+                context.report.refuse(f"networks.{key}", text)
+            first_keys[name] = key
             stack.networks[name] = _network(context, key, name, entry)
     for kind in KINDS:
         used = {use["source"] for each in services.values() for use in each.get(f"{kind}s", ())}

@@ -1,12 +1,9 @@
-"""The calls of a deploy: read what the swarm has, carry out the steps, wait for the services."""
+"""The calls of a deploy: read what the swarm has, and carry out the steps."""
 
 from __future__ import annotations
 
-import base64
-import sys
-import time
 from collections import deque
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
@@ -16,20 +13,21 @@ from operator import attrgetter
 from swarmctl import versions
 from swarmctl.client import Client
 from swarmctl.commands.lookup import path_of
-from swarmctl.commands.service.references import AUTH_HEADER, pin_image
+from swarmctl.commands.service.references import pin_image
 from swarmctl.commands.service.schedule import is_scheduled
-from swarmctl.credentials import for_image
 from swarmctl.errors import ApiError, CliError
 from swarmctl.options import filter_query
 from swarmctl.output import echo, warn
-from swarmctl.progress import ProgressLines
 from swarmctl.stack.compose import Json
 from swarmctl.stack.context import PREDEFINED_NETWORKS
 from swarmctl.stack.convert import Stack
-from swarmctl.stack.plan import Step, Stored, current_version, used_networks
-from swarmctl.stack.readiness import Readiness, State, Status, has_given_up
+from swarmctl.stack.logins import is_renewal, warn_of_lookups
+from swarmctl.stack.plan import Stored, candidate_versions, used_networks
+from swarmctl.stack.readiness import has_given_up
+from swarmctl.stack.revisions import Lock
 from swarmctl.versions import stack_of
 from swarmd.base.labels import IMAGE_LABEL, NAMESPACE_LABEL
+from swarmd.stackplan.steps import Step
 
 POLL_SECONDS = 0.3
 UPDATE_ATTEMPTS = 5
@@ -45,7 +43,7 @@ def list_of(client: Client, kind: str, stack: str, *filters: tuple[str, str]) ->
 
 def read_stored(client: Client, stack: Stack, nodes: list[Json]) -> Stored:
     """Return what the swarm has of all that matters to `stack`. Writes nothing."""
-    stored = Stored(client.get("/services").json() or [], nodes)
+    stored = Stored(client.get("/services").json() or [], nodes=nodes)
     listed = sorted(client.get("/networks").json() or [], key=lambda each: each["Scope"] == "swarm")
     stored.networks = {network["Name"]: network for network in listed}
     for name in used_networks(stack).intersection(PREDEFINED_NETWORKS):
@@ -54,9 +52,10 @@ def read_stored(client: Client, stack: Stack, nodes: list[Json]) -> Stored:
         stored.networks[name] = found | {"Scope": "swarm"}
     stored.files = {kind: client.get(f"/{kind}s").json() or [] for kind in versions.KINDS}
     for (kind, name), spec in stack.files.items():
-        old = current_version(stack.name, name, stored.files[kind])
-        if old is not None and versions.has_content(client, kind, old, spec):
-            stored.unchanged.add(old["ID"])
+        for old in candidate_versions(stack.name, kind, name, stored):
+            if versions.has_content(client, kind, old, spec):
+                stored.unchanged.add(old["ID"])
+                break
     own = [service for service in stored.services if stack_of(service) == stack.name]
     jobs = [("service", service["ID"]) for service in own if "JobStatus" in service]
     tasks = list_of(client, "task", stack.name, *jobs) if jobs else []
@@ -68,25 +67,6 @@ def read_stored(client: Client, stack: Stack, nodes: list[Json]) -> Stored:
     return stored
 
 
-def registry_headers(stack: Stack, stored: Stored) -> dict[str, dict[str, str]]:
-    """Return, by name of a service, the header with the credentials for its image.
-
-    Stored credentials cannot be compared and may have expired, so services that have some are
-    marked to be sent again. Jobs are not, because they would run again.
-    """
-    wanted = {spec["Labels"][IMAGE_LABEL] for spec in stack.services.values()}
-    tokens = {image: for_image(image) for image in wanted if image}
-    found = {}
-    for spec in stack.services.values():
-        token = tokens.get(spec["Labels"][IMAGE_LABEL], "")
-        found[spec["Name"]] = {AUTH_HEADER: token}
-        known = base64.urlsafe_b64decode(token)
-        has_login = b'"password"' in known or b'token"' in known
-        if has_login and spec["Mode"].keys() & {"Replicated", "Global"}:
-            stored.resend.setdefault(spec["Name"], "gets the credentials for its registry again")
-    return found
-
-
 def resolve_images(
     client: Client, stack: Stack, stored: Stored, when: str, headers: Mapping[str, dict[str, str]]
 ) -> None:
@@ -96,6 +76,7 @@ def resolve_images(
     """
     old_specs = {service["Spec"]["Name"]: service["Spec"] for service in stored.services}
     pinned: dict[str, Json | None] = {}
+    errors: dict[str, str] = {}
     for spec in stack.services.values():
         task, old = spec["TaskTemplate"], old_specs.get(spec["Name"], {})
         image = task["ContainerSpec"]["Image"]
@@ -104,18 +85,22 @@ def resolve_images(
         if when == "always" or (when == "changed" and not same):
             if image not in pinned:
                 probe = {"ContainerSpec": {"Image": image}}
-                warning = pin_image(client, probe, headers.get(spec["Name"], {}))
-                pinned[image] = None if warning else probe
-                if warning:
-                    warn(warning)
+                try:
+                    pin_image(client, probe, headers.get(spec["Name"], {}))
+                    pinned[image] = probe
+                except CliError as error:
+                    pinned[image], errors[image] = None, error.message
             found = pinned[image]
         if found := found or (old["TaskTemplate"] if same else None):
             task["ContainerSpec"]["Image"] = found["ContainerSpec"]["Image"]
             if platforms := (found.get("Placement") or {}).get("Platforms"):
                 task["Placement"].setdefault("Platforms", platforms)
+    warn_of_lookups(errors, headers)
 
 
-def apply(client: Client, steps: Sequence[Step], headers: Mapping[str, dict[str, str]]) -> None:
+def apply(
+    client: Client, steps: Sequence[Step], headers: Mapping[str, dict[str, str]], lock: Lock
+) -> None:
     """Carry out the steps, and print each as docker does. Raises CliError if one fails."""
     for batch, group in groupby(steps, key=attrgetter("batch")):
         waiting = deque(group)
@@ -123,7 +108,7 @@ def apply(client: Client, steps: Sequence[Step], headers: Mapping[str, dict[str,
         count = (
             min(len(waiting), CONNECTIONS_MAX) if batch and client.endpoint.scheme != "ssh" else 1
         )
-        work = partial(_work_off, waiting, steps, headers)
+        work = partial(_work_off, waiting, steps, headers, lock)
         with ExitStack() as stack:
             others = [stack.enter_context(closing(client.clone())) for _ in range(count - 1)]
             pool = stack.enter_context(ThreadPoolExecutor())
@@ -137,6 +122,7 @@ def _work_off(
     waiting: deque[Step],
     steps: Sequence[Step],
     headers: Mapping[str, dict[str, str]],
+    lock: Lock,
     client: Client,
 ) -> None:
     """Carry out `waiting` steps until there are none. An error ends the other workers, too."""
@@ -148,8 +134,10 @@ def _work_off(
         suffix = (
             f" (id: {step.old['ID']})" if (step.action, step.kind) == ("update", "service") else ""
         )
-        echo(f"{_VERBS[step.action]} {step.kind} {step.name}{suffix}")
+        verb = "Sending the registry login to" if is_renewal(step) else _VERBS[step.action]
+        echo(f"{verb} {step.kind} {step.name}{suffix}")
         try:
+            lock.keep(client)
             response = _write(
                 client, step, headers.get(step.name) if step.kind == "service" else None
             )
@@ -191,37 +179,3 @@ def _write(client: Client, step: Step, headers: dict[str, str] | None) -> Json:
             old, attempts = client.get(path).json(), attempts + 1
             if old["Spec"] != step.old["Spec"]:
                 raise
-
-
-def wait(
-    client: Client, stack: Stack, changed: Collection[str], *, quiet: bool, timeout_seconds: float
-) -> None:
-    """Show each service's progress until all are ready. A timeout of 0 is none.
-
-    Raises CliError, with a reason for each, if services do not come up.
-    """
-    names = {spec["Name"] for spec in stack.services.values()}
-    progress, readiness = ProgressLines(sys.stdout, quiet=quiet), Readiness(changed)
-    shown: dict[str, Status] = {}
-    start = time.monotonic()
-    while True:
-        services = [s for s in list_of(client, "service", stack.name) if s["Spec"]["Name"] in names]
-        tasks = list_of(client, "task", stack.name, ("_up-to-date", "true"))
-        now = time.monotonic()
-        statuses = dict.fromkeys(sorted(names), Status(State.FAILED, "the service was removed"))
-        statuses |= readiness.update(services, tasks, now)
-        for name, status in statuses.items():
-            if name not in shown or shown[name].text != status.text:
-                progress.line(name, status.text)
-        shown = statuses
-        if readiness.is_over(statuses.values(), now) or 0 < timeout_seconds <= now - start:
-            break
-        time.sleep(POLL_SECONDS)
-    failed = [
-        f"service {name} did not come up: {status.text}"
-        for name, status in shown.items()
-        if status.state is not State.READY
-    ]
-    if failed:
-        hint = f"The stack stays deployed: see `swarmctl stack ps {stack.name}` and `stack logs`."
-        raise CliError("\n".join([*failed, hint]))

@@ -7,28 +7,10 @@ conversion may still warn about, or refuse, single values of a converted key.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from typing import Any
 
 from swarmctl.commands.service.settings import SETTINGS
-
-
-@dataclass
-class Report:
-    """Warnings and errors about a file, each as `PATH: TEXT`. With errors, nothing is deployed."""
-
-    warnings: list[str] = field(default_factory=list)
-    errors: list[str] = field(default_factory=list)
-
-    def warn(self, path: str, text: str) -> None:
-        """Add a warning, unless it is there."""
-        if (line := f"{path}: {text}") not in self.warnings:
-            self.warnings.append(line)
-
-    def refuse(self, path: str, text: str) -> None:
-        """Add an error, unless it is there."""
-        if (line := f"{path}: {text}") not in self.errors:
-            self.errors.append(line)
+from swarmd.stackplan.report import Report
 
 
 def _keys(prefix: str, names: str) -> list[str]:

@@ -7,9 +7,8 @@ next one.
 from __future__ import annotations
 
 import copy
-import graphlib
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterator
+from dataclasses import dataclass, field
 
 from swarmctl import versions
 from swarmctl.commands.service.extensions import limitations
@@ -17,52 +16,42 @@ from swarmctl.errors import CliError
 from swarmctl.stack.checks import check_stack
 from swarmctl.stack.compose import Json
 from swarmctl.stack.convert import Stack
-from swarmctl.stack.diff import differences
-from swarmctl.stack.ports import clashes, published_ports
-from swarmctl.versions import stack_of
-from swarmd.base.labels import PROFILE_LABEL, RAW_SOCKETS, VERSION_OF_LABEL, dependencies_of
+from swarmd.base.labels import VERSION_OF_LABEL
+from swarmd.stackplan.steps import (
+    Step,
+    StoredServices,
+    change_lines,
+    name_of,
+    service_steps,
+    stack_of,
+)
 
 
 @dataclass
-class Stored:
+class Stored(StoredServices):
     """What the swarm has, as the REST API lists it: objects of all stacks and of none.
 
-    `networks` has networks by name, `files` the secrets and the configs by kind. `unchanged`
-    has the ids of those secrets and configs whose content is the wanted one. `resend` has, by name
-    of a service, a reason to update it even if its spec is the same.
+    `files` has the secrets and the configs by kind. `unchanged` has the ids of those whose content
+    is the wanted one.
     """
 
-    services: list[Json] = field(default_factory=list)
     nodes: list[Json] = field(default_factory=list)
-    networks: dict[str, Json] = field(default_factory=dict)
     files: dict[str, list[Json]] = field(default_factory=lambda: {"secret": [], "config": []})
     unchanged: set[str] = field(default_factory=set)
-    resend: dict[str, str] = field(default_factory=dict)
 
 
-@dataclass(frozen=True)
-class Step:
-    """One write: `action` is create, update or remove; `kind` network, secret, config or service.
+def candidate_versions(stack: str, kind: str, name: str, stored: Stored) -> list[Json]:
+    """Return the versions of a secret or config that a deploy may find unchanged, the best first.
 
-    `spec` is the body of the request. In it, the id of a secret or config that is still to be
-    created is "". `old` is the stored object. `details` are lines for people, without secrets.
-    Neighbouring steps with the same `batch`, other than 0, can be carried out side by side.
+    They are the newest one, and before it those that the stack's services use, which are older
+    after a rollback. Versions of others count only if the stack has none.
     """
-
-    action: str
-    kind: str
-    name: str
-    spec: Json = field(default_factory=dict)
-    old: Json = field(default_factory=dict)
-    details: Sequence[str] = ()
-    batch: int = 0
-
-
-def current_version(stack: str, name: str, stored: Iterable[Json]) -> Json | None:
-    """Return the newest version of a secret or config; the stack's own, if it has one."""
-    found = versions.versions_of(name, stored)
-    found = [each for each in found if stack_of(each) == stack] or found
-    return found[-1] if found else None
+    found = versions.versions_of(name, stored.files[kind])
+    found = [version for version in found if stack_of(version) == stack] or found
+    specs = (service["Spec"] for service in stored.services if stack_of(service) == stack)
+    uses = {use[f"{kind.title()}ID"] for spec in specs for use in versions.references(kind, spec)}
+    in_use = [version for version in reversed(found) if version["ID"] in uses]
+    return in_use + [version for version in found[-1:] if version not in in_use]
 
 
 def plan(stack: Stack, stored: Stored, *, prune: bool = False) -> list[Step]:
@@ -72,24 +61,20 @@ def plan(stack: Stack, stored: Stored, *, prune: bool = False) -> list[Step]:
     """
     check_stack(stack)
     specs = copy.deepcopy(stack.services)
-    names = {spec["Name"] for spec in specs.values()}
-    left = [s for s in stored.services if stack_of(s) == stack.name and _name(s) not in names]
-    steps = [Step("remove", "service", _name(each), old=each) for each in left if prune]
-    if left and not prune:
-        text = "no longer in the file, and kept: --prune removes such services"
-        stack.report.warn(", ".join(sorted(map(_name, left))), text)
-    staying = {_name(each): each for each in stored.services if not prune or each not in left}
-    steps += _network_steps(stack, stored)
+    steps = list(_network_steps(stack, stored))
     current: set[str] = set()
     for kind in versions.KINDS:
         steps += _file_steps(stack, stored, kind, specs, current)
-    for batch, key in _order(stack, staying):
-        own = _service_steps(stack, stored, key, specs[key], staying.get(specs[key]["Name"]))
-        steps += [step if step.action == "remove" else replace(step, batch=batch) for step in own]
-        for text in limitations(specs[key], stored.nodes):
+    steps += service_steps(stack.name, specs, stored, stack.report, prune=prune)
+    names = {spec["Name"] for spec in specs.values()}
+    steps.sort(key=lambda step: step.kind != "service" or step.name in names)  # pruning is first
+    for key, spec in specs.items():
+        for text in limitations(spec, stored.nodes):
             stack.report.warn(f"services.{key}", text)
-    for step in steps:
-        if step.kind == "service" and step.action != "remove":
+    staying = {name_of(service): service for service in stored.services}
+    for step in (step for step in steps if step.kind == "service"):
+        staying.pop(step.name, None)
+        if step.action != "remove":
             previous = {"PreviousSpec": step.old["Spec"]} if step.old else {}
             staying[step.name] = {"Spec": step.spec, **previous}
     # After a paused update, tasks and a rollback still need the last good version.
@@ -97,12 +82,8 @@ def plan(stack: Stack, stored: Stored, *, prune: bool = False) -> list[Step]:
     for kind in () if paused else versions.KINDS:
         old = _old_versions(stack.name, stored.files[kind], kind, steps, current)
         for each in versions.unused(kind, old, staying.values()):
-            steps.append(Step("remove", kind, _name(each), old=each))
+            steps.append(Step("remove", kind, name_of(each), old=each))
     return steps
-
-
-def _name(stored: Json) -> str:
-    return str(stored["Spec"]["Name"])
 
 
 def _is_paused(service: Json) -> bool:
@@ -129,7 +110,7 @@ def _network_steps(stack: Stack, stored: Stored) -> Iterator[Step]:
             )
             stack.report.refuse(path, text)
         elif old is None:
-            yield Step("create", "network", name, wanted, details=_lines({}, wanted))
+            yield Step("create", "network", name, wanted, details=change_lines({}, wanted))
         elif changed := _network_changes(old, wanted):
             text = f"keeps its {', '.join(changed)}: a network changes only by being removed first"
             stack.report.warn(path, text)
@@ -178,10 +159,12 @@ def _file_steps(
         if wanted is None:
             old = _external(stack, kind, name, listed)
         else:
-            old = current_version(stack.name, name, listed)
+            found = candidate_versions(stack.name, kind, name, stored)
+            same = [version for version in found if version["ID"] in stored.unchanged]
+            old = next(iter(same or found), None)
         if wanted is not None and (old is None or old["ID"] not in stored.unchanged):
             new = versions.next_version(wanted, listed)
-            details = [f"its content differs from {_name(old)}"] if old else []
+            details = [f"its content differs from {name_of(old)}"] if old else []
             yield Step("create", kind, new["Name"], new, details=details)
             chosen[name] = new["Name"], ""
         elif old is None:
@@ -190,7 +173,7 @@ def _file_steps(
                 stack.report.refuse(f"{kind} {name}", f"{text} {name} FILE")
             continue
         else:
-            chosen[name] = _name(old), old["ID"]
+            chosen[name] = name_of(old), old["ID"]
             current.add(old["ID"])
             if wanted is not None and stack_of(old) == stack.name:
                 yield from _relabel(kind, old, wanted["Labels"])
@@ -212,8 +195,8 @@ def _external(stack: Stack, kind: str, name: str, listed: list[Json]) -> Json | 
 def _relabel(kind: str, old: Json, labels: Json) -> Iterator[Step]:
     before = old["Spec"]["Labels"]
     after = labels | {key: before[key] for key in before if key == VERSION_OF_LABEL}
-    if details := _lines({"Labels": before}, {"Labels": after}):
-        yield Step("update", kind, _name(old), old["Spec"] | {"Labels": after}, old, details)
+    if details := change_lines({"Labels": before}, {"Labels": after}):
+        yield Step("update", kind, name_of(old), old["Spec"] | {"Labels": after}, old, details)
 
 
 def _old_versions(
@@ -226,102 +209,3 @@ def _old_versions(
     for name in sorted({versions.base_name(each) for each in own}):
         found = versions.versions_of(name, own)
         yield from (e for e in (found if name in renewed else found[:-1]) if e["ID"] not in current)
-
-
-def _order(stack: Stack, staying: dict[str, Json]) -> list[tuple[int, str]]:
-    """Return (batch, key) of the services, each after its dependencies and its ports' old holders.
-
-    A job must have begun its new run before the services that wait for it get new tasks.
-    """
-    keys = {spec["Name"]: key for key, spec in stack.services.items()}
-    held = {
-        name: published_ports(each["Spec"])
-        + published_ports(each["Spec"] | {"EndpointSpec": each.get("Endpoint")})
-        for name, each in staying.items()
-    }
-    wanted = held | {name: published_ports(stack.services[key]) for name, key in keys.items()}
-    graph: dict[str, list[str]] = {}
-    for name, key in keys.items():
-        try:
-            graph[name] = [each.service for each in dependencies_of(stack.services[key]["Labels"])]
-        except ValueError as error:
-            stack.report.refuse(f"services.{key}", str(error))
-            return []
-        for other in wanted if wanted[name] else ():
-            if other == name:
-                continue
-            if ports := clashes(wanted[name], wanted[other]):
-                stack.report.refuse(f"services.{key}.ports", f"{other} publishes {ports[0]}, too")
-            elif clashes(wanted[name], held.get(other, [])):
-                graph[name].append(other)
-    batches: dict[str, int] = {}
-    try:
-        for name in graphlib.TopologicalSorter(graph).static_order():
-            batches[name] = 1 + max((batches[each] for each in graph.get(name, ())), default=0)
-    except graphlib.CycleError as error:
-        text = "each waits for the next, by depends_on or for a port that the next still publishes"
-        stack.report.refuse(" -> ".join(reversed(error.args[1])), text)
-        return []
-    return sorted((batches[name], key) for name, key in keys.items())
-
-
-def _lines(old: Json, new: Json) -> list[str]:
-    return [str(each) for each in differences(old, new) if each.path != "Name"]
-
-
-def _restricted(spec: Json, own_networks: set[str]) -> Json:
-    """Return `spec` as a manager stores it for a deployer, so that a plan finds no difference.
-
-    This only predicts `swarmd.cluster.access.profile.restrict`. The result is never sent.
-    """
-    spec = copy.deepcopy(spec)
-    container = spec["TaskTemplate"]["ContainerSpec"]
-    container.setdefault("Labels", {})[PROFILE_LABEL] = "restricted"
-    if RAW_SOCKETS not in container.setdefault("CapabilityDrop", []):
-        container["CapabilityDrop"].append(RAW_SOCKETS)
-    for mount in container.get("Mounts", ()):
-        if mount.get("Type") == "bind":
-            options = mount.setdefault("BindOptions", {})
-            if options.get("Propagation") in ("slave", "rslave"):
-                del options["Propagation"]
-            if mount.get("ReadOnly"):
-                options.update(
-                    NonRecursive=True, ReadOnlyNonRecursive=False, ReadOnlyForceRecursive=False
-                )
-    for network in spec["TaskTemplate"].get("Networks", ()):
-        if network["Target"] not in {"host", *own_networks}:
-            network.pop("Aliases", None)
-            container.pop("Hostname", None)
-    return spec
-
-
-def _service_steps(
-    stack: Stack, stored: Stored, key: str, spec: Json, old: Json | None
-) -> Iterator[Step]:
-    name = spec["Name"]
-    if old is not None and stack_of(old) != stack.name:
-        stack.report.refuse(f"services.{key}", f"a service {name} exists outside of this stack")
-        return
-    if old is not None and old["Spec"]["Mode"].keys() != spec["Mode"].keys():
-        yield Step("remove", "service", name, old=old, details=["a service cannot change its mode"])
-        old = None
-    if spec["Mode"] == {"Replicated": {}}:  # the file states no scale
-        spec["Mode"] = old["Spec"]["Mode"] if old else {"Replicated": {"Replicas": 1}}
-    if old is None:
-        yield Step("create", "service", name, spec, details=_lines({}, spec))
-        return
-    before, task = copy.deepcopy(old["Spec"]), old["Spec"]["TaskTemplate"]
-    names = {network["Id"]: name for name, network in stored.networks.items()}
-    for network in before["TaskTemplate"].get("Networks") or ():
-        network["Target"] = names.get(network["Target"], network["Target"])
-    spec["TaskTemplate"]["ForceUpdate"] = task.get("ForceUpdate", 0)
-    is_restricted = PROFILE_LABEL in (task.get("ContainerSpec", {}).get("Labels") or {})
-    own = {name for name, network in stored.networks.items() if stack_of(network) == stack.name}
-    changed = differences(before, _restricted(spec, own) if is_restricted else spec)
-    # Managers replace tasks for any difference, even in the order of a list.
-    for part in ("TaskTemplate", "EndpointSpec"):
-        if part in before and not any(each.path.startswith(part) for each in changed):
-            spec[part] = old["Spec"][part]
-    details = [str(each) for each in changed]
-    if details or name in stored.resend:
-        yield Step("update", "service", name, spec, old, details or [stored.resend[name]])

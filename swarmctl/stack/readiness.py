@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from typing import NamedTuple
 
 from swarmctl.commands.service.schedule import is_scheduled, waiting_text
+from swarmctl.commands.service.task_failure import split_cause
 from swarmctl.stack.compose import Json
 from swarmd.base.labels import NAMESPACE_LABEL, dependencies_of
 from swarmd.gocompat.durations import SECOND
+from swarmd.gocompat.times import parse_time
 
 MONITOR_SECONDS = 5.0  # how long tasks must keep running, unless the service says otherwise
 FAILURES_MAX = 3
@@ -18,6 +20,11 @@ FAILURES_MAX = 3
 # database is there, and need one more restart then.
 STUCK_SECONDS = 15.0
 _FAILED = ("failed", "rejected")
+_ROLLBACKS = {
+    "rollback_started": "update is being rolled back",
+    "rollback_paused": "update failed, and so did its rollback",
+    "rollback_completed": "update rolled back",
+}
 
 
 class State(Enum):
@@ -34,6 +41,7 @@ class Status(NamedTuple):
 
     state: State
     text: str
+    task: Json | None = None  # the failed task whose reason is in the text
 
 
 def _state(task: Json) -> str:
@@ -45,8 +53,12 @@ def _is_wanted(task: Json) -> bool:
     return task["DesiredState"] not in ("shutdown", "remove") and not ended
 
 
-def _reason(task: Json) -> str:
-    return f"task {task['ID'][:12]}: {task['Status'].get('Err') or _state(task)}"
+def _is_serving(task: Json) -> bool:
+    return _state(task) == "running" and _is_wanted(task)
+
+
+def _time(holder: Json, field: str) -> int:
+    return parse_time(holder.get(field, "")) or 0
 
 
 def _of_this_run(service: Json, tasks: Iterable[Json]) -> list[Json]:
@@ -87,19 +99,29 @@ def has_given_up(service: Json, tasks: Iterable[Json]) -> bool:
 class Readiness:
     """Follows the services of one deploy. Times are seconds on any steady clock."""
 
-    def __init__(self, changed: Iterable[str]) -> None:
-        """`changed` has the names of the services that the deploy has created or updated."""
-        self._changed = set(changed)
+    def __init__(self, changed: Iterable[str], reason_of: Callable[[Json], str]) -> None:
+        """`changed` has the names of the services that the deploy has created or updated.
+
+        `reason_of` returns a line with the name and the error of a failed task.
+        """
+        self._changed, self._reason_of = set(changed), reason_of
+        self._earlier: dict[str, set[str]] = {}  # ids of tasks that had ended before the deploy
         self._running: dict[str, tuple[set[str], float]] = {}
         self._failures: dict[str, dict[str, Json]] = defaultdict(dict)
         self._stuck_since: float | None = None
 
     def update(
-        self, services: Sequence[Json], tasks: Sequence[Json], now: float
+        self, services: Sequence[Json], tasks: Sequence[Json], others: Sequence[Json], now: float
     ) -> dict[str, Status]:
-        """Return the status of each service by name. `tasks` are those of the current specs."""
+        """Return the status of each service by name.
+
+        `tasks` are those of the current specs. `others` are those of other specs: the old ones
+        during an update, and the new ones after it was rolled back.
+        """
         found = {
-            service["Spec"]["Name"]: self._status(service, _of_this_run(service, tasks), now)
+            service["Spec"]["Name"]: self._status(
+                service, _of_this_run(service, tasks), _of_this_run(service, others), now
+            )
             for service in services
         }
         awaited = {
@@ -128,21 +150,22 @@ class Readiness:
         self._stuck_since = now if self._stuck_since is None else self._stuck_since
         return now - self._stuck_since >= STUCK_SECONDS
 
-    def _status(self, service: Json, tasks: list[Json], now: float) -> Status:
+    def _status(self, service: Json, tasks: list[Json], others: list[Json], now: float) -> Status:
         name, update = service["Spec"]["Name"], service.get("UpdateStatus") or {}
         if is_scheduled(service):
             return Status(State.READY, waiting_text(service))
         if "JobStatus" in service and update.get("State") == "completed":
-            return Status(State.READY, "no longer scheduled")
+            is_restored = update.get("Message", "").startswith("restored")  # by `stack rollback`
+            return Status(State.READY, update["Message"] if is_restored else "no longer scheduled")
+        earlier = self._ended_earlier(service, [*tasks, *others])
         failures = self._failures[name]
-        failures |= {task["ID"]: task for task in tasks if _state(task) in _FAILED}
-        reason = _reason(list(failures.values())[-1]) if failures else ""
+        failures |= {t["ID"]: t for t in tasks if _state(t) in _FAILED and t["ID"] not in earlier}
         undone = update.get("State", "").startswith("rollback") and name in self._changed
         if undone or update.get("State") == "paused":
-            text = "update rolled back" if undone else update.get("Message", "update paused")
-            return Status(State.FAILED, f"{text}: {reason}" if reason else text)
+            return self._failed_update(service, tasks, others)
         job, wanted = "JobStatus" in service, _wanted_count(service, tasks)
-        live, last = [task for task in tasks if _is_wanted(task)], _last_tasks(tasks)
+        live = [task for task in tasks if _is_wanted(task)]
+        last = _last_tasks([*tasks, *filter(_is_wanted, others)])
         running = {task["ID"] for task in live if _state(task) == "running"}
         restart = (service["Spec"]["TaskTemplate"].get("RestartPolicy") or {}).get(
             "Condition", "any"
@@ -151,6 +174,8 @@ class Readiness:
         done = sum(_state(task) == "complete" for task in finished)
         count = done if job else done + len(running)
         text = f"{count}/{wanted or 0} {'complete' if job or (done and not live) else 'running'}"
+        if old := 0 if job else sum(map(_is_serving, others)):
+            text = f"{old + len(running)} running, {count}/{wanted or old} updated"
         updating = not job and update.get("State") == "updating"
         if wanted is not None and count >= wanted and not updating:
             if job or self._is_stable(service, running, now):
@@ -162,12 +187,43 @@ class Readiness:
             if (ended := [t for t in last if _state(t) in _FAILED]) and len(live) < (wanted or 0):
                 # Jobs get their next task a moment later; services get it in the same step.
                 state = State.FAILED if restart == "none" else State.STUCK
-                return Status(state, _reason(ended[-1]))
+                return Status(state, self._reason_of(ended[-1]), ended[-1])
         if len(failures) >= FAILURES_MAX:
-            return Status(State.STUCK, reason)
-        if sum(_state(task) == "complete" for task in tasks) >= FAILURES_MAX and not job:
+            *_, failed = failures.values()
+            return Status(State.STUCK, self._reason_of(failed), failed)
+        completed = sum(_state(t) == "complete" and t["ID"] not in earlier for t in tasks)
+        if completed >= FAILURES_MAX and not job:
             return Status(State.STUCK, 'its tasks end and are started again: set restart: "no"')
         return status
+
+    def _ended_earlier(self, service: Json, tasks: list[Json]) -> set[str]:
+        """Return the ids of the service's tasks that had ended before this deploy.
+
+        The first poll decides. All times are the leader's, so the client's clock does not matter.
+        """
+        name = service["Spec"]["Name"]
+        if name not in self._earlier:
+            began = _time(service.get("UpdateStatus") or {}, "StartedAt")
+            began = began or _time(service, "UpdatedAt")
+            self._earlier[name] = {
+                task["ID"]
+                for task in tasks
+                if _state(task) in ("complete", *_FAILED)
+                and (name not in self._changed or _time(task, "UpdatedAt") < began)
+            }
+        return self._earlier[name]
+
+    def _failed_update(self, service: Json, tasks: list[Json], others: list[Json]) -> Status:
+        """Return the status of a service whose update was paused or rolled back, with the cause."""
+        name, update = service["Spec"]["Name"], service["UpdateStatus"]
+        message, blamed = split_cause(update.get("Message", "update paused"))
+        text = _ROLLBACKS.get(update["State"], message)
+        text += f" ({sum(map(_is_serving, (*tasks, *others)))} running)"
+        known = self._failures[name] | {task["ID"]: task for task in (*others, *tasks)}
+        ended = [task for task in known.values() if _state(task) in ("complete", *_FAILED)]
+        recent = [task for task in ended if task["ID"] not in self._earlier[name]]
+        task = known.get(blamed) or max(recent, key=lambda t: t["Version"]["Index"], default=None)
+        return Status(State.FAILED, f"{text}: {self._reason_of(task)}" if task else text, task)
 
     def _is_stable(self, service: Json, running: set[str], now: float) -> bool:
         name = service["Spec"]["Name"]
@@ -181,7 +237,8 @@ class Readiness:
 
 def _waiting(text: str, live: Sequence[Json], wanted: int | None, update: Json | None) -> Status:
     if update is not None and not any(task["Status"].get("Err") for task in live):
-        return Status(State.STARTING, f"{text}, {update.get('Message') or 'updating'}")
+        awaited = update.get("Message", "").partition("; ")[2]
+        return Status(State.STARTING, f"{text}, {awaited or 'update in progress'}")
     if wanted is None:
         return Status(State.STUCK, "no node is available that meets its constraints")
     slow = [task for task in live if _state(task) != "running"]

@@ -366,6 +366,10 @@ class ServiceConverter:
             if "" not in named and not named >= {"0.0.0.0", "::"}
             for address in named
         }
+        if self._context.has_docker_nodes and {port.address for port in bound} == {"0.0.0.0"}:
+            # Files often have this address for "all". It must not keep a service off those nodes.
+            self._warn("ports", "0.0.0.0 includes IPv6, because this swarm has Docker Engine nodes")
+            bound = set()
         return sorted(ports, key=lambda port: int(port.get("PublishedPort", 0))), sorted(bound)
 
     def _privileges(self, container: Json) -> Json:

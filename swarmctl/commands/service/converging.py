@@ -17,8 +17,10 @@ from typing import Any
 from swarmctl.client import Client
 from swarmctl.commands.lookup import fetch_service
 from swarmctl.commands.service.schedule import is_scheduled, waiting_text
+from swarmctl.commands.service.task_failure import reason_of, split_cause, with_log
+from swarmctl.commands.task_table import Names
 from swarmctl.errors import CliError
-from swarmctl.humanize import printable, short_id
+from swarmctl.humanize import printable
 from swarmctl.options import filter_query
 from swarmctl.progress import ProgressLines
 from swarmd.gocompat.durations import SECOND
@@ -92,6 +94,10 @@ def _is_wanted(task: Task) -> bool:
     return task.get("DesiredState") not in ("shutdown", "remove")
 
 
+def _created_at(task: Task) -> int:
+    return parse_time(task.get("CreatedAt", "")) or 0
+
+
 def _last_tasks(service: Task, tasks: Iterable[Task]) -> list[Task]:
     """Return the newest task of each slot or node in which no task is meant to run any more.
 
@@ -101,9 +107,7 @@ def _last_tasks(service: Task, tasks: Iterable[Task]) -> list[Task]:
     for task in tasks:
         places.setdefault(_place(task, service), []).append(task)
     last = (
-        max(held, key=lambda task: parse_time(task.get("CreatedAt", "")) or 0)
-        for held in places.values()
-        if not any(map(_is_wanted, held))
+        max(held, key=_created_at) for held in places.values() if not any(map(_is_wanted, held))
     )
     return [task for task in last if task["DesiredState"] != "remove"]
 
@@ -116,16 +120,11 @@ def _of_this_run(service: Task, tasks: list[Task]) -> list[Task]:
     return [task for task in tasks if (task.get("JobIteration") or {}).get("Index", 0) == iteration]
 
 
-def _fate(task: Task) -> str:
-    reason = task["Status"].get("Err") or f"it was stopped in the state {_state(task)}"
-    return printable(f"task {short_id(task.get('ID', ''))}: {reason}", keep="")
-
-
 class _Lines:
     """Shows one progress line for each task."""
 
-    def __init__(self, progress: ProgressLines) -> None:
-        self.progress = progress
+    def __init__(self, progress: ProgressLines, names: Names) -> None:
+        self.progress, self.names = progress, names
 
     def show(self, name: str, task: Task, top: int) -> None:
         """Show a task's error, or a bar for its state. The bar is full at state number `top`."""
@@ -140,14 +139,16 @@ class _Lines:
     def begin(self, count: int) -> None:
         """Create empty lines for `count` tasks, so that they appear in order."""
         for number in range(1, count + 1) if count <= MAX_PROGRESS_LINES else ():
-            self.progress.line(f"{number}/{count}", " ")
+            self.progress.reserve(f"{number}/{count}")
 
 
 class _Running(_Lines):
     """Progress of replicated and global services: finished when the wanted number of tasks runs."""
 
-    def __init__(self, progress: ProgressLines) -> None:
-        super().__init__(progress)
+    def __init__(self, progress: ProgressLines, names: Names) -> None:
+        super().__init__(progress, names)
+        self.old_count = 0
+        """How many tasks of earlier specs still run."""
         self._slots: dict[int, int] = {}
         self._begun = self._done = False
 
@@ -191,11 +192,12 @@ class _Running(_Lines):
 
     def _overall(self, running: int, wanted: int, rollback: bool) -> None:
         what = "rolling back update: " if rollback else ""
-        self.progress.line("overall progress", f"{what}{running} out of {wanted} tasks")
+        old = f", and {self.old_count} old still running" if self.old_count else ""
+        self.progress.line("overall progress", f"{what}{running} out of {wanted} tasks{old}")
 
     def _task(self, task: Task, wanted: int, everywhere: bool) -> None:
         if everywhere:
-            self.show(short_id(task["NodeID"]), task, _RUNNING)
+            self.show(self.names.node(task["NodeID"]), task, _RUNNING)
             return
         # Slot numbers may have gaps; the lines are numbered without gaps.
         number = self._slots.setdefault(task.get("Slot", 0), len(self._slots) + 1)
@@ -206,8 +208,8 @@ class _Running(_Lines):
 class _Job(_Lines):
     """Progress of jobs: finished when the wanted number of tasks is complete."""
 
-    def __init__(self, progress: ProgressLines) -> None:
-        super().__init__(progress)
+    def __init__(self, progress: ProgressLines, names: Names) -> None:
+        super().__init__(progress, names)
         self._nodes: set[str] | None = None  # of a global job: its nodes at the first poll
         self._begun = False
 
@@ -255,7 +257,7 @@ class _Job(_Lines):
         own = (task for task in tasks if task.get("NodeID", "") in (self._nodes or ()))
         current = _one_each(own, lambda task: task.get("NodeID", ""), desired=False)
         for node, task in current.items() if len(self._nodes) <= MAX_PROGRESS_LINES else ():
-            self.show(node, task, _COMPLETE)
+            self.show(self.names.node(node), task, _COMPLETE)
         done = sum(_state(task) == "complete" for task in current.values())
         self._overall(done, len(self._nodes))
         return done == len(self._nodes)
@@ -308,6 +310,7 @@ class _Convergence:
         self._failed: dict[str, bool] = {}  # by task id: whether it failed during the wait
         self._client, self._reference, self._progress = client, reference, progress
         self._rollback_wanted = rollback_wanted
+        self._names = Names(client, resolve=True)
         self._cause = ""  # of a rollback that the manager began
         self._waits_for = ""
         self._stalls: dict[str, float] = {}  # since when each reason to stop waiting has held
@@ -320,11 +323,11 @@ class _Convergence:
         """Read the service's state and show it. Returns True when waiting is over."""
         service = fetch_service(self._client, self._reference)
         job = service.get("JobStatus") is not None
-        self._view = self._view or (_Job if job else _Running)(self._progress)
+        self._view = self._view or (_Job if job else _Running)(self._progress, self._names)
         if is_scheduled(service):
             return self._poll_scheduled(service, self._view)
         status = (self._run is None and service.get("UpdateStatus")) or {}
-        if self._updated(status):
+        if self._updated(service, status):
             self._check_tolerated_failures(service)
             return True
         # Stock managers never call the rollback of a job complete.
@@ -338,6 +341,10 @@ class _Convergence:
         tasks = self._tasks(service, ("_up-to-date", "true"))
         nodes = self._client.get("/nodes").json() or []
         up = {node["ID"] for node in nodes if node.get("Status", {}).get("State") != "down"}
+        if isinstance(self._view, _Running):
+            # The manager marks an update a moment after the request, so the first poll counts too.
+            may_have_old = updating or ("PreviousSpec" in service and not status and not tasks)
+            self._view.old_count = self._count_old(service, tasks) if may_have_old else 0
         converged = self._view.update(service, tasks, up, self._rollback)
         if converged and job:
             self._progress.note("job complete")
@@ -350,6 +357,33 @@ class _Convergence:
             self._count_failures(_of_this_run(service, tasks))
         return self._is_settled(service, _of_this_run(service, tasks), now)
 
+    def _count_old(self, service: Task, up_to_date: list[Task]) -> int:
+        ids = {task.get("ID") for task in up_to_date}
+        wanted = self._tasks(service, ("desired-state", "running"))
+        return sum(_state(task) == "running" and task.get("ID") not in ids for task in wanted)
+
+    def _fate(self, task: Task) -> str:
+        return with_log(self._client, reason_of(task, self._names), task)
+
+    def _update_error(self, service: Task, what: str, message: str) -> CliError:
+        """Return the error for a failed update, with the reason and the log of the task to blame.
+
+        A rollback that is complete blames no task any more. Then it is the last that failed.
+        """
+        text, blamed = split_cause(message)
+        began = parse_time(service["UpdateStatus"].get("StartedAt", "")) or 0
+        failed = [
+            task
+            for task in self._tasks(service)
+            if task.get("ID") == blamed
+            or (not blamed and _ended_by_itself(task) and _created_at(task) >= began > 0)
+        ]
+        if not failed:
+            return CliError(f"service {what}: {message}")
+        if what.endswith("paused"):  # scripts look for docker's words
+            text = message.replace(f"task {blamed}", "a task")
+        return CliError(f"service {what}: {text}: {self._fate(max(failed, key=_created_at))}")
+
     def _count_failures(self, tasks: list[Task]) -> None:
         for task in tasks:
             if _state(task) not in ("failed", "rejected"):
@@ -357,7 +391,7 @@ class _Convergence:
             elif task["ID"] in self._failed:
                 self._failed[task["ID"]] = True
                 if sum(self._failed.values()) >= self._failures_max:
-                    raise CliError(f"its tasks keep failing: {_fate(task)}")
+                    raise CliError(f"its tasks keep failing: {self._fate(task)}")
 
     def _poll_scheduled(self, service: Task, view: _Running | _Job) -> bool:
         """Follow the run of a scheduled job by its history. An update starts none."""
@@ -428,7 +462,7 @@ class _Convergence:
             last = [task for task in last if _ended_by_itself(task)]
         if failed := [task for task in last if _state(task) != "complete"]:
             what = "job" if job else "service"
-            raise CliError(f"{what} failed, and is not restarted: {_fate(failed[0])}")
+            raise CliError(f"{what} failed, and is not restarted: {self._fate(failed[0])}")
         if job or not last or any(_state(task) != "running" for task in wanted):
             return False
         self._progress.note(f"{len(last)} of the tasks have completed, and are not restarted")
@@ -442,7 +476,9 @@ class _Convergence:
         tasks = self._tasks(service, ("_up-to-date", "true"))
         failed = [task for task in tasks if _state(task) in ("failed", "rejected")]
         if failed and not any(_state(task) == "running" for task in tasks):
-            raise CliError(f"service update completed, but no new task runs: {_fate(failed[0])}")
+            raise CliError(
+                f"service update completed, but no new task runs: {self._fate(failed[0])}"
+            )
 
     def _verify(self, converged: bool, now: float, monitor: float) -> None:
         if not converged:
@@ -455,7 +491,7 @@ class _Convergence:
         text = f"Waiting {left} seconds to verify that tasks are stable..."
         self._progress.line("verify", text)
 
-    def _updated(self, status: Task) -> bool:
+    def _updated(self, service: Task, status: Task) -> bool:
         """Read the state of the service's update. Raises CliError if it was paused or undone.
 
         Returns True if the update ended before `poll` saw all tasks running.
@@ -470,18 +506,19 @@ class _Convergence:
         elif state == "completed":
             return self.since is None
         elif state == "paused":
-            raise CliError(f"service update paused: {message}")
+            raise self._update_error(service, "update paused", message)
         elif state == "rollback_paused":
-            raise CliError(f"service rollback paused: {message}")
+            raise self._update_error(service, "rollback paused", message)
         elif state == "rollback_started":
             if not self._rollback and message:
-                self._progress.line("rollback", message)
+                self._progress.line("rollback", split_cause(message)[0])
             self._rollback, self._cause = True, message
             if waits_for and not self._rollback_wanted:  # that may take for ever
-                raise CliError(f"service update failed: {message}")
+                raise self._update_error(service, "update failed", message)
         elif state == "rollback_completed":
             if not self._rollback_wanted:
-                raise CliError(f"service update failed: {self._cause or 'update rolled back'}")
+                cause = self._cause or "update rolled back"
+                raise self._update_error(service, "update failed", cause)
             if self.since is None:
                 self._message = message
             self._rollback = True

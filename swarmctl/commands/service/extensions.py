@@ -1,4 +1,4 @@
-"""Dependencies and privileges of a service: settings that docker lacks, and that labels hold."""
+"""A service's dependencies, privileges and stop delay: docker lacks them, and labels hold them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,11 @@ Spec = dict[str, Any]
 _LISTS = {"device": "devices", "security-opt": "security-opt"}
 _SINGLE = ("gpus", "ipc", "pid", "privileged")
 FLAGS = frozenset(
-    {*_SINGLE, *(name + end for name in (*_LISTS, "depends-on") for end in ("", "-add", "-rm"))}
+    {
+        "stop-delay",
+        *_SINGLE,
+        *(name + end for name in (*_LISTS, "depends-on") for end in ("", "-add", "-rm")),
+    }
 )
 
 
@@ -63,6 +67,12 @@ def _mode(name: str) -> Parsed:
     return Parsed("mode", parse)
 
 
+def _stop_delay(text: str) -> str:
+    labels.stop_delay_of({labels.STOP_DELAY_LABEL: text})
+    return text
+
+
+STOP_DELAY = Parsed("duration", _stop_delay)
 DEPENDENCY = Parsed("service[:condition]", labels.parse_dependency)
 DEVICE = Parsed("device", _device)
 SECURITY_OPT = Parsed("option", _security_opt)
@@ -102,6 +112,9 @@ def apply_flags(options: Options, spec: Spec) -> None:
         spec["Labels"].pop(labels.DEPENDS_ON_LABEL, None)
         spec["Labels"] |= labels.dependency_labels([*kept, *values("depends-on", "depends-on-add")])
     task = spec["TaskTemplate"]
+    if "stop-delay" in options.changed:
+        own = task["ContainerSpec"].get("Labels") or {}
+        task["ContainerSpec"]["Labels"] = own | {labels.STOP_DELAY_LABEL: options["stop-delay"]}
     old = labels.privileges_of(task["ContainerSpec"].get("Labels") or {})
     new = {name: options[name] for name in _SINGLE if name in options.changed}
     for flag, name in _LISTS.items():
@@ -116,7 +129,7 @@ def apply_flags(options: Options, spec: Spec) -> None:
 
 
 def limitations(spec: Spec, nodes: Sequence[Spec]) -> Iterator[str]:
-    """Yield what of a ServiceSpec's dependencies and privileges cannot take effect on `nodes`."""
+    """Yield what of a ServiceSpec's extensions cannot take effect on `nodes`."""
     stock = [node for node in nodes if not swarmd_version(node)]
     if labels.DEPENDS_ON_LABEL in spec["Labels"] and any("ManagerStatus" in node for node in stock):
         yield "depends_on has no effect while a stock manager leads: only swarmd makes tasks wait"
@@ -135,6 +148,8 @@ def limitations(spec: Spec, nodes: Sequence[Spec]) -> Iterator[str]:
             if stock == nodes
             else "a port has an address, so Docker Engine nodes run no task and do not open it"
         )
+    if labels.STOP_DELAY_LABEL in (container.get("Labels") or {}) and stock:
+        yield "the stop delay has no effect on Docker Engine nodes: they wait 2 seconds at most"
     native = (container.get("Privileges") or {}).get("NoNewPrivileges")
     if "security-opt" in privileges and not needed and stock and not native:
         yield "security_opt no-new-privileges has no effect on the nodes that run a stock engine"

@@ -21,7 +21,7 @@ from swarmctl.commands.service.options import (
 )
 from swarmctl.commands.service.spec import new_service
 from swarmctl.commands.service.spec_update import change_service
-from swarmctl.credentials import for_image
+from swarmctl.credentials import for_image, has_login, no_login_warning
 from swarmctl.errors import ApiError, CliError, only_swarmd, raise_all
 from swarmctl.humanize import one_of
 from swarmctl.options import Options, complete_from, pass_client, pass_options
@@ -72,7 +72,10 @@ def _headers(options: Options, image: str) -> dict[str, str]:
     """
     if not options["with-registry-auth"]:
         return {}
-    return {references.AUTH_HEADER: for_image(image)}
+    header = for_image(image)
+    if not has_login(header):
+        warn(no_login_warning([image]))
+    return {references.AUTH_HEADER: header}
 
 
 @click.command(cls=Command, context_settings={"allow_interspersed_args": False})
@@ -96,7 +99,7 @@ def create(client: Client, options: Options, image: str, command: Sequence[str])
     container["Image"] = images.tagged(container["Image"])
     warning = ""
     if not options["no-resolve-image"]:
-        warning = references.pin_image(client, task, headers)
+        warning = references.try_pin_image(client, task, headers)
     response = client.post("/services/create", spec, headers=headers).json()
     _warn([*(response.get("Warnings") or ()), *([warning] if warning else ())])
     echo(response["ID"])
@@ -128,7 +131,7 @@ def update(client: Client, options: Options, reference: str) -> None:
     warning = ""
     if "image" in options.changed and not options["no-resolve-image"]:
         task["ContainerSpec"]["Image"] = images.tagged(task["ContainerSpec"]["Image"])
-        warning = references.pin_image(client, task, headers)
+        warning = references.try_pin_image(client, task, headers)
     _send(client, service, headers, **query)
     _warn([warning] if warning else ())
     echo(reference)

@@ -9,7 +9,15 @@ import click
 from click import BOOL, STRING
 
 from swarmctl.client import Client
-from swarmctl.commands.service.extensions import DEPENDENCY, DEVICE, GPUS, IPC, PID, SECURITY_OPT
+from swarmctl.commands.service.extensions import (
+    DEPENDENCY,
+    DEVICE,
+    GPUS,
+    IPC,
+    PID,
+    SECURITY_OPT,
+    STOP_DELAY,
+)
 from swarmctl.commands.service.paramtypes import (
     ADDRESS,
     BYTES,
@@ -72,6 +80,7 @@ _CREATE_DEFAULTS = {
     "schedule-catch-up": "1h",
     "schedule-overlap": "skip",
     "schedule-timezone": "UTC",
+    "stop-delay": "2s",
     "stop-grace-period": "10s",
     "update-delay": "0s",
     "update-failure-action": "pause",
@@ -177,6 +186,7 @@ _COMMON: tuple[Row, ...] = (
         'If the last run is still in progress at the next time ("skip", "replace", "allow")',
     ),
     ("schedule-timezone", STRING, 'Time zone of the schedule, such as "Europe/Berlin"'),
+    ("stop-delay", STOP_DELAY, "Time between taking a task out of service and stopping it (s|m)"),
     (
         "stop-grace-period",
         DURATION,

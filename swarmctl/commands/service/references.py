@@ -15,6 +15,7 @@ from swarmd.base import images
 
 Spec = dict[str, Any]
 AUTH_HEADER = "X-Registry-Auth"
+LOGIN_ADVICE = "For a private image, run `docker login` and add --with-registry-auth."
 
 
 def network_id(client: Client, reference: str) -> str:
@@ -81,20 +82,28 @@ def set_configs(client: Client, container: Spec, added: Sequence[Spec], credenti
         container["Privileges"]["CredentialSpec"] = {"Config": held["ConfigID"]}
 
 
-def pin_image(client: Client, task: Spec, headers: Mapping[str, str]) -> str:
-    """Add the digest and the platforms of a task's image to the task's spec.
-
-    Returns a warning if the daemon cannot find them, else "".
-    """
+def try_pin_image(client: Client, task: Spec, headers: Mapping[str, str]) -> str:
+    """Call `pin_image`. Returns a warning if that fails, else ""."""
     image = task["ContainerSpec"]["Image"]
     try:
-        found = client.get(f"/distribution/{quote(image, safe='/:@')}/json", headers=headers).json()
-    except CliError:
+        pin_image(client, task, headers)
+    except CliError as error:
+        needs_flag = not headers and images.asks_for_login(error.message)
         return (
             f"image {image} could not be accessed on a registry to record\nits digest. Each node "
             f"will access {image} independently,\npossibly leading to different nodes running "
             "different\nversions of the image.\n"
-        )
+        ) + (f"The registry has denied access. {LOGIN_ADVICE}" if needs_flag else "")
+    return ""
+
+
+def pin_image(client: Client, task: Spec, headers: Mapping[str, str]) -> None:
+    """Add the digest and the platforms of a task's image to the task's spec.
+
+    Raises CliError if the daemon cannot find them.
+    """
+    image = task["ContainerSpec"]["Image"]
+    found = client.get(f"/distribution/{quote(image, safe='/:@')}/json", headers=headers).json()
     parsed = images.parse(image)
     if parsed is not None and not parsed.digest:
         digest = found["Descriptor"]["digest"]
@@ -103,7 +112,6 @@ def pin_image(client: Client, task: Spec, headers: Mapping[str, str]) -> str:
         task.setdefault("Placement", {})["Platforms"] = [
             _platform(entry) for entry in found["Platforms"]
         ]
-    return ""
 
 
 def _platform(entry: Spec) -> Spec:
