@@ -4,7 +4,7 @@ VENV   ?= .venv
 BIN    := $(VENV)/bin
 PROTOS := $(sort $(wildcard proto/swarmd/api/pb/*.proto))
 
-.PHONY: help setup lock up down cluster cluster-down check test test-extended test-all test-fast test-debian check-lowest check-newest nightly proto man ui screenshots bench clean
+.PHONY: help setup lock up down cluster cluster-down check test test-extended test-all test-fast test-debian check-lowest check-newest nightly nightly-simulations nightly-labs nightly-suites deb proto docs man ui screenshots bench clean
 .DEFAULT_GOAL := help
 
 help: ## List the targets
@@ -71,7 +71,7 @@ cluster: setup ## Three managers and two workers below .run/cluster/; as root wi
 cluster-down: ## End the daemons of `make cluster`; CLEAN=1 also forgets their state
 	@CLEAN=$(CLEAN) scripts/cluster.sh $(BIN) down
 
-check: setup ## Format, lint, types, import contracts, wire facts, generated code fresh, tidy
+check: setup docs ## Format, lint, types, import contracts, wire facts, generated code fresh, tidy, links
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
@@ -95,6 +95,11 @@ test-all: ## Every test but the nightly ones, in about half an hour
 
 test-fast: setup ## The unit tests, in about a minute; needs neither root nor Docker
 	$(BIN)/pytest -q -n auto -m 'not slow and not engine and not netns' tests/unit
+
+.PHONY: test-example
+test-example: setup ## The commands of the production set-up, on Debian 13's engine (root; docker-registry, postgresql, traefik)
+	$(BIN)/python -m tests.harness.lab.hub
+	SWARMD_REQUIRE_ENGINE=1 scripts/debian.sh trixie pytest -q -rP tests/nightly/production_example.py
 
 SUITE ?= trixie
 # The tests of what depends on the system's Python and OpenSSL, and one swarm with each of its engines.
@@ -122,18 +127,33 @@ HISTORIES ?= 100
 KILLS     ?= 200
 SEED      ?= $(shell date +%Y%m%d)
 
+nightly: nightly-simulations nightly-labs nightly-suites ## Long tests: other draws, 12000 simulated Raft groups; histories and kills of real ones, pauses, partitions; all tests on newer Debians (root, dockerd, podman, qemu, mmdebstrap)
+
 # Arguments for the simulator in NIGHTLY, as "--start 50000".
-nightly: setup ## Long tests: other draws, 12000 simulated Raft groups; histories and kills of real ones, pauses, partitions; all tests on newer Debians (root, dockerd, podman, qemu, mmdebstrap)
+nightly-simulations: setup
 	$(BIN)/pytest -q -n auto --hypothesis-profile=nightly tests/property tests/unit
 	nice $(BIN)/python -m tests.sim.nightly $(NIGHTLY)
 	$(BIN)/python -m tests.harness.faults.histories --runs $(HISTORIES) --seed $(SEED)
 	$(BIN)/python -m tests.harness.faults.histories --runs 10 --seed $(SEED) --managers 5
 	$(BIN)/python -m tests.harness.faults.histories --runs 3 --seed $(SEED) --managers 2 --engines 1 --seconds 60
 	$(BIN)/python -m tests.harness.faults.kills --kills $(KILLS) --seed $(SEED)
+
+nightly-labs: setup
 	SWARMD_REQUIRE_ENGINE=1 $(BIN)/pytest -q -rP tests/nightly/nightly_*.py
+
+nightly-suites:
 	$(MAKE) test-debian SUITE=sid
 	SWARMD_REQUIRE_ENGINE=1 scripts/debian.sh trixie make test-all
+	$(MAKE) test-example
 	SWARMD_REQUIRE_ENGINE=1 scripts/debian.sh sid make test-all
+
+deb: ## Build the Debian package for this machine's release, into dist/ (debhelper, python3-venv)
+	scripts/deb.sh
+
+docs: setup ## Build the documentation into a site with search, build/site, and check its links
+	rm -rf build/docs && mkdir -p build/docs
+	git ls-files -z '*.md' '*.proto' '*.py' docs examples swarmd/daemon | xargs -0 cp --parents -t build/docs
+	$(BIN)/mkdocs build
 
 man: setup ## Write the manual pages from the programs' help
 	$(BIN)/python scripts/manpages.py docs/man </dev/null
@@ -146,13 +166,15 @@ ui: ## Build the web UI from its TypeScript (node, npm)
 	cd swarmd/ui && node_modules/.bin/esbuild src/page.ts src/page.css --bundle --format=esm --target=es2022 --outdir=static --log-level=warning
 	cd swarmd/ui && sha256sum src/*.ts src/*.css static/page.* > built.sha256
 
-bench: setup ## Measure one and three managers against stock engines, alternately (root, dockerd, about 40 minutes)
+bench: setup ## Measure a small swarm, then one and three managers, against stock engines (root, dockerd, about 50 minutes)
 	$(BIN)/python -m compileall -q swarmd
+	$(BIN)/python -m bench.everyday
 	$(BIN)/python -m bench.manager
 	$(BIN)/python -m bench.services
 	$(BIN)/python -m bench.quorum
 	$(BIN)/python -m bench.stalls
 	$(BIN)/python -m bench.exec
+	$(BIN)/python -m bench.volumes
 	$(BIN)/python -m bench.access
 
 proto: setup ## Generate swarmd/api and swarmd/rpc/stubs.py from proto/

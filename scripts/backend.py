@@ -7,7 +7,7 @@ git checkout name the commit instead; a wheel made from an sdist names the sdist
 from __future__ import annotations
 
 import shutil
-import subprocess
+import sys
 from pathlib import Path
 
 from setuptools import build_meta
@@ -76,22 +76,12 @@ class Sdist(sdist):
 
 def write_commit(copies: Path) -> None:
     """Replace `UNKNOWN` in the packages below `copies`, if git knows the commit."""
+    sys.path.insert(0, str(ROOT))  # a build has only this file's directory on the path
+    from swarmd.base.version import commit_of
+
     commit = commit_of(ROOT)
     for package in PACKAGES if commit else ():
         path = copies / package / "__init__.py"
         text = path.read_text()
         path.unlink()  # an sdist's copies are hard links to the files of the checkout
         path.write_text(text.replace(UNKNOWN, f'COMMIT = "{commit}"'))
-
-
-def commit_of(checkout: Path) -> str:
-    """The abbreviated commit, with "-dirty" after changes; empty without git or its history."""
-    if not (checkout / ".git").exists():  # git would look for a repository further up
-        return ""
-    # `sudo pip install` builds a checkout that belongs to another user, which git refuses.
-    words = ["-c", "safe.directory=*", "describe", "--always", "--dirty", "--exclude=*"]
-    try:
-        done = subprocess.run(["git", *words], cwd=checkout, capture_output=True, text=True)
-    except FileNotFoundError:
-        return ""
-    return done.stdout.strip()

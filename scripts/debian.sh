@@ -3,11 +3,13 @@
 #
 #     scripts/debian.sh trixie pytest tests/wire
 #     scripts/debian.sh sid make test
+#     ALSO="firewalld ufw" scripts/debian.sh trixie firewall-cmd --help
 #
 # The suite's packages are unpacked into .run/debian/SUITE at the first call. The command runs in a
 # private mount namespace in which /usr is that of the suite, so Python, OpenSSL, nft, iproute2,
 # Docker Engine, Podman and the docker CLI are the suite's. The kernel stays the host's. A virtual
 # environment with the locked libraries is first on PATH. The command keeps this script's process id.
+# ALSO names further packages, which are unpacked apart and are there for this command only.
 #
 # The script needs root and a Debian host. Remove .run/debian to get newer packages.
 set -euo pipefail
@@ -31,9 +33,12 @@ shift
 project=$(cd "$(dirname "$0")/.." && pwd)
 tree=$project/.run/debian/$suite
 
-# Downloads the packages with all their dependencies from the host's mirror, and unpacks them.
+# unpack TREE PACKAGE...: downloads the packages with all their dependencies from the host's mirror,
+# and unpacks them, unless the tree has them already.
 unpack() {
-  local apt=$tree/apt mirror
+  local tree=$1 apt=$1/apt mirror
+  shift
+  [[ $(cat "$tree/packages" 2>/dev/null) != "$*" ]] || return 0
   mirror=$(apt-get --print-uris update | sed -n "s|^'\(.*/debian\)/dists/.*|\1|p" | sed -n 1p)
   if [[ -z $mirror ]]; then
     echo "$0: apt's sources name no Debian mirror from which to get $suite" >&2
@@ -50,7 +55,7 @@ unpack() {
     -o APT::Sandbox::User=root -o Debug::NoLocking=1 -o Acquire::Retries=3
   )
   apt-get "${options[@]}" --error-on=any update
-  apt-get "${options[@]}" --yes --download-only --no-install-recommends install "${PACKAGES[@]}"
+  apt-get "${options[@]}" --yes --download-only --no-install-recommends install "$@"
   for package in "$apt"/cache/archives/*.deb; do
     dpkg-deb --fsys-tarfile "$package" | tar -x --keep-directory-symlink -C "$tree"
   done
@@ -59,7 +64,7 @@ unpack() {
   ln -sf mawk "$tree/usr/bin/awk"
   ln -sf which.debianutils "$tree/usr/bin/which"
   for name in ip{,6}tables{,-save,-restore}; do ln -sf xtables-nft-multi "$tree/usr/sbin/$name"; done
-  echo "${PACKAGES[*]}" >"$tree/packages"
+  echo "$*" >"$tree/packages"
 }
 
 # Runs a command in a mount namespace with the suite's /usr. Files that the host's /etc lacks, such
@@ -67,8 +72,12 @@ unpack() {
 # so /usr is mounted last.
 enter=(
   unshare --mount --propagation private sh -ec '
-    mount -t overlay overlay -o "lowerdir=/etc:$0/etc" /etc
-    mount --bind "$0/usr" /usr
+    mount -t overlay overlay -o "lowerdir=/etc:$0/etc${ALSO:+:$0.also/etc}" /etc
+    if [ "${ALSO:-}" ]; then
+      mount -t overlay overlay -o "lowerdir=$0/usr:$0.also/usr" /usr
+    else
+      mount --bind "$0/usr" /usr
+    fi
     exec "$@"' "$tree"
   env VENV="$tree.venv" PYTHON=/usr/bin/python3 SWARMD_TEST_SUITE="$suite"
   PATH="$tree.venv/bin:/usr/sbin:/usr/bin:$project/.run/promtool/usr/bin"
@@ -77,7 +86,9 @@ enter=(
 mkdir -p "$project/.run/debian"
 (
   flock 9 # several tests may ask for the same suite at once
-  [[ $(cat "$tree/packages" 2>/dev/null) == "${PACKAGES[*]}" ]] || unpack
+  unpack "$tree" "${PACKAGES[@]}"
+  read -ra also <<<"${ALSO:-}"
+  ((${#also[@]} == 0)) || unpack "$tree.also" "${also[@]}"
   "${enter[@]}" make --silent --no-print-directory -C "$project" setup
 ) 9>"$tree.lock" >&2
 

@@ -6,7 +6,7 @@ import logging
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from msgspec.structs import replace
 
@@ -36,8 +36,6 @@ from swarmd.engineapi.backend import (
 from swarmd.engineapi.errors import status_and_message
 from swarmd.engineapi.interfaces import Interfaces
 from swarmd.manager.audit.requestlog import RequestLog
-from swarmd.manager.manager import Manager
-from swarmd.manager.watch import StoreWatch
 from swarmd.node.autolock import unlock_key_of
 from swarmd.node.network import NodeNetwork
 from swarmd.node.options import JoinOptions, NodeOptions
@@ -47,6 +45,10 @@ from swarmd.node.swarmstate import LocalNodeState
 from swarmd.rpc import address
 from swarmd.rpc.peer import RpcClient
 from swarmd.worker.agent import LocalEngine
+
+if TYPE_CHECKING:
+    from swarmd.manager.manager import Manager
+    from swarmd.manager.watch import StoreWatch
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -122,8 +124,10 @@ class NodeBackend:
         )
         try:
             await self._node.join(options)
-        except JoinInProgress:
-            raise HTTPError(503, texts.JOIN_TIMEOUT) from None
+        except JoinInProgress as pending:
+            cause = pending.message
+            text = f"{cause}. {texts.JOIN_CONTINUES}" if cause else texts.JOIN_TIMEOUT
+            raise HTTPError(503, text) from None
         except (InvalidArgument, PermissionDenied) as error:
             if not error.message.startswith("join token "):
                 raise  # a stock text, which scripts know with its gRPC prefix
@@ -132,9 +136,14 @@ class NodeBackend:
             raise HTTPError(503, error.message) from error
         except (CAError, CannotStart, StateError) as error:  # errors of this node, not of a manager
             raise HTTPError(500, error.message) from error
-        if not self._node.joined_drained:
-            return [] if has_engine else [texts.JOINED_WITHOUT_ENGINE]
-        return [texts.JOINED_DRAINED.format(node_id=self.local().node_id)]
+        if self._node.joined_drained:
+            return [texts.JOINED_DRAINED.format(node_id=self.local().node_id)]
+        if not has_engine:
+            return [texts.JOINED_WITHOUT_ENGINE]
+        if (former := self._node.former_tasks) is None:
+            return []
+        await former.refresh(self.local().node_id)  # a manager's agent may not have begun yet
+        return [former.warning] if former.warning else []
 
     async def leave(self, force: bool) -> None:
         """Leave the swarm and delete its state from this node.
@@ -230,6 +239,10 @@ class NodeBackend:
         """Call `function` with this manager's own copy of the store. Raises `Unavailable`."""
         return function(self._manager().store.view())
 
+    def scratch(self) -> tuple[RpcClient, View]:
+        """Return a client of Control for a dry run, and the view that shows its writes."""
+        return self._manager().scratch()
+
     async def gossip_peers(self) -> list[GossipNode]:
         """Return the nodes that exchange the state of overlay networks by gossip."""
         view = self._manager().store.view()
@@ -249,6 +262,11 @@ class NodeBackend:
         found = await self._network.check(view, reference)
         return [NetworkFinding(one.level, one.text, one.network) for one in found]
 
+    async def check_ports(self) -> list[NetworkFinding]:
+        """Return the faults of the ports for gossip and VXLAN between this node and a manager."""
+        found = await self._network.check_ports() if self._network is not None else []
+        return [NetworkFinding(fault.level, fault.text, fault.network) for fault in found]
+
     def gossip_warning(self) -> str:
         """Return what keeps overlay networks from working on this node; "" if nothing does."""
         return "; ".join(self._network.warnings()) if self._network is not None else ""
@@ -257,7 +275,7 @@ class NodeBackend:
         """Return the current state of this node, without waiting or calls."""
         node = self._node
         if node.local_state is LocalNodeState.INACTIVE:
-            return LocalState()
+            return LocalState(warning=node.handshake_error)
         settings = node.settings
         addr = settings.advertise_addr or settings.local_addr
         error = texts.LOCKED if node.local_state is LocalNodeState.LOCKED else node.error
@@ -279,6 +297,13 @@ class NodeBackend:
             manager.address.error if manager is not None else "",
             texts.CERTIFICATE_EARLY if membership.certificate.early else "",
             membership.host.rejection,
+        )
+        warnings = (
+            node.warning,
+            node.handshake_error,
+            manager.handshake_warning() if manager is not None else "",
+            _loops_warning(manager),
+            node.former_tasks.warning if node.former_tasks is not None else "",
         )
         # The certificate expired while the node was off, so no manager will accept it.
         expired = (
@@ -303,7 +328,7 @@ class NodeBackend:
             error=texts.CERTIFICATES_EXPIRED if expired else next(filter(None, errors), ""),
             certificates_expired=expired,
             remotes=tuple(membership.managers()),
-            warning="; ".join(filter(None, (node.warning, _loops_warning(manager)))),
+            warning="; ".join(filter(None, warnings)),
             removed=membership.host.removed,
         )
 

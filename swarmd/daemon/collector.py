@@ -10,6 +10,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from prometheus_client import generate_latest
 from prometheus_client.core import GaugeMetricFamily, Metric
@@ -35,9 +36,11 @@ from swarmd.daemon.objectmetrics import (
     volume_metrics,
 )
 from swarmd.gossip.metrics import GossipMetrics
-from swarmd.manager.manager import Manager
 from swarmd.node.swarm import SwarmNode
 from swarmd.node.swarmstate import LocalNodeState
+
+if TYPE_CHECKING:
+    from swarmd.manager.manager import Manager
 
 NETWORK_SERVICE_TIMEOUT_SECONDS = 2.0
 _NUMBER = re.compile(r"\b[0-9]+ nodes?\b|\b[0-9]+\b")

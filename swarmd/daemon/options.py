@@ -16,14 +16,15 @@ from typing import Any
 
 import click
 
-from swarmd import COMMIT, VERSION
 from swarmd.base import labels, logs
 from swarmd.base.cron import parse_cron
 from swarmd.base.errors import SwarmError
+from swarmd.base.version import version_line
 from swarmd.classic.discovery.server import parse_listen
 from swarmd.cluster.access import users
 from swarmd.cluster.access.principal import Principal, Role
 from swarmd.daemon.backups.scheduler import read_passphrase
+from swarmd.daemon.cleanup import clean_up
 from swarmd.daemon.config import (
     BackupOptions,
     DaemonConfig,
@@ -33,6 +34,7 @@ from swarmd.daemon.config import (
     default_run_dir,
     default_state_dir,
 )
+from swarmd.daemon.handover import hand_over
 from swarmd.daemon.run import main
 from swarmd.engineapi.authentication import CertificateRoles
 from swarmd.engineapi.listenertls import is_certifiable
@@ -57,7 +59,7 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
     defaults: dict[str, Any] = {}
     for key, value in values.items():
         name = {"host": "hosts", "hosts": "hosts"}.get(key, key.replace("-", "_"))
-        if name not in known or name == "config":
+        if name not in known or name in ("config", "cleanup", "hand_over_to_units"):
             raise click.BadParameter(f"{path}: unknown key {key!r}")
         defaults[name] = [value] if known[name].multiple and isinstance(value, str) else value
     ctx.default_map = {**(ctx.default_map or {}), **defaults}
@@ -168,15 +170,26 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
 @click.option(
     "--discovery-insecure", is_flag=True, help="Let it serve without TLS outside loopback."
 )
-@click.version_option(
-    VERSION, "-v", "--version", message=f"swarmd version %(version)s, build {COMMIT}"
+@click.option(
+    "--cleanup",
+    is_flag=True,
+    allow_from_autoenv=False,
+    help="Remove the stopped node's task containers, networks, devices and firewall rules, and "
+    "exit. Its state and its volumes stay.",
 )
+@click.option("--hand-over-to-units", is_flag=True, allow_from_autoenv=False, hidden=True)
+@click.custom_version_option(lambda _: version_line("swarmd"), "-v", "--version")
 def command(config: str | None, **options: Any) -> None:
     """Swarm manager and worker daemon."""
     settings = resolve(options)
     logs.setup(settings.log_level, settings.log_format)
     try:
-        main(settings, read_again)
+        if options["cleanup"]:
+            clean_up(settings)
+        elif options["hand_over_to_units"]:
+            hand_over()
+        else:
+            main(settings, read_again)
     except SwarmError as error:
         logging.getLogger("swarmd").critical("%s", error)
         raise SystemExit(1) from error

@@ -44,6 +44,7 @@ from swarmd.engineapi.server import APIServer
 from swarmd.manager.audit.requestlog import RequestLog
 from swarmd.net.descriptors import raise_limit
 from swarmd.node.dependencies import NodeDeps
+from swarmd.node.formertasks import FormerTasks
 from swarmd.node.netservice import ServiceProcess
 from swarmd.node.network import SUBJECT, TURNED_OFF, NodeNetwork
 from swarmd.node.statedir import StateDir
@@ -196,7 +197,8 @@ def build(
         lambda: executor,
         network=network,
         requests=requests,
-        volumes=VolumeReport(client, clock, executor.task_volumes),
+        volumes=VolumeReport(client),
+        former_tasks=FormerTasks(client, Records(records)),
     )
     readdress = partial(at_start, config.advertise_addr, system_interfaces)
     node = SwarmNode(StateDir(config.state_dir / "swarm"), deps, readdress)

@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Iterator
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec.structs import replace
@@ -21,11 +22,13 @@ from swarmd.daemon.backups.policy import Status
 from swarmd.daemon.backups.writer import Job, Result, write_in_child
 from swarmd.daemon.config import BackupOptions
 from swarmd.engineapi.backend import BackupSummary
-from swarmd.manager.manager import Manager
 from swarmd.node.autolock import unlock_key_of
 from swarmd.node.statedir import write_atomically
 from swarmd.node.swarm import SwarmNode
 from swarmd.node.swarmstate import LocalNodeState
+
+if TYPE_CHECKING:
+    from swarmd.manager.manager import Manager
 
 log = logging.getLogger(__name__)
 
