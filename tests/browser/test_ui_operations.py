@@ -1,15 +1,18 @@
-"""Real use, schedules, drains and roles, on the page that a daemon with containers serves."""
+"""Real use, schedules, drains, stacks and roles, on the page of a daemon with containers."""
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 import pytest
 from playwright.sync_api import Page, expect
 
 from tests.harness.lab.browser import Browser, faults_of, require_browser, show, views_of
+from tests.harness.lab.compose import require_compose
 from tests.harness.lab.engines import require_engine
 from tests.harness.lab.overlay import Lab
 from tests.harness.lab.swarmds import Swarmd
@@ -126,9 +129,78 @@ def test_the_page_offers_only_what_the_role_may_do(
     if may_change:
         own.get_by_role("button", name="Restart tasks").click()
         page.get_by_role("dialog").get_by_role("button", name="Restart").click()
+        # A deployer's first update also gives the service the restricted profile.
+        changes = "container labels; capability drop; networks; forced restart"
         expect(
             own.get_by_role("region", name="Who changed it").locator("li").first
-        ).to_contain_text(f"{name} changed it", timeout=SOON)
+        ).to_contain_text(f"{name} changed it: {changes}", timeout=SOON)
     entries = scene.lab.get(f"/swarmd/audit?user={name}")["Entries"]
     assert [entry["Action"] for entry in entries] == ["service-update"] * may_change  # no 403
     page.context.close()
+
+
+def test_a_waiting_task_names_its_volume_the_node_and_the_ways_out(scene: Scene) -> None:
+    page, ctl = scene.sign_in("vic", "viewer"), scene.manager.ctl
+    scene.lab.service("db", "--mount=src=pgdata,dst=/data")
+    scene.lab.wait_running("db")
+    ctl("node", "update", "--availability=pause", "m")
+    try:
+        ctl("service", "update", "--detach", "--force", "db")
+        shown = show(page, "why")
+        expect(shown).to_contain_text("pgdata is on node m, which is paused", timeout=SOON)
+        expect(shown).to_contain_text("The task starts when that node can run it")
+        expect(shown).to_contain_text("swarmctl volume release pgdata")
+    finally:
+        ctl("service", "rm", "db")
+        ctl("node", "update", "--availability=active", "m")
+
+
+def test_a_half_failed_release_needs_attention_and_is_rolled_back(
+    scene: Scene, page: Page, tmp_path: Path
+) -> None:
+    def deploy(word: str, script: str, *others: str) -> None:
+        quick = {"monitor": "1s", "failure_action": "rollback"}
+        common = {"image": "busybox", "network_mode": "bridge", "stop_grace_period": "0s"}
+        common |= {"command": "sleep 999", "environment": {"PASSWORD": word}}
+        services = dict.fromkeys(others, common | {"scale": 0})
+        services["db"] = common | {"volumes": ["data:/data"]}
+        services["web"] = common | {"command": script, "deploy": {"update_config": quick}}
+        file = tmp_path / "compose.yaml"
+        file.write_text(json.dumps({"services": services, "volumes": {"data": {}}}))
+        flags = ("--detach", "--prune", "--resolve-image=never", f"--message=release {len(word)}")
+        scene.manager.ctl("stack", "deploy", *flags, "-c", str(file), "blog")
+
+    require_compose()
+    deploy("apple", "sleep 999", "cache")
+    view = show(page, "services/stack/blog")
+    revisions = view.get_by_role("table", name="Revisions of blog")
+    expect(revisions).to_contain_text(re.compile("Revision 1succeeded.*release 5"), timeout=SOON)
+    deploy("quince", "/missing", "mail")
+    notice = "The services of the stack blog are on different revisions"
+    expect(show(page, "cluster")).to_contain_text(notice, timeout=SOON)
+    show(page, "services").get_by_role("link", name="Stack blog").click()
+    expect(revisions).to_contain_text("Revision 2failed", timeout=SOON)
+    expect(view).to_contain_text("Change blog_dbEnv[PASSWORD]: (hidden) -> (hidden)", timeout=SOON)
+    expect(view.get_by_role("table", name="Volumes of blog")).to_contain_text("blog_datamready")
+    assert not list(faults_of(page, "services/stack/blog"))
+
+    deployer = scene.sign_in("bea", "deployer", "--stack", "blog")
+    show(deployer, "services/stack/blog").get_by_role("button", name="Roll back to 1").click()
+    expect(deployer.locator("#news")).to_contain_text("needs the role admin", timeout=SOON)
+    scene.manager.ctl("user", "update", "bea", "--stack-rm=blog", "--stack-add=shop")
+    deployer.reload()
+    expect(deployer.locator("main")).to_contain_text("Revision 2failed", timeout=SOON)
+    expect(deployer.locator("main button")).to_have_count(0)
+    deployer.context.close()
+
+    revisions.get_by_role("button", name="Roll back to 1").click()
+    question = page.get_by_role("dialog")
+    expect(question).to_contain_text(re.compile("Remove blog_mail.*Add blog_cache"), timeout=SOON)
+    question.get_by_role("button", name="Roll back").click()
+    expect(revisions).to_contain_text(
+        re.compile("Revision 3succeeded.*adarollback to 1"), timeout=SOON
+    )
+    expect(view).not_to_contain_text(notice)
+    services = scene.lab.get("/swarmd/stacks/blog")["Services"]
+    assert services == dict.fromkeys(("blog_cache", "blog_db", "blog_web"), 3)
+    scene.manager.ctl("stack", "rm", "--detach", "blog")

@@ -11,6 +11,7 @@ from urllib.parse import unquote
 
 import pytest
 
+from swarmctl import __version__
 from swarmctl.client import DEFAULT_API_VERSION
 from swarmctl.commands import ca, events
 from swarmctl.progress import ProgressLines
@@ -131,8 +132,8 @@ def test_bad_availability(run: Run, daemon: FakeDaemon, command: list[str]) -> N
         ("protocol=x,url=y", "unrecognized external CA protocol x"),
         ("x", "invalid field 'x' must be a key=value pair"),
         (
-            "protocol=cfssl,url=x,cacert=/nonexistent",
-            "unable to read CA cert for external CA: open /nonexistent: no such file or directory",
+            "protocol=cfssl,url=x,cacert=/no/ca.pem",
+            "unable to read CA cert for external CA: open /no/ca.pem: no such file or directory",
         ),
     ],
 )
@@ -554,7 +555,8 @@ def test_version(run: Run, daemon: FakeDaemon) -> None:
     daemon.on("GET", "/version", SERVER)
     out = run("version").out
     assert out.startswith(
-        "Client:\n Version:           0.1.0\n API version:       1.41 (downgraded from 1.50)\n"
+        f"Client:\n Version:           {__version__}\n"
+        " API version:       1.41 (downgraded from 1.50)\n"
     )
     assert out.endswith(
         "\n\nServer: Engine - x\n runc:\n  Version:          1.1\n  A:                b\n"
@@ -563,7 +565,8 @@ def test_version(run: Run, daemon: FakeDaemon) -> None:
         "  Git commit:       abc\n  Built:            Fri Jan  2 03:04:05 2026\n"
         "  OS/Arch:          linux/amd64\n  Experimental:     false\n"
     )
-    assert run("version", "-f", "{{.Server.Version}} {{.Client.Version}}").out == "28.2.2 0.1.0\n"
+    both = run("version", "-f", "{{.Server.Version}} {{.Client.Version}}").out
+    assert both == f"28.2.2 {__version__}\n"
 
 
 def test_version_without_a_daemon_still_shows_the_client(

@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from swarmctl import __version__
 from swarmctl.client import DEFAULT_API_VERSION
 from swarmctl.endpoint import choose_host, default_socket, resolve_endpoint
 from swarmctl.errors import CliError
@@ -114,7 +115,7 @@ def test_a_pinned_version_needs_no_ping(
     daemon.on("GET", "/networks", [])
     assert run("network", "ls", "-q").exit == 0
     assert [request.target for request in daemon.requests] == ["/v1.30/networks"]
-    assert daemon.requests[0].agent == "swarmctl/0.1.0 (linux)"
+    assert daemon.requests[0].agent == f"swarmctl/{__version__} (linux)"
 
 
 def test_one_connection_serves_a_whole_command(run: Run, daemon: FakeDaemon) -> None:

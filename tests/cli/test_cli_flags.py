@@ -30,10 +30,11 @@ def find(path: str) -> Command:
     return here
 
 
-def paths(command: click.Command = cli, path: str = "") -> list[str]:
-    """Return the paths of `command` and of all commands below it."""
-    below = command.commands if isinstance(command, click.Group) else {}
-    return [path, *(found for name in below for found in paths(below[name], f"{path} {name}"))]
+def paths(path: str = "") -> list[str]:
+    """Return `path` and the paths of all commands below it."""
+    command = find(path)
+    below = command.list_commands(click.Context(cli)) if isinstance(command, click.Group) else []
+    return [path, *(found for name in below for found in paths(f"{path} {name}"))]
 
 
 @pytest.mark.parametrize("path", OURS)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from swarmctl.commands import moves
+from swarmctl import polling
 from tests.cli.conftest import Run
 from tests.harness.fakes.fakedaemon import FakeDaemon, Reply
 
@@ -20,7 +20,7 @@ SERVICES = [
 
 @pytest.fixture(autouse=True)
 def without_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(moves, "POLL_SECONDS", 0.0)
+    monkeypatch.setattr(polling, "POLL_SECONDS", 0.0)
 
 
 def node(availability: str, *labels: str) -> dict[str, Any]:
@@ -95,7 +95,7 @@ def test_an_interrupted_drain_says_how_to_cancel_it(
         raise KeyboardInterrupt
 
     draining(daemon, HOUR, node("pause", "swarmd.drain")).on("GET", "/swarmd/drains", drains())
-    monkeypatch.setattr(moves.time, "sleep", interrupt)
+    monkeypatch.setattr(polling.time, "sleep", interrupt)
     ran = run("node", "drain", "w1")
     assert ran.exit == 130 and "--availability active w1" in ran.err
 

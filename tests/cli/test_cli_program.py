@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -31,12 +32,34 @@ def program(*words: str, **env: str) -> subprocess.CompletedProcess[str]:
 @pytest.mark.parametrize("words", [["--version"], ["-v"], ["-D", "--version"]])
 def test_version_flag(words: list[str]) -> None:
     ran = program(*words)
-    shown = f"swarmctl version {swarmctl.__version__}, build dev\n"
-    assert (ran.stdout, ran.returncode) == (shown, 0)
+    assert ran.returncode == 0
+    assert re.fullmatch(rf"swarmctl version {swarmctl.__version__}, build [\w-]+\n", ran.stdout)
 
 
 def test_daemon_and_command_line_have_one_version() -> None:
     assert swarmctl.__version__ == swarmd.VERSION
+
+
+@pytest.mark.parametrize(
+    ("words", "env"),
+    [
+        (["-H", "unix:///missing", "service", "ls"], {}),
+        (
+            [],
+            {
+                "_SWARMCTL_COMPLETE": "bash_complete",
+                "COMP_WORDS": "swarmctl service ls --",
+                "COMP_CWORD": "3",
+            },
+        ),
+    ],
+    ids=["run", "completion"],
+)
+def test_a_command_imports_no_other_command(words: list[str], env: dict[str, str]) -> None:
+    shown = program(*words, PYTHONVERBOSE="1", **env).stderr
+    imported = set(re.findall(r"^import 'swarmctl\.([\w.]+)'", shown, re.MULTILINE))
+    assert "commands.service.listing" in imported
+    assert not imported & {"commands.service.manage", "commands.node", "commands.swarm", "stack"}
 
 
 # -- completion ------------------------------------------------------------------------

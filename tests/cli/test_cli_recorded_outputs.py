@@ -84,6 +84,8 @@ def test_recorded_exchange(run: Run, daemon: FakeDaemon, name: str) -> None:
     }
     if "init" in OUTPUTS[name]["args"]:
         recorded_targets.add("GET /v1.41/info")  # unlike docker, it warns of missing networks
+    if name in ("swarm-join-manager", "swarm-join-worker"):
+        recorded_targets.add("GET /v1.41/swarmd/network/check?only=ports")  # it warns of ports
     if name == "node-rm":
         recorded_targets.add("GET /v1.41/swarmd/volumes")  # it names the volumes that go
     assert set(daemon.asked()) <= recorded_targets | {"GET /v1.41/networks/net1"}

@@ -8,6 +8,7 @@ import struct
 from base64 import b64encode, urlsafe_b64decode
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlencode
 
 import pytest
 
@@ -15,13 +16,15 @@ from swarmctl import credentials, images
 from swarmctl.commands.service import converging
 from swarmctl.commands.service.ports import shown
 from swarmctl.commands.service.spec import environment
+from swarmctl.credentials import no_login_warning
 from swarmctl.errors import CliError
-from swarmctl.options import Options
+from swarmctl.options import Options, filter_query
 from swarmd.cluster.orchestrator import enforcer
 from tests.cli.conftest import Run, check_error, recorded
 from tests.cli.test_cli_recorded_outputs import OUTPUTS, check
 from tests.cli.test_cli_services_recorded import clock, states
-from tests.harness.fakes.fakedaemon import FakeDaemon, Reply
+from tests.harness.fakes.fakedaemon import FakeDaemon, Reply, sort_query
+from tests.harness.lab.compose import require_compose
 from tests.harness.serviceflags import BASES, SERVICE, changes, script
 
 __all__ = ["clock"]
@@ -40,7 +43,8 @@ def test_a_flag_means_what_it_means_to_docker(
     assert run(*shlex.split(BASES[words[1]])).exit == 0
     asked = len(daemon.bodies())
     ran = run(*words)
-    check_error(ran.err, row["stderr"])
+    # Unlike docker, swarmctl says when it has no login to send.
+    check_error(ran.err.removeprefix(no_login_warning(["x"]) + "\n"), row["stderr"])
     assert ran.exit == row["exit"]
     assert len(daemon.bodies()) - asked == ("changes" in row)
     if "changes" in row:
@@ -150,6 +154,11 @@ def test_old_daemons_do_not_count_tasks(run: Run, daemon: FakeDaemon) -> None:
 # -- waiting ---------------------------------------------------------------------------
 
 
+WANTED_TASKS = "/tasks?" + urlencode(
+    filter_query([("service", "sid"), ("desired-state", "running")])
+)
+
+
 def update(daemon: FakeDaemon, *statuses: dict[str, str], **mode: Any) -> None:
     """Set replies for `service update web`. The service's status changes with each poll."""
     script(daemon)
@@ -159,6 +168,9 @@ def update(daemon: FakeDaemon, *statuses: dict[str, str], **mode: Any) -> None:
     daemon.script["GET", "/services/web"] = [Reply(body) for body in (service, *changed)]
     daemon.script["POST", "/services/sid/update"] = [Reply({})]
     daemon.on("GET", "/nodes", [{"ID": "n"}, {"ID": "m"}])
+    daemon.on("GET", "/services/sid", service)
+    daemon.on("GET", "/nodes/m", {"Spec": {}, "Description": {"Hostname": "h3"}})
+    daemon.on("GET", WANTED_TASKS, [])
 
 
 @pytest.mark.usefixtures("clock")
@@ -170,8 +182,30 @@ def test_an_update_that_pauses_fails(run: Run, daemon: FakeDaemon, state: str) -
     what = "update" if state == "paused" else "rollback"
     assert (ran.err, ran.exit) == (f"service {what} paused: too many failures\n", 1)
     assert ran.out == (
-        "web\noverall progress: 0 out of 2 tasks\n1/2:  \n2/2:  \n"
-        "overall progress: 1 out of 2 tasks\n"
+        "web\noverall progress: 0 out of 2 tasks\noverall progress: 1 out of 2 tasks\n"
+    )
+
+
+@pytest.mark.usefixtures("clock")
+@pytest.mark.parametrize("sees_start", [True, False])
+def test_a_failed_update_counts_old_tasks_and_ends_with_reason_and_log(
+    run: Run, daemon: FakeDaemon, sees_start: bool
+) -> None:
+    began = {"StartedAt": "2026-01-01T00:00:02Z"}
+    message = "update rolled back due to failure or early termination of task t2"
+    started = [began | {"State": "rollback_started", "Message": message}] * sees_start
+    update(daemon, {"State": "updating"}, *started, began | {"State": "rollback_completed"})
+    old = [task | {"ID": f"old{task['Slot']}"} for task in states("running", "running")]
+    daemon.script["GET", sort_query(WANTED_TASKS)] = [Reply(old)]
+    [failed] = states("failed", wanted="shutdown", first=2)
+    failed |= {"ID": "t2", "ServiceID": "sid", "NodeID": "m", "CreatedAt": "2026-01-01T00:00:03Z"}
+    failed["Status"]["Err"] = "exit 4"
+    daemon.on("GET", "/tasks", [failed])
+    daemon.on("GET", "/tasks/t2/logs", Reply(chunks=[struct.pack(">BxxxI", 2, 5) + b"oops\n"]))
+    ran = run("service", "update", "--force", "web")
+    assert "overall progress: 0 out of 2 tasks, and 2 old still running\n" in ran.out
+    assert ran.err == (
+        "service update failed: update rolled back: web.2 on h3: exit 4\nLast log lines:\n  oops\n"
     )
 
 
@@ -186,11 +220,10 @@ def test_an_update_that_is_rolled_back_fails(run: Run, daemon: FakeDaemon) -> No
     ran = run("service", "update", "--force", "web")
     assert (ran.err, ran.exit) == ("service update failed: update rolled back\n", 1)
     lines = ran.out.splitlines()
-    assert lines[4:9] == [
+    assert lines[2:6] == [
         f"2/2: exit {'x' * 69}…",
         "overall progress: 1 out of 2 tasks",
         "rollback: update rolled back",
-        f"2/2: exit {'x' * 69}…",
         "overall progress: rolling back update: 1 out of 2 tasks",
     ]
 
@@ -233,7 +266,7 @@ def with_one_ended(daemon: FakeDaemon, mode: str, state: str) -> list[dict[str, 
     for reply in daemon.script["GET", "/services/web"] if "Job" in mode else ():
         reply.body["JobStatus"] = {"JobIteration": {"Index": 7}}
     first, second = states(good, state, wanted=good)
-    second |= {"ID": "t2", "NodeID": "m", "DesiredState": "shutdown"}
+    second |= {"ID": "t2", "ServiceID": "sid", "NodeID": "m", "DesiredState": "shutdown"}
     second["Status"]["Err"] = "exit 4" if state == "failed" else ""
     return [first, second]
 
@@ -247,7 +280,7 @@ def test_waiting_fails_when_the_restart_policy_has_given_up(
     daemon.on("GET", "/tasks", tasks)
     ran = run("service", "update", "--force", "web")
     assert ran.exit == 1
-    assert ran.err.endswith("failed, and is not restarted: task t2: exit 4\n")
+    assert "failed, and is not restarted: web.2 on h3: exit 4\n" in ran.err
 
 
 @pytest.mark.usefixtures("clock")
@@ -314,7 +347,7 @@ def test_an_update_that_ignores_failures_needs_one_running_task(
     update(daemon, {"State": "completed"})
     for reply in daemon.script["GET", "/services/web"]:
         reply.body["Spec"]["UpdateConfig"] = {"FailureAction": "continue"}
-    daemon.on("GET", "/tasks", states("failed", other))
+    daemon.on("GET", "/tasks", [task | {"ID": "t"} for task in states("failed", other)])
     assert run("service", "update", "--force", "web").exit == status
 
 
@@ -327,7 +360,7 @@ def test_a_task_that_fails_while_it_is_watched_begins_the_wait_anew(
     daemon.on("GET", "/tasks", good, bad, good)
     out = run("service", "update", "--force", "web").out
     assert out.count("verify: Detected task failure\n") == 1
-    assert out.count("verify: Waiting 5 seconds") == 1 + 5
+    assert out.count("verify: Waiting 5 seconds") == 2
 
 
 @pytest.mark.usefixtures("clock")
@@ -341,7 +374,7 @@ def test_a_global_service_waits_for_its_nodes(run: Run, daemon: FakeDaemon) -> N
     assert lines[1:6] == [
         "overall progress: waiting for new tasks",
         "overall progress: 0 out of 2 tasks",
-        "m: no image",
+        "h3: no image",
         "overall progress: 1 out of 2 tasks",
         "overall progress: 2 out of 2 tasks",
     ]
@@ -508,4 +541,59 @@ def test_a_rotation_does_not_wait_for_ever_for_tasks_that_keep_failing(
     daemon.on("POST", "/configs/create", {"ID": "c2"}).on("POST", "/services/web/update", {})
     ran = run("config", "rotate", "site", "-", stdin="new")
     assert ran.exit == 1
-    assert "service web: its tasks keep failing: task t5: exit 4" in ran.err
+    assert "service web: its tasks keep failing: web.2 on h3: exit 4" in ran.err
+    assert "/tasks/t5/logs" in str(daemon.asked())
+
+
+DENIED = Reply.error(500, 'Head "https://h.example/v2/x/manifests/1": no basic auth credentials')
+
+
+@pytest.mark.usefixtures("config")
+@pytest.mark.parametrize(
+    ("flags", "text"),
+    [
+        ([], "run `docker login` and add --with-registry-auth"),
+        (["--with-registry-auth"], "--with-registry-auth has no login to send for h.example"),
+    ],
+)
+@pytest.mark.parametrize("command", ["service", "stack"])
+def test_a_missing_login_is_named_once(
+    run: Run, daemon: FakeDaemon, command: str, flags: list[str], text: str
+) -> None:
+    script(daemon)
+    for name in "xy":
+        daemon.on("GET", f"/distribution/h.example/{name}:1/json", DENIED)
+    if command == "service":
+        ran = run("service", "create", "-d", *flags, "h.example/x:1")
+    else:
+        require_compose()
+        for kind in ("nodes", "services", "networks", "secrets", "configs"):
+            daemon.script["GET", f"/{kind}"] = [Reply([])]
+        file = json.dumps({"services": {name: {"image": f"h.example/{name}:1"} for name in "xy"}})
+        ran = run("stack", "deploy", "--dry-run", "-c", "-", *flags, "shop", stdin=file)
+    assert text in ran.err and ran.err.count("--with-registry-auth") == 1
+
+
+def test_stop_delay_is_a_label_of_the_container(run: Run, daemon: FakeDaemon) -> None:
+    script(daemon)
+    daemon.on("GET", "/nodes", [{"ID": "n", "Description": {}}])
+    ran = run("service", "update", "-d", "--stop-delay", "1m30s", "web")
+    container = daemon.bodies()[-1]["TaskTemplate"]["ContainerSpec"]
+    assert container["Labels"]["swarmd.stop-delay"] == "1m30s"
+    assert "the stop delay has no effect on Docker Engine nodes" in ran.err
+    for wrong in ("20", "11m", "-1s", ""):
+        assert "expected 0s to 10m" in run("service", "update", f"--stop-delay={wrong}", "web").err
+
+
+@pytest.mark.parametrize(
+    ("words", "meant"),
+    [
+        ("logs web", "swarmctl service logs"),
+        ("ps", "swarmctl task ls"),
+        ("service restart web", "swarmctl service update --force"),
+    ],
+)
+def test_a_command_that_people_try_names_the_right_one(run: Run, words: str, meant: str) -> None:
+    ran = run(*words.split())
+    assert ran.exit == 1 and meant in ran.err
+    assert "Did you mean" not in ran.err and "docker" not in ran.err

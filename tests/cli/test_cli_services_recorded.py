@@ -61,7 +61,7 @@ def test_a_created_service_is_asked_for_as_recorded(
     ran = run("service", "create", "--no-resolve-image", "--name", "min", "bb:1", "sleep", "1000")
     assert [(r.method, r.target, r.body) for r in daemon.requests if r.method == "POST"] == wanted
     assert ran.out == (
-        f"{id}\noverall progress: 0 out of 1 tasks\n1/1:  \noverall progress: 0 out of 1 tasks\n"
+        f"{id}\noverall progress: 0 out of 1 tasks\n"
         "Operation continuing in background.\n"
         f"Use `swarmctl service ps {id}` to check progress.\n"
     )
@@ -234,6 +234,19 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(time, "monotonic", lambda: now[0])
 
 
+def check_progress(run: Run, name: str) -> None:
+    """Compare with docker's output, without its empty lines and those that say nothing new."""
+    last: dict[str, str] = {}
+    wanted = []
+    for line in OUTPUTS[name]["stdout"].splitlines():
+        title, colon, text = line.partition(": ")
+        if not colon or (text.strip() and last.get(title) != text):
+            last[title] = text
+            wanted.append(line)
+    ran = run(*OUTPUTS[name]["args"][1:])
+    assert (ran.out.splitlines(), ran.err, ran.exit) == (wanted, "", 0)
+
+
 def states(*names: str, wanted: str = "running", first: int = 1) -> list[dict[str, Any]]:
     """Return tasks in these states, one for each slot."""
     return [
@@ -256,7 +269,7 @@ def test_a_service_converges(run: Run, daemon: FakeDaemon) -> None:
     daemon.on("GET", f"/services/{id}", {"ID": id, "Spec": spec})
     daemon.on("GET", "/nodes", [{"ID": "n"}])
     daemon.on("GET", "/tasks", [], *[states("preparing")] * 4, states("running"))
-    check(run, "service-create-fg")
+    check_progress(run, "service-create-fg")
 
 
 @pytest.mark.usefixtures("clock")
@@ -270,7 +283,7 @@ def test_a_job_completes(run: Run, daemon: FakeDaemon) -> None:
     begun, half = ("running", "starting"), ("complete", "complete", "running")
     steps = [*[begun] * 11, *[half] * 8, ("complete",) * 3]
     daemon.on("GET", "/tasks", *(states(*step, wanted="complete", first=0) for step in steps))
-    check(run, "job-create-wait")
+    check_progress(run, "job-create-wait")
 
 
 def test_nothing_recorded_is_left_out() -> None:

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import json
+import subprocess
+from pathlib import Path
+from tarfile import REGTYPE
 
 import pytest
 
 from tests.cli.conftest import Run
-from tests.harness.fakes.fakedaemon import FakeDaemon
+from tests.harness.archives import archive_of
+from tests.harness.fakes.fakedaemon import FakeDaemon, Reply
 
 BOUND = {"NodeID": "id1", "Hostname": "w1", "NodeState": "down", "Bound": True, "Services": ["db"]}
 OTHER = {"NodeID": "id2", "Hostname": "w2", "NodeState": "ready", "Bound": False, "Services": []}
-DATA = {"Name": "data", "Copies": [BOUND | {"Tasks": []}, OTHER | {"Tasks": []}]}
+DATA = {"Name": "data", "Copies": [BOUND | {"Tasks": []}, OTHER | {"Tasks": [], "Size": 2048}]}
 
 
 @pytest.fixture(autouse=True)
@@ -22,9 +26,9 @@ def volumes(daemon: FakeDaemon) -> None:
 def test_ls_marks_other_copies(run: Run) -> None:
     lines = [" ".join(line.split()) for line in run("volume", "ls").out.splitlines()]
     assert lines == [
-        "NAME NODE STATE USED BY",
-        "data w1 bound (node down) db",
-        "data w2 other copy",
+        "NAME NODE STATE SIZE USED BY",
+        "data w1 bound (node down) N/A db",
+        "data w2 other copy 2KiB",
     ]
     assert run("volume", "ls", "-q").out == "data\n"
     assert json.loads(run("volume", "inspect", "data").out) == [DATA]
@@ -57,3 +61,54 @@ def test_node_rm_names_the_volumes_that_go_with_the_node(
     ran = run("node", "rm", node)
     assert (ran.exit, ran.out) == (0, f"{node}\n")
     assert ("the volume data goes with node" in ran.err) == is_named
+
+
+ARCHIVE = archive_of(("a", REGTYPE, "x" * 600), ("b", REGTYPE, "y"))
+
+
+@pytest.mark.parametrize("length", [0, 700, 1536, 2560, len(ARCHIVE)])
+def test_export_that_is_cut_leaves_no_file(
+    run: Run, daemon: FakeDaemon, tmp_path: Path, length: int
+) -> None:
+    daemon.on(
+        "POST", "/swarmd/volumes/data/export", Reply(chunks=[ARCHIVE[:length]] * bool(length))
+    )
+    (folder := tmp_path / "out").mkdir()
+    ran = run("volume", "export", f"-o{folder}/a.tar", "data")
+    if length < len(ARCHIVE):
+        assert (ran.exit, list(folder.iterdir())) == (1, []) and "broke off" in ran.err
+    else:
+        assert (folder / "a.tar").read_bytes() == ARCHIVE
+        assert "a.tar exists" in run("volume", "export", f"-o{folder}/a.tar", "data").err
+
+
+@pytest.mark.parametrize("length", [700, 1536, 2560])
+def test_tar_refuses_a_piped_export_that_is_cut(run: Run, daemon: FakeDaemon, length: int) -> None:
+    daemon.on("POST", "/swarmd/volumes/data/export", Reply(chunks=[ARCHIVE[:length]]))
+    ran = run("volume", "export", "data")
+    listed = subprocess.run(["tar", "-t"], input=ran.out.encode(), capture_output=True)
+    assert ran.exit == 1 and listed.returncode != 0 and listed.stdout.startswith(b"a\n")
+
+
+@pytest.mark.parametrize("phase", ["done", "failed"])
+def test_drain_begins_only_after_the_volumes_have_moved(
+    run: Run, daemon: FakeDaemon, phase: str
+) -> None:
+    state = {"Volumes": ["data"], "From": "w1", "To": "w3", "Phase": phase, "Paused": False}
+    daemon.on("GET", "/nodes/w1", {"ID": "id1"}).on(
+        "POST", "/swarmd/volumes/data/move", {"ID": "t"}
+    )
+    daemon.on("GET", "/swarmd/transfers/t", state | {"Bytes": 0, "TotalBytes": 9, "Error": "full"})
+    daemon.on("POST", "/swarmd/nodes/w1/drain", {"Warnings": []})
+    ran = run("node", "drain", "--move-volumes", "-d", "w1")
+    assert len(daemon.asked("POST")) == (2 if phase == "done" else 1)
+    assert "volume rm data --node w1" in ran.out or "the data stays on w1: full" in ran.err
+
+
+def test_rm_needs_a_choice_and_says_what_becomes_of_the_binding(
+    run: Run, daemon: FakeDaemon
+) -> None:
+    assert "is on w1, w2: choose" in run("volume", "rm", "-f", "data").err
+    daemon.on("GET", "/nodes/w1", {"ID": "id1"})
+    assert "no longer bound" in run("volume", "rm", "--node=w1", "data", stdin="n\n").out
+    assert daemon.asked("DELETE") == []

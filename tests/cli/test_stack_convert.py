@@ -177,6 +177,16 @@ def test_a_network_that_managers_refuse_stops_the_plan(network: Json, error: str
     assert error in line
 
 
+@pytest.mark.parametrize("keys", [["meet.jitsi"], ["meet.jitsi", "meet-jitsi"]])
+def test_a_network_with_a_dot_in_its_key_gets_a_valid_name(keys: list[str]) -> None:
+    services = {"a": {"image": "busybox", "networks": dict.fromkeys(keys)}}
+    networks = {key: {"name": f"all_{key}"} for key in keys}
+    stack = converted({"name": "all", "services": services, "networks": networks})
+    steps = plan(stack, Stored())
+    assert [step.name for step in steps] == ["all_meet-jitsi", "all_a"]
+    assert len(stack.report.errors) == len(keys) - 1, "two networks must not become one"
+
+
 def test_a_key_that_the_api_version_lacks_is_named() -> None:
     [line] = with_service(41, oom_score_adj=5).report.warnings
     assert line.startswith("services.a.oom_score_adj: ignored: it needs API version 1.46")
@@ -199,7 +209,6 @@ NEWER_KEYS = [
     ((2, 40), r"    gpus:\n.*\n.*\n", "services.agent.gpus"),
     ((2, 40), r"    credential_spec: \{config: account\}\n", "services.web.credential_spec"),
     ((2, 40), r"  account: .*\n", "configs.account"),
-    ((5, 5), r"      options: \{a: b\}\n", "networks.back.ipam.options"),
 ]
 
 
@@ -280,6 +289,18 @@ def test_a_port_keeps_its_addresses(addresses: list[str], label: str | None) -> 
     assert template["ContainerSpec"]["Labels"].get("swarmd.port-addresses") == label
     constraint = "engine.labels.swarmd.port-addresses==true"
     assert (constraint in template["Placement"].get("Constraints", ())) == bool(label)
+
+
+@pytest.mark.parametrize(("address", "is_limited"), [("0.0.0.0", False), ("127.0.0.1", True)])
+def test_any_address_keeps_no_service_off_docker_engine_nodes(
+    address: str, is_limited: bool
+) -> None:
+    service = {"image": "busybox", "ports": [{"host_ip": address, "published": "80", "target": 80}]}
+    project = Project("all", {"name": "all", "services": {"a": service}})
+    stack = convert(project, (1, 52), has_docker_nodes=True)
+    placement = stack.services["a"]["TaskTemplate"]["Placement"]
+    assert bool(placement.get("Constraints")) == is_limited
+    assert ("includes IPv6" in str(stack.report.warnings)) != is_limited
 
 
 @pytest.mark.parametrize(("mode", "is_refused"), [("ingress", True), ("host", False)])

@@ -32,11 +32,15 @@ def task(state: str, err: str = "", number: int = 0, of: str = "web") -> Json:
     }
 
 
+def reason_of(failed: Json) -> str:
+    return f"{failed['ID']}: {failed['Status']['Err']}"
+
+
 def outcome(services: list[Json], tasks: list[Json], changed: bool = True) -> tuple[int, Status]:
     """Return the second at which waiting ends (99: never), and the status of `web` then."""
-    readiness = Readiness(["web"] if changed else [])
+    readiness = Readiness(["web"] if changed else [], reason_of)
     for now in range(100):
-        statuses = readiness.update(services, tasks, now)
+        statuses = readiness.update(services, tasks, [], now)
         if readiness.is_over(statuses.values(), now):
             break
     return now, statuses["web"]
@@ -101,3 +105,51 @@ def test_a_global_service_is_not_waited_for_on_a_node_that_is_down() -> None:
 
 def test_an_unchanged_service_that_runs_is_not_waited_for() -> None:
     assert outcome([service()], [task("running")], changed=False)[0] == 0
+
+
+BEFORE, BEGAN, AFTER = (f"2026-01-01T00:00:0{second}Z" for second in (1, 2, 3))
+
+
+@pytest.mark.parametrize("changed", [True, False])
+def test_failures_before_the_deploy_are_not_shown(changed: bool) -> None:
+    earlier = [crash | {"UpdatedAt": BEFORE} for crash in CRASHES]
+    tasks = [*earlier, task("starting", number=3)]
+    found = outcome([service(UpdatedAt=BEGAN)], tasks, changed)
+    assert found == (99, Status(State.STARTING, "0/1 running, starting"))
+
+
+def test_old_tasks_that_still_serve_are_counted() -> None:
+    updating = service(UpdateStatus={"State": "updating", "Message": "update in progress"})
+    old = [task("running", number=1), task("running", number=2) | {"DesiredState": "shutdown"}]
+    found = Readiness(["web"], reason_of).update([updating], [task("starting")], old, 0)
+    assert found["web"].text == "1 running, 0/1 updated, update in progress"
+
+
+@pytest.mark.parametrize(
+    ("state", "message", "text"),
+    [
+        ("rollback_completed", "rollback completed", "update rolled back (1 running): t2: new"),
+        (
+            "rollback_started",
+            "update rolled back due to failure or early termination of task t2",
+            "update is being rolled back (1 running): t2: new",
+        ),
+        (
+            "paused",
+            "update paused due to failure or early termination of task t2; cannot roll back: why",
+            "update paused; cannot roll back: why (1 running): t2: new",
+        ),
+    ],
+)
+def test_a_failed_update_names_its_own_task(state: str, message: str, text: str) -> None:
+    web = service(UpdateStatus={"State": state, "Message": message, "StartedAt": BEGAN})
+    failed = task("failed", "new", 2) | {"UpdatedAt": AFTER}
+    tasks = [task("running"), task("failed", "old", 3) | {"UpdatedAt": BEFORE}]
+    found = Readiness(["web"], reason_of).update([web], tasks, [failed], 0)
+    assert found["web"] == Status(State.FAILED, text, failed)
+
+
+def test_a_release_that_is_tried_again_does_not_show_its_earlier_failure() -> None:
+    failed, old = task("failed", "exit 1", 2) | {"UpdatedAt": BEFORE}, task("running")
+    found = Readiness(["web"], reason_of).update([service(UpdatedAt=BEGAN)], [failed], [old], 0)
+    assert found["web"] == Status(State.STARTING, "1 running, 0/1 updated")

@@ -340,6 +340,26 @@ def test_connections_to_a_task_that_is_gone_are_reset(
                 exchange(stream)
 
 
+def test_connections_outlast_a_network_service_that_the_gossip_gives_up(lab: ServiceLab) -> None:
+    a, b, _ = lab.nodes
+    client = b.start(task("client", at(FRONT, "10.0.1.50")))
+    a.start(web(1))
+    wait_for("web.1", client, VIP)
+    with open_socket(client, socket.SOCK_STREAM, 60) as stream:
+        stream.connect((VIP, PORT))
+        assert exchange(stream)[0] == "web.1"
+        a.kill()
+        try:
+            wait_until(
+                "b drops the task", lambda: "10.0.1.11" not in b.in_router("ip neighbour"), 90
+            )
+        finally:
+            a.spawn()
+            a.wait_ready()
+        wait_for("web.1", client, VIP)
+        assert exchange(stream)[0] == "web.1"
+
+
 def test_tasks_on_a_device_that_was_made_anew_are_reported(lab: ServiceLab) -> None:
     a = lab.nodes[0]
     a.start(task("lost", at(WIDE, "10.0.4.10"), at(FRONT, "10.0.1.10")))
@@ -376,7 +396,7 @@ FORWARD = "chain filter_FORWARD { type filter hook forward priority 10; "
         (
             f"nft 'table inet firewalld {{ {FORWARD} reject with icmpx admin-prohibited; }}; }}'",
             "nft delete table inet firewalld",
-            r"rule `reject .*` of the chain filter_FORWARD .* --add-interface=sw\w+up",
+            r"rule `reject .*` of the chain filter_FORWARD .* --change-interface=sw\w+up",
         ),
         (
             f"nft 'table inet own {{ {FORWARD} policy drop; }}; }}'",

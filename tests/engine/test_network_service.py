@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import re
 import signal
@@ -20,7 +21,11 @@ import pytest
 from msgspec.structs import replace
 
 from swarmd.base.errors import InvalidArgument, Unavailable
+from swarmd.worker.network.announcements import Announcements
+from swarmd.worker.network.namespaces import NetworkNamespace
 from swarmd.worker.network.protocol import (
+    AllocatedNetwork,
+    AttachedNode,
     Network,
     NodeAttachment,
     Port,
@@ -49,6 +54,7 @@ from tests.harness.lab.dataplane import (
     who,
 )
 from tests.harness.lab.lan import Host, wait_until
+from tests.harness.lab.neighbour import forged_arp, known_mac, send_frames, vxlan
 
 pytestmark = pytest.mark.netns
 
@@ -121,6 +127,14 @@ def wrapped_frame(payload: bytes) -> bytes:
     packet = udp_packet("10.0.2.11", "10.0.2.21", payload)
     header = struct.pack("!II", 0x08000000, BACK.subnets[0].vni << 8)
     return header + frame("02:42:0a:00:02:0b", "02:42:0a:00:02:15", packet)
+
+
+def send_as_peer(lab: ServiceLab, payload: bytes, node: ServiceNode) -> None:
+    """Send `wrapped_frame` from outside with the address of the third node, which is admitted."""
+    with open_socket(lab.lan.host("outside"), socket.SOCK_DGRAM) as udp:
+        udp.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, True)
+        udp.bind((lab.nodes[2].host.ip, 0))
+        udp.sendto(wrapped_frame(payload), (node.host.ip, 4789))
 
 
 def test_containers_reach_each_other_across_hosts_and_subnets(lab: ServiceLab) -> None:
@@ -205,6 +219,15 @@ def test_task_sees_the_client_unless_the_label_forbids_it(lab: ServiceLab, outsi
         for node in (a, b, c, b, a):
             client.sendto(b"one port, every node", (node.host.ip, 8080))
             assert client.recvfrom(100)[1] == (node.host.ip, 8080)
+
+
+def test_first_reply_may_leave_through_another_network(lab: ServiceLab, outside: Host) -> None:
+    """The container then asks for its gateway's MAC with the address of the first network."""
+    a = lab.nodes[0]
+    ports = (Port("tcp", PORT, 8090, "host"),)
+    both = a.start(task("both", at(FRONT, "10.0.1.30"), at(BACK, "10.0.2.30"), ports=ports))
+    both.run(["ip", "route", "replace", "default", "via", "10.0.2.1"])  # as an engine may choose
+    wait_for_answers({"both"}, outside, a.host.ip, 8090)
 
 
 def test_draining_keeps_connections_and_moves_udp(lab: ServiceLab, outside: Host) -> None:
@@ -352,9 +375,12 @@ def test_forged_sources_reach_no_other_network(lab: ServiceLab, outside: Host) -
                     raw.send(frame(mac, mac_of(IPv4Address(target)), packet))
         # The same frames do arrive where they may.
         raw.send(frame(macs[0], macs[1], udp_packet("10.0.1.10", "10.0.1.11", b"allowed")))
-    for sender, payload in ((attacker, b"wrapped"), (outside, b"control")):
-        with open_socket(sender, socket.SOCK_DGRAM) as udp:
-            udp.sendto(wrapped_frame(payload), (b.host.ip, 4789))
+    with open_socket(attacker, socket.SOCK_DGRAM) as udp:
+        udp.sendto(wrapped_frame(b"wrapped"), (b.host.ip, 4789))
+    for sender in (outside, a.host, b.host):  # a stranger, and processes of nodes
+        with open_socket(sender, socket.SOCK_DGRAM) as udp, suppress(PermissionError):
+            udp.sendto(wrapped_frame(b"wrapped"), (b.host.ip, 4789))
+    send_as_peer(lab, b"control", b)
     wait_until("the controls", lambda: both.responder.datagrams and far.responder.datagrams)
     assert who(other_bare, "10.0.0.20") == who(other_bare, "10.0.0.20", 8080) == ""
     assert who(attacker, "10.0.2.100") == who(bare, "10.0.1.10") == ""
@@ -362,7 +388,87 @@ def test_forged_sources_reach_no_other_network(lab: ServiceLab, outside: Host) -
     assert far.responder.datagrams == [b"control"]
 
 
-def test_a_reply_cannot_carry_vxlan(lab: ServiceLab, outside: Host) -> None:
+def test_neighbour_sends_only_as_itself(lab: ServiceLab, outside: Host) -> None:
+    a, b, _ = lab.nodes
+    victim = a.start(web(1))
+    near = a.start(task("near", at(FRONT, "10.0.1.20")))
+    far = b.start(task("far", at(FRONT, "10.0.1.21")))
+    wait_for_answers({"web.1"}, far, "10.0.1.11")
+    owned = ("10.0.1.1", VIP, "10.0.1.21")
+    assert [who(victim, address) for address in (outside.ip, *owned[1:])] == [
+        "outside",
+        "web.1",
+        "far",
+    ]
+    known = [known_mac(victim, address) for address in owned]
+    mac, router, accomplice = (mac_of(IPv4Address(f"10.0.1.{n}")) for n in (11, 2, 20))
+    with closing(Responder(lab.lan.host("server"))) as server:
+        forged = udp_packet("10.0.1.11", lab.lan.host("server").ip, b"forged")
+        response = udp_packet("10.0.1.1", "10.0.1.11", b"forged", source_port=53)
+        for attacker in (near, far):
+            for address in owned:
+                frames = list(forged_arp(address, accomplice, "10.0.1.11", mac))
+                send_frames(attacker, frames)
+                send_frames(attacker, [f[:12] + b"\x08\0" + f[14:] for f in frames], protocol=0x806)
+            send_frames(attacker, [frame(mac, router, forged), frame(router, mac, response)])
+            assert ask(attacker, "10.0.1.11", udp=True)[0] == "web.1"  # it arrives after those
+        assert [known_mac(victim, address) for address in owned] == known
+        assert who(victim, lab.lan.host("server").ip, udp=True) == "server"
+        assert b"forged" not in server.datagrams + victim.responder.datagrams
+    near.run(["ip", "address", "add", "10.0.1.250/24", "dev", "eth0"])  # as keepalived does
+    assert ask(victim, "10.0.1.250")[0] == "near"
+
+
+def test_task_in_the_ingress_network_sends_only_as_itself(lab: ServiceLab) -> None:
+    victim, attacker = (
+        lab.nodes[0].start(task(f"t{n}", at(INGRESS, f"10.0.0.{n}"))) for n in (20, 21)
+    )
+    server = lab.lan.host("server")
+    with closing(Responder(server)) as responder:
+        assert who(attacker, server.ip) == "server"
+        mac, real = (mac_of(IPv4Address(ip)) for ip in ("10.0.0.20", "10.0.0.1"))
+        packet = udp_packet("10.0.0.20", server.ip, b"forged")
+        routers = (real, known_mac(attacker, "10.0.0.1"))
+        send_frames(attacker, [frame(mac, router, packet) for router in routers])
+        assert ask(victim, server.ip, udp=True)[0] == "server"
+        assert b"forged" not in responder.datagrams
+
+
+def test_nodes_may_send_from_other_addresses_and_have_their_own_tunnels() -> None:
+    with service_lab(FRONT) as lab:
+        first, second = lab.lan.host("a"), lab.lan.host("b")
+        floating = IPv4Address(second.ip) + 100
+        (device,) = json.loads(second.run(["ip", "-json", "route", "get", first.ip]).stdout)
+        second.run(["ip", "address", "add", f"{floating}/32", "dev", device["dev"]])
+        (a,), (b,) = lab.add_nodes("a"), lab.add_nodes("b", data_path_address=floating)
+        one = a.start(task("one", at(FRONT, "10.0.1.10")))
+        b.start(task("two", at(FRONT, "10.0.1.11")))
+        wait_for_answers({"two"}, one, "10.0.1.11")
+
+        # A Docker Engine goes by the route, and only the managers know that address.
+        engine = lab.lan.host("engine")
+        hosts = (first.ip, second.ip, engine.ip)
+        nodes = (
+            AttachedNode(IPv4Address(f"10.0.1.{n}"), IPv4Address(ip))
+            for n, ip in enumerate(hosts, 2)
+        )
+        a.configure(networks=(AllocatedNetwork(FRONT.id, nodes=tuple(nodes)),))
+        packet = udp_packet("10.0.1.12", "10.0.1.10", b"from the engine")
+        with open_socket(engine, socket.SOCK_DGRAM) as udp:
+            udp.sendto(vxlan(4097, "02:42:0a:00:01:0a", packet), (first.ip, 4789))
+        wait_until("it arrives", lambda: b"from the engine" in one.responder.datagrams)
+
+        for number, (host, peer) in enumerate(((first, second), (second, first)), 1):
+            script = (
+                f"ip link add own type vxlan id 42 dstport 4789 remote {peer.ip}; "
+                f"ip address add 192.0.2.{number}/24 dev own; ip link set own up"
+            )
+            host.run(["sh", "-ec", script])
+        with closing(Responder(second)):
+            assert who(first, "192.0.2.2") == "b"
+
+
+def test_a_reply_cannot_carry_vxlan(lab: ServiceLab) -> None:
     a, b, _ = lab.nodes
     victim = b.start(task("victim", at(BACK, "10.0.2.21")))
     helper = b.start(task("helper", at(FRONT, "10.0.1.11")))
@@ -378,8 +484,7 @@ def test_a_reply_cannot_carry_vxlan(lab: ServiceLab, outside: Host) -> None:
         assert server.recvfrom(10)[1] == (b.host.ip, 4789)
         b.host.run(["conntrack", "-D", "-p", "udp", "--dport", "9000"])  # as after 30 s
         server.sendto(wrapped_frame(b"wrapped"), (b.host.ip, 4789))
-    with open_socket(outside, socket.SOCK_DGRAM) as udp:
-        udp.sendto(wrapped_frame(b"control"), (b.host.ip, 4789))
+    send_as_peer(lab, b"control", b)
     wait_until("the control", lambda: victim.responder.datagrams)
     assert victim.responder.datagrams == [b"control"]
 
@@ -411,7 +516,7 @@ def test_taking_a_neighbours_address_gets_no_replies(lab: ServiceLab, outside: H
     assert who(both, outside.ip) == "outside"
 
 
-def test_engine_bridge_networks_are_kept_apart(lab: ServiceLab, outside: Host) -> None:
+def test_engine_bridge_networks_are_kept_apart(lab: ServiceLab) -> None:
     a, b, _ = lab.nodes
     container = a.start(task("one", at(FRONT, "10.0.1.10")))
     with Host("bridged") as bridged, closing(Responder(bridged)):
@@ -429,11 +534,11 @@ def test_engine_bridge_networks_are_kept_apart(lab: ServiceLab, outside: Host) -
             for sender, source, payload in (
                 (bridged, "", b"wrapped"),
                 (bridged, lab.nodes[2].host.ip, b"forged"),
-                (outside, "", b"control"),
             ):
                 with open_socket(sender, socket.SOCK_DGRAM) as udp:
                     udp.bind((source, 0))
                     udp.sendto(wrapped_frame(payload), (node.host.ip, 4789))
+            send_as_peer(lab, b"control", node)
             wait_until("the control", lambda victim=victim: victim.responder.datagrams)
             assert victim.responder.datagrams == [b"control"]
             node.remove("victim")
@@ -450,6 +555,7 @@ def test_damage_is_repaired_and_then_nothing_is_written(lab: ServiceLab, outside
         node.host.run(["nft", "flush", "ruleset"])
         node.host.run(["iptables", "-P", "FORWARD", "DROP"])
         node.host.run(["ip", "link", "set", f"{node.layout.prefix}v4097", "down"])
+        node.host.run(["tc", "qdisc", "delete", "dev", f"{node.layout.prefix}v4097", "clsact"])
         node.host.run(["sysctl", "-qw", "net.ipv4.ip_forward=0"])
     a.in_router("nft flush ruleset; ip link delete mesh4096; ip rule flush; ip route flush all")
     b.in_router("nft flush table ip swarmd; ip address flush dev gw4097")
@@ -460,14 +566,44 @@ def test_damage_is_repaired_and_then_nothing_is_written(lab: ServiceLab, outside
     def counters() -> tuple[float, list[bytes]]:
         text = asyncio.run(b.client.metrics())
         passes = re.findall(rb"\nswarmd_network_apply_seconds_count (.*)", text)[0]
-        return float(passes), re.findall(rb"\nswarmd_network_rules_applied_total.*", text)
+        # The page faults of its children count up with each program that the service starts.
+        faults = Path(f"/proc/{b.process.pid}/stat").read_bytes().rpartition(b")")[2].split()[8]
+        return float(passes), [faults, *re.findall(rb"\nswarmd_network_rules_applied_.*", text)]
 
     def next_repair_is_idle() -> bool:
         passes, applied = counters()
         wait_until("another repair", lambda: counters()[0] > passes)
-        return counters()[1] == applied != []
+        return counters()[1] == applied and len(applied) > 1
 
-    wait_until("a repair finds nothing to do", next_repair_is_idle, REPAIR_SECONDS)
+    wait_until("a repair starts no program", next_repair_is_idle, REPAIR_SECONDS)
+
+
+def test_the_kernel_announces_each_kind_of_damage() -> None:
+    peer = "10.9.0.2 lladdr 02:00:00:00:00:02 dev v"
+    changes = (
+        "ip link add v type vxlan id 1 dstport 4789; ip link set v addrgenmode none up",
+        "ip link set v mtu 1300",
+        "ip address add 10.9.0.1/24 dev v",
+        f"ip neighbour add {peer} nud permanent",
+        f"ip neighbour replace {peer} nud stale",
+        f"ip neighbour delete {peer}",
+        "bridge fdb add 02:00:00:00:00:02 dev v dst 10.8.0.2",
+        "bridge fdb delete 02:00:00:00:00:02 dev v",
+        "tc qdisc add dev v clsact",
+        "tc qdisc delete dev v clsact",
+        "ip route add 10.7.0.0/24 dev v table 7",
+        "ip rule add fwmark 7 table 7",
+        "ip xfrm policy add dst 10.8.0.2 dir out",
+        "ip xfrm policy flush",
+        "for n in $(seq 3000); do echo rule add fwmark $n; done | ip -batch -",  # overflows
+    )
+    with Host("alone") as host:
+        with host.inside():
+            announcements = Announcements(NetworkNamespace())
+        for change in changes:
+            wait_until("the kernel is silent", lambda: not asyncio.run(announcements.take()))
+            host.run(["sh", "-ec", change])
+            assert asyncio.run(announcements.take()), change
 
 
 def test_udp_flows_that_began_without_rules_recover(lab: ServiceLab, outside: Host) -> None:
@@ -518,6 +654,25 @@ def test_traffic_goes_on_while_the_service_is_down(lab: ServiceLab, outside: Hos
     # A second process finds the first, and leaves it alone.
     a.host.run(command_line(a.run_dir))
     assert a.status().pid == a.process.pid
+
+
+def test_allocations_outlast_a_restart_without_managers(lab: ServiceLab) -> None:
+    a, b, _ = lab.nodes
+    b.start(web(1))
+
+    def services() -> list[str]:
+        return list(a.status().networks[INGRESS.id].services)
+
+    wait_until("a believes b", services, REPAIR_SECONDS)
+    a.configure(networks=(AllocatedNetwork(INGRESS.id),))
+    assert not services()
+    a.kill()
+    a.spawn()
+    a.wait_ready()
+    a.configure(networks=None)  # as a swarmd that has not heard from a manager yet
+    assert not services()
+    a.configure(networks=())
+    wait_until("a believes b again", services, REPAIR_SECONDS)
 
 
 def test_network_outlives_its_attachment_until_the_last_task_is_gone(lab: ServiceLab) -> None:

@@ -66,7 +66,7 @@ def test_every_manager_tells_the_same_after_the_leader_died() -> None:
         m1.ctl("service", "update", "-d", "--replicas", "0", "web")
         assert told(m2, "--object", "web") == [
             "service-create ok web uid=0 m3",
-            "service-update ok web uid=0 m1",
+            "service-update ok web replicas 1 to 0 uid=0 m1",
         ]
         with Rest(m2.socket) as rest:
             changed = rest.call("GET", "/swarmd/services/web/audit?limit=1")

@@ -7,6 +7,8 @@ Each test expects what the installed engine can do, so run the module with sever
 from __future__ import annotations
 
 import json
+import os
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -215,3 +217,68 @@ def test_service_without_a_virtual_ip_has_an_empty_one_in_a_verbose_inspection(l
         return json.loads(shown)[0].get("Services")
 
     assert wait_until("the service is listed", services)["dnsrr"]["VIP"] == ""
+
+
+@pytest.mark.parametrize(("size", "state"), [("1m", "running"), ("2m", "rejected")])
+def test_volume_with_other_options_is_not_used(lab: Lab, size: str, state: str) -> None:
+    name, options = f"memory-{size}", {"type": "tmpfs", "device": "tmpfs", "o": "size=1m"}
+    lab.engines["w"].docker("volume", "create", *(f"-o{k}={v}" for k, v in options.items()), name)
+    driver = {"DriverConfig": {"Name": "local", "Options": options | {"o": f"size={size}"}}}
+    mount = {"Type": "volume", "Source": name, "Target": "/data", "VolumeOptions": driver}
+    create(lab, name, Mounts=[mount])
+    found, error = outcome(lab, name)
+    assert found == state
+    assert (f"{name} on this node was created with other options (o)" in error) == (size == "2m")
+
+
+def test_removed_volume_is_created_again_only_at_the_users_request(lab: Lab) -> None:
+    def remove_volume() -> None:
+        command = ("volume", "rm", "rows")
+        docker = lab.engines["w"].docker
+        wait_until(
+            "the volume is removed", lambda: not docker(*command, check=False).returncode, 60
+        )
+
+    def deploy() -> None:
+        options = ("--mount=src=rows,dst=/data", "--restart-delay=1s", "--stop-signal=KILL")
+        lab.service("rows", *options, script="exec sleep 999")
+        lab.wait_running("rows")
+
+    deploy()
+    lab.manager.docker("service", "rm", "rows")
+    remove_volume()
+    deploy()
+    lab.manager.docker("service", "scale", "-d", "rows=0")
+    remove_volume()
+    lab.manager.docker("service", "scale", "-d", "rows=1")
+    error = wait_until("the task is rejected", lambda: lab.error_of("rows", "rejected"), 60)
+    assert error.startswith("volume rows has been removed from this node, with its data")
+    assert "rows" not in lab.engines["w"].docker("volume", "ls", "-q").stdout.split()
+    manager = lab.manager
+    assert isinstance(manager, Swarmd)
+    release = ("volume", "release", "--force", "rows")
+    wait_until("it is released", lambda: not manager.ctl(*release, check=False).returncode, 60)
+    lab.wait_running("rows")
+
+
+def test_assigned_task_starts_only_after_a_stopping_one_has_left_its_volume(lab: Lab) -> None:
+    mount = "--mount=src=journal,dst=/data"
+    writer = "while true; do echo >> /data/log; usleep 100000; done"
+    lab.service("old", mount, "--stop-grace-period=5s", script=writer)
+    lab.wait_running("old")
+    os.kill(lab.nodes["w"].pid, signal.SIGSTOP)  # The node learns of both changes at once.
+    try:
+        lab.service("new", mount, script="cp /data/log /data/at-start; exec sleep 999")
+        wait_until("it is assigned", lambda: any(t.get("NodeID") for t in lab.tasks("new")))
+        [old] = lab.tasks("old")
+        lab.manager.docker("service", "scale", "-d", "old=0")
+        wait_until(
+            "it is to stop", lambda: lab.get(f"/tasks/{old['ID']}")["DesiredState"] != "running"
+        )
+    finally:
+        os.kill(lab.nodes["w"].pid, signal.SIGCONT)
+    wait_until("the old task is gone", lambda: not lab.tasks("old"), 60)
+    compare = (
+        "until [ -s /data/at-start ]; do sleep 1; done; cmp /data/log /data/at-start && echo same"
+    )
+    assert output(lab, "new", compare) == ["same"]

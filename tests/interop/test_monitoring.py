@@ -82,6 +82,7 @@ def test_a_daemon_exports_every_metric_of_rules_and_dashboard() -> None:
         node = lab.node("m", args=(f"--metrics-addr=0.0.0.0:{PORT}",))
         node.ctl("user", "create", "ann", "--role", "viewer", "--out", str(node.root / "ann"))
         lab.service("web", "--reserve-memory", "64M")
+        lab.service("db", "--mount", "type=volume,source=data,target=/data")
         lab.service("nowhere", "--constraint", "node.hostname==none")
         schedule = ("--mode", "replicated-job", "--label", "swarmd.schedule=@yearly")
         lab.service("dump", *schedule, "--restart-condition", "none", script="exit 3")
@@ -101,8 +102,14 @@ def test_a_daemon_exports_every_metric_of_rules_and_dashboard() -> None:
 
         wait_until("the job has failed and the network service runs", has_failed, 90, pause=0.3)
         lab.wait_running("web")
-        node.ctl("node", "drain", "--detach", "m")
-        assert has_failed()
+        lab.wait_running("db")
+        node.ctl("node", "drain", "--detach", "--leave-waiting", "m")
+
+        def waits_for_volume() -> bool:
+            return has_failed() and value("swarmd_volume_waiting_tasks", service="db") == 1
+
+        node.ctl("service", "update", "--detach", "--force", "db")
+        wait_until("a task waits for the drained node", waits_for_volume, 60, pause=0.3)
     assert missing(used, samples) == set()
     assert missing('swarmd_nothing swarmd_managers{count="none"}', samples) == {
         "swarmd_nothing{}",

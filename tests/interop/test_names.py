@@ -238,6 +238,28 @@ def test_other_subnets_are_reached_whatever_the_default_route(lab: Lab) -> None:
     docker("service", "rm", "split")
 
 
+def test_a_task_in_a_bridge_sees_its_client_also_after_a_crash(lab: Lab) -> None:
+    docker, host = lab.manager.docker, lab.lan.host("m")
+    docker("network", "create", "--driver=bridge", "--scope=swarm", "perhost")
+    port = "--publish=mode=host,published=8099,target=80"
+    lab.service("edge", "--network=a", "--network=perhost", port)
+    lab.wait_running("edge")
+    outside, url = lab.lan.host("outside"), f"http://{host.ip}:8099/cgi-bin/peer"
+
+    def sees_client() -> bool:
+        fetch = ["timeout", "3", "busybox", "wget", "-qO-", url]
+        return outside.run(fetch, check=False).stdout.strip() == outside.ip
+
+    wait_until("the task sees the client", sees_client)
+    pid = docker("inspect", "--format={{.State.Pid}}", lab.container("m", "edge")).stdout.strip()
+    lab.manager.kill()
+    # This is how the container is left if swarmd ends just after it has started it.
+    host.run(["nsenter", "-t", pid, "-n", "ip", "rule", "delete", "table", "15353"])
+    lab.manager.start()
+    wait_until("the task sees the client again", sees_client)
+    docker("service", "rm", "edge")
+
+
 def test_an_option_of_an_attachment_takes_effect_or_rejects_the_task(lab: Lab) -> None:
     option = f"{SYSCTLS}=net.ipv4.conf.IFNAME.log_martians=1"
     lab.service("tuned", f"--network=name=a,driver-opt={option}")
@@ -263,6 +285,10 @@ def test_services_and_containers_run_in_a_macvlan_network(lab: Lab) -> None:
     docker("network", "create", "--driver=macvlan", *options, "lan")
     lab.service("site", "--network=lan", "--hostname=site")
     lab.wait_running("site")
-    script = "until timeout 3 wget -qO- 198.51.100.2; do sleep 0.2; done"
-    assert docker("run", "--rm", "--network=lan", "busybox", "sh", "-c", script).stdout == "site\n"
-    docker("service", "rm", "site")
+    script = "until timeout 3 wget -qO- 198.51.100.2; do sleep 0.2; done; wget -qO- site"
+    pages = docker("run", "--rm", "--network=lan", "busybox", "sh", "-c", script).stdout
+    assert pages == "site\nsite\n"
+    update = ("service", "update", "--detach", "--no-resolve-image", "--network-add=lan")
+    lab.service("later", "--replicas=0")
+    assert "only to its tasks on the same swarmd node" in docker(*update, "later").stderr
+    docker("service", "rm", "site", "later")

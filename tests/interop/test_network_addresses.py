@@ -57,5 +57,6 @@ def test_ipv6_network_of_a_docker_manager_is_not_run_without_its_addresses() -> 
         assert "create it again without --ipv6" in error
         done = worker.docker("run", "--rm", "--network", "six", "busybox", "true", check=False)
         assert "create it again without --ipv6" in done.stderr
+        wait_until("w warns", lambda: "false names" in worker.docker("info").stderr)
         labels = lab.get("/nodes/w")["Description"]["Engine"]["Labels"]
         assert f"{lab.lan.prefix}.0/24" in labels["swarmd.subnets"].split(",")

@@ -127,3 +127,13 @@ def test_missing_records_and_names(lab: Lab) -> None:
     assert re.search(r"no records have come from w \(.*\) for its tasks of late", found)
     assert "the name late does not resolve here" in found
     assert "the name stuck does not resolve, since the service has no running task" in found
+
+
+def test_join_names_a_closed_port(lab: Lab) -> None:
+    worker = lab.nodes["w"]
+    token = lab.manager.docker("swarm", "join-token", "-q", "worker").stdout.strip()
+    worker.docker("swarm", "leave")
+    with dropping(lab, "w", "udp dport 4789"):
+        shown = worker.ctl("join", "--token", token, f"{lab.manager.ip}:2377").stderr
+    [warning] = (line for line in shown.splitlines() if line.startswith("WARNING"))
+    assert "allow 4789/udp between all nodes" in warning

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from tests.harness.lab.engines import require_engine, wait_until
+from tests.harness.lab.intruder import Intruder, addresses_of
 from tests.harness.lab.overlay import CASES, PROGRAMS, WEB, Lab
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
@@ -201,6 +202,25 @@ def test_a_subnet_of_the_engine_rejects_the_task_with_the_reason(lab: Lab) -> No
     error = wait_until("it is rejected", lambda: lab.error_of("clash", "rejected"))
     assert "192.168.77.0/24" in error
     lab.manager.docker("service", "rm", "clash")
+
+
+def test_a_worker_cannot_invent_names_or_ports_and_is_shut_out_by_its_removal(lab: Lab) -> None:
+    intruder = Intruder(lab, "x")
+    address = intruder.pose_as("web", "back", "example.com", 5000)
+
+    def believes(host: str) -> bool:
+        return address in addresses_of(lab, host, "web", "tasks.web")
+
+    wait_until("the lie has spread, as a Docker Engine shows", lambda: believes("s"))
+    assert intruder.is_heard_by("s")
+    for host in ("m", "w"):
+        assert not believes(host)
+        assert not addresses_of(lab, host, "web", "example.com")
+        ports = re.findall(r"\d+", lab.lan.host(host).run(["nft", "list", "maps"]).stdout)
+        assert ("8080" in ports, "5000" in ports) == (True, False)
+    lab.manager.docker("node", "rm", "--force", "x")
+    wait_until("no node has its keys", lambda: not any(map(intruder.is_heard_by, "mws")), 90)
+    wait_until("the Docker Engine has dropped its records", lambda: not believes("s"), 90)
 
 
 def test_the_service_outlives_swarmd_and_is_started_again(lab: Lab) -> None:

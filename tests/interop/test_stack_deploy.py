@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import sys
 from collections.abc import Iterator
@@ -133,6 +134,23 @@ def test_a_service_that_does_not_come_up_ends_the_deploy(lab: Lab, tmp_path: Pat
     assert "non-zero exit (7)" in done.stderr
     assert "waiting for job to complete" in done.stderr
     assert "the job has failed, and runs again" in deploy(lab, path, "--dry-run", "broken").stdout
+
+
+def test_a_release_that_is_rolled_back_ends_with_reason_and_log(lab: Lab, tmp_path: Path) -> None:
+    update = {"order": "start-first", "failure_action": "rollback"}
+    web = {"image": "busybox", "deploy": {"update_config": update}, "stop_grace_period": "1s"}
+    good = written(tmp_path, web=web | {"command": "sleep 999"})
+    assert deploy(lab, good, "-d", "release").returncode == 0
+    lab.wait_running("release_web")
+    bad = web | {"command": "sh -c 'echo no database; sleep 1; exit 3'"}
+    never_healthy = {"healthcheck": {"test": "false", "interval": "1m"}}
+    done = deploy(lab, written(tmp_path, web=bad | never_healthy), "release")
+    assert done.returncode == 1
+    assert "release_web: 1 running, 0/1 updated" in done.stdout
+    assert re.search(
+        r"rolled back \(1 running\): release_web\.1 on [mw]: .*exit \(3\)", done.stderr
+    )
+    assert "Last log lines:\n  no database\n" in done.stderr
 
 
 @pytest.mark.parametrize("name", CASES)

@@ -171,6 +171,12 @@ def test_it_says_what_a_stock_manager_cannot_do(swarm: Swarm, tmp_path: Path) ->
     assert done.returncode == 0
     assert "depends_on has no effect while a stock manager leads" in done.stderr
     assert "no node allows privileged" in done.stderr
+    for refused in (
+        swarm.ctl("stack", "deploy", "--atomic", "-c", str(tmp_path / "compose.yaml"), "less"),
+        swarm.ctl("stack", "history", "less"),
+        swarm.ctl("stack", "rollback", "less"),
+    ):
+        assert (refused.returncode, "need a swarmd manager" in refused.stderr) == (1, True)
 
 
 def test_under_a_stock_leader_only_a_node_that_allows_it_gets_the_task() -> None:

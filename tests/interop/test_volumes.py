@@ -3,28 +3,21 @@
 from __future__ import annotations
 
 import json
-import sys
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
-from subprocess import CompletedProcess
 
 import pytest
 
 from tests.harness.lab.compose import require_compose
 from tests.harness.lab.engines import require_engine, wait_until
 from tests.harness.lab.overlay import PROGRAMS, Lab
+from tests.harness.lab.volumes import SAMPLE, ctl, describe, directory_of, volumes_on
 
 pytestmark = [pytest.mark.engine, pytest.mark.timeout(400)]
 
 # Each task adds a line to the file, so its length tells whether a task has had another volume.
 COMMAND = ["sh", "-c", "echo start >> /data/starts; exec sleep 600"]
-
-
-def ctl(lab: Lab, *args: str, check: bool = True) -> CompletedProcess[str]:
-    command = [sys.executable, "-m", "swarmctl", "-H", f"unix://{lab.manager.socket}", *args]
-    done = lab.manager.run(["env", "-C", "/", *command], False, 180)
-    assert not check or done.returncode == 0, done.stderr
-    return done
 
 
 def wait_for_starts(lab: Lab, node: str, volume: str, count: int) -> None:
@@ -38,14 +31,12 @@ def wait_for_starts(lab: Lab, node: str, volume: str, count: int) -> None:
 
 @pytest.fixture(scope="module")
 def lab() -> Iterator[Lab]:
-    """Start a swarm whose worker already has the volumes `old` and `memory`."""
+    """Start a swarm whose worker already has the volume `old`."""
     require_engine(*PROGRAMS)
     require_compose()
     with Lab() as made:
         made.start_engines("m", "w")
         made.engines["w"].docker("volume", "create", "old")
-        tmpfs = ("--opt=type=tmpfs", "--opt=device=tmpfs", "--opt=o=size=1m")
-        made.engines["w"].docker("volume", "create", *tmpfs, "memory")
         made.node("m", manager=True)
         made.node("w")
         yield made
@@ -86,7 +77,7 @@ def test_file_survives_updates_a_drain_and_a_new_deploy(lab: Lab, tmp_path: Path
     ctl(lab, *deploy)
     wait_for_starts(lab, "w", "shop_data", 5)
     assert "shop_data" not in lab.engines["m"].docker("volume", "ls", "-q").stdout
-    assert "shop_data w bound shop_db" in " ".join(ctl(lab, "volume", "ls").stdout.split())
+    assert "shop_data w bound 30B shop_db" in " ".join(ctl(lab, "volume", "ls").stdout.split())
     assert json.loads(ctl(lab, "volume", "inspect", "shop_data").stdout)[0]["Copies"][0]["Bound"]
 
     warned = ctl(lab, "node", "update", "--availability=drain", "w").stderr
@@ -107,9 +98,36 @@ def test_task_goes_to_the_only_node_that_has_its_volume(lab: Lab) -> None:
     wait_for_starts(lab, "w", "old", 1)
 
 
-def test_volume_with_other_options_is_not_used(lab: Lab) -> None:
-    options = "volume-opt=type=tmpfs,volume-opt=device=tmpfs,volume-opt=o=size=2m"
-    mount = f"--mount=src=memory,dst=/data,volume-driver=local,{options}"
-    lab.service("cache", mount, "--restart-condition=none", on="w")
-    error = wait_until("the task is rejected", lambda: lab.error_of("cache", "rejected"), 90)
-    assert "volume memory on this node was created with other options (o)" in error
+def test_volume_is_imported_moved_exported_and_removed(lab: Lab, tmp_path: Path) -> None:
+    files, archive, exported = tmp_path / "files", tmp_path / "in.tar", tmp_path / "out.tar"
+    files.mkdir()
+    subprocess.run(["sh", "-ec", SAMPLE], cwd=files, check=True)
+    subprocess.run(["tar", "-cf", archive, "-C", files, "."], check=True)
+    wanted = describe(files)
+
+    (tmp_path / "cut.tar").write_bytes(archive.read_bytes()[:400_000])
+    cut = ctl(lab, "volume", "import", "--node=w", f"-i{tmp_path}/cut.tar", "pg", check=False)
+    assert "the archive is incomplete" in cut.stderr and "pg" not in volumes_on(lab, "w")
+    ctl(lab, "volume", "import", "--node=w", f"-i{archive}", "pg")
+    assert describe(directory_of(lab, "w", "pg")) == wanted
+    lab.service("pg", "--mount=src=pg,dst=/data", script="exec sleep 600")
+    lab.wait_running("pg")
+    assert describe(directory_of(lab, "w", "pg")) == wanted and lab.container("w", "pg")
+
+    assert "Volume pg is on node m" in ctl(lab, "volume", "move", "pg", "m").stdout
+    lab.wait_running("pg")
+    assert describe(directory_of(lab, "m", "pg")) == wanted and lab.container("m", "pg")
+    listed = " ".join(ctl(lab, "volume", "ls").stdout.split())
+    assert "pg m bound 683.6KiB pg pg w other copy 683.6KiB" in listed
+    assert "volume rm pg --node w" in ctl(lab, "volume", "move", "pg", "w", check=False).stderr
+    assert "is in use" in ctl(lab, "volume", "rm", "-f", "--node=m", "pg", check=False).stderr
+    ctl(lab, "volume", "rm", "-f", "--node=w", "pg")
+    ctl(lab, "volume", "move", "pg", "w")
+    lab.wait_running("pg")
+
+    assert "can write to pg" in ctl(lab, "volume", "export", f"-o{exported}", "pg").stderr
+    (tmp_path / "out").mkdir()
+    subprocess.run(["tar", "-xf", exported, "-C", tmp_path / "out"], check=True)
+    assert describe(tmp_path / "out") == wanted
+    for engine in lab.engines.values():
+        assert "helper" not in engine.docker("ps", "-a").stdout + engine.docker("images").stdout

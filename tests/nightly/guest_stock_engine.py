@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 
 from tests.harness.lab.dataplane import Wiretap
+from tests.harness.lab.intruder import no_packet_lost
 from tests.harness.lab.lan import wait_until
 from tests.harness.lab.overlay import Lab
 
@@ -43,3 +44,10 @@ def test_stock_engine_balances_into_our_task_and_encrypts_both_ways() -> None:
             spis, plain = tap.take()
         assert len(spis) == 2
         assert plain <= {4096}, "only the ingress network is not encrypted"
+
+        with no_packet_lost(lab, "ours", "web-ours", "tasks.web-stock", seconds=40):
+            ours.ctl("network", "rotate-keys")
+        with closing(Wiretap(lab.lan.host("ours"))) as tap:
+            assert reaches("stock", "ours")
+            new_spis, plain = tap.take()
+        assert (len(new_spis), new_spis & spis, plain - {4096}) == (2, set(), set())

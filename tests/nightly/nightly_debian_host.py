@@ -29,8 +29,7 @@ python3 -m venv /opt/swarmd
 /opt/swarmd/bin/pip install -q --no-index -f wheels --require-hashes -r requirements/runtime.txt
 /opt/swarmd/bin/pip install -q --no-index --no-deps --no-build-isolation .
 ln -s /opt/swarmd/bin/swarm* /usr/local/bin/
-useradd --system --user-group --groups docker --home-dir /var/lib/swarmd swarmd
-useradd --system --user-group swarmd-net
+systemd-sysusers /opt/swarmd/lib/sysusers.d/swarmd.conf
 systemctl enable /opt/swarmd/lib/systemd/system/*.service
 """
 # The namespace `client` stands for another machine in the host's network.

@@ -1,4 +1,4 @@
-"""Encrypted networks and a stock engine's IPVS, under Debian's kernel in qemu.
+"""Encrypted networks, ipvlan and a stock engine's IPVS, under Debian's kernel in qemu.
 
 The checks are in the `guest_*.py` files beside this one. On a machine whose own kernel has ESP and
 IPVS, and which forwards IPv4, pytest can run those directly.
@@ -26,3 +26,7 @@ def test_encryption_between_swarmd_nodes(kernel: Path, tmp_path: Path) -> None:
 
 def test_balancing_and_encryption_with_a_stock_engine(kernel: Path, tmp_path: Path) -> None:
     run_pytest(kernel, tmp_path, "tests/nightly/guest_stock_engine.py")
+
+
+def test_ipvlan_network_of_swarm_scope(kernel: Path, tmp_path: Path) -> None:
+    run_pytest(kernel, tmp_path, "tests/nightly/guest_ipvlan.py")

@@ -11,11 +11,15 @@ import shutil
 import socket
 import subprocess
 import sys
+import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from functools import partial
+from http.client import HTTPConnection, HTTPException
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
@@ -186,6 +190,79 @@ def test_traefik_routes_to_another_node_and_follows_scaling(
     lab.manager.docker("service", "scale", "--detach", "web=2")
     all_respond(client, address, 80, 2, "shop")
     assert lab.wait_running("traefik")[0]["ID"] == proxy["ID"]
+
+
+# Keeps connections open as application servers do, and ends without finishing its requests.
+KEEP_ALIVE = (
+    "echo 'while read -r line; do [ ${#line} -gt 1 ] && continue; usleep 50000; "
+    'printf "HTTP/1.1 200 OK\\r\\nContent-Length: 12\\r\\n\\r\\n$HOSTNAME"; done\' > /tmp/serve; '
+    "exec nc -ll -p 80 -e sh /tmp/serve"
+)
+
+
+def start_traefik(lab: Lab) -> None:
+    """Start Traefik on m as docs/guide/access.md sets it up."""
+    lab.service(
+        "traefik",
+        *("--label=swarmd.socket=viewer", "--network=back", "--publish=80:80"),
+        "--mount=type=bind,src=/var/run/docker.sock,dst=/var/run/docker.sock",
+        f"--mount=type=bind,src={shutil.which('traefik')},dst=/bin/traefik",
+        on="m",
+        script="exec /bin/traefik --providers.swarm.exposedbydefault=false "
+        "--providers.swarm.refreshseconds=5s --entrypoints.web.address=:80 "
+        "--global.checknewversion=false",
+    )
+
+
+def responses_in_an_update(lab: Lab, name: str, *options: str) -> Counter[str]:
+    """Update a new service behind Traefik under load. Counts the responses by status or error."""
+    labels = (
+        "traefik.enable=true",
+        f"traefik.http.routers.{name}.rule=Host(`{name}`)",
+        f"traefik.http.services.{name}.loadbalancer.server.port=80",
+    )
+    fixed = ("--network=back", "--replicas=3", "--update-order=start-first")
+    health = ("--health-cmd=netstat -ltn | grep -q :80", "--health-interval=1s")
+    routed = (f"--label={label}" for label in labels)
+    lab.service(name, *fixed, *health, *routed, *options, script=KEEP_ALIVE)
+    old = {task["ID"] for task in lab.wait_running(name, 3)}
+    client, is_over = lab.lan.host("client"), threading.Event()
+
+    def post() -> str:
+        """Traefik sends a failed GET again by itself, but no POST."""
+        with closing(HTTPConnection(lab.manager.ip, 80, timeout=30)) as connection:
+            try:
+                with client.inside():
+                    connection.connect()
+                connection.request("POST", "/", headers={"Host": name})
+                return str(connection.getresponse().status)
+            except (OSError, HTTPException) as error:
+                return repr(error)
+
+    def load() -> Counter[str]:
+        return Counter(post() for _ in takewhile(lambda _: not is_over.is_set(), range(REQUESTS)))
+
+    def is_replaced() -> bool:
+        running = {task["ID"] for task in lab.tasks(name) if task["Status"]["State"] == "running"}
+        return not running & old
+
+    wait_until("Traefik has the route", lambda: post() == "200", 90, pause=0.5)
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        loads = [pool.submit(load) for _ in range(CLIENTS)]
+        try:
+            lab.manager.docker("service", "update", "--detach", "--force", name)
+            wait_until("the old tasks have stopped", is_replaced, 180, pause=0.5)
+        finally:
+            is_over.set()
+    return sum((future.result() for future in loads), Counter())
+
+
+def test_update_behind_traefik_loses_no_request(lab: Lab) -> None:
+    require_engine("traefik")
+    pair(lab)
+    start_traefik(lab)
+    responses = responses_in_an_update(lab, "web", "--container-label=swarmd.stop-delay=15s")
+    assert responses.keys() == {"200"} and responses.total() > 100, responses
 
 
 def test_limited_socket_serves_prometheus_and_stays_off_stock_nodes(

@@ -15,6 +15,7 @@ from swarmd.worker.network.objects import KernelState, NftTable, SecurityPolicy
 from swarmd.worker.network.plan import plan
 from swarmd.worker.network.protocol import (
     Attachment,
+    IngressPort,
     Network,
     NodeAttachment,
     NodeConfig,
@@ -25,7 +26,6 @@ from swarmd.worker.network.protocol import (
 )
 from swarmd.worker.network.records import (
     EndpointRecord,
-    IngressPort,
     NetworkRecords,
     PeerRecord,
     own_records,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import Counter
 from collections.abc import Callable
 from typing import Any
@@ -168,7 +169,7 @@ def test_an_update_that_fits_nowhere_says_so_and_goes_no_further(
     watched = played(script)
     assert (watched.states[-1], watched.fewest) == ("UPDATING", left)
     message = watched.service.update_status.message
-    assert message.startswith("update in progress; waiting for task ")
+    assert re.match(r"update in progress; waiting for web(\.\d| on \S+): ", message)
     assert "insufficient resources" in message
 
 
@@ -262,6 +263,7 @@ def test_a_write_is_refused_only_if_the_spec_has_changed(history: str) -> None:
             request = api.UpdateServiceRequest(
                 service_id=seen.id, service_version=seen.meta.version, spec=seen.spec
             )
+            request.spec.annotations.labels["written"] = "yes"  # the same spec would be no update
             await swarm.control.update_service(request, None)
 
         swarm.store.subscribe(note)

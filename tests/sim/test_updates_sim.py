@@ -89,6 +89,19 @@ def test_start_first_stops_the_old_tasks_when_new_ones_run_after_the_update() ->
     assert [task.spec.container.image for task in running] == ["app:2"] * 3
 
 
+def test_update_ends_if_a_starting_task_loses_its_node_and_may_not_be_restarted() -> None:
+    async def script(swarm: SimSwarm) -> Watched:
+        watched = await begin(swarm, service())
+        await watched.change(second_image)
+        await asyncio.sleep(1)
+        [new] = [task for task in watched.tasks if task.spec.container.image == "app:2"]
+        await swarm.lose(swarm.workers[new.node_id])
+        await asyncio.sleep(30)
+        return watched
+
+    assert played(script, {"image": "app:2", "start": 5}).states[-1] == "COMPLETED"
+
+
 def test_tasks_that_a_paused_update_did_not_reach_keep_their_restart_policy() -> None:
     async def script(swarm: SimSwarm) -> Watched:
         watched = await begin(swarm, service())

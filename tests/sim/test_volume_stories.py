@@ -10,6 +10,8 @@ import pytest
 
 from swarmd import api
 from swarmd.cluster.controllers import volumes
+from swarmd.cluster.controllers.bindingreaper import KEEP_SECONDS
+from swarmd.cluster.model.volumes import BINDINGS, LOCAL_VOLUMES_LABEL
 from swarmd.cluster.scheduler.handover import STOP_MARGIN_SECONDS
 from swarmd.cluster.store import edit
 from tests.harness.services import simswarm
@@ -163,3 +165,18 @@ def test_volume_that_never_held_data_stays_free_when_its_tasks_are_deleted() -> 
         assert story.nodes() == ["n2"]
 
     play(script, {"node": "n0", "reject": "No such image"})
+
+
+def test_binding_goes_after_its_service_and_its_volume() -> None:
+    async def script(story: Story) -> None:
+        await story.create("db", 10, on="n0")
+        for report, count in (("data", 1), ("", 0)):
+            node = edit(next(n for n in story.swarm.store.view().all(api.Node) if n.id == "n0"))
+            node.description.engine.labels[LOCAL_VOLUMES_LABEL] = report
+            story.swarm.committer.now(lambda tx, node=node: tx.update(node))
+            if report:
+                await story.remove("db", 2 * KEEP_SECONDS)
+            await asyncio.sleep(10)
+            assert len(BINDINGS.all(story.swarm.store.view())) == count
+
+    play(script)

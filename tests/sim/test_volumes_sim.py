@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from swarmd.cluster.scheduler import volumerules
 from swarmd.cluster.scheduler.bindings import Bindings
 from tests.harness.services.servicechaos import VOLUMES, run
 from tests.harness.services.serviceinvariants import Broken
@@ -23,7 +24,7 @@ def test_tasks_stay_with_their_volumes_and_come_to_rest(first: int) -> None:
 
 
 PLANTED: dict[str, tuple[Any, ...]] = {
-    "the scheduler ignores bindings": (Bindings, "requirement", lambda *_: None),
+    "the scheduler ignores bindings": (volumerules, "requirement", lambda *_: None),
     "stored bindings are forgotten": (Bindings, "_is_void", lambda *_: True),
 }
 

@@ -174,9 +174,10 @@ def test_a_moved_swarm_is_in_one_place_only(tmp_path: Path) -> None:
     there, back = re.findall(r"^```sh\n(.*?)^```$", section, re.M | re.S)
     (tmp_path / "docker/swarm").mkdir(parents=True)
     (tmp_path / "docker/swarm/state.json").touch()
+    stubs = "systemctl() { :; }; chown() { :; }; swarmd() { :; }\n"
     for commands, owner in ((there, "swarmd"), (back, "docker")):
         (tmp_path / owner / "swarm").mkdir(parents=True)  # a daemon in no swarm may leave it empty
-        script = "systemctl() { :; }; chown() { :; }\n" + commands.replace("/var/lib/", "./")
+        script = stubs + commands.replace("/var/lib/", "./")
         subprocess.run(["bash", "-ec", script], cwd=tmp_path, check=True)
         assert list(tmp_path.glob("*/swarm/*")) == [tmp_path / owner / "swarm/state.json"]
 

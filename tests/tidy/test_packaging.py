@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -13,6 +14,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
+from swarmd import VERSION
 from tests.harness.checkout import tracked
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -115,6 +117,18 @@ def checkout(tmp_path: Path) -> Path:
         shutil.copy(path, copy)
     subprocess.run(["git", "init", "-q"], cwd=folder, check=True)
     return folder
+
+
+def test_the_programs_in_a_checkout_name_its_commit(checkout: Path) -> None:
+    made = commit(checkout)
+    for module in ("swarmd", "swarmctl", "swarmd.worker.network"):
+        shown = subprocess.check_output([sys.executable, "-m", module, "--version"], cwd=checkout)
+        assert shown.decode().endswith(f" version {VERSION}, build {made}\n")
+
+
+def test_the_changelog_begins_with_this_version() -> None:
+    headings = re.findall(r"^## (\d\S*)", (ROOT / "CHANGELOG.md").read_text(), re.M)
+    assert headings[0] == VERSION
 
 
 def test_a_wheel_names_its_commit_and_holds_all_files(checkout: Path, tmp_path: Path) -> None:

@@ -42,6 +42,8 @@ from swarmd.engineapi.backend import (
 from swarmd.engineapi.engine import EngineClient, Head
 from swarmd.engineapi.interfaces import Interface
 from swarmd.manager.audit.requestlog import RequestLog
+from swarmd.manager.controlapi.scratch import scratch_control
+from tests.harness.manager.controlapi import ControlHarness
 
 T = TypeVar("T")
 FIXTURES = Path(__file__).resolve().parents[1] / "fixtures"
@@ -211,10 +213,18 @@ class FakeBackend:
         """Read the store set by the test."""
         return function(self.store.view())
 
+    def scratch(self) -> tuple[Any, View]:
+        """Return the real Control service on a scratch copy of the store set by the test."""
+        return scratch_control(self.store, ControlHarness().control.needs)
+
     async def check_network(self, reference: str) -> Sequence[NetworkFinding]:
         """Return one fault."""
         self._do("check_network", reference)
         return [NetworkFinding("fault", "a port is closed", reference)]
+
+    async def check_ports(self) -> Sequence[NetworkFinding]:
+        """Return no fault."""
+        return []
 
     async def gossip_peers(self) -> Sequence[GossipNode]:
         """Return the nodes set by the test."""

@@ -7,7 +7,7 @@ import contextlib
 import datetime
 import os
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any
@@ -240,10 +240,18 @@ async def serving(
     leadership: Leadership | None = None,
     limits: Limits | None = None,
     listen: str = "127.0.0.1:0",
+    manager_addrs: Sequence[str] = (),
 ) -> AsyncIterator[Server]:
     """Run a server on a free loopback port while the block runs."""
     source = credentials if callable(credentials) else lambda: credentials
-    server = Server(services, source, cluster or Cluster(), leadership, limits=limits)
+    server = Server(
+        services,
+        source,
+        cluster or Cluster(),
+        leadership,
+        limits=limits,
+        manager_addrs=lambda: manager_addrs,
+    )
     ready = asyncio.Event()
     running = asyncio.create_task(server.run(ready, [listen]))
     waiting = asyncio.create_task(ready.wait())

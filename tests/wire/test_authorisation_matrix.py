@@ -67,6 +67,13 @@ OWN_RULES = [
     Rule("AgentBroker/AcceptExec", NODES, True),
     Rule("AgentBroker/PublishExecOutput", NODES, True),
     Rule("AgentBroker/ReportStats", NODES, True),
+    Rule("AgentBroker/AcceptVolumeOperation", NODES, True),
+    Rule("AgentBroker/PublishVolumeOutput", NODES, True),
+    Rule("VolumeControl/GetVolumeSizes", MANAGERS, True),
+    Rule("VolumeControl/ExportVolume", MANAGERS, True),
+    Rule("VolumeControl/ImportVolume", MANAGERS, True),
+    Rule("VolumeControl/MoveVolume", MANAGERS, True),
+    Rule("VolumeControl/RemoveVolumeCopy", MANAGERS, True),
     Rule("ServiceNames/WatchNames", NODES, False),
 ]
 

@@ -8,6 +8,7 @@ from collections.abc import Coroutine
 from contextlib import AsyncExitStack
 from typing import Any
 
+import pytest
 import uvloop
 from msgspec.structs import replace
 
@@ -75,6 +76,7 @@ def on_uvloop(work: Coroutine[Any, Any, int]) -> int:
         return runner.run(work)
 
 
+@pytest.mark.timeout(900)  # it needs much processor time, of which a busy machine gives little
 def test_a_thousand_nodes_of_one_address_come_back_at_once() -> None:
     """This happens after a restart of their manager, or of the NAT in front of them."""
     root = Root()

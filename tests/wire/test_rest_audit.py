@@ -38,9 +38,12 @@ ME = f"uid={os.getuid()}"
 SECRET = "hunter2"
 SHOP = {"com.docker.stack.namespace": "shop"}
 TOKEN = f"SWMTKN-1-{'a' * 50}-{SECRET}{'b' * 18}"
-WEB = api.Service(id="service1", spec={"annotations": {"name": "web"}, "task": {"container": {}}})
+WEB = api.Service(
+    id="service1", spec={"annotations": {"name": "web"}, "task": {"container": {"image": "old"}}}
+)
 OUTBOUND = api.Network(id="n1", spec={"annotations": {"name": "shop_outbound", "labels": SHOP}})
 SPEC = {"Name": "web", "TaskTemplate": {"ContainerSpec": {"Image": "a", "Env": [f"P={SECRET}"]}}}
+CHANGE = "image old to a; replicas 0 to 1; variables +P"
 
 
 def kept(*entries: Entry) -> StoredLog:
@@ -90,7 +93,9 @@ async def audited(tmp_path: Path) -> AsyncIterator[Rest]:
         "Control/ListServices": api.ListServicesResponse(services=[WEB]),
         "Control/CreateNetwork": api.CreateNetworkResponse(network=OUTBOUND),
         "Control/CreateService": api.CreateServiceResponse(service=WEB),
-        "Control/UpdateService": api.UpdateServiceResponse(service=WEB),
+        "Control/UpdateService": lambda request: api.UpdateServiceResponse(
+            service=api.Service(id=WEB.id, spec=request.spec)
+        ),
         "Control/RemoveService": api.RemoveServiceResponse(),
         "Control/CreateSecret": InvalidArgument(f"bad data {SECRET}"),
         "CA/GetUnlockKey": api.GetUnlockKeyResponse(unlock_key=b"k" * 32),
@@ -141,11 +146,15 @@ async def until_told(rest: Rest, count: int) -> list[str]:
     ("request_line", "body", "expected"),
     [
         ("POST /services/create", SPEC, "service-create ok service service1 web"),
-        ("POST /services/serv/update?version=1", SPEC, "service-update ok service service1 web"),
+        (
+            "POST /services/serv/update?version=1",
+            SPEC,
+            f"service-update ok service service1 web {CHANGE}",
+        ),
         (
             "POST /v1.30/services/web/update?version=1&rollback=previous",
             SPEC,
-            "service-update ok service service1 web rollback",
+            f"service-update ok service service1 web rollback: {CHANGE}",
         ),
         ("DELETE /services/web", None, "service-remove ok service service1 web"),
         (f"POST /services/web/update?version={SECRET}", SPEC, "service-update failed service web"),
@@ -437,7 +446,7 @@ async def test_viewer_learns_who_changed_a_service_and_nothing_else(tmp_path: Pa
         found = await viewer.get("/swarmd/services/web/audit?limit=1")
         (entry,) = found["Entries"]
         assert entry.pop("Time")
-        assert entry == {"Action": "service-update", "User": "alice", "Detail": ""}
+        assert entry == {"Action": "service-update", "User": "alice", "Detail": CHANGE}
         assert found["Warnings"] == ["manager m2 did not respond"]
 
 
@@ -521,3 +530,21 @@ async def test_tokens_are_as_old_as_their_rotation_or_the_log(tmp_path: Path) ->
         backend.kept = kept(Entry(0.0, "swarm-begin"), Entry(60.0, "token-rotate", detail="worker"))
         since = (await rest.get("/swarmd/tokens"))["PermanentSince"]
     assert since == {"worker": "1970-01-01T00:01:00Z", "manager": "1970-01-01T00:00:00Z"}
+
+
+async def test_writes_that_change_nothing_have_no_entry(tmp_path: Path) -> None:
+    async with audited(tmp_path) as rest:
+        responses = rest.backend.client.responses
+        stored = api.Secret(id="s1", spec={"annotations": {"name": "pw"}})
+        responses["Control/UpdateService"] = api.UpdateServiceResponse(service=WEB)
+        responses["Control/GetSecret"] = api.GetSecretResponse(secret=stored)
+        responses["Control/UpdateSecret"] = InvalidArgument("update out of sequence")
+        assert (await rest.call("POST", "/services/web/update?version=1", SPEC)).status == 200
+        compared = await rest.call("POST", "/secrets/s1/update?version=0", {"Name": "pw"})
+        assert "out of sequence" in compared.message
+        responses["Control/UpdateSecret"] = api.UpdateSecretResponse()
+        for labels in ({}, {"a": "b"}):
+            await rest.call(
+                "POST", "/secrets/s1/update?version=1", {"Name": "pw", "Labels": labels}
+            )
+        assert await told(rest) == ["secret-update ok secret s1 pw"]

@@ -22,6 +22,12 @@ async def test_peers(tmp_path: Path) -> None:
         assert (await rest.call("GET", "/swarmd/gossip")).status == 503
 
 
+async def test_keys_are_not_rotated_under_a_docker_engine(tmp_path: Path) -> None:
+    async with serving(tmp_path, FakeBackend(stock_leader="e1")) as rest:
+        reply = await rest.call("POST", "/swarmd/network/rotation")
+        assert (reply.status, "Let a swarmd manager lead" in reply.message) == (409, True)
+
+
 async def test_info_warns(tmp_path: Path) -> None:
     backend = FakeBackend(overlay_warning="No manager gossips.")
     async with serving(tmp_path, backend) as rest:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
+import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from dataclasses import replace
@@ -209,11 +210,14 @@ FOR_VIEWERS = """
 /networks /networks/ /networks/{id} /swarmd/whoami /swarmd/address /swarmd/backup/recovery
 /swarmd/certificates /swarmd/gossip /swarmd/tasks/changes /swarmd/drains /swarmd/schedules
 /swarmd/stats /swarmd/services/{id}/audit /swarmd/rebalances /swarmd/volumes /swarmd/volumes/{id}
+/swarmd/transfers/{id}
+/swarmd/stacks /swarmd/stacks/{id} /swarmd/stacks/{id}/diff
 """.split()  # noqa: SIM905
 FOR_DEPLOYERS = """
+stack-deploy stack-rollback stack-lock stack-remove
 service-create service-update service-remove secret-create secret-update secret-remove
 config-create config-update config-remove network-create network-remove image-lookup
-service-run service-rebalance rebalance-cancel task-exec registry-login
+service-run service-rebalance rebalance-cancel task-exec registry-login volume-export volume-import
 """.split()  # noqa: SIM905
 NOT_IN_THE_TABLE = [
     ("GET", "/images/json"),
@@ -485,6 +489,7 @@ HARMLESS: list[Json] = [
     logging_to("json-file", tag="{{.ImageName}}/{{.Name}}"),
     {"labels": {"swarmd.depends-on": "a_b_web", "traefik.enable": "true"}},
     {"labels": {"swarmd.volume-binding": "off", "swarmd.client-address": "false"}},
+    inside(Labels={"swarmd.stop-delay": "15s"}),
     mounting(
         "a_c", VolumeOptions={"Labels": {NAMESPACE_LABEL: "a", "swarmd.volume-binding": "off"}}
     ),
@@ -674,6 +679,22 @@ async def test_shell_needs_the_rights_of_its_task(swarm: Swarm) -> None:
             assert "Upgrade" in reply.message, "the route was reached"
 
 
+@pytest.mark.parametrize("verb", ["export", "import"])
+async def test_data_of_a_volume_needs_a_shell_in_its_service(swarm: Swarm, verb: str) -> None:
+    deployer, other = await swarm.deployer(), await swarm.client(Role.DEPLOYER, stack="b")
+    swarm.harness.add(api.Node(id="n1"))
+    swarm.harness.add(api.Extension(id="e", annotations={"name": BINDINGS.name}))
+    binding = Binding("a_data", (Copy("n1", "n1", ("a_web",)),))
+    swarm.harness.add(BINDINGS.new("r", binding_key("a_data"), binding))
+    path, spec = f"/swarmd/volumes/a_data/{verb}", service("a_web", **volume("a_data"))
+    check_refused(await deployer.call("POST", path), "role:admin")  # No service mounts it.
+    await swarm.update(swarm.admin, spec)
+    check_refused(await deployer.call("POST", path), "role:admin")  # It lacks the profile.
+    await swarm.update(deployer, spec)
+    assert (await deployer.call("POST", path)).status == 501, "the leader was asked"
+    check_refused(await other.call("POST", path), "role:admin")
+
+
 async def test_versions_belong_to_their_first_name(swarm: Swarm) -> None:
     deployer = await swarm.deployer("secret:key")
 
@@ -821,19 +842,71 @@ async def test_stack_image_label_cannot_pass_off_another_image(swarm: Swarm) -> 
     assert key in swarm.stored("a_web").spec.annotations.labels
 
 
+def login(password: str) -> str:
+    """Return an X-Registry-Auth header."""
+    return base64.urlsafe_b64encode(json.dumps({"password": password}).encode()).decode()
+
+
+def stored_logins(swarm: Swarm) -> list[tuple[str, str]]:
+    """Return image and login of the previous and the current spec of `a_web`."""
+    stored = swarm.stored("a_web")
+    containers = (spec.task.container for spec in (stored.previous_spec, stored.spec))
+    return [(container.image, container.pull_options.registry_auth) for container in containers]
+
+
+async def test_a_login_alone_is_no_update_and_serves_the_rollback(swarm: Swarm) -> None:
+    first, second = (service("a_web", container={"Image": f"corp.test/web:{n}"}) for n in (1, 2))
+    for spec in (first, second):
+        await swarm.update(swarm.admin, spec, X_Registry_Auth=login("old"))
+    version = swarm.stored("a_web").spec_version
+    await swarm.update(swarm.admin, second, X_Registry_Auth=login("new"))
+    await swarm.update(swarm.admin, second)
+    assert swarm.stored("a_web").spec_version == version
+    await swarm.update(swarm.admin, second, "&rollback=previous")
+    assert stored_logins(swarm) == [(f"corp.test/web:{n}", login("new")) for n in (2, 1)]
+    other = service("a_web", container={"Image": "other.test/web"})
+    await swarm.update(swarm.admin, other, X_Registry_Auth=login("other"))
+    assert [header for _, header in stored_logins(swarm)] == [login("new"), login("other")]
+
+
+@pytest.mark.parametrize("empty", ["e30=", "bnVsbA==", login("")])
+async def test_an_empty_login_replaces_no_stored_one(swarm: Swarm, empty: str) -> None:
+    for image, header, kept in (
+        ("corp.test/web:1", login("me"), login("me")),
+        ("corp.test/web:2", empty, login("me")),
+        ("other.test/web", empty, ""),
+    ):
+        spec = service("a_web", container={"Image": image})
+        reply = await swarm.update(swarm.admin, spec, X_Registry_Auth=header)
+        assert stored_logins(swarm)[1] == (image, kept)
+        assert ("keeps its stored login" in str(reply.json)) == (image == "corp.test/web:2")
+
+
+@pytest.mark.parametrize(
+    "parts",
+    [
+        {"labels": {"swarmd.stop-delay": "5s"}},
+        {"container": {"Labels": {"swarmd.stop-delay": "5"}}},
+    ],
+)
+async def test_a_wrong_stop_delay_is_refused(swarm: Swarm, parts: Json) -> None:
+    reply = await swarm.create(swarm.admin, "service", service(**parts))
+    assert reply.status == 400 and "swarmd.stop-delay" in reply.message
+
+
 @pytest.mark.parametrize("query", ["", "&registryAuthFrom=previous-spec"])
 async def test_stored_credentials_stay_with_their_registry(swarm: Swarm, query: str) -> None:
     deployer = await swarm.deployer()
     for stored, image, kept in (
-        ("corp.test/web", "corp.test/web:2", "c2VjcmV0"),
+        ("corp.test/web", "corp.test/web:2", login("me")),
         ("corp.test/web", "evil.test/web", ""),
-        ("corp/web", "docker.io/corp/web:2", "c2VjcmV0"),
+        ("corp/web", "docker.io/corp/web:2", login("me")),
         ("corp/web", "docker.io/evil.test/web", ""),
         ("corp/web", "index.docker.io/localhost/web", ""),
     ):
-        for _ in range(2):
-            spec = service("a_web", container={"Image": stored})
-            await swarm.update(swarm.admin, spec, X_Registry_Auth="c2VjcmV0")
+        for number in range(2):
+            spec = service("a_web", container={"Image": stored, "Env": [f"N={number}"]})
+            await swarm.update(swarm.admin, spec, X_Registry_Auth=login("me"))
         reply = await swarm.update(deployer, service("a_web", container={"Image": image}), query)
         assert reply.status == 200
         assert swarm.stored("a_web").spec.task.container.pull_options.registry_auth == kept
@@ -1125,3 +1198,29 @@ async def test_socket_label_replaces_tasks_and_keeps_them_on_swarmd(swarm: Swarm
 async def test_mistaken_socket_label_is_an_error(swarm: Swarm, parts: Json) -> None:
     reply = await swarm.create(swarm.admin, "service", service(**parts))
     assert (reply.status, "expected swarmd.socket=viewer" in reply.message) == (400, True)
+
+
+async def test_an_admin_is_served_during_a_flood_of_a_viewers_expensive_listings(
+    swarm: Swarm, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    viewer, leader, listed = await swarm.client(Role.VIEWER), swarm.admin.backend.client, 0
+    unary, flooded = leader.unary, asyncio.Event()
+
+    async def slow_unary(method: str, request: Any, **options: Any) -> Any:
+        nonlocal listed
+        if method == "Control/ListTasks":
+            listed += 1
+            flooded.set()
+            end = time.thread_time() + 0.1
+            while time.thread_time() < end:
+                pass
+        return await unary(method, request, **options)
+
+    monkeypatch.setattr(leader, "unary", slow_unary)
+    async with asyncio.TaskGroup() as group:
+        requests = [group.create_task(viewer.call("GET", "/tasks")) for _ in range(30)]
+        await flooded.wait()
+        await swarm.add("config", named("urgent") | {"Data": DATA})
+        assert listed < len(requests) / 2
+        monkeypatch.undo()
+    assert {request.result().status for request in requests} == {200}

@@ -76,3 +76,20 @@ async def test_drain_is_refused_unless_bound_tasks_may_wait(tmp_path: Path) -> N
         assert [task["State"] for task in drain["Tasks"]] == ["last"]
         await post(rest, "/swarmd/nodes/n0/drain", {})  # to watch the drain again
         await post(rest, "/swarmd/nodes/n1/drain", {})
+
+
+async def test_data_commands_need_a_swarmd_leader_but_the_list_does_not(tmp_path: Path) -> None:
+    async with a_manager(tmp_path, running=True) as rest:
+        [volume] = await rest.get("/swarmd/volumes?sizes=1")
+        assert [copy["Size"] for copy in volume["Copies"]] == [None, None]
+        for method, tail in (
+            ("POST", "/export"),
+            ("POST", "/import"),
+            ("POST", "/move"),
+            ("DELETE", "?node=n1"),
+        ):
+            reply = await rest.call(method, f"/swarmd/volumes/data{tail}", {})
+            assert reply.status == 501 and "the leader is a Docker Engine" in reply.message
+        assert "choose with --node" in (await rest.call("DELETE", "/swarmd/volumes/data")).message
+    log = audit_text(tmp_path)
+    assert all(f"volume-{verb}" in log for verb in ("export", "import", "move", "remove"))

@@ -138,7 +138,8 @@ async def test_only_the_changes_of_the_ui_pass(tmp_path: Path, changes: bool) ->
         ("POST", "/containers/create"),
         ("POST", "/swarm/leave?force=1"),
         ("POST", "/swarmd/backup"),
-        ("DELETE", "/services/web"),
+        ("DELETE", "/secrets/key"),
+        ("DELETE", "/swarmd/stacks/shop/revisions"),
         ("PUT", "/nodes"),
         ("OPTIONS", "/nodes"),
         ("TRACE", "/nodes"),
@@ -148,6 +149,8 @@ async def test_only_the_changes_of_the_ui_pass(tmp_path: Path, changes: bool) ->
         ("DELETE", "/nodes/n1"),
         ("POST", "/nodes/n1/update"),
         ("POST", "/swarmd/tokens"),
+        ("POST", "/swarmd/stacks/shop/rollback"),
+        ("DELETE", "/services/web"),
         ("GET", "/distribution/box:1/json"),
         ("GET", "/distribution/registry.example:5000/team/app/box:1/json"),
     ]

@@ -111,12 +111,12 @@ def who(client: Host, address: str, port: int = PORT, udp: bool = False) -> str:
         return ""
 
 
-def udp_packet(source: str, destination: str, payload: bytes) -> bytes:
+def udp_packet(source: str, destination: str, payload: bytes, source_port: int = 5555) -> bytes:
     """Return an IPv4 packet to `PORT`."""
     addresses = IPv4Address(source).packed + IPv4Address(destination).packed
     header = struct.pack("!BBHIBBH", 0x45, 0, 28 + len(payload), 0, 64, 17, 0) + addresses
     checksum = 0xFFFF - sum(struct.unpack("!10H", header)) % 0xFFFF
-    udp = struct.pack("!HHHH", 5555, PORT, 8 + len(payload), 0)
+    udp = struct.pack("!HHHH", source_port, PORT, 8 + len(payload), 0)
     return header[:10] + struct.pack("!H", checksum) + header[12:] + udp + payload
 
 

@@ -33,16 +33,22 @@ PACKAGES = (
 TIMEOUT_SECONDS = 2400  # on a busy machine the boot alone has taken ten minutes
 
 
-def install_debian(scratch: Path) -> Path:
-    """Install Debian from this machine's mirror into a new directory, and return that."""
+def bootstrap(root: Path, *options: str) -> None:
+    """Install a minimal Debian from this machine's mirror. `options` are those of mmdebstrap."""
     require_netns()
-    programs = (QEMU, "mmdebstrap", "mke2fs")
-    gate(next((f"{name} is not installed" for name in programs if not shutil.which(name)), None))
+    gate(None if shutil.which("mmdebstrap") else "mmdebstrap is not installed")
     sources = subprocess.check_output(["apt-get", "--print-uris", "update"], text=True)
     mirror = re.findall(r"'(\S+/debian)/dists/", sources)[0]
+    command = ["mmdebstrap", "--variant=apt", *options, SUITE, str(root), mirror]
+    subprocess.run(["unshare", "--mount", *command], check=True)
+
+
+def install_debian(scratch: Path) -> Path:
+    """Install a Debian that qemu can boot into a new directory, and return that."""
+    programs = (QEMU, "mke2fs")
+    gate(next((f"{name} is not installed" for name in programs if not shutil.which(name)), None))
     root = scratch / "root"
-    options = ("--variant=apt", f"--include={','.join(PACKAGES)}")
-    subprocess.run(["unshare", "--mount", "mmdebstrap", *options, SUITE, root, mirror], check=True)
+    bootstrap(root, f"--include={','.join(PACKAGES)}")
     (root / "etc/hostname").write_text("guest\n")
     return root
 

@@ -52,6 +52,12 @@ WEB = (
 def import_image(engine: Engine, name: str = "busybox") -> None:
     """Give `engine` an image of this machine's busybox, with a link for each of its commands."""
     image = engine.root / "busybox.tar"
+    write_image(image)
+    engine.docker("import", "--change", "ENV PATH=/bin", str(image), f"{name}:latest")
+
+
+def write_image(image: Path) -> None:
+    """Write the files of the image of `import_image` as a tar file, for `docker import`."""
     listed = subprocess.run([BUSYBOX, "--list"], capture_output=True, text=True, check=True)
     with tarfile.open(image, "w") as tar:
 
@@ -68,7 +74,6 @@ def import_image(engine: Engine, name: str = "busybox") -> None:
             add(f"bin/{command}", tarfile.SYMTYPE, "busybox")
         for library in {*_libraries_of("docker"), *_libraries_of("sh")}:  # for mounted programs
             add(library.lstrip("/"), tarfile.REGTYPE, data=Path(library).read_bytes())
-    engine.docker("import", "--change", "ENV PATH=/bin", str(image), f"{name}:latest")
 
 
 def _command_line(pid: int) -> bytes:

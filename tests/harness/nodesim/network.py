@@ -312,6 +312,7 @@ class Call:
     ) -> None:
         self.connection, self.metadata = connection, metadata
         self.subject, self.remote_addr = connection.peer.subject, connection.peer.remote_addr
+        self.account = None
         self._method, self._deadline = methods.find(method), deadline
         self.code: Code | None = None
         self.responses: asyncio.Queue[bytes | SwarmError | None] = asyncio.Queue()

@@ -181,6 +181,7 @@ class Observer:
             "disconnected container": "disconnected-alias",
             "container in local": "connected-from-local.local",
             "service in a bridge network": "bridge-and-front.perhost",
+            "service in lan on another node": "macvlan-far",
             "service with a search domain": "near.host.test",
             "outside": "www.example.test",
             "outside without a dot": "intranet",
@@ -239,6 +240,10 @@ class Observer:
             yield f"port: UDP from {title}", partial(self._connect, pid, address, udp=True)
         for title in ("outside", "outside over IPv6"):
             yield f"port: address seen of a client {title}", partial(self._client, *clients[title])
+        yield (
+            "port: address seen of a UDP client",
+            partial(self._client, outside, host.ip, udp=True),
+        )
 
     def _describe(self, address: str) -> str:
         return self.site.describe(address, self.container)
@@ -313,8 +318,8 @@ class Observer:
         echo = sockets.echo(pid, address, published_port(self.container.shape), udp=udp)
         return "yes" if echo.server == self.container.shape.name else f"reaches {echo.server}"
 
-    def _client(self, pid: int, address: str) -> str:
-        echo = sockets.echo(pid, address, published_port(self.container.shape))
+    def _client(self, pid: int, address: str, *, udp: bool = False) -> str:
+        echo = sockets.echo(pid, address, published_port(self.container.shape), udp=udp)
         return "the client's" if self._describe(echo.client_address) == "outside" else "another"
 
     def _setting(self, keyword: str) -> list[str]:

@@ -37,6 +37,9 @@ ENGINE_OPTIONS: dict[str, dict[str, Any]] = {
 """By host, its daemon.json. `{second}` is the host's second address. `main` is the manager."""
 
 OVERLAY = "--driver overlay --attachable"
+LAN_CONFIG = (
+    "--config-only --subnet {lan}.0/24 --ip-range {lan}.FIRST/28 --gateway {lan}.2 -o parent=eth0"
+)
 NETWORKS = {
     "front": f"{OVERLAY} --subnet 10.20.1.0/24",
     "back": f"{OVERLAY} --subnet 10.20.2.0/24",
@@ -46,8 +49,7 @@ NETWORKS = {
     "local": "--subnet 10.20.7.0/24",
     "perhost-config": "--config-only --subnet 10.20.8.0/24",
     "perhost": "--driver bridge --scope swarm --config-from perhost-config",
-    "lan-config": "--config-only --subnet {lan}.0/24 --ip-range {lan}.224/28 --gateway {lan}.2"
-    " --opt parent=eth0",
+    "lan-config": LAN_CONFIG.replace("FIRST", "224"),
     "lan": "--driver macvlan --scope swarm --attachable --config-from lan-config",
 }
 SUBNETS = {
@@ -60,7 +62,7 @@ SUBNETS = {
     "10.20.6.0/24": "split",
     "10.20.7.0/24": "local",
     "10.20.8.0/24": "perhost",
-    "{lan}.224/28": "lan",
+    "{lan}.224/27": "lan",
     "172.17.0.0/16": "bridge",
     "192.168.77.0/24": "bridge",
 }
@@ -114,9 +116,11 @@ SHAPES = (
     Shape("mesh", f"--network front {PORT}"),
     Shape("mesh-only", PORT),
     Shape("own-dns", f"--network front {OWN_DNS}"),
+    Shape("loopback-dns", "--network front --dns 127.0.0.1"),
     Shape("small-mtu", "--network narrow"),
     Shape("bridge-and-front", f"--network perhost --network front {HOST_PORT}"),
     Shape("macvlan", "--network lan"),
+    Shape("macvlan-far", "--network lan", host="other"),
     Shape("macvlan-and-front", "--network lan --network front"),
     Shape("run", f"--network front {PORT}", START),
     Shape(

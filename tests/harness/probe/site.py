@@ -13,7 +13,7 @@ from tests.harness.lab.engines import Engine
 from tests.harness.lab.lan import Host, wait_until
 from tests.harness.lab.overlay import Lab, import_image
 from tests.harness.lab.quorum import change, rest
-from tests.harness.probe.shapes import ENGINE_OPTIONS, NETWORKS, SHAPES, SUBNETS, Shape
+from tests.harness.probe.shapes import ENGINE_OPTIONS, LAN_CONFIG, NETWORKS, SHAPES, SUBNETS, Shape
 from tests.harness.probe.sockets import Servers
 
 ECHO_PORT = 80
@@ -144,6 +144,8 @@ class Site(Lab):
         for name, options in NETWORKS.items():
             words = options.format(lan=self.lan.prefix).split()
             self.manager.docker("network", "create", *words, name)
+        words = LAN_CONFIG.replace("FIRST", "240").format(lan=self.lan.prefix).split()
+        self.nodes["other"].docker("network", "create", *words, "lan-config")
 
     def start_shapes(self, availability: str) -> None:
         """Give nodes this availability where shapes need it, and start those shapes."""
@@ -186,6 +188,8 @@ class Site(Lab):
         links = [link for link in _ip(pid, "address") if link["addr_info"] and link["ifindex"] > 1]
         self.containers[shape.name] = Container(shape, inspected, links, _ip(pid, "route"))
         self.servers.add_echo(pid, shape.name, ECHO_PORT)
+        if "--dns 127.0.0.1" in shape.options:
+            self.servers.add_dns(pid, "loopback", "127.0.0.1")
 
     def _outcome(self, shape: Shape) -> dict[str, Any] | None:
         for task in self.get(f'/tasks?filters={{"service":["{shape.name}"]}}'):

@@ -20,6 +20,7 @@ from swarmd.base.timestamps import timestamp
 from swarmd.cluster.allocator import Allocator
 from swarmd.cluster.controllers.autorebalance import AutoRebalancer
 from swarmd.cluster.controllers.binder import VolumeBinder
+from swarmd.cluster.controllers.bindingreaper import BindingReaper
 from swarmd.cluster.controllers.cron import CronController
 from swarmd.cluster.controllers.mover import Mover
 from swarmd.cluster.controllers.orphans import Orphans
@@ -320,6 +321,7 @@ class SimSwarm:
             CronController(),
             Orchestrator(),
             VolumeBinder(),
+            BindingReaper(),
             Scheduler(),
             ConstraintEnforcer(),
             TaskReaper(),

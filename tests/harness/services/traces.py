@@ -351,10 +351,7 @@ def step_differences(
             reached, by = (reached, by) if free else max((reached, by), late)
         latest, last = reached, by
     allowed = {text.split(" ", 1)[1] for text in step.get("varied", [])}
-    wrong += [
-        f"not recorded: {t} (+{at:.2f})"
-        for t, left in times.items()
-        if t not in allowed
-        for at in left
-    ]
-    return wrong
+    additional = [(at, text) for text, left in times.items() if text not in allowed for at in left]
+    # Simultaneous events of different objects have no order, so they are listed by object.
+    additional.sort(key=lambda event: (event[0], event[1].split(" ")[0]))
+    return wrong + [f"not recorded: {text} (+{at:.2f})" for at, text in additional]

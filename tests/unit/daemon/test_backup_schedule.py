@@ -55,7 +55,7 @@ def test_defaults_and_values_of_a_file(tmp_path: Path) -> None:
         ((*SCHEDULE, "--backup-keep", "-1"), "at least 1, such as 7"),
         ((*SCHEDULE, "--backup-keep", "7d"), "at least 1, such as 7"),
         ((*SCHEDULE, "--backup-dir", "/state/x/../swarm/b"), "deleted when the node leaves"),
-        ((*SCHEDULE, "--backup-passphrase-file", "/nonexistent"), "No such file.*openssl rand"),
+        ((*SCHEDULE, "--backup-passphrase-file", "/no/file"), "No such file.*openssl rand"),
         ((*SCHEDULE, "--backup-passphrase-file", "/dev/null"), "is empty.*openssl rand"),
         (("--backup-dir", "/b"), "--backup-dir needs a schedule, such as"),
         (("--backup-keep", "3"), "--backup-keep needs a schedule, such as"),

@@ -16,6 +16,7 @@ from swarmd.base.clock import ManualClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Conflict, InvariantViolation, NotLeader, Unavailable
 from swarmd.cluster.model import schedules
+from swarmd.cluster.model.transfers import TRANSFERS, Transfer
 from swarmd.cluster.planning import (
     CHANGES_PER_PLAN_MAX,
     Create,
@@ -878,8 +879,8 @@ def test_loops_that_do_not_see_tasks_have_nothing_to_do_for_them(planner: Planne
     cluster.spec.annotations.name = "default"
     cluster.root_ca.root_rotation.SetInParent()
     task = api.Task(id="t", service_id="s", node_id="n", desired_state=api.TaskState.REMOVE)
-    # Some loops follow only tasks with volumes, the tasks of a job with a history, or those of a
-    # service on a draining node.
+    # Some loops follow only tasks with volumes, perhaps only during a transfer, the tasks of a job
+    # with a history, or those of a service on a draining node.
     task.spec.container.mounts.add(type="VOLUME", source="data", target="/data")
     extension = api.Extension(id="e", annotations=api.Annotations(name=schedules.HISTORIES.name))
     history = api.Resource(id="h", kind=schedules.HISTORIES.name)
@@ -892,7 +893,10 @@ def test_loops_that_do_not_see_tasks_have_nothing_to_do_for_them(planner: Planne
     node.status.state = api.NodeStatus.State.READY
     running = api.Task(id="r", service_id="s", slot=1, node_id="d")
     running.desired_state = running.status.state = api.TaskState.RUNNING
-    view = store_of(cluster, task, extension, history, service, node, running).view()
+    transfers = api.Extension(id="x", annotations=api.Annotations(name=TRANSFERS.name))
+    transfer = TRANSFERS.new("m", "move", Transfer("move", ("data",), "n", ("d",)))
+    objects = (cluster, task, extension, history, service, node, running, transfers, transfer)
+    view = store_of(*objects).view()
     for key in list(planner.all_keys(view)):
         if planner.name == "mover":
             planner.plan(view, key, a_context())

@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextlib import aclosing
+from ipaddress import IPv4Address
 
 import pytest
 
 from swarmd import api
 from swarmd.base.clock import ManualClock
 from swarmd.base.limits import CHUNK_BYTES_MAX
-from swarmd.cluster.store import Store, Transaction
+from swarmd.cluster.store import Object, Store, Transaction
+from swarmd.manager.services.allocated import NODES_PER_NETWORK_MAX, AllocatedNetworks
 from swarmd.manager.services.names import ServiceNames
 from swarmd.worker.network import protocol
 from swarmd.worker.network.server import REQUEST_SIZE_MAX_BYTES
@@ -83,8 +85,9 @@ def test_no_aliases_make_a_response_too_large_or_displace_a_usual_service(
     count: int, aliases: list[str], kept: int, warning: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     warnings: list[str] = []
-    logger = logging.getLogger(ServiceNames.__module__)  # its throttle would depend on other tests
-    monkeypatch.setattr(logger, "warning", lambda text, *values: warnings.append(text % values))
+    for source in (ServiceNames, AllocatedNetworks):  # their throttles would depend on other tests
+        logger = logging.getLogger(source.__module__)
+        monkeypatch.setattr(logger, "warning", lambda text, *values: warnings.append(text % values))
     objects = [overlay("front"), api.Node(id="n1", attachments=[{"network": overlay("front")}])]
     for number in range(count):
         objects.append(large := service(f"large{number}", "front"))
@@ -107,3 +110,53 @@ def test_no_aliases_make_a_response_too_large_or_displace_a_usual_service(
     assert ("web", "web-alias") in [named.names for named in told]
     assert {len(named.names) for named in told} == {2, kept}
     assert [warning in text for text in warnings] == [True] * bool(warning)
+
+
+def test_a_node_is_told_of_other_nodes_and_of_the_ports_of_old_tasks() -> None:
+    ingress = overlay("ingress")
+    ingress.spec.ingress = True
+    web = api.Service(id="web-id", spec={"annotations": {"name": "web"}})
+    web.endpoint.virtual_ips.add(network_id=ingress.id, addr="10.0.0.2/16")
+    web.endpoint.ports.add(target_port=80, published_port=8080)
+    task = api.Task(id="t1", service_id=web.id, endpoint=web.endpoint, status={"state": "RUNNING"})
+    task.service_annotations.name = "web"
+    task.networks.add(network=ingress)
+
+    def node(number: int) -> api.Node:
+        attachment = {"network": ingress, "addresses": [f"{IPv4Address('10.0.1.0') + number}/16"]}
+        return api.Node(id=f"n{number}", attachments=[attachment], status={"addr": "192.0.2.1"})
+
+    async def watch() -> None:
+        store = Store()
+        committer = LocalCommitter(store, ManualClock())
+        stream = ServiceNames(store).watch_names(api.WatchNamesRequest(), RpcClient("n0"))
+
+        async def create(*objects: Object) -> None:
+            for made in objects:
+                await committer.update(lambda tx, made=made: tx.create(made))
+
+        async def told() -> tuple[int, list[int], list[int]]:
+            response = await asyncio.wait_for(anext(stream), 10)
+            now, former = (
+                [port.published for named in services for port in named.ports]
+                for services in (response.services, response.former_services)
+            )
+            return len(response.networks[0].nodes), now, former
+
+        await create(ingress, node(0), web)
+        assert await told() == (1, [8080], [])
+        await create(task, node(1))
+        assert await told() == (2, [8080], [])
+        await committer.update(lambda tx: tx.delete(api.Service, web.id))
+        assert await told() == (2, [], [8080])
+        await committer.update(lambda tx: tx.delete(api.Task, task.id))
+        assert await told() == (2, [], [])
+        await committer.update(lambda tx: tx.delete(api.Node, "n1"))
+        assert await told() == (1, [], [])
+        await create(*map(node, range(1, NODES_PER_NETWORK_MAX + 1)))
+        assert await told() == (0, [], [])
+        await create(node(1000))  # in a large network, a new node costs the others nothing
+        with pytest.raises(TimeoutError):
+            await told()
+
+    run_virtual(watch())

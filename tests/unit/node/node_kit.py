@@ -135,7 +135,7 @@ class Kit:
         self.fail: Callable[[], None] = lambda: None
         """Called by each manager at its start."""
         patch.setattr(IdentityClient, "obtain", self._obtain)
-        patch.setattr("swarmd.node.managerrunner.Manager", self._manager)
+        patch.setattr("swarmd.manager.manager.Manager", self._manager)
         self.start()
 
     def start(self, unlock_key: bytes = b"") -> None:

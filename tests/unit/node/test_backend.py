@@ -31,7 +31,9 @@ def node(
     `alive` says whether its membership is running, `manager` whether that has a manager.
     """
     address = SimpleNamespace(known="", error="")
-    running = SimpleNamespace(address=address, ready=asyncio.Event(), failing_loops=list)
+    running = SimpleNamespace(
+        address=address, ready=asyncio.Event(), failing_loops=list, handshake_warning=str
+    )
     membership = SimpleNamespace(
         manager=running if manager else None,
         identity=SimpleNamespace(node_id="id"),
@@ -43,6 +45,8 @@ def node(
         local_state=local_state,
         error="",
         warning="",
+        handshake_error="",
+        former_tasks=None,
         settings=NodeSettings(),
         is_manager=is_manager,
         membership=membership if alive else None,

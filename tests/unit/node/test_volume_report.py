@@ -7,8 +7,7 @@ from pathlib import Path
 from aiohttp import web
 
 from swarmd import api
-from swarmd.base.clock import ManualClock
-from swarmd.node.volumes import CHANGES_BURST, VolumeReport
+from swarmd.node.volumes import VolumeReport
 from swarmd.worker.executor.client import EngineConnector
 
 LISTED = [
@@ -20,9 +19,9 @@ LISTED = [
 ]
 
 
-async def test_report_changes_rarely_and_not_for_the_volumes_of_tasks(tmp_path: Path) -> None:
+async def test_report_follows_the_engine_and_outlasts_it(tmp_path: Path) -> None:
     listed, socket = list(LISTED), str(tmp_path / "e.sock")
-    report = VolumeReport(EngineConnector(lambda: socket), ManualClock(), {"of-task"})
+    report = VolumeReport(EngineConnector(lambda: socket))
 
     async def respond(request: web.BaseRequest) -> web.Response:
         return web.json_response({"Volumes": listed})
@@ -35,15 +34,15 @@ async def test_report_changes_rarely_and_not_for_the_volumes_of_tasks(tmp_path: 
     runner = web.ServerRunner(web.Server(respond))
     await runner.setup()
     try:
+        assert await labels() == {}
         await web.UnixSite(runner, socket).start()
         last = await labels()
         assert last == {"swarmd.volumes": "data", "swarmd.shared-volumes": "cache,nfs,plugin"}
-        listed.append({"Name": "of-task", "Driver": "local"})
-        assert await labels() == last
-        for number in range(2 * CHANGES_BURST):
-            listed.append({"Name": f"v{number}", "Driver": "local"})
-            last = await labels()
-        assert last["swarmd.volumes"] == "data,of-task,v0,v1,v2,v3"
+        listed.clear()
+        assert await labels() == {"swarmd.volumes": ""}
+        listed += [{"Name": f"volume-{number:05}", "Driver": "local"} for number in range(2000)]
+        last = await labels()
+        assert last["swarmd.volumes"].endswith(",volume-01259")
     finally:
         await runner.cleanup()
     assert await labels() == last

@@ -126,6 +126,38 @@ class Lab:
         self.change(lambda tx: tx.update(draft))
 
 
+def test_tasks_without_a_node_take_a_small_share_and_the_rest_follow() -> None:
+    lab = Lab()
+    lab.network("net")
+    service = api.Service(id="s")
+    tasks = [api.Task(id=f"t{n}", service_id="s", desired_state="RUNNING") for n in range(200)]
+    for task in tasks:
+        task.spec.networks.add(target="id-net")
+    lab.change(lambda tx: [tx.create(obj) for obj in (service, *tasks)])
+
+    def in_state(state: int) -> list[api.Task]:
+        lab.settle()
+        return [edit(t) for t in lab.store.view().all(api.Task) if t.status.state == state]
+
+    def write(drafts: list[api.Task]) -> None:
+        lab.woken = False
+        lab.change(lambda tx: [tx.update(draft) for draft in drafts])
+        assert lab.woken
+
+    pending = in_state(api.TaskState.PENDING)
+    assert 8 < len(pending) < 32
+    assert {task.status.err for task in in_state(api.TaskState.NEW)} == {""}
+    pending[0].status.err = "no suitable node"
+    write(pending[:1])
+    assert all("found a node" in task.status.err for task in in_state(api.TaskState.NEW))
+    lab.new_leader()
+    while pending := in_state(api.TaskState.PENDING):
+        for task in pending:
+            task.node_id, task.status.state = "n1", api.TaskState.ASSIGNED
+        write(pending)
+    assert len(in_state(api.TaskState.ASSIGNED)) == 200
+
+
 def an_overlay(name: str, **config: str) -> api.Network:
     network = api.Network(id=f"id-{name}")
     network.spec.annotations.name = name
@@ -716,16 +748,19 @@ class TestPorts:
         assert (task.status.state, task.status.err) == (state, reason)
         assert stored.HasField("endpoint") == (not reason)
 
-    def test_a_task_does_not_get_the_ports_of_a_former_spec(self, lab: Lab) -> None:
-        """The former spec may have limited them to one address."""
-        service = api.Service(id="s")
-        service.spec.endpoint.ports.add(published_port=5432, target_port=80)
+    @pytest.mark.parametrize("had_port", [True, False])
+    def test_a_task_does_not_get_the_ports_of_a_former_spec(self, lab: Lab, had_port: bool) -> None:
+        """The former spec may have limited them to one address, or have had none."""
+        service = api.Service(id="s", endpoint=api.Endpoint())
+        if had_port:
+            service.spec.endpoint.ports.add(published_port=5432, target_port=80)
         lab.change(lambda tx: tx.create(service))
         lab.settle()
         stored = lab.store.view().get(api.Service, "s")
         assert stored is not None
         draft = edit(stored)
-        draft.spec.endpoint.ports[0].published_port = 80_800
+        draft.spec.endpoint.ClearField("ports")
+        draft.spec.endpoint.ports.add(published_port=80_800, target_port=80)
         lab.change(lambda tx: [tx.update(draft), tx.create(api.Task(id="t", service_id="s"))])
         lab.settle()
         task = lab.store.view().get(api.Task, "t")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
 import pytest
 
@@ -10,8 +11,10 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.controllers.keymanager import GOSSIP, IPSEC, KeyManager, rotated
+from swarmd.cluster.controllers.removal import with_removed
+from swarmd.cluster.model.networkkeys import ROTATION, RotationState
 from swarmd.cluster.planning import Plan, Update
-from swarmd.cluster.store import Action, Event, Store, edit
+from swarmd.cluster.store import Action, Event, Store, Transaction, edit
 from swarmd.manager.leader.reconciler import Reconciler
 from tests.harness.services.planners import (
     StoreCommitter,
@@ -151,3 +154,48 @@ def test_a_day_and_a_half_in_the_runner() -> None:
             assert not {time for _, time in held} & {time for _, time in first}
 
     run_virtual(main())
+
+
+def remove_a_node(tx: Transaction) -> None:
+    cluster = tx.cluster()
+    assert cluster is not None
+    tx.update(with_removed(cluster, [api.Node(id="gone")], NOW))
+
+
+def request_rotation(tx: Transaction) -> None:
+    tx.create(api.Extension(id="e1", annotations={"name": ROTATION.name}))
+    tx.create(ROTATION.new("r1", "", RotationState(requested=True)))
+
+
+@pytest.mark.parametrize("trigger", [remove_a_node, request_rotation])
+@pytest.mark.parametrize("leaders_seconds", [[15], [1, 15], [8, 1, 8]])
+def test_all_keys_are_replaced_once_whoever_leads(
+    trigger: Callable[[Transaction], None], leaders_seconds: list[int]
+) -> None:
+    async def main() -> None:
+        store = with_keys()
+        committer, before = StoreCommitter(store), keys_of(store)
+        for number, seconds in enumerate([*leaders_seconds, 3600]):
+            runner = Reconciler(
+                [KeyManager()], store, committer, LoopClock(), SeededEntropy(number)
+            )
+            async with Tasks() as tasks:
+                tasks.spawn(runner.run(asyncio.Event()), "reconciler")
+                if number == 0:
+                    await asyncio.sleep(60)
+                    committer.now(trigger)
+                assert set(before).isdisjoint(keys_of(store)) == (number == len(leaders_seconds))
+                await asyncio.sleep(seconds)
+        assert keys_of(store)[-1][1] == before[-1][1] + 6
+
+    run_virtual(main())
+
+
+def test_steps_wait_longer_while_nodes_have_yet_to_register() -> None:
+    store = with_keys()
+    committer, before = StoreCommitter(store), keys_of(store)
+    committer.now(lambda tx: tx.create(api.Node(id="n1", description={"hostname": "n1"})))
+    committer.now(remove_a_node)
+    for seconds, has_stepped in ((19, False), (20, True)):
+        carry_out(store, KeyManager().plan(store.view(), "c1", a_context(NOW + seconds, memo=NOW)))
+        assert (keys_of(store) != before) is has_stepped

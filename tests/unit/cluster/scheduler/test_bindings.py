@@ -3,28 +3,44 @@
 from __future__ import annotations
 
 import itertools
+from collections import defaultdict
+from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from swarmctl.stack import compose
+from swarmctl.stack.convert import convert
 from swarmd import api
 from swarmd.base.errors import Conflict, FailedPrecondition
 from swarmd.cluster.controllers import volumes
 from swarmd.cluster.controllers.binder import VolumeBinder
+from swarmd.cluster.controllers.bindingreaper import KEEP_SECONDS, BindingReaper
 from swarmd.cluster.model import templating
 from swarmd.cluster.model.states import REJECTED_BY_ENFORCER
-from swarmd.cluster.model.volumes import BINDINGS, LOCAL_VOLUMES_LABEL, SHARED_VOLUMES_LABEL
+from swarmd.cluster.model.volumes import (
+    BINDINGS,
+    EXCLUSIVE_VOLUMES_LABEL,
+    EXISTING_VOLUMES_LABEL,
+    LOCAL_VOLUMES_LABEL,
+    SHARED_VOLUMES_LABEL,
+    labelled_volumes,
+)
 from swarmd.cluster.planning import Plan, make_possible
 from swarmd.cluster.scheduler import Scheduler
 from swarmd.cluster.scheduler.bindingchanges import store_binding
-from swarmd.cluster.scheduler.bindings import bound_volumes
+from swarmd.cluster.scheduler.mounts import bound_volumes
 from swarmd.cluster.scheduler.planner import KEY
 from swarmd.cluster.scheduler.why import verdicts
 from swarmd.cluster.store import Batch, Object, edit
 from swarmd.daemon.objectmetrics import volume_metrics
+from swarmd.engineapi.convert.fields import Fields
+from swarmd.engineapi.convert.service import service_spec
 from swarmd.gocompat.template.budget import StepBudget
+from tests.harness.lab.compose import FIXTURES, require_compose
 from tests.harness.services.layouts import a_node, a_service, tasks_on
-from tests.harness.services.planners import StoreCommitter, a_context, carry_out, store_of
+from tests.harness.services.planners import StoreCommitter, a_context, carry_out, settle, store_of
 
 State = api.TaskState
 OFF = {"swarmd.volume-binding": "off"}
@@ -294,14 +310,129 @@ def test_operator_chooses_the_copy_of_a_renamed_service(choice: str) -> None:
     assert all(copy.is_bound for copy in volumes.inventory(swarm.store.view())["data"])
 
 
-@pytest.mark.parametrize(("nodes", "is_warned"), [(("", ""), True), (("a", "b"), False)])
-def test_deploy_warns_of_sharers_with_one_host_port(nodes: list[str], is_warned: bool) -> None:
-    swarm, servers = Swarm(), [service(f"dns{n}", "zones", on=id) for n, id in enumerate(nodes)]
-    for made in servers:
-        made.spec.endpoint.ports.add(published_port=53, target_port=53, publish_mode="HOST")
-    swarm.add(servers[0])
-    warnings = volumes.deploy_warnings(swarm.store.view(), servers[1])
-    assert ["one of them will wait" in text for text in warnings] == [True] * is_warned
+@pytest.mark.parametrize(("port", "places"), [(53, "ab"), (54, "aa")])
+def test_sharers_with_one_host_port_get_their_own_copies(port: int, places: str) -> None:
+    swarm, first, second = Swarm(), service("dns1", "zones"), service("dns2", "zones")
+    first.spec.endpoint.ports.add(published_port=53, target_port=53, publish_mode="HOST")
+    second.spec.endpoint.ports.add(published_port=port, target_port=53, publish_mode="HOST")
+    swarm.deploy(first)
+    swarm.report("a", "zones")
+    warnings = list(volumes.deploy_warnings(swarm.store.view(), second))
+    assert ["empty copy of the volume zones, because its ports" in w for w in warnings] == (
+        [True] if port == 53 else []
+    )
+    swarm.add(second)
+    assert swarm.places("dns1", "dns2") == places
+
+
+STACK_FILES = [*FIXTURES.glob("stacks/*.yml"), *FIXTURES.glob("compose/*.yaml")]
+
+
+@pytest.mark.parametrize(
+    "file", sorted(f for f in STACK_FILES if "\nvolumes:" in f.read_text()), ids=lambda f: f.name
+)
+def test_no_task_of_a_stack_file_waits_because_of_binding(file: Path) -> None:
+    recorded = file.with_suffix(".json")
+    if recorded.exists():
+        model = compose.parse_model(recorded.read_text())
+    else:
+        require_compose()
+        model = compose.parse_model(
+            compose.run_config([f"--file={file}", "--profile=*"], b"", "--format=json")
+        )
+    stack = convert(compose.Project("app", model, defaultdict(lambda: b"data")), (1, 52))
+
+    def placed(labels: dict[str, str]) -> int:
+        swarm = Swarm()
+        for node in map(swarm.node, "bc"):
+            node.role = node.spec.desired_role = api.NodeRole.MANAGER
+            swarm.write(node)
+        for key, json in stack.services.items():
+            spec = service_spec(Fields(json, "swarm.ServiceSpec"), (1, 52), key)
+            made = a_service(key, spec.replicated.replicas)
+            made.spec.annotations.labels.update(labels)
+            made.spec.endpoint.CopyFrom(spec.endpoint)
+            made.spec.task.container.mounts.extend(spec.task.container.mounts)
+            constraints = (text for text in spec.task.placement.constraints if "labels" not in text)
+            made.spec.task.placement.constraints.extend(constraints)
+            swarm.add(made)
+        return len(swarm.places(*stack.services).replace("-", ""))
+
+    assert placed({}) == placed(OFF) > 0
+
+
+def with_container_on_c() -> Swarm:
+    """The service `db` has had a container with the volume `data` on c, and has no task now."""
+    swarm = Swarm()
+    assert swarm.deploy(service("db", "data", on="c")) == "c"
+    task = edit(swarm.tasks("db")[0])
+    task.status.container.container_id = "1234"
+    swarm.write(task)
+    swarm.settle()
+    swarm.delete(api.Task, task.id)
+    return swarm
+
+
+@pytest.mark.parametrize(
+    ("event", "existing"), [("nothing", ["data"]), ("release", []), ("new deploy", [])]
+)
+def test_node_is_told_not_to_create_a_volume_while_a_service_that_used_it_exists(
+    event: str, existing: list[str]
+) -> None:
+    swarm, db = with_container_on_c(), service("db", "data", on="c")
+    if event == "release":
+        swarm.release("data")
+    if event == "new deploy":
+        swarm.remove("db")
+        db.id = "another"
+        swarm.write(db)
+    [task] = tasks_on(db, [""])
+    task.status.state = State.PENDING
+    swarm.write(task)
+    assert swarm.places(db.id) == "c"
+    assert labelled_volumes(swarm.tasks(db.id)[0], EXISTING_VOLUMES_LABEL) == existing
+
+
+def test_only_bound_volumes_of_stop_first_services_are_exclusive() -> None:
+    swarm = Swarm()
+    swarm.deploy(service("x", "u"), start_first(service("y", "v")), service("z", "w", replicas=2))
+    found = [labelled_volumes(swarm.tasks(name)[0], EXCLUSIVE_VOLUMES_LABEL) for name in "xyz"]
+    assert found == [["u"], [], []]
+
+
+def without_report(swarm: Swarm) -> None:
+    node = swarm.node("c")
+    del node.description.engine.labels[LOCAL_VOLUMES_LABEL]
+    swarm.write(node)
+
+
+@pytest.mark.parametrize(
+    ("events", "is_kept"),
+    [
+        ([], False),
+        ([lambda swarm: swarm.report("a", "data")], False),
+        ([lambda swarm: swarm.report("c", "data")], True),
+        ([lambda swarm: swarm.report("c", "a," * 8100)], True),
+        ([lambda swarm: swarm.write(service("db", "other"))], True),
+        ([lambda swarm: swarm.write(service("renamed", "data"))], True),
+        ([lambda swarm: swarm.write(tasks_on(service("db", "data"), "c")[0])], True),
+        ([lambda swarm: swarm.lose("c")], True),
+        ([lambda swarm: swarm.delete(api.Node, "c")], True),
+        ([lambda swarm: swarm.delete(api.Node, "c"), lambda swarm: swarm.release("data")], False),
+        ([without_report], True),
+        ([without_report, lambda swarm: swarm.release("data")], False),
+        ([lambda swarm: swarm.report("c", "data"), lambda swarm: swarm.release("data")], True),
+    ],
+)
+def test_binding_is_deleted_only_when_its_services_and_its_data_are_gone(
+    events: list[Callable[[Swarm], None]], is_kept: bool
+) -> None:
+    swarm = with_db_on_c()
+    for event in events:
+        event(swarm)
+    assert not settle(BindingReaper(), swarm.store, now=KEEP_SECONDS)
+    settle(BindingReaper(), swarm.store, now=2 * KEEP_SECONDS)
+    assert bool(BINDINGS.all(swarm.store.view())) == is_kept
 
 
 def test_task_that_is_placed_before_the_binder_has_run_joins_the_running_one() -> None:

@@ -5,16 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
+import pytest
+
 from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Unavailable
+from swarmd.manager.logbroker.broker import LINES_PER_MESSAGE_MAX
 from swarmd.rpc.limits import Limits
 from swarmd.worker.agent import logs
 from swarmd.worker.agent.logs import LogBatcher, collect
 from swarmd.worker.agent.tasks import AssignedTasks
 from swarmd.worker.agent.worker import Worker
 from swarmd.worker.executor import Container, NoExecutor, Phase
+from swarmd.worker.executor.logs import LogReader
 from tests.harness.virtual import LoopClock, run_virtual
 
 S = api.TaskState
@@ -33,12 +37,13 @@ class Talker(NoExecutor):
 
     async def logs(
         self, task: api.Task, options: api.LogSubscriptionOptions
-    ) -> AsyncIterator[api.LogMessage]:
+    ) -> AsyncIterator[api.PublishLogsMessage]:
         for number in range(3):
             await asyncio.sleep(1)
             if task.id in self.broken:
                 raise Unavailable("no log")
-            yield api.LogMessage(data=f"{task.id}-{number}".encode())
+            line = api.LogMessage(data=f"{task.id}-{number}".encode())
+            yield api.PublishLogsMessage(messages=[line])
 
 
 def a_worker() -> tuple[Worker, Talker]:
@@ -106,25 +111,22 @@ def test_a_client_that_follows_gets_tasks_that_begin_later() -> None:
 def test_a_slow_client_holds_up_the_reading() -> None:
     async def work() -> None:
         outlet = LogBatcher("x")
-        for _ in range(logs.LINES_WAITING_MAX):
-            await outlet.put(api.LogMessage(data=b"line"))
+        for _ in range(logs.BATCHES_WAITING_MAX):
+            await outlet.put(api.PublishLogsMessage(messages=[api.LogMessage(data=b"line")]))
         full = asyncio.ensure_future(outlet.put(None))
         await asyncio.sleep(1)
         assert not full.done()
         sizes = [len(message.messages) async for message in outlet.messages()]
-        assert sizes == [logs.LINES_GATHERED_MAX] * 4 + [0]
+        assert sizes == [1] * logs.BATCHES_WAITING_MAX + [0]
 
     run_virtual(work())
 
 
-def test_long_lines_make_no_message_that_a_manager_refuses() -> None:
-    async def work() -> list[api.PublishLogsMessage]:
-        outlet = LogBatcher("x")
-        for _ in range(100):
-            await outlet.put(api.LogMessage(data=bytes(16 << 10)))
-        await outlet.put(None)
-        return [message async for message in outlet.messages()]
-
-    messages = run_virtual(work())
-    assert max(message.ByteSize() for message in messages) <= Limits().worker.message_bytes_max
-    assert sum(len(message.messages) for message in messages) == 100
+@pytest.mark.parametrize(("count", "length"), [(200, 4 << 10), (10_000, 0)])
+def test_lines_are_sent_in_batches_that_a_manager_accepts(count: int, length: int) -> None:
+    context = api.LogContext(service_id="s" * 25, node_id="n" * 25, task_id="t" * 25)
+    line = b"2023-11-14T22:10:00.123456789Z  " + b"x" * length + b"\n"
+    batches = list(LogReader(context, terminal=True).feed(line * count))
+    assert max(batch.ByteSize() for batch in batches) <= Limits().worker.message_bytes_max
+    sizes = [len(batch.messages) for batch in batches]
+    assert sum(sizes) == count and 1 < max(sizes) <= LINES_PER_MESSAGE_MAX

@@ -39,6 +39,7 @@ class World:
         self.broker = Broker(self.store, entropy)
         self.agent = Agent(self.connect, self.describe, self, clock, entropy)
         self.managers: list[str] = []
+        self.labels: dict[str, str] = {}
         self.changed = asyncio.Event()
         self.store.subscribe(lambda _: self.changed.set())
         self.committer.write(populate)
@@ -48,7 +49,7 @@ class World:
         return InProcess(services, Peer("n", "org", ("swarm-worker",), "10.0.0.7:1"), None)
 
     async def describe(self) -> api.NodeDescription:
-        return api.NodeDescription(hostname="worker")
+        return api.NodeDescription(hostname="worker", engine={"labels": self.labels})
 
     def on_managers(self, managers) -> None:
         self.managers = [m.peer.addr for m in managers]
@@ -95,6 +96,31 @@ def populate(tx) -> None:
     task = api.Task(id="t1", node_id="n", service_id="s", desired_state=S.RUNNING)
     task.status.state = S.ASSIGNED
     tx.create(task)
+
+
+def test_changed_reports_reach_the_manager_while_the_streams_of_the_session_go_on() -> None:
+    async def run() -> None:
+        world, streams = World(), []
+
+        async def stream(client: object) -> None:
+            streams.append(asyncio.current_task())
+            await asyncio.Event().wait()
+
+        world.labels["swarmd.version"] = "1.0"
+        world.agent.run_in_sessions(stream)
+        async with world.leading(), Tasks() as tasks:
+            agent = tasks.spawn(world.agent.run(asyncio.Event()), "agent")
+            for number in range(20):
+                await asyncio.sleep(3)
+                world.labels["swarmd.volumes"] = f"v{number}"
+                await world.agent.publish_description()
+                assert world.node().description.engine.labels == world.labels
+            world.committer.write(assign_another)
+            await world.until(lambda: world.task("t2").status.state == S.REJECTED)
+            assert [stream.done() for stream in streams] == [False]
+            agent.cancel()
+
+    run_virtual(run())
 
 
 def test_a_node_joins_refuses_a_task_falls_silent_and_comes_back() -> None:

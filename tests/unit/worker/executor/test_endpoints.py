@@ -164,6 +164,22 @@ async def test_a_task_serves_only_while_it_is_sound(
     assert service.states() == wanted
 
 
+@pytest.mark.parametrize("has_network", [True, False])
+def test_a_task_waits_for_its_stop_delay(has_network: bool) -> None:
+    async def scenario() -> None:
+        service, loop = FakeService(), asyncio.get_running_loop()
+        task = a_task() if has_network else api.Task(id="t1")
+        task.status.state = api.TaskState.RUNNING
+        task.spec.container.labels["swarmd.stop-delay"] = "1m5s"
+        if has_network:
+            await service.endpoints.update(task_config(task, SPEC, TaskState.SERVING))
+        began = loop.time()
+        await TaskNetworks(cast(Any, Mock()), service.endpoints).drain(task)
+        assert loop.time() - began == pytest.approx(65)
+
+    run_virtual(scenario())
+
+
 def test_a_task_is_drained_once() -> None:
     async def scenario() -> None:
         service, loop = FakeService(), asyncio.get_running_loop()

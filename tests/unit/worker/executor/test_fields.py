@@ -200,11 +200,13 @@ def test_the_pieces_of_a_long_line_are_joined(terminal: bool) -> None:
     reader, part = LogReader(api.LogContext(), terminal=terminal), b"#" * 16384
     other = b"" if terminal else piece(b"error\n", 2)
     stream = piece(part) + other + piece(part) + piece(b"end\n") + piece(b"last")
-    lines = [one.data for one in (*reader.feed(stream), *reader.rest()) if one.stream == 1]
+    batches = (*reader.feed(stream), *reader.rest())
+    lines = [line.data for batch in batches for line in batch.messages if line.stream == 1]
     assert lines == [part * 2 + b"end\n", b"last"]
 
     reader = LogReader(api.LogContext(), terminal=terminal)
-    sizes = [len(one.data) for _ in range(100) for one in reader.feed(piece(part))]
+    batches = tuple(batch for _ in range(100) for batch in reader.feed(piece(part)))
+    sizes = [len(line.data) for batch in batches for line in batch.messages]
     assert sizes and max(sizes) < 2 * LINE_MAX_BYTES
 
 

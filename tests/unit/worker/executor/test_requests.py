@@ -117,10 +117,12 @@ def test_a_log_stream_is_read_whatever_its_pieces() -> None:
     for size in (1, 7, 1000):
         reader = LogReader(api.LogContext(), terminal=False)
         pieces = [frames[start : start + size] for start in range(0, len(frames), size)]
-        lines = [line.data for piece in pieces for line in reader.feed(piece)]
+        lines = [line.data for piece in pieces for b in reader.feed(piece) for line in b.messages]
         assert lines == [b"one\n", b"two\n"]
     terminal = LogReader(api.LogContext(), terminal=True)
-    assert [line.data for line in terminal.feed(b"2023-11-14T22:10:00.1Z  $ ")] == []
-    assert [line.data for line in terminal.rest()] == [b"$ "]
+    assert list(terminal.feed(b"2023-11-14T22:10:00.1Z  $ ")) == []
+    assert [line.data for batch in terminal.rest() for line in batch.messages] == [b"$ "]
+    batches = LogReader(api.LogContext(), terminal=False).feed(frames + b"HTTP/1.1 200 OK")
+    assert len(next(batches).messages) == 2
     with pytest.raises(ValueError, match="cannot be read"):
-        list(LogReader(api.LogContext(), terminal=False).feed(b"HTTP/1.1 200 OK"))
+        next(batches)

@@ -450,7 +450,8 @@ async def test_logs_are_read_as_the_client_asks(tmp_path: Path) -> None:
         await place.reaches(S.RUNNING)
         options = api.LogSubscriptionOptions(tail=-11, streams=[api.LogStream.LOG_STREAM_STDERR])
         options.since.seconds = 5
-        lines = [line async for line in place.executor.logs(task, options)]
+        batches = place.executor.logs(task, options)
+        lines = [line async for batch in batches for line in batch.messages]
         assert [(line.stream, line.data) for line in lines] == [(1, b"out\n"), (2, b"err\n")]
         assert [(one.key, one.value) for one in lines[0].attrs] == [("a", "b"), ("c", " ")]
         assert (lines[1].timestamp.seconds, lines[1].timestamp.nanos) == (
@@ -520,8 +521,8 @@ async def test_a_renamed_container_stays_the_container_of_its_task(tmp_path: Pat
         restarted.memory.rmdir()
         seen = await restarted.executor.inspect(a_task())
         assert seen is not None and seen.id == container["Id"]
-        lines = restarted.executor.logs(a_task(), api.LogSubscriptionOptions())
-        assert [line.data async for line in lines] == [b"hi\n"]
+        batches = restarted.executor.logs(a_task(), api.LogSubscriptionOptions())
+        assert [line.data async for batch in batches for line in batch.messages] == [b"hi\n"]
 
         place.assign(a_task(S.SHUTDOWN))
         await place.reaches(S.SHUTDOWN)

@@ -153,6 +153,7 @@ def test_names(asker: TaskConfig, name: str, kind: str, expected: list[str] | st
         (BOX, ("192.0.2.9", "10.0.1.9"), (Upstream("192.0.2.9"), Upstream("10.0.1.9", True))),
         (BOX, ("0.0.0.0", "::ffff:127.0.0.1", "fe80::1%" + "a" * 70), None),
         (DB, ("192.0.2.9",), ()),
+        (DB, ("192.0.2.9", "127.0.0.1"), (Upstream(str(DB.connected[0].address), True, 15354),)),
         (replace(DB, other_egress=True), (), None),
         (replace(DB, engine_dns_servers=("192.0.2.8",)), (), ()),
         (replace(BOX, engine_dns_servers=("192.0.2.8",)), (), (Upstream("192.0.2.8"),)),

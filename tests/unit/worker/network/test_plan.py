@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address
 from pathlib import Path
@@ -13,7 +12,7 @@ from msgspec.structs import replace
 from swarmd import api
 from swarmd.api import networkdb
 from swarmd.base.errors import InvalidArgument, Unavailable
-from swarmd.worker.executor.overlay import MTU_OPTION, VNI_OPTION, default_mtu_of, node_attachment
+from swarmd.worker.executor.overlay import MTU_OPTION, VNI_OPTION, node_attachment
 from swarmd.worker.network import admission, listings, protocol
 from swarmd.worker.network.balancing import (
     HostPort,
@@ -35,6 +34,7 @@ from swarmd.worker.network.objects import (
 )
 from swarmd.worker.network.plan import container_interfaces, plan
 from swarmd.worker.network.protocol import (
+    IngressPort,
     NodeAttachment,
     NodeConfig,
     Port,
@@ -45,7 +45,6 @@ from swarmd.worker.network.protocol import (
 from swarmd.worker.network.records import (
     ENDPOINT_TABLE,
     EndpointRecord,
-    IngressPort,
     NetworkRecords,
     PeerRecord,
     encode_endpoint,
@@ -98,22 +97,21 @@ def test_mtu_is_that_of_the_stock_driver(underlay: int, encrypted: bool, mtu: in
 
 @pytest.mark.parametrize(
     ("default", "own", "mtu"),
-    [("1400", None, 1400), ("1400", "1300", 1300), ("large", None, 1500), ("-1", None, 1500)],
+    [(1400, None, 1400), (1400, "1300", 1300), (0, None, 1500)],
 )
-def test_engine_sets_the_default_mtu(default: str, own: str | None, mtu: int) -> None:
+def test_engine_sets_the_default_mtu(default: int, own: str | None, mtu: int) -> None:
     attachment = api.NetworkAttachment(addresses=["10.0.1.2/24"])
     attachment.network.id = "front"
     attachment.network.ipam.configs.add(subnet="10.0.1.0/24", gateway="10.0.1.1")
     options = {VNI_OPTION: "4097"} | ({MTU_OPTION: own} if own else {})
     attachment.network.driver_state.options.update(options)
-    config = json.dumps({"default-network-opts": {"overlay": {MTU_OPTION: default}}}).encode()
-    assert node_attachment(attachment, default_mtu_of(config)).network.underlay_mtu == mtu
+    assert node_attachment(attachment, default).network.underlay_mtu == mtu
 
 
 def test_container_is_in_the_ingress_network_only_for_lack_of_another() -> None:
     ingress, front = at(INGRESS, "10.0.0.9"), at(FRONT, "10.0.1.9")
     for attachments, expected in (
-        ((ingress, front), [("front", "bridge")]),
+        ((ingress, front), [("front", "vepa")]),
         ((ingress,), [("ingress", "private")]),
     ):
         interfaces = container_interfaces(LAYOUT, task("t", *attachments))

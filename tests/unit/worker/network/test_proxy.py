@@ -84,9 +84,16 @@ def test_neither_a_client_nor_a_port_takes_all_connections(stack: ExitStack) -> 
     assert tcp.proxy.problem() == ""
     assert sum(bool(tcp.connect(2, 0)) for _ in range(LIMIT)) == PER_CLIENT
     assert f"{tcp.numbers[0]}/tcp were refused, because one client" in tcp.proxy.problem()
-    assert sum(bool(tcp.connect(host, 0)) for host in range(3, LIMIT)) == PER_PORT - PER_CLIENT
+    # Each further client also takes one place from the first, until that has only one.
+    assert sum(bool(tcp.connect(host, 0)) for host in range(3, LIMIT)) == PER_PORT - 1
     assert "too many are open" in tcp.proxy.problem()
     assert tcp.connect(3, 1)
+
+
+def test_a_few_clients_cannot_keep_others_from_a_port(stack: ExitStack) -> None:
+    tcp = Published(stack, socket.SOCK_STREAM)
+    assert all(tcp.connect(host, 0) for host in range(2, 6) for _ in range(PER_CLIENT))
+    assert tcp.connect(9, 0)
 
 
 def test_an_idle_half_closed_connection_ends_and_frees_its_place(

@@ -1,0 +1,250 @@
+"""Sets up examples/shop by the commands of docs/guide/production.md, and releases it under load.
+
+The lab has what the page says that a reader needs, and a Docker Hub of its own. Make that first,
+with `python -m tests.harness.lab.hub`. `make test-example` does both, on Debian 13's engine.
+"""
+
+from __future__ import annotations
+
+import itertools
+import re
+import shutil
+import socket
+import ssl
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from http.client import HTTPException, HTTPSConnection
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.harness.lab.compose import require_compose
+from tests.harness.lab.engines import gate, require_engine, wait_until
+from tests.harness.lab.hub import HUB, serve
+from tests.harness.lab.overlay import PROGRAMS, Lab
+from tests.harness.lab.process import ROOT
+from tests.harness.lab.swarmds import Swarmd
+
+pytestmark = [pytest.mark.engine, pytest.mark.timeout(1800)]
+
+PAGE = (ROOT / "docs/guide/production.md").read_text()
+HOSTS = ("h1", "h2", "h3")
+SHOP = "shop.example.com"
+REGISTRIES = {"hub": "registry-1.docker.io", "registry": "registry.example.com"}
+LOGIN = {"REGISTRY_USER": "ci", "REGISTRY_PASSWORD": "quince"}
+HTPASSWD = "ci:$2b$04$rgbs9ctBE0GrMu7cyt2Mj.PHBnlvuxcXZWJFfJWmNz7PPDN2mJ.MK"
+REQUESTS_MIN = 10_000
+# All machines share the test machine's processors. More clients starve the managers, so that
+# Traefik's polls take longer than the stop delay.
+CLIENTS = 3
+REQUESTS_PER_SECOND_MAX = 60
+
+
+def log(text: str) -> None:
+    print(time.strftime("%T"), text)
+
+
+def blocks(text: str, language: str) -> list[list[str]]:
+    """Return the lines of each code block in this language."""
+    found = re.findall(rf"^```{language}\n(.*?)^```$", text, re.M | re.S)
+    return [block.splitlines() for block in found]
+
+
+class ConfiguredSwarmd(Swarmd):
+    """A daemon with the page's lines for /etc/default/swarmd."""
+
+    def environment(self) -> dict[str, str]:
+        [lines] = blocks(PAGE, "ini")
+        return super().environment() | dict(line.split("=", 1) for line in lines)
+
+
+class Reader:
+    """Types the page's commands. All machines share one copy of the example's directory."""
+
+    def __init__(self, lab: Lab, folder: Path) -> None:
+        self.lab, self.folder = lab, folder
+        self.sections = re.split(r"^## ", PAGE, flags=re.M)[1:]
+        self._token = ""
+
+    def follow(self, title: str) -> str:
+        """Run the commands of the next section that has any, and return their output.
+
+        A block's first line names its machines. A command must fail if its comment says so.
+        """
+        while not blocks(section := self.sections.pop(0), "sh"):
+            pass
+        assert section.partition("\n")[0].endswith(title)
+        return "".join(
+            self.run(machine, command.replace("TOKEN", self._token))
+            for where, *commands in blocks(section, "sh")
+            for machine in re.findall(r"h\d|pipeline", where)
+            for command in commands
+        )
+
+    def run(self, machine: str, command: str) -> str:
+        """Run one line in a shell that has the variables which earlier lines have exported."""
+        engine = self.lab.engines[machine]
+        env = engine.environment() | {"DOCKER_HOST": f"unix://{engine.socket}"}
+        env["PATH"] = f"{Path(sys.executable).parent}:{env['PATH']}"
+        if machine in HOSTS:
+            env["SWARMD_HOST"] = f"unix://{self.lab.nodes[machine].socket}"
+        else:
+            env |= LOGIN
+        script = f"touch ~/exports; . ~/exports\n{command}\nexport -p >~/exports"
+        pipes = {
+            "stdin": subprocess.DEVNULL,
+            "stdout": subprocess.PIPE,
+            "stderr": subprocess.STDOUT,
+        }
+        words = ["bash", "-eo", "pipefail", "-c", script]
+        shell = engine.host.popen(words, cwd=self.folder, env=env, text=True, **pipes)
+        log(f"{machine}$ {command}")
+        output = ""
+        for line in shell.stdout or ():
+            log(line.rstrip())
+            output += line
+        assert (shell.wait() != 0) == command.endswith("# fails"), output
+        if "join-token" in command:
+            self._token = output.strip()
+        return output
+
+
+def prepare_machines(lab: Lab, folder: Path) -> None:
+    """Give all machines the page's names and one trusted certificate, and start the registries."""
+    cert, key = folder / "cert.pem", folder / "key.pem"
+    names = ",".join(f"DNS:{name}" for name in (SHOP, *REGISTRIES.values()))
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=lab"
+    options = ["-addext", f"subjectAltName={names}", "-out", str(cert), "-keyout", str(key)]
+    subprocess.run([*request.split(), *options], check=True, capture_output=True)
+    records = {name: f"{name} {SHOP} swarm.example.com" for name in HOSTS} | REGISTRIES
+    lines = [f"{lab.lan.host(name).ip} {record}\n" for name, record in records.items()]
+    (folder / "hosts").write_text("".join(["127.0.0.1 localhost\n", *lines]))
+    for name in (*HOSTS, "pipeline"):
+        host = lab.lan.host(name)
+        host.run(["mount", "--bind", str(folder / "hosts"), "/etc/hosts"])
+        host.run(["mount", "--bind", str(cert), "/etc/ssl/certs/ca-certificates.crt"])
+    (folder / "htpasswd").write_text(HTPASSWD)
+    tls = f"  tls: {{certificate: {cert}, key: {key}}}\n"
+    login = f"auth: {{htpasswd: {{realm: lab, path: {folder / 'htpasswd'}}}}}\n"
+    serve(lab.lan.host("hub"), folder, HUB / "storage", ":443", tls)
+    serve(lab.lan.host("registry"), folder, folder / "storage", ":443", tls + login)
+
+
+@pytest.fixture
+def reader(tmp_path: Path) -> Iterator[Reader]:
+    require_engine(*PROGRAMS, "curl", "openssl")
+    require_compose()
+    gate(None if (HUB / "storage").exists() else "`python -m tests.harness.lab.hub` has not run")
+    folder = Path(shutil.copytree(ROOT / "examples/shop", tmp_path / "shop"))
+    with Lab() as lab:
+        prepare_machines(lab, folder)
+        lab.start_engines(*HOSTS, "pipeline")
+        for name in HOSTS:
+            engine = ("--engine", f"unix://{lab.engines[name].socket}")
+            daemon = lab.enter_context(ConfiguredSwarmd(name, lan=lab.lan, args=engine))
+            lab.callback(lab.lan.host(name).kill_all, str(daemon.root))
+            lab.nodes[name] = daemon
+        yield Reader(lab, folder)
+        for stack in ("proxy", "shop"):  # pytest shows this if the test has failed
+            print(daemon.ctl("stack", "ps", "--no-trunc", stack, check=False).stdout)
+            print(daemon.ctl("stack", "logs", "--tail=10", stack, check=False).stdout)
+
+
+@contextmanager
+def orders(lab: Lab, certificate: Path) -> Iterator[list[str]]:
+    """Place orders at all hosts in turn, each on a new connection. Yields the statuses so far.
+
+    Neither this client nor Traefik repeats a request. An error takes the place of its status.
+    """
+    client, context = lab.lan.host("client"), ssl.create_default_context(cafile=certificate)
+    statuses: list[str] = []
+    is_over = threading.Event()
+
+    def order(address: str) -> str:
+        try:
+            with closing(HTTPSConnection(SHOP)) as connection:
+                with client.inside():
+                    plain = socket.create_connection((address, 443), timeout=60)
+                connection.sock = context.wrap_socket(plain, server_hostname=SHOP)
+                connection.request("POST", "/orders")
+                response = connection.getresponse()
+                response.read()
+                return str(response.status)
+        except (OSError, HTTPException) as error:
+            return repr(error)
+
+    def load() -> None:
+        due = time.monotonic()
+        for name in itertools.cycle(HOSTS):
+            if is_over.wait(due - time.monotonic()):
+                return
+            due = time.monotonic() + CLIENTS / REQUESTS_PER_SECOND_MAX
+            statuses.append(status := order(lab.nodes[name].ip))
+            if status != "200":
+                log(f"a request to {name} has failed: {status}")
+
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        clients = [pool.submit(load) for _ in range(CLIENTS)]
+        try:
+            yield statuses
+        finally:
+            is_over.set()
+    for future in clients:
+        future.result()
+
+
+def release_of(lab: Lab) -> dict[str, Any]:
+    """Return the specs of the shop's containers, with their digests and the ids of secrets."""
+    specs = (service["Spec"] for service in lab.get("/services"))
+    found = {spec["Name"]: spec["TaskTemplate"]["ContainerSpec"] for spec in specs}
+    for task in lab.wait_running("shop_web", 3):
+        for key in ("Image", "Env", "Secrets"):
+            assert task["Spec"]["ContainerSpec"][key] == found["shop_web"][key]
+    return found
+
+
+def test_the_page_sets_up_a_shop_whose_releases_lose_no_request(reader: Reader) -> None:
+    lab = reader.lab
+    reader.follow("The swarm")
+    lab.manager.docker("swarm", "update", "--dispatcher-heartbeat", "20s")  # test machines are busy
+    reader.follow("Traefik")
+    reader.follow("A user for the pipeline")
+    assert "Order 1\n" in reader.follow("The first release")
+    first, [database] = release_of(lab), lab.wait_running("shop_db")
+    for name in HOSTS:  # each Traefik polls at its own time
+        at_host = f"--resolve {SHOP}:443:{lab.nodes[name].ip} https://{SHOP}"
+        reader.run("pipeline", f"curl -fsS --retry 5 --retry-all-errors {at_host}")
+    assert "Welcome" in reader.run("pipeline", f"curl -fsSL http://{SHOP}")
+
+    with orders(lab, reader.folder / "cert.pem") as statuses:
+        assert "Hello!" in reader.follow("A good release")
+        second = release_of(lab)
+        assert second["shop_web"]["Secrets"] != first["shop_web"]["Secrets"]
+        print("requests after the good release:", Counter(statuses))
+
+        output = reader.follow("A bad release")
+        assert "No module named 'payments'" in output and "back at revision 2" in output
+        assert release_of(lab) == second
+        print("requests after the bad release:", Counter(statuses))
+
+        assert "Welcome!" in reader.follow("The way back")
+        assert release_of(lab) == first
+        print("requests after the rollback:", Counter(statuses))
+        wait_until("enough requests", lambda: len(statuses) >= REQUESTS_MIN, 600, pause=1)
+    assert Counter(statuses).keys() == {"200"}, Counter(statuses)
+    assert lab.wait_running("shop_db")[0]["ID"] == database["ID"]
+    all_orders = f"Orders so far: {len(statuses) + 1}\n"
+    assert all_orders in reader.run("pipeline", f"curl -fsS https://{SHOP}")
+
+    reader.follow("Dumps")
+    reader.run("pipeline", f"curl -fsS -X POST https://{SHOP}/orders")
+    reader.follow("Restoring a dump")
+    assert all_orders in reader.run("pipeline", f"curl -fsS https://{SHOP}")
+    assert not blocks("".join(reader.sections), "sh"), "every command of the page has run"
