@@ -72,7 +72,9 @@ async def serve() -> None:
     root = Root()
     services = dummy_services([], handlers())
     # All idle connections belong to one node.
-    limits = Limits(worker=replace(Limits().worker, per_client_max=4096))
+    limits = Limits(
+        worker=replace(Limits().worker, per_client_max=4096), worker_memory_bytes_max=1 << 40
+    )
     async with serving(services, root.issue("m1", "swarm-manager"), limits=limits) as server:
         worker = root.issue("w1")
         parts = (worker.roots_pem, worker.cert_pem, worker.key_pem)

@@ -80,6 +80,11 @@ class Fleet:
             self._process.kill()
             self._process.wait(10)
 
+    def cut_off(self) -> None:
+        """Close the connections of all workers at once. They then try to come back."""
+        assert self._process is not None and self._process.stdin is not None
+        os.write(self._process.stdin.fileno(), b"\n")
+
     def kill(self) -> float:
         """Kill all workers together, like a power cut of their machines.
 

@@ -5,9 +5,10 @@ Both classes have the same methods, so a scenario is written once and runs on ei
 
 from __future__ import annotations
 
+import ctypes
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
@@ -94,6 +95,27 @@ def cpu_seconds(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / TICKS_PER_SECOND
 
 
+def family_cpu_seconds(pids: Iterable[int]) -> float:
+    """Return the CPU time of these processes, exactly, and that of their children that have ended.
+
+    The children's time is in steps of 10 ms.
+    """
+    total = 0.0
+    for pid in pids:
+        fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
+        clock = ctypes.c_int()
+        if number := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+            raise OSError(number, os.strerror(number))
+        total += time.clock_gettime(clock.value)
+        total += (int(fields[13]) + int(fields[14])) / TICKS_PER_SECOND
+    return total
+
+
+def pss_bytes(pid: int) -> int:
+    """Return the resident memory of a process, with each shared page divided among its users."""
+    return _memory(pid, "Pss:", "smaps_rollup")
+
+
 def rss_bytes(pid: int) -> int:
     """Return the resident memory of a process."""
     return _memory(pid, "VmRSS:")
@@ -104,8 +126,8 @@ def peak_bytes(pid: int) -> int:
     return _memory(pid, "VmHWM:")
 
 
-def _memory(pid: int, field: str) -> int:
-    status = Path(f"/proc/{pid}/status").read_text()
+def _memory(pid: int, field: str, file: str = "status") -> int:
+    status = Path(f"/proc/{pid}/{file}").read_text()
     line = next(line for line in status.splitlines() if line.startswith(field))
     return int(line.split()[1]) * 1024
 
@@ -130,10 +152,12 @@ __all__ = [
     "Swarmd",
     "cpu_seconds",
     "cpu_share",
+    "family_cpu_seconds",
     "grouped",
     "init_body",
     "initialised",
     "peak_bytes",
+    "pss_bytes",
     "rss_bytes",
     "running",
     "token_of",

@@ -98,7 +98,7 @@ class Swarm:
 
     def update(self, service: str) -> None:
         """Change the environment of all tasks of a service, in steps of `parallelism` tasks."""
-        before = self.fleet.counts["starts"]
+        before, first_entry = self.fleet.counts, self._raft_index()
         with Rest(self.manager.socket) as rest:
             stored = rest.call("GET", f"/services/{service}")
             spec, version = stored["Spec"], stored["Version"]["Index"]
@@ -108,13 +108,24 @@ class Swarm:
         tasks = self.sizes.tasks
         row = self.fleet.wait_for(
             f"{tasks} tasks were updated",
-            lambda row: row["starts"] - before >= tasks,
+            lambda row: row["starts"] - before["starts"] >= tasks,
             self.sizes.seconds_max,
         )
         spent = cpu_seconds(self.manager.pid) - cpu
         name = f"update of {tasks}, {self.sizes.parallelism} at a time"
         self.note(f"{name}: POST to last RUNNING", "s", row["last_run"] - begun, NO_MORE)
         self.note(f"{name}: manager CPU", "s", spent)
+        for key in ("reports", "assignment_messages", "assignment_changes"):
+            count = row[key] - before[key]
+            self.note(f"{name}: {key.replace('_', ' ')}", "per task", count / tasks)
+        self.note(f"{name}: Raft entries", "per task", (self._raft_index() - first_entry) / tasks)
+
+    def _raft_index(self) -> int:
+        """Return the index of the Raft log, which a new object gets as its version."""
+        config = {"Name": f"mark-{time.time_ns()}", "Data": "eA=="}
+        with Rest(self.manager.socket) as rest:
+            created = rest.call("POST", "/configs/create", config)["ID"]
+            return int(rest.call("GET", f"/configs/{created}")["Version"]["Index"])
 
     def read(self) -> None:
         """Measure the requests with which clients list tasks and services."""

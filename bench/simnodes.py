@@ -5,8 +5,8 @@
 Each worker downloads the root certificate (checked against the token), makes its own P-256 key and
 gets its certificate. Then it holds one connection with mutual TLS for Session, Heartbeat and
 Assignments. It runs no containers, but reports its tasks as if it did (see `simtasks`). Four times
-a second the program writes a line of JSON with the fleet's progress to standard output. It ends
-when its standard input closes or after --seconds.
+a second the program writes a line of JSON with the fleet's progress to standard output. Each line
+on its standard input closes all connections. It ends when that input closes or after --seconds.
 """
 
 from __future__ import annotations
@@ -14,24 +14,42 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import gc
 import hashlib
 import json
 import random
 import ssl
 import sys
 import time
+from collections.abc import AsyncIterator
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
 import grpc
+import uvloop
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from bench.simtasks import NodeTasks, Tally
 from swarmd import api
+from swarmd.net import descriptors
+from swarmd.rpc import address
+from swarmd.rpc.tls import Credentials, client_context
+from swarmd.rpc.tunnel import ClientTlsConnection, Tunnel
+from swarmd.worker.agent.agent import next_backoff
+from swarmd.worker.agent.session import CALL_SECONDS
 
+NEVER_MS = 3_600_000
+CHANNEL_OPTIONS = [
+    ("grpc.use_local_subchannel_pool", 1),
+    ("grpc.max_receive_message_length", -1),
+    ("grpc.enable_retries", 0),
+    # A closed channel lives on until its calls are garbage collected, and would connect again.
+    ("grpc.initial_reconnect_backoff_ms", NEVER_MS),
+    ("grpc.max_reconnect_backoff_ms", NEVER_MS),
+]
 ISSUED = (api.IssuanceStatus.State.ISSUED, api.IssuanceStatus.State.ROTATE)
 
 
@@ -62,12 +80,7 @@ def digest_of(token: str) -> bytes:
 def open_channel(addr: str, root: bytes, name: str, pair: tuple[bytes, bytes] | None = None) -> Any:
     """Open a channel with its own connection. `name` is the name that the server must have."""
     key, cert = pair or (None, None)
-    options = [
-        ("grpc.ssl_target_name_override", name),
-        ("grpc.use_local_subchannel_pool", 1),
-        ("grpc.max_receive_message_length", -1),
-        ("grpc.enable_retries", 0),
-    ]
+    options = [("grpc.ssl_target_name_override", name), *CHANNEL_OPTIONS]
     credentials = grpc.ssl_channel_credentials(root, key, cert)
     return grpc.aio.secure_channel(addr, credentials, options=options)
 
@@ -117,6 +130,9 @@ class Worker:
         self.root = b""
         self.pair = (b"", b"")
         self.first = asyncio.Event()
+        self.cut = asyncio.Event()
+        self.session_id = ""
+        self.backoff = 0.0
 
     async def join(self) -> None:
         """Get a certificate with the join token."""
@@ -141,6 +157,7 @@ class Worker:
             serialization.NoEncryption(),
         )
         self.pair = (pem, cert)
+        self.context = client_context(Credentials(self.root, cert, pem))
         self.counts.joined += 1
 
     async def certificate(self, channel: Any, csr: bytes) -> bytes:
@@ -165,16 +182,44 @@ class Worker:
                 return bytes(reply.certificate.certificate)
             await asyncio.sleep(0.2)
 
+    @contextlib.asynccontextmanager
+    async def connect(self) -> AsyncIterator[Any]:
+        """Open the channel for a session.
+
+        A refused attempt of gRPC costs 2.6 ms, so those of 5,000 nodes would take two cores from
+        the manager. Therefore a node that tries again does the handshake itself, which is cheaper.
+        """
+        if not self.backoff:
+            async with open_channel(self.addr, self.root, "swarm-manager", self.pair) as channel:
+                yield channel
+            return
+        _, connection = await asyncio.get_running_loop().create_connection(
+            lambda: ClientTlsConnection(self.context, "swarm-manager"), *address.split(self.addr)
+        )
+        try:
+            connection.begin()
+            await connection.ready
+            with contextlib.closing(await Tunnel.open(connection)) as tunnel:
+                async with grpc.aio.insecure_channel(tunnel.target, CHANNEL_OPTIONS) as channel:
+                    yield channel
+        finally:
+            connection.abort()
+
     async def live(self) -> None:
         """Hold one session until it breaks."""
-        async with open_channel(self.addr, self.root, "swarm-manager", self.pair) as channel:
+        # As in Docker Engine, the time limit includes the connection and its handshake.
+        async with asyncio.timeout(CALL_SECONDS) as limit, self.connect() as channel:
             session = method(
                 channel, "Dispatcher/Session", api.SessionRequest, api.SessionMessage, True
             )
-            stream = session(api.SessionRequest(description=self.description()))
-            message = await asyncio.wait_for(stream.read(), 30)
+            request = api.SessionRequest(description=self.description(), session_id=self.session_id)
+            stream = session(request)
+            message = await stream.read()
+            limit.reschedule(None)
             if message is grpc.aio.EOF:
                 raise ConnectionError("session closed")
+            self.session_id, self.backoff = message.session_id, 0.0
+            self.cut.clear()
             self.counts.live += 1
             self.counts.last_session = time.time()
             self.first.set()
@@ -184,6 +229,8 @@ class Worker:
                     group.create_task(self.beat(channel, message.session_id))
                     group.create_task(self.assignments(channel, message.session_id))
                     group.create_task(self.work(channel, message.session_id))
+                    await self.cut.wait()
+                    raise ConnectionError("cut off")
             finally:
                 self.counts.live -= 1
                 self.counts.losses += 1
@@ -211,7 +258,7 @@ class Worker:
         """Send heartbeats in the period that the manager asks for."""
         call = method(channel, "Dispatcher/Heartbeat", api.HeartbeatRequest, api.HeartbeatResponse)
         while True:
-            reply = await call(api.HeartbeatRequest(session_id=session), timeout=10)
+            reply = await call(api.HeartbeatRequest(session_id=session), timeout=CALL_SECONDS)
             self.counts.heartbeats += 1
             await asyncio.sleep(max(0.5, reply.period.seconds + reply.period.nanos / 1e9))
 
@@ -252,7 +299,7 @@ class Worker:
             await self.attempt(self.live)
 
     async def attempt(self, step: Any) -> None:
-        """Run `step` until it returns, with pauses after failures."""
+        """Run `step` until it returns, with the pauses of a real agent after failures."""
         while True:
             try:
                 await step()
@@ -266,7 +313,8 @@ class Worker:
             ) as error:
                 self.counts.errors += 1
                 self.counts.last_error = repr(error)[:300]
-                await asyncio.sleep(random.uniform(0.1, 2.0))
+            self.backoff = next_backoff(self.backoff)
+            await asyncio.sleep(random.uniform(0, self.backoff))
 
 
 def options() -> argparse.Namespace:
@@ -285,13 +333,20 @@ def options() -> argparse.Namespace:
 
 async def main(args: argparse.Namespace) -> None:
     """Run the fleet until standard input closes or the time is over."""
+    gc.set_threshold(20_000, 20, 50)  # a full collection stops thousands of nodes at once
     counts, tally = Counts(), Tally()
     gate = asyncio.Semaphore(args.ramp)
     loop = asyncio.get_running_loop()
     leaf = await leaf_of(args.manager)
     workers = [Worker(i, args, leaf, counts, NodeTasks(tally, args.single)) for i in range(args.n)]
     tasks = [loop.create_task(worker.run(gate)) for worker in workers]
-    closed = loop.run_in_executor(None, sys.stdin.read)
+
+    def read_input() -> None:
+        for _ in sys.stdin:
+            for worker in workers:
+                loop.call_soon_threadsafe(worker.cut.set)
+
+    closed = loop.run_in_executor(None, read_input)
     end = time.monotonic() + args.seconds
     while time.monotonic() < end and not closed.done():
         counts.cpu = time.process_time()
@@ -307,4 +362,5 @@ async def main(args: argparse.Namespace) -> None:
 
 
 if __name__ == "__main__":
-    asyncio.run(main(options()))
+    descriptors.raise_limit()
+    uvloop.run(main(options()))

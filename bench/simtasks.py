@@ -31,6 +31,9 @@ class Tally:
     running: int = 0
     starts: int = 0
     last_run: float = 0.0
+    reports: int = 0
+    assignment_messages: int = 0
+    assignment_changes: int = 0
 
 
 class NodeTasks:
@@ -51,6 +54,8 @@ class NodeTasks:
         earlier manager received and lost are sent again.
         """
         complete = message.type == api.AssignmentsMessage.COMPLETE
+        self._tally.assignment_messages += 1
+        self._tally.assignment_changes += len(message.changes)
         named = set()
         for change in message.changes:
             if change.assignment.WhichOneof("item") != "task":
@@ -78,6 +83,7 @@ class NodeTasks:
                 groups = [{id: state} for id, state in steps.items()] if self._single else [steps]
                 for group in groups:
                     await report(_request(session, group))
+                    self._tally.reports += 1
                     for id, state in group.items():
                         if id in self._states:
                             self._move(id, state)
