@@ -82,6 +82,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Tasks cannot leave {{ $labels.node }}, which is being drained."
+      - alert: SwarmVolumeUnavailable
+        expr: max by (job, volume, node, service) (swarmd_volume_waiting_tasks and on (job, instance) swarmd_manager_has_leader == 1) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The service {{ $labels.service }} waits for its volume {{ $labels.volume }}: see swarmctl task why."
       # Jobs are left out: theirs are not meant to keep running.
       - record: job_service_count:swarmd_service_replicas:max
         expr: |
