@@ -266,7 +266,8 @@ def test_assigned_task_starts_only_after_a_stopping_one_has_left_its_volume(lab:
     writer = "while true; do echo >> /data/log; usleep 100000; done"
     lab.service("old", mount, "--stop-grace-period=5s", script=writer)
     lab.wait_running("old")
-    os.kill(lab.nodes["w"].pid, signal.SIGSTOP)  # The node learns of both changes at once.
+    worker = lab.nodes["w"]
+    os.kill(worker.pid, signal.SIGSTOP)
     try:
         lab.service("new", mount, script="cp /data/log /data/at-start; exec sleep 999")
         wait_until("it is assigned", lambda: any(t.get("NodeID") for t in lab.tasks("new")))
@@ -276,7 +277,10 @@ def test_assigned_task_starts_only_after_a_stopping_one_has_left_its_volume(lab:
             "it is to stop", lambda: lab.get(f"/tasks/{old['ID']}")["DesiredState"] != "running"
         )
     finally:
-        os.kill(lab.nodes["w"].pid, signal.SIGCONT)
+        # A new session brings both changes in one message. In the old one, the node could start the
+        # new task before it hears of the stop, as it may while both services share the volume.
+        worker.kill()
+        worker.start()
     wait_until("the old task is gone", lambda: not lab.tasks("old"), 60)
     compare = (
         "until [ -s /data/at-start ]; do sleep 1; done; cmp /data/log /data/at-start && echo same"
