@@ -41,13 +41,13 @@ nav:
       - docs/guide/containers.md
   - Operate a swarm:
       - docs/guide/web-ui.md
-      - docs/guide/monitoring.md
       - docs/guide/troubleshooting.md
+      - docs/guide/monitoring.md
       - docs/guide/maintenance.md
-      - docs/guide/volume-data.md
       - docs/guide/backup-and-recovery.md
-      - docs/guide/changing-addresses.md
+      - docs/guide/volume-data.md
       - docs/guide/daemon.md
+      - docs/guide/changing-addresses.md
       - docs/guide/classic.md
   - Secure a swarm:
       - docs/guide/access.md
@@ -60,9 +60,14 @@ nav:
       - docs/reference/guarantees.md
       - docs/reference/limits.md
       - docs/reference/errors.md
+      - docs/reference/stacks.md
+      - docs/reference/task-containers.md
+      - docs/reference/recovery.md
+      - docs/reference/manager-addresses.md
       - docs/reference/users.md
       - docs/reference/roles.md
       - docs/reference/audit.md
+      - docs/reference/audit-gaps.md
       - docs/reference/exec.md
       - docs/reference/schedules.md
       - bench/README.md

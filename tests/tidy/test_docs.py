@@ -36,8 +36,8 @@ def name(path: Path) -> str:
 
 
 def anchors(page: Path) -> set[str]:
-    """Return the anchors of a page's headings, in the form that GitHub uses."""
-    return {
+    """Return the anchors of a page's headings, as GitHub forms them, and its explicit anchors."""
+    return set(re.findall(r'<a id="([\w-]+)">', page.read_text())) | {
         re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
         for heading in HEADING.findall(page.read_text())
     }
@@ -170,7 +170,7 @@ def test_the_examples_of_changes_work() -> None:
 
 
 def test_a_moved_swarm_is_in_one_place_only(tmp_path: Path) -> None:
-    section = (ROOT / "docs/guide/first-cluster.md").read_text().partition("## Move a stock")[2]
+    section = (ROOT / "docs/guide/first-cluster.md").read_text().partition("## Migrate from")[2]
     there, back = re.findall(r"^```sh\n(.*?)^```$", section, re.M | re.S)
     (tmp_path / "docker/swarm").mkdir(parents=True)
     (tmp_path / "docker/swarm/state.json").touch()
