@@ -55,7 +55,7 @@ As for docker.
         swarm,
         "swarm",
         1,
-        "clusters of stock engines (Swarm v1)",
+        "clusters of Docker Engines (Swarm v1)",
         """.SH SEE ALSO
 .BR swarmd (8)
 """,

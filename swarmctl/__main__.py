@@ -19,7 +19,7 @@ DOCKER_HINT = 'Type "swarmctl" in place of "docker", which may talk to another d
 # Without -H, docker would ask the engine, which is in no swarm and advises to start a second one.
 DOCKER_COMMANDS = ("container", "exec", "image", "run")
 DOCKER_COMMAND_HINT = (
-    "docker has that command. Let it talk to swarmd, which passes on what is for the engine:\n"
+    "docker has that command. Point it at swarmd, which forwards the request to the engine:\n"
     "    docker -H unix:///run/swarmd/swarmd.sock ..."
 )
 EXEC_HINT = "For a task on any node: swarmctl task exec -it SERVICE sh"

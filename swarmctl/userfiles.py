@@ -35,7 +35,7 @@ def read_csr(path: str) -> str:
         r"-----BEGIN ((?:NEW )?CERTIFICATE REQUEST)-----.*?-----END \1-----", text, re.S
     )
     if found is None:
-        raise CliError(f"{path} is no certificate request in PEM format")
+        raise CliError(f"{path} is not a certificate request in PEM format")
     return found[0] + "\n"
 
 

@@ -27,22 +27,28 @@ Json = dict[str, Any]
 
 
 @click.command(cls=Command)
-@click.option("--follow", "-f", is_flag=True, help="Go on with new entries.")
+@click.option("--follow", "-f", is_flag=True, help="Follow new entries.")
 @format_option()
 @click.option(
     "--object",
     default="",
-    help="Only entries about the object with this name or ID, or about a kind such as secret.",
+    help="Only show entries about the object with this name or ID, or about a kind such as secret.",
 )
-@click.option("--since", default="", help="Only entries since a time (2026-11-21T16:00:00Z, 2h).")
+@click.option(
+    "--since", default="", help="Only show entries since a time (2026-11-21T16:00:00Z, 2h)."
+)
 @click.option(
     "--tail",
     "-n",
     default=str(PAGE_ENTRIES_MAX),
     help='Number of entries to show from the end, or "all".',
 )
-@click.option("--until", default="", help="Only entries until a time (2026-11-21T16:00:00Z, 2h).")
-@click.option("--user", default="", help="Only requests of this user (alice, uid=1000, cert:ci).")
+@click.option(
+    "--until", default="", help="Only show entries until a time (2026-11-21T16:00:00Z, 2h)."
+)
+@click.option(
+    "--user", default="", help="Only show requests made by this user (alice, uid=1000, cert:ci)."
+)
 @click.option("--verify", is_flag=True, help="Only check whether entries were changed or removed.")
 @pass_client
 def audit(

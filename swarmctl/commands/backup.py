@@ -57,7 +57,7 @@ def _new_passphrase(client: Client, options: Options) -> tuple[str, str]:
         key = client.get("/swarmd/backup/unlockkey").json().get("UnlockKey")
     if not key:
         raise CliError(
-            "say how to protect the backup: --passphrase-file FILE, or --no-encryption.\n"
+            "specify how to protect the backup: --passphrase-file FILE, or --no-encryption.\n"
             "It holds every secret of the swarm. With autolock the unlock key is used by default."
         )
     return key, "unlock key"
@@ -65,7 +65,11 @@ def _new_passphrase(client: Client, options: Options) -> tuple[str, str]:
 
 @backup.command()
 @_passphrase_option
-@click.option("--no-encryption", is_flag=True, help="Write the swarm's secrets in clear.")
+@click.option(
+    "--no-encryption",
+    is_flag=True,
+    help="Write the backup, including the swarm's secrets, unencrypted.",
+)
 @click.option("--force", "-f", is_flag=True, help="Replace FILE if it exists.")
 @click.argument("path", metavar="FILE", type=click.Path(readable=False))
 @pass_options
@@ -118,7 +122,7 @@ def _read(options: Options, path: str) -> tuple[bytes, Mapping[str, Any], str]:
 @click.argument("path", metavar="FILE", type=click.Path(readable=False))
 @pass_options
 def verify(options: Options, path: str) -> None:
-    """Check that a backup is whole and can be opened; needs no daemon."""
+    """Check that a backup is intact and can be opened. No daemon is needed."""
     _, facts, protection = _read(options, path)
     counts = facts.get("Objects") or {}
     objects = ", ".join(f"{count} {kind}" for kind, count in counts.items() if count)
@@ -135,7 +139,7 @@ def verify(options: Options, path: str) -> None:
         ("Made by", f"swarmd {facts.get('SwarmdVersion', '')}"),
     ):
         echo(f"{label + ':':<12} {value}")
-    echo("The backup is whole.")
+    echo("The backup is intact.")
 
 
 @backup.command()
@@ -160,7 +164,7 @@ def restore(client: Client, options: Options, path: str) -> None:
         node_id = client.upload("/swarmd/backup/restore", data, query).json()
     echo(f"Swarm {manifest['ClusterID']} restored: node {node_id} is its only manager.")
     echo(
-        "Keep the managers it had before off the network. Workers that know none of this\n"
+        "Keep the swarm's former managers off the network. Workers that know none of this\n"
         "node's addresses, and all other managers, have to leave and join again."
     )
     if options["keep-tokens"]:

@@ -120,7 +120,9 @@ def _count(number: int, noun: str) -> str:
 
 
 @click.command(cls=Command)
-@click.option("--detach", "-d", is_flag=True, help="Exit at once; the drain goes on.")
+@click.option(
+    "--detach", "-d", is_flag=True, help="Exit immediately instead of waiting for the drain."
+)
 @click.option(
     "--leave-waiting",
     is_flag=True,
@@ -168,7 +170,7 @@ def drain(
     watch = _DrainWatch(client, reply["NodeID"], reference, progress)
     poll(
         watch.is_done,
-        f"The drain goes on. `swarmctl node drain {reference}` shows its progress, and "
+        f"The drain continues. `swarmctl node drain {reference}` shows its progress, and "
         f"`swarmctl node update --availability active {reference}` cancels it.",
     )
     if watch.unfinished and watch.timed_out:
@@ -180,7 +182,9 @@ def drain(
 
 @click.command(cls=Command)
 @click.option("--cancel", is_flag=True, help="Stop a rebalance that is under way.")
-@click.option("--detach", "-d", is_flag=True, help="Exit at once; the rebalance goes on.")
+@click.option(
+    "--detach", "-d", is_flag=True, help="Exit immediately instead of waiting for the rebalance."
+)
 @click.option("--dry-run", is_flag=True, help="Only show which tasks would move.")
 @click.option(
     "--force",
@@ -245,7 +249,7 @@ def _follow(client: Client, names: dict[str, str], progress: _Progress) -> None:
                 progress.line(names[id], "; ".join(filter(None, (counted, each["Message"]))))
         return all(each["State"] != "running" for each in latest.values())
 
-    poll(is_done, "The rebalance goes on. `swarmctl service rebalance --cancel` stops it.")
+    poll(is_done, "The rebalance continues. `swarmctl service rebalance --cancel` stops it.")
     errors = []
     for id, name in names.items():
         if id not in latest:

@@ -21,14 +21,14 @@ from swarmctl.options import complete_from, pass_client
     "output_format",
     type=click.Choice(["text", "json"]),
     default="text",
-    help="Print sentences, or one JSON object for each finding.",
+    help="Print plain text, or one JSON object for each finding.",
 )
 @click.argument(
     "reference", required=False, metavar="[NETWORK]", shell_complete=complete_from(network_names)
 )
 @pass_client
 def check(client: Client, reference: str | None, output_format: str) -> None:
-    """Test from this node the ports, the MTU, the records and the names of overlay networks.
+    """Test the ports, MTU, records and names of overlay networks from this node.
 
     The exit status is 1 if there is a fault. A manager finds more than a worker, since it knows
     which nodes and tasks there should be.
@@ -38,7 +38,7 @@ def check(client: Client, reference: str | None, output_format: str) -> None:
     except ApiError as error:
         if "page not found" not in error.message:
             raise
-        raise CliError("this daemon is no swarmd: run the check on a swarmd node") from None
+        raise CliError("this daemon is not swarmd: run the check on a swarmd node") from None
     for one in findings:
         if output_format == "json":
             output.echo(json.dumps(one))

@@ -30,7 +30,7 @@ def rotate_keys(client: Client, detach: bool) -> None:
     except ApiError as error:
         if "page not found" not in error.message:
             raise
-        raise CliError("this daemon is no swarmd: run the command on a swarmd manager") from None
+        raise CliError("this daemon is not swarmd: run the command on a swarmd manager") from None
     output.echo("Replacing the network keys.")
     if detach:
         return

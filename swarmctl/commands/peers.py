@@ -35,7 +35,7 @@ def peers(client: Client, reference: str | None, output_format: str) -> None:
         if "page not found" not in error.message:
             raise
         raise CliError(
-            "this daemon is no swarmd: `network inspect --verbose NETWORK` lists its peers"
+            "this daemon is not swarmd: `network inspect --verbose NETWORK` lists its peers"
         ) from None
     rows = [one for one in found if not network or network in one["Networks"]]
     rows.sort(key=lambda one: (natural_key(one["Hostname"]), natural_key(one["Addr"])))

@@ -31,7 +31,7 @@ Json = dict[str, Any]
 _OLDEST_ENGINE = (20, 10)
 _SWARMD_DRIVERS = ("overlay", "bridge", "host", "null", "")
 _BUILT_IN_DRIVERS = (*_SWARMD_DRIVERS, "macvlan", "ipvlan")
-_KEEP_STOCK_NODE = "keep a node with a stock engine for it"
+_KEEP_STOCK_NODE = "keep a Docker Engine node for it"
 
 
 class SwarmSnapshot(NamedTuple):
@@ -59,7 +59,7 @@ class Obstacle(NamedTuple):
 def preflight(client: Client) -> None:
     """List what would stop working if this swarm moved to swarmd.
 
-    Run it on the host that is to move, against the socket of a stock manager. It changes nothing.
+    Run it on the host to migrate, against a Docker Engine manager's socket. It changes nothing.
     The exit status is 1 if something would stop.
     """
     nodes = client.get("/nodes").json()  # first, for the usual error on a node that is no manager
@@ -133,7 +133,7 @@ def _of_nodes(swarm: SwarmSnapshot) -> Iterator[Obstacle]:
         }
         is_this = node["ID"] == _get(swarm.info, "Swarm", "NodeID")
         for reason in (reason for reason, applies in reasons.items() if applies):
-            text = reason if is_this else f"{reason}, so leave this node on its stock engine"
+            text = reason if is_this else f"{reason}, so leave this node on Docker Engine"
             yield Obstacle(subject, text, stops=is_this)
 
 

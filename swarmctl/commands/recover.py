@@ -23,13 +23,14 @@ _WAY = "swarmctl init --force-new-cluster"
 @click.option("--dry-run", is_flag=True, help="Only show what would be done.")
 @pass_client
 def recover(client: Client, dry_run: bool) -> None:
-    """Show what is left of a swarm without quorum, and the way back."""
+    """Show the state of a swarm that has lost its quorum, and how to recover it."""
     if not dry_run:
         raise CliError(
-            "this command changes nothing by itself: look first with --dry-run, then use\n"
-            f"`{_WAY}` on the manager that is to go on"
+            "this command changes nothing by itself: preview the recovery with --dry-run, then "
+            "use\n"
+            f"`{_WAY}` on the manager that you want to keep"
         )
-    with only_swarmd("tell what a recovery would do"):
+    with only_swarmd("preview a recovery"):
         found = client.get("/swarmd/backup/recovery").json()
     for line in (*_known(found), "", *_outcome(found), "", "Nothing was changed."):
         echo(line)
@@ -64,7 +65,7 @@ def _outcome(found: Found) -> Iterator[str]:
         yield "The managers can elect a leader: there is nothing to recover."
         return
     if found.get("Removed"):
-        yield "Another manager says that this node was removed: the swarm goes on without it."
+        yield "Another manager says that this node was removed: the swarm continues without it."
         yield f"`{_WAY}` here would split the swarm in two."
         yield "Run `swarmctl leave --force` here; then the node can join again."
         return

@@ -22,7 +22,7 @@ def read_secret(path: str) -> str:
         with open(path, "rb") as file:
             return file.readline(_MAX_SECRET_BYTES).decode().rstrip("\r\n")
     except (OSError, UnicodeDecodeError) as error:
-        reason = getattr(error, "strerror", None) or "not a text"
+        reason = getattr(error, "strerror", None) or "not a text file"
         raise CliError(f"cannot read {path}: {reason}") from None
 
 

@@ -37,10 +37,13 @@ Json = dict[str, Any]
 
 @click.command(cls=Command)
 @list_format_option
-@click.option("--no-stream", is_flag=True, help="Print one result and end.")
+@click.option("--no-stream", is_flag=True, help="Print one result and exit.")
 @click.option("--no-trunc", is_flag=True, help="Do not truncate output.")
 @click.option(
-    "--node", multiple=True, shell_complete=complete_from(node_names), help="Only this node."
+    "--node",
+    multiple=True,
+    shell_complete=complete_from(node_names),
+    help="Only show this node and its tasks.",
 )
 @click.option("--nodes", is_flag=True, help="List only nodes; --format then applies to them.")
 @click.argument(

@@ -164,7 +164,7 @@ def _token(options: Options) -> str:
     only_one(options, "token", "token-file")
     path = options["token-file"]
     if path.startswith("SWMTKN-"):
-        raise CliError("--token-file wants the name of a file, not the token")
+        raise CliError("--token-file expects the name of a file, not the token")
     if path:
         token = read_secret(path).strip()
         if not token:
@@ -298,8 +298,7 @@ def leave(client: Client, force: bool) -> None:
     type=DURATION,
     default=INTERVAL_DEFAULT,
     show_default=True,
-    help="Age of join tokens, as a time (s|m|h), after which info reminds to rotate them; 0 "
-    "for never.",
+    help="Age of the join tokens (s|m|h) at which info reminds you to rotate them (0 to disable).",
 )
 @click.option(
     "--volume-binding",
@@ -352,7 +351,7 @@ def _label(client: Client, spec: dict[str, Any], name: str, value: str) -> None:
 
     Raises CliError if the daemon is a stock engine, which would ignore the setting.
     """
-    with only_swarmd("have rules for join tokens"):
+    with only_swarmd("enforce rules for join tokens"):
         client.get("/swarmd/tokens")
     spec["Labels"] = {**(spec.get("Labels") or {}), name: value}
 

@@ -41,7 +41,7 @@ _HAS_PROCESS = ("running", "starting")
 def task_exec(client: Client, options: Options, reference: str, command: Sequence[str]) -> None:
     """Run a command in a task, on whichever node it is.
 
-    Takes a service (web: its first running task), a task's name (web.1; web.NODE for a global
+    Specify a service (web: its first running task), a task's name (web.1; web.NODE for a global
     service) or a task's ID. Signals are passed on, and the exit code is the command's. The command
     is ended if the connection breaks.
     """

@@ -50,7 +50,7 @@ def task_references(client: Client) -> list[str]:
 def why(client: Client, reference: str) -> None:
     """Explain why tasks wait or failed.
 
-    Takes a service (web), a task's name (web.1; web.NODE for a global service) or a task's ID.
+    Specify a service (web), a task's name (web.1; web.NODE for a global service) or a task's ID.
     """
     names = Names(client, resolve=True)
     name, _, place = reference.partition(".")

@@ -53,12 +53,12 @@ def _ids(client: Client) -> list[str]:
 
 @token.command()
 @availability_option()
-@click.option("--description", default="", help="What the token is for.")
+@click.option("--description", default="", help="Description of the token.")
 @click.option(
     "--ephemeral",
     type=DURATION,
     default=0,
-    help="Remove a worker that was down for this time (s|m|h).",
+    help="Remove a worker after it has been down for this long (s|m|h).",
 )
 @format_option()
 @click.option(
@@ -75,19 +75,19 @@ def _ids(client: Client) -> list[str]:
     type=DURATION,
     default="1h0m0s",
     show_default=True,
-    help="How long nodes may join with it (s|m|h); 0 for ever, for workers only.",
+    help="Validity period of the token (s|m|h); 0 for no expiry (workers only).",
 )
 @click.option(
     "--uses",
     type=UINT32,
     default="1",
     show_default=True,
-    help="How many nodes may join with it; 0 for any number.",
+    help="Maximum number of nodes that can join with the token (0 for unlimited).",
 )
 @pass_options
 @pass_client
 def create(client: Client, options: Options) -> None:
-    """Make a join token that expires, and print it once."""
+    """Create a join token that expires, and print it once."""
     if options["role"] not in ("worker", "manager"):
         raise CliError(f"unknown role {options['role']}")
     request = {
@@ -103,7 +103,7 @@ def create(client: Client, options: Options) -> None:
     }
     form = "{{json .}}" if options["format"] == "json" else options["format"]
     template = parse(form) if form else None
-    with only_swarmd("make join tokens that expire"):
+    with only_swarmd("create join tokens that expire"):
         made: Token = client.post("/swarmd/tokens", request).json()
     if options["quiet"]:
         echo(made["Token"])
@@ -209,7 +209,7 @@ def revoke(client: Client, references: Sequence[str]) -> None:
 @token.command()
 @pass_client
 def prune(client: Client) -> None:
-    """Remove join tokens that admit no node any more."""
+    """Remove join tokens that can no longer be used."""
     for token in _tokens(client):
         if token["State"] != "valid":
             client.delete(path_of(_KIND, token["ID"]))

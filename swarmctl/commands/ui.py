@@ -90,7 +90,9 @@ def listen_address(text: str) -> tuple[str, int]:
     except ValueError:
         address = None
     if address is None or not (port.isascii() and port.isdigit()) or int(port) > 65535:
-        raise CliError(f"invalid --listen {text}: want a loopback address and port, as 127.0.0.1:0")
+        raise CliError(
+            f"invalid --listen {text}: expected a loopback address and port, such as 127.0.0.1:0"
+        )
     if not address.is_loopback:
         raise CliError(
             f"--listen {text} is refused: others on the network could use the web UI. To open it "

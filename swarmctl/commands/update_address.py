@@ -23,18 +23,19 @@ def _interfaces(_: Client) -> list[str]:
     "--force",
     "-f",
     is_flag=True,
-    help="Change it even if nodes will not find the only manager any more, or it cannot reach "
-    "itself there.",
+    help="Change the address even if nodes would lose their only manager, or the manager cannot "
+    "reach itself at the new address.",
 )
 @click.option(
     "--listen-addr",
     default="",
-    help='Listen address (format: "<ip|interface>[:port]"); follows the address by default.',
+    help='Listen address (format: "<ip|interface>[:port]"); follows the advertised address by '
+    "default.",
 )
 @click.argument("address", metavar="ADDR[:PORT]", shell_complete=complete_from(_interfaces))
 @pass_client
 def update_address(client: Client, address: str, force: bool, listen_addr: str) -> None:
-    """Change the address this manager is known by."""
+    """Change the advertised address of this manager."""
     request = {
         "AdvertiseAddr": address,
         "ListenAddr": listen_addr,

@@ -57,7 +57,9 @@ def _names(client: Client) -> list[str]:
 
 
 _certificate_options = combine(
-    click.option("--csr", metavar="FILE", help="Sign this certificate request, and make no key."),
+    click.option(
+        "--csr", metavar="FILE", help="Sign this certificate request instead of generating a key."
+    ),
     click.option("--force", "-f", is_flag=True, help="Replace the files in the directory."),
     click.option(
         "--out", "-o", required=True, metavar="DIR", help="Directory for ca.pem, cert.pem, key.pem."
@@ -75,7 +77,12 @@ _certificate_options = combine(
 @user.command()
 @_certificate_options
 @click.option("--grant", multiple=True, metavar="KIND:NAME", help=_GRANT_HELP)
-@click.option("--role", required=True, shell_complete=_ROLES, help="viewer, deployer or admin.")
+@click.option(
+    "--role",
+    required=True,
+    shell_complete=_ROLES,
+    help="Role of the user (viewer, deployer or admin).",
+)
 @click.option("--stack", multiple=True, metavar="NAME", help="A stack that a deployer may change.")
 @click.argument("name")
 @pass_options
@@ -116,9 +123,12 @@ def _issue(client: Client, options: Options, path: str, request: dict[str, Any])
         f"    {_context_command(client, made, files.directory)}\n"
     )
     if key is None:
-        echo(f"Put the key of the request into {files.path('key.pem')} before.")
+        echo(f"First copy the private key of the request to {files.path('key.pem')}.")
     if path.endswith("/renew"):
-        echo("A context has its own copy of the files: if it exists, write `update` for `create`.")
+        echo(
+            "A context has its own copy of the files: if it exists, use `update` instead of "
+            "`create`."
+        )
     _warn_without_stacks(made)
     for warning in made["Warnings"]:
         warn(f"WARNING: {warning}")
@@ -185,15 +195,22 @@ def inspect(client: Client, names: Sequence[str], output_format: str) -> None:
 
 @user.command()
 @click.option("--grant-add", multiple=True, metavar="KIND:NAME", help=_GRANT_HELP)
-@click.option("--grant-rm", multiple=True, metavar="KIND:NAME", help="Take a grant away.")
-@click.option("--role", default="", shell_complete=_ROLES, help="viewer, deployer or admin.")
+@click.option("--grant-rm", multiple=True, metavar="KIND:NAME", help="Remove a grant.")
+@click.option(
+    "--role",
+    default="",
+    shell_complete=_ROLES,
+    help="Role of the user (viewer, deployer or admin).",
+)
 @click.option("--stack-add", multiple=True, metavar="NAME", help="Let a deployer change a stack.")
-@click.option("--stack-rm", multiple=True, metavar="NAME", help="Take a stack away.")
+@click.option(
+    "--stack-rm", multiple=True, metavar="NAME", help="Remove a deployer's access to a stack."
+)
 @click.argument("name", shell_complete=complete_from(_names))
 @pass_options
 @pass_client
 def update(client: Client, options: Options, name: str) -> None:
-    """Change a user's rights; its certificate stays."""
+    """Change a user's rights; the certificate remains valid."""
     with only_swarmd("manage users"):
         found: User = client.get(path_of(_KIND, name)).json()
     request = {"Role": options["role"] or found["Role"]}
@@ -218,7 +235,7 @@ def update(client: Client, options: Options, name: str) -> None:
 def revoke(client: Client, names: Sequence[str], everyone: bool) -> None:
     """Revoke one or more users, and end their connections."""
     if bool(names) == everyone:
-        raise click.UsageError("Give the names of users, or --all.")
+        raise click.UsageError("Specify user names or --all.")
     if not everyone:
         remove_each(client, _KIND, names)
         return

@@ -101,7 +101,7 @@ def inspect(client: Client, names: Sequence[str], output_format: str) -> None:
 @click.argument("name", metavar="VOLUME", shell_complete=complete_from(volume_names))
 @pass_client
 def release(client: Client, name: str, node: str | None, force: bool) -> None:
-    """Give up the binding of a volume, so that its tasks can start on another node.
+    """Release a volume from its node, so that its tasks can start on another node.
 
     No data is copied or deleted.
     """

@@ -64,7 +64,7 @@ def export(client: Client, name: str, node: str | None, output: str | None) -> N
         if writers := json.loads(response.headers.get("Swarmd-Volume-Writers", "[]")):
             warn(
                 f"WARNING: {printable(', '.join(writers))} can write to {name} during the export, "
-                "so the files may not fit together. Scale a database to 0 first"
+                "so the files may be inconsistent. Scale a database to 0 first"
             )
         _save(response, file, name)
 
@@ -101,7 +101,7 @@ def _save(response: Response, file: IO[bytes], name: str) -> None:
         parser.finish()
     except (ConnectError, TarError) as error:
         raise CliError(
-            f"the export of {name} broke off, and the archive is unusable ({error}). The "
+            f"the export of {name} was interrupted, and the archive is unusable ({error}). The "
             "log of this manager may have the reason"
         ) from None
     finally:
@@ -145,7 +145,7 @@ def _pieces(path: str | None) -> Iterator[bytes]:
 def rm(client: Client, name: str, node: str | None, force: bool) -> None:
     """Delete one copy of a volume with its data, unless a task or container uses it.
 
-    If the volume is bound to that copy, the binding goes too.
+    If the volume is bound to that copy, the binding is also removed.
     """
     path = path_of(_KIND, name)
     node_id = client.get(node_path(own_node(client, node))).json()["ID"] if node else ""
@@ -172,7 +172,9 @@ def rm(client: Client, name: str, node: str | None, force: bool) -> None:
 
 
 @click.command(cls=Command)
-@click.option("--detach", "-d", is_flag=True, help="Exit at once; the move goes on.")
+@click.option(
+    "--detach", "-d", is_flag=True, help="Exit immediately instead of waiting for the move."
+)
 @_node("--from", "source", help="Move the copy on this node; needed if several are bound.")
 @click.option("--quiet", "-q", is_flag=True, help="Suppress progress output.")
 @_volume
@@ -228,7 +230,7 @@ def _follow(client: Client, id: str, command: str, quiet: bool) -> list[str]:
             lines.line(", ".join(state["Volumes"]), text)
         return phase in ("done", "failed")
 
-    poll(has_ended, f"The move goes on. {command} shows its progress.\n{_CANNOT_BE_CANCELLED}")
+    poll(has_ended, f"The move continues. {command} shows its progress.\n{_CANNOT_BE_CANCELLED}")
     source = state["From"]
     if state["Phase"] == "failed":
         error = printable(f"the move has failed, and the data stays on {source}: {state['Error']}")

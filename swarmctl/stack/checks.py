@@ -79,7 +79,7 @@ def _shared_number_errors(spec: Json) -> Iterator[tuple[str, str]]:
 
 def _service_errors(spec: Json) -> Iterator[tuple[str, str]]:
     if not _NAME.fullmatch(spec["Name"]):
-        yield "", f"{spec['Name']} is no valid name of a service: use {_NAME_RULE}"
+        yield "", f"{spec['Name']} is not a valid service name: use {_NAME_RULE}"
     mode, ports = spec["EndpointSpec"].get("Mode"), spec["EndpointSpec"].get("Ports", ())
     if mode not in (None, "vip", "dnsrr"):
         yield "deploy.endpoint_mode", "expected vip or dnsrr"
@@ -140,12 +140,12 @@ def _task_errors(task: Json) -> Iterator[tuple[str, str]]:
 
 def _container_errors(container: Json) -> Iterator[tuple[str, str]]:
     if "Image" in container and images.parse(container["Image"]) is None:
-        yield "image", f"{container['Image']!r} is no valid reference"
+        yield "image", f"{container['Image']!r} is not a valid reference"
     for target, count in Counter(mount["Target"] for mount in container.get("Mounts", ())).items():
         if count > 1:
             yield "volumes", f"two mounts have the target {target}"
         if not re.match(r"/|[a-zA-Z]:|\\|\{\{", target):
-            yield "volumes", f"the target {target} is no absolute path"
+            yield "volumes", f"the target {target} is not an absolute path"
     check = container.get("Healthcheck", {})
     if any(check.get(field, 10**6) < 10**6 for field in ("Interval", "Timeout", "StartPeriod")):
         yield "healthcheck", "times must be at least 1ms"

@@ -157,7 +157,7 @@ def deploy(client: Client, options: Options, name: str | None) -> None:
 def rollback(client: Client, options: Options, name: str, revision: int | None) -> None:
     """Restore all services of a stack to an earlier revision.
 
-    Without REVISION, it is the last good one before the present release. The services get back
+    REVISION defaults to the last good one before the current release. The services get back
     their images, settings, secrets and configs. Data in volumes is not touched.
     """
     settings = _settings(options, "run-jobs")
@@ -293,7 +293,7 @@ def logs(client: Client, options: Options, name: str, keys: Sequence[str]) -> No
 @_stack_argument("names", metavar="STACK...", nargs=-1, required=True)
 @pass_client
 def rm(client: Client, detach: bool, names: Sequence[str]) -> None:
-    """Remove one or more stacks, with their revisions. Their volumes stay."""
+    """Remove one or more stacks, with their revisions. Their volumes are kept."""
     errors = []
     for name in names:
         found = [

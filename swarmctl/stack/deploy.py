@@ -61,7 +61,7 @@ def read_stored(client: Client, stack: Stack, nodes: list[Json]) -> Stored:
     tasks = list_of(client, "task", stack.name, *jobs) if jobs else []
     for service in own:
         if (service.get("UpdateStatus") or {}).get("State") == "paused":
-            stored.resend[service["Spec"]["Name"]] = "its paused update goes on"
+            stored.resend[service["Spec"]["Name"]] = "its paused update resumes"
         elif "JobStatus" in service and not is_scheduled(service) and has_given_up(service, tasks):
             stored.resend[service["Spec"]["Name"]] = "the job has failed, and runs again"
     return stored

@@ -106,7 +106,7 @@ def _network_steps(stack: Stack, stored: Stored) -> Iterator[Step]:
         elif old is None and _is_ipv6_overlay(wanted):
             text = (
                 "overlay networks have only IPv4 addresses: remove `enable_ipv6` and the IPv6 "
-                "subnets. Published ports answer IPv6 clients all the same"
+                "subnets. Published ports still accept IPv6 clients"
             )
             stack.report.refuse(path, text)
         elif old is None:

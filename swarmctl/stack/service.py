@@ -171,8 +171,8 @@ class ServiceConverter:
         if "build" in self._service and not image:
             self._refuse(
                 "build",
-                "a swarm builds nothing. Add `image:` with a name in a registry that the nodes can "
-                f"reach, and run {steps} before you deploy",
+                "a swarm does not build images. Add `image:` with a name in a registry that the "
+                f"nodes can reach, and run {steps} before you deploy",
             )
         elif "build" in self._service:
             self._warn("build", f"ignored: the nodes pull {image}, which {steps} makes")
@@ -183,7 +183,7 @@ class ServiceConverter:
             if value is None:
                 yield name
             elif _is_foreign_template(value):
-                self._warn(f"environment.{name}", "is no template of a swarm, and stays as it is")
+                self._warn(f"environment.{name}", "is not a swarm template, and is left unchanged")
                 yield f"{name}=" + value.replace("{{", '{{"{{"}}')
             else:
                 yield f"{name}={value}"
@@ -237,7 +237,7 @@ class ServiceConverter:
         }
         found = omit_empty({"Limits": omit_empty(limit), "Reservations": omit_empty(reservation)})
         if "memswap_limit" in service and not memory:
-            self._warn("memswap_limit", "ignored: it needs a limit of memory")
+            self._warn("memswap_limit", "ignored: it needs a memory limit")
         elif self._supported("memswap_limit", 52):
             total = int(service["memswap_limit"])
             found["SwapBytes"] = -1 if total < 0 else max(total - memory, 0)

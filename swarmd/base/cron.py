@@ -50,7 +50,7 @@ class Cron(NamedTuple):
         for time in self._times(moment - 60):
             if time > moment:
                 return time
-        raise ValueError(f"invalid schedule {self.expression!r}: no such time comes; {_EXAMPLE}")
+        raise ValueError(f"invalid schedule {self.expression!r}: it matches no date; {_EXAMPLE}")
 
     def _times(self, start: float) -> Iterator[float]:
         # From within a repeated hour, cronsim also returns times of its first pass.

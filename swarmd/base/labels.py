@@ -210,7 +210,7 @@ def check_privilege(name: str, value: Any) -> None:
         expected = "a list of device requests"
     else:
         valid = isinstance(value, list) and all(isinstance(each, str) for each in value)
-        expected = "a list of texts"
+        expected = "a list of strings"
     if not valid:
         raise ValueError(f"expected {expected}")
     for device in value if name == "devices" else ():

@@ -57,7 +57,9 @@ def schedule_of(labels: Mapping[str, str]) -> Schedule | None:
         raise ValueError(f"invalid overlap {overlap[:64]!r}: expected skip, replace or allow")
     limit = labels.get(CATCH_UP_LABEL, "1h")
     if (found := _DURATION.fullmatch(limit)) is None:
-        raise ValueError(f'invalid catch-up limit {limit[:64]!r}: expected such as "1h30m" or "0"')
+        raise ValueError(
+            f'invalid catch-up limit {limit[:64]!r}: expected a duration such as "1h30m" or "0"'
+        )
     hours, minutes, seconds = (int(part or 0) for part in found.groups())
     if SCHEDULE_LABEL not in labels:
         return None

@@ -81,7 +81,7 @@ class TarParser:
                 return self._read_header(data)
         except (tarfile.HeaderError, ValueError, OverflowError) as error:
             raise TarError(
-                f"the data is damaged, or is no uncompressed tar archive ({error!s:.100})"
+                f"the data is damaged, or is not an uncompressed tar archive ({error!s:.100})"
             ) from None
         return None
 

@@ -59,7 +59,7 @@ def clean_up(config: DaemonConfig) -> None:
             except (SwarmError, HTTPError, OSError, subprocess.CalledProcessError) as error:
                 failures.append(f"{what} may be left: {error}")
     if failures:
-        raise SwarmError(f"{'; '.join(failures)}; mend that, and run `swarmd --cleanup` again")
+        raise SwarmError(f"{'; '.join(failures)}; fix that, and run `swarmd --cleanup` again")
     log.info("removed all tasks, networks, devices and rules; kept %s", config.state_dir)
 
 

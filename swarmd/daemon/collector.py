@@ -137,7 +137,9 @@ def _of_node(node: SwarmNode, manager: Manager | None) -> Iterator[Metric]:
 def _of_quorum(manager: Manager | None) -> Iterator[Metric]:
     members = manager.raft.members() if manager is not None else []
     has_leader = any(member.leader and member.reachable for member in members)
-    yield _gauge("swarmd_manager_has_leader", "1 if this manager hears a leader", has_leader)
+    yield _gauge(
+        "swarmd_manager_has_leader", "1 if this manager is in contact with a leader", has_leader
+    )
     family = GaugeMetricFamily(
         "swarmd_managers", "Managers; only the leader knows which are reachable", labels=["count"]
     )

@@ -57,7 +57,9 @@ def node_metrics(view: View) -> Iterator[GaugeMetricFamily]:
 
 def drain_metrics(view: View, now: float) -> Iterator[GaugeMetricFamily]:
     """Yield the tasks that are left on each node that is being drained, by how far they are."""
-    left = _family("drain_tasks", "Tasks that a drain is not done with", "node", "node_id", "state")
+    left = _family(
+        "drain_tasks", "Tasks that a drain has yet to move or stop", "node", "node_id", "state"
+    )
     for drain in drains(view, now):
         names = (node_name(drain.node), drain.node.id)
         for step in Step:
@@ -80,7 +82,7 @@ def volume_metrics(view: View) -> Iterator[GaugeMetricFamily]:
 
 def user_metrics(view: View) -> Iterator[GaugeMetricFamily]:
     """Yield when each user's certificate ends. Unlike those of nodes, none is renewed by itself."""
-    expiry = _family("user_expiry_timestamp_seconds", "The end of a user's certificate", "user")
+    expiry = _family("user_expiry_timestamp_seconds", "Expiry time of a user's certificate", "user")
     for resource, user in users.USERS.all(view):
         if users.USERS.key_of(resource) == user.name:
             expiry.add_metric([user.name], user.expires)
@@ -110,14 +112,18 @@ def service_metrics(view: View) -> Iterator[GaugeMetricFamily]:
 def schedule_metrics(view: View) -> Iterator[GaugeMetricFamily]:
     """Yield the results and next time of each scheduled job. An invalid schedule is a failure."""
     failed = _family("schedule_last_run_failed", "1 if the last finished run failed", "service")
-    overrun = _family("schedule_overrun", "1 while a run has outlasted the next time", "service")
+    overrun = _family(
+        "schedule_overrun", "1 if a run is still in progress after the next one was due", "service"
+    )
     success = _family(
         "schedule_last_success_timestamp_seconds",
         "When the last good run ended; 0 if none of the recorded runs was good",
         "service",
     )
     due = _family(
-        "schedule_next_run_timestamp_seconds", "The first time that has not had its turn", "service"
+        "schedule_next_run_timestamp_seconds",
+        "The earliest scheduled time that has not been processed yet",
+        "service",
     )
     for service in view.all(api.Service):
         if not schedules.is_scheduled(service.spec):

@@ -78,8 +78,14 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
     envvar="SWARMD_HOST",
     help="Socket(s) of the REST API: unix://PATH, or tcp://ADDR:PORT with mutual TLS.",
 )
-@click.option("--state-dir", type=click.Path(path_type=Path), help="Where the state is kept.")
-@click.option("--run-dir", type=click.Path(path_type=Path), help="Where sockets are made.")
+@click.option(
+    "--state-dir", type=click.Path(path_type=Path), help="Directory for persistent state."
+)
+@click.option(
+    "--run-dir",
+    type=click.Path(path_type=Path),
+    help="Directory for sockets and other runtime files.",
+)
 @click.option(
     "--engine",
     default="auto",
@@ -87,12 +93,12 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
     metavar="auto|none|unix://PATH",
     help="Local Docker Engine to pass other requests to.",
 )
-@click.option("--hostname", default="", help="Name of this node (default: the machine's).")
+@click.option("--hostname", default="", help="Name of this node (default: the host name).")
 @click.option(
     "--advertise-addr",
     default="",
-    help="Advertised address of this node (IP or interface[:PORT]): the default of init, and "
-    "from the next start on what its manager is known by.",
+    help="Address that other nodes use to reach this one (IP or interface[:PORT]). It is the "
+    "default for init. A manager switches to it at its next start.",
 )
 @click.option(
     "--gossip-listen",
@@ -112,40 +118,52 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
     labels.ALLOW_FLAG,
     multiple=True,
     metavar="NAME,...",
-    help=f"What tasks on this node may ask for: {', '.join(labels.PRIVILEGES)}, or all.",
+    help=f"Privileges that tasks on this node may request: {', '.join(labels.PRIVILEGES)}, or all.",
 )
 @click.option("--log-level", type=click.Choice(logs.LEVELS), default="info", show_default=True)
 @click.option("--log-format", type=click.Choice(["text", "json"]), default="text")
-@click.option("--pidfile", type=click.Path(path_type=Path), help="File for the process id.")
+@click.option("--pidfile", type=click.Path(path_type=Path), help="Path to the daemon's PID file.")
 @click.option("--metrics-addr", default="", help="ADDR:PORT for Prometheus metrics.")
 @click.option(
     "--backup-schedule",
     default="",
     metavar="CRON",
-    help="When a manager writes an encrypted backup, such as '0 3 * * *' or @hourly.",
+    help="Cron schedule for a manager's encrypted backups, such as '0 3 * * *' or @hourly.",
 )
-@click.option("--backup-timezone", default="", metavar="ZONE", help="Its time zone (default: UTC).")
+@click.option(
+    "--backup-timezone",
+    default="",
+    metavar="ZONE",
+    help="Time zone of --backup-schedule (default: UTC).",
+)
 @click.option(
     "--backup-dir",
     metavar="DIR",
-    help="Where backups are written (default: backups in the state directory).",
+    help="Directory for scheduled backups (default: backups in the state directory).",
 )
 @click.option(
-    "--backup-keep", metavar="NUMBER", help=f"How many backups are kept (default: {BACKUPS_KEPT})."
+    "--backup-keep", metavar="NUMBER", help=f"Number of backups to keep (default: {BACKUPS_KEPT})."
 )
 @click.option(
     "--backup-passphrase-file",
     metavar="FILE",
-    help="File with their passphrase in its first line (default: the unlock key of autolock).",
+    help="File whose first line is the passphrase for backups (default: the unlock key of "
+    "autolock).",
 )
-@click.option("--tlscacert", type=click.Path(path_type=Path), help="Your own CA of TCP clients.")
-@click.option("--tlscert", type=click.Path(path_type=Path), help="Your own certificate for TCP.")
-@click.option("--tlskey", type=click.Path(path_type=Path), help="Its key.")
+@click.option(
+    "--tlscacert",
+    type=click.Path(path_type=Path),
+    help="Trust TCP clients with certificates signed by this CA.",
+)
+@click.option(
+    "--tlscert", type=click.Path(path_type=Path), help="Path to your own TLS certificate for TCP."
+)
+@click.option("--tlskey", type=click.Path(path_type=Path), help="Private key for --tlscert.")
 @click.option(
     "--tls-san",
     multiple=True,
     metavar="NAME|IP",
-    help="Further name or address in the certificate that the daemon makes for TCP.",
+    help="Additional name or address for the certificate that the daemon generates for TCP.",
 )
 @click.option(
     "--tls-role",
@@ -165,10 +183,20 @@ def load_file(ctx: click.Context, _param: click.Parameter, path: str | None) -> 
 @click.option(
     "--discovery-listen", default="", help="ADDR:PORT of a discovery service for Swarm v1."
 )
-@click.option("--discovery-tlscert", type=click.Path(path_type=Path), help="Its certificate.")
-@click.option("--discovery-tlskey", type=click.Path(path_type=Path), help="Its key.")
 @click.option(
-    "--discovery-insecure", is_flag=True, help="Let it serve without TLS outside loopback."
+    "--discovery-tlscert",
+    type=click.Path(path_type=Path),
+    help="TLS certificate of the discovery service.",
+)
+@click.option(
+    "--discovery-tlskey",
+    type=click.Path(path_type=Path),
+    help="Private key for --discovery-tlscert.",
+)
+@click.option(
+    "--discovery-insecure",
+    is_flag=True,
+    help="Allow the discovery service on non-loopback addresses without TLS.",
 )
 @click.option(
     "--cleanup",
@@ -220,7 +248,7 @@ def resolve(options: dict[str, Any]) -> DaemonConfig:
     hosts = tuple(options["hosts"])
     files = [options[name] for name in ("tlscacert", "tlscert", "tlskey")]
     if any(files) and not all(files):
-        raise click.UsageError("--tlscacert, --tlscert and --tlskey go together")
+        raise click.UsageError("--tlscacert, --tlscert and --tlskey must be specified together")
     for host in hosts:
         check_host(host)
     # Users cannot create the first user, nor unlock a manager: somebody else must get in.
@@ -228,7 +256,7 @@ def resolve(options: dict[str, Any]) -> DaemonConfig:
         hosts = (f"unix://{run_dir}/swarmd.sock", *hosts)
     engine = options["engine"]
     if engine not in ("auto", "none") and not engine.startswith("unix://"):
-        raise click.UsageError(f"--engine: want auto, none or unix://PATH, not {engine!r}")
+        raise click.UsageError(f"--engine: expected auto, none or unix://PATH, not {engine!r}")
     return DaemonConfig(
         hosts=hosts,
         state_dir=state_dir,
@@ -273,13 +301,13 @@ def resolve_backup(options: dict[str, Any], state_dir: Path) -> BackupOptions | 
             raise click.UsageError(f"--backup-{flag}: {error}") from None
     if not re.fullmatch(r"[1-9][0-9]{0,8}", keep):
         raise click.UsageError(
-            f"--backup-keep: want a number of backups, at least 1, such as 7, not {keep!r}"
+            f"--backup-keep: expected a number of backups, at least 1, such as 7, not {keep!r}"
         )
     directory = Path(options["backup_dir"] or state_dir / "backups").resolve()
     if directory.is_relative_to((state_dir / "swarm").resolve()):
         raise click.UsageError(
-            f"--backup-dir: {directory} is deleted when the node leaves its swarm: "
-            "want another directory, such as /var/backups/swarmd"
+            f"--backup-dir: {directory} is deleted when the node leaves its swarm: choose another "
+            "directory, such as /var/backups/swarmd"
         )
     passphrase_file = None
     if options["backup_passphrase_file"]:
@@ -295,10 +323,12 @@ def check_names(values: tuple[str, ...], *, has_files: bool) -> tuple[str, ...]:
     """Return the names and addresses in the values of --tls-san. Raises `click.UsageError`."""
     names = tuple(name.strip() for value in values for name in value.split(","))
     if names and has_files:
-        raise click.UsageError("--tls-san: with --tlscert the daemon makes no certificate")
+        raise click.UsageError(
+            "--tls-san: with --tlscert the daemon does not generate a certificate"
+        )
     for name in names:
         if not is_certifiable(name):
-            raise click.UsageError(f"--tls-san: want a DNS name or an IP address, not {name!r}")
+            raise click.UsageError(f"--tls-san: expected a DNS name or an IP address, not {name!r}")
     return names
 
 
@@ -310,7 +340,9 @@ def resolve_roles(options: dict[str, Any], *, has_files: bool) -> CertificateRol
         role, _, listed = rights.partition(":")
         stacks = tuple(listed.split(",")) if listed else ()
         if not name or name in named:
-            raise click.UsageError(f"--tls-role {value}: want CN=ROLE[:STACK,...], once for a CN")
+            raise click.UsageError(
+                f"--tls-role {value}: expected CN=ROLE[:STACK,...], once for a CN"
+            )
         try:
             named[name] = Principal(f"cert:{name}", users.parse_role(role), stacks)
             users.check_rights(named[name].role, stacks, ())
@@ -366,7 +398,7 @@ def check_privileges(values: tuple[str, ...]) -> tuple[str, ...]:
     names = {name.strip() for value in values for name in value.replace("_", "-").split(",")}
     if unknown := sorted(names - {"", "all", *labels.PRIVILEGES}):
         known = ", ".join(labels.PRIVILEGES)
-        raise click.UsageError(f"{labels.ALLOW_FLAG}: want {known} or all, not {unknown[0]!r}")
+        raise click.UsageError(f"{labels.ALLOW_FLAG}: expected {known} or all, not {unknown[0]!r}")
     return tuple(name for name in labels.PRIVILEGES if name in names or "all" in names)
 
 
@@ -380,7 +412,7 @@ def check_gossip(listen: str) -> str:
             ip_address(listen)
         except ValueError:
             raise click.UsageError(
-                f"--gossip-listen: want auto, none or an IP address, not {listen!r}"
+                f"--gossip-listen: expected auto, none or an IP address, not {listen!r}"
             ) from None
     return listen
 
@@ -395,4 +427,4 @@ def check_host(host: str) -> None:
         except SwarmError as error:
             raise click.UsageError(f"-H {host}: {error.message}") from error
         return
-    raise click.UsageError(f"-H {host}: want unix://PATH or tcp://ADDR:PORT")
+    raise click.UsageError(f"-H {host}: expected unix://PATH or tcp://ADDR:PORT")

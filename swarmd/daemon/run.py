@@ -263,7 +263,7 @@ def prepare_directories(config: DaemonConfig) -> None:
         try:
             path.mkdir(mode=mode, parents=True, exist_ok=True)
         except OSError as error:
-            raise SwarmError(f"cannot make {path}: {error.strerror} ({option})") from error
+            raise SwarmError(f"cannot create {path}: {error.strerror} ({option})") from error
 
 
 @contextlib.contextmanager

@@ -135,7 +135,9 @@ class Authenticator:
             return await self._user(connection, shown, address)
         name = f"cert:{shown.common_name}"
         if shown.is_node:  # the operator's CA may be the one that signs for the nodes
-            text = "a node's certificate does not open the API: use `swarmctl user create`"
+            text = (
+                "a node's certificate does not give access to the API: use `swarmctl user create`"
+            )
             raise ClientRejected(name, address, "node certificate", text)
         if self._clock.now() > shown.not_after:  # a connection or a TLS session may outlive it
             text = f"the certificate of {name} has expired"

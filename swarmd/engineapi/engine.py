@@ -53,7 +53,7 @@ class EngineClient(UnixClient):
         """GET a JSON object. Raises `Unreachable` for any other JSON, which no engine sends."""
         found = await self.get_json(target)
         if not isinstance(found, dict):
-            raise self.gone(f"its response to {target} is no JSON object")
+            raise self.gone(f"its response to {target} is not a JSON object")
         return found
 
     async def facts(self) -> EngineFacts:

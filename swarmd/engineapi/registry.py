@@ -228,7 +228,7 @@ async def _body(response: aiohttp.ClientResponse) -> bytes:
 def _object(data: bytes) -> Json:
     found = json.loads(data)
     if not isinstance(found, dict):
-        raise ValueError("no JSON object")
+        raise ValueError("not a JSON object")
     return found
 
 

@@ -94,16 +94,16 @@ JOINED_WITHOUT_ENGINE = (
     "runs here, `swarmctl info` says why it is not used."
 )
 JOINED_DRAINED = (
-    "this node joined with availability drain: it has no container engine, and the stock manager "
-    "that leads would give it tasks all the same. When it has an engine, run on a manager: "
-    "swarmctl node update --availability active {node_id}"
+    "this node joined with availability drain: it has no container engine, and the leader is a "
+    "Docker Engine, which would still assign tasks to it. When it has an engine, run on a "
+    "manager: swarmctl node update --availability active {node_id}"
 )
 RESTORED_WITH_TOKENS = (
     "the swarm is restored, but the join tokens of the backup may still be valid ({}): replace "
     "them with `swarmctl join-token --rotate` and `swarmctl token revoke`"
 )
 STOCK_LEADER = (
-    "a stock manager leads (node {}): it refuses nodes that show these tokens, until a swarmd "
+    "a Docker Engine leads (node {}): it refuses nodes that present these tokens, until a swarmd "
     "manager leads"
 )
 # What only a leader that runs swarmd does, for the warning in /info.
@@ -111,13 +111,16 @@ NEEDS_SWARMD_LEADER = (
     "join tokens that expire",
     "dependencies between services",
     "keeping tasks with their volumes",
-    "drains without a gap",
+    "zero-downtime drains",
     "rebalancing",
     "scheduled jobs",
     "new network keys after a node's removal",
     "task exec",
     "stats",
 )
-FEATURES_PAUSED = "a stock manager leads (node {}). Until a swarmd manager does, these rest: {}"
+FEATURES_PAUSED = (
+    "a Docker Engine leads (node {}). Until a swarmd manager does, these features are "
+    "unavailable: {}"
+)
 # Shown as the token, so that a command with it fails with "invalid join token".
 PERMANENT_DENIED = "permanent-join-tokens-are-turned-off"

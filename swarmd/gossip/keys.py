@@ -64,7 +64,7 @@ class KeyRing:
             except InvalidTag:
                 continue
             return text if data[0] == 1 else _without_padding(text)
-        raise Undecryptable("no key of this swarm opens it")
+        raise Undecryptable("no key of this swarm decrypts it")
 
 
 def _without_padding(text: bytes) -> bytes:

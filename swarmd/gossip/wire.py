@@ -153,7 +153,7 @@ class _Fields:
     def number(self, name: bytes, bits: int = 32) -> int:
         value = self._found.get(name, 0)
         if not isinstance(value, int) or not 0 <= value < 1 << bits:
-            raise BadMessage(f"{name.decode()} is no number of {bits} bits")
+            raise BadMessage(f"{name.decode()} is not a number of {bits} bits")
         return int(value)
 
     def flag(self, name: bytes) -> bool:
@@ -164,7 +164,7 @@ class _Fields:
         if value is None:
             return b""
         if not isinstance(value, bytes) or len(value) > bytes_max:
-            raise BadMessage(f"{name.decode()} is no string of at most {bytes_max} bytes")
+            raise BadMessage(f"{name.decode()} is not a string of at most {bytes_max} bytes")
         return value
 
     def node(self, name: bytes, *, named: bool = True) -> str:
@@ -182,12 +182,12 @@ class _Fields:
         try:
             found = ip_address(raw)
         except ValueError:
-            raise BadMessage(f"{ip.decode()} is no address") from None
+            raise BadMessage(f"{ip.decode()} is not an address") from None
         if isinstance(found, IPv6Address) and found.ipv4_mapped is not None:
             found = found.ipv4_mapped
         number = self.number(port, 16)
         if found.is_multicast or found.is_unspecified or not number:
-            raise BadMessage(f"{found} port {number} is no address of a node")
+            raise BadMessage(f"{found} port {number} is not an address of a node")
         return Address(str(found), number)
 
 

@@ -116,7 +116,7 @@ async def _split(pieces: AsyncIterator[bytes]) -> AsyncIterator[dict[str, Any]]:
             if isinstance(value, dict):
                 yield value
         if len(text) > _LINE_BYTES_MAX:
-            raise HTTPError(502, "an engine's stream is no JSON")
+            raise HTTPError(502, "an engine's stream is not JSON")
 
 
 def segment(text: str) -> str:

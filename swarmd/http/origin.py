@@ -34,7 +34,7 @@ class OriginCheck(Struct, frozen=True):
         if is_local(request):
             return
         if is_from_web_page(request):
-            raise HTTPError(403, "requests of web pages are refused")
+            raise HTTPError(403, "requests from web pages are refused")
         host = request.headers.get("Host", "")
         if self.names is not None and not is_own_name(host, self.names):
             raise HTTPError(

@@ -90,7 +90,7 @@ async def _exchange(
         except HTTPError as error:
             failure = error
         except OSError as error:
-            failure = HTTPError(502, f"{engine.noun} broke off: {error}")
+            failure = HTTPError(502, f"{engine.noun} was interrupted: {error}")
     raise failure
 
 

@@ -32,7 +32,7 @@ def check_new_address(manager: Manager, node_id: str, addr: str) -> None:
     raise FailedPrecondition(
         f"This is the only manager, and {len(lost)} node(s) that are not connected now know it by "
         f"its present address alone: {names}. They will not find it at {addr} and have to leave "
-        "and join again. Use `--force` to change the address all the same."
+        "and join again. Use `--force` to change the address anyway."
     )
 
 

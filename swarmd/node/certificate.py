@@ -117,7 +117,7 @@ class NodeCertificate:
         try:
             await self._executor.run(partial(self._write, issued))
         except OSError as error:  # the old one is still valid, and the disk may recover
-            raise StateError(f"the new certificate was not written down: {error}") from error
+            raise StateError(f"the new certificate could not be saved: {error}") from error
         self._issued = issued
         return issued.identity
 

@@ -89,7 +89,7 @@ class MemberLog:
         try:
             await self._executor.run(partial(self._state.save_remotes, self._known.all()))
         except OSError as error:
-            raise StateError(f"the list of managers was not written down: {error}") from error
+            raise StateError(f"the list of managers could not be saved: {error}") from error
 
     async def has_asked(self) -> bool:
         """True if an earlier attempt to join ended without a clear response."""
@@ -108,7 +108,7 @@ class MemberLog:
             self._state.save_remotes(remotes)
             self._state.begin_join()
         except OSError as error:
-            text = f"this node cannot be a manager, its disk does not take the log: {error}"
+            text = f"this node cannot be a manager, the log cannot be written to its disk: {error}"
             raise CannotJoin(FailedPrecondition(text)) from error
         former = self._state.raft_ids()[:-1]
         return [raft_id for raft_id in former if not self._aside(raft_id).exists()]
@@ -129,7 +129,7 @@ class MemberLog:
                 (aside / copy.name).unlink(missing_ok=True)
             os.rename(aside, self._state.raft)
             sync_directory(self._state.path)
-            log.warning("raft member %x was not removed: it goes on with its log", raft_id)
+            log.warning("raft member %x was not removed: it resumes from its log", raft_id)
 
     def note(self, raft_id: int) -> None:
         """Write down the raft id to which the log belongs.

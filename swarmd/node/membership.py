@@ -206,7 +206,7 @@ class Membership:
             if self._role is not RoleState.FAILED:
                 log.warning("this node could not join the managers: %s", self._error)
         elif self._error is not None:
-            log.warning("this node is no manager any more: %s", self._error)
+            log.warning("this node is no longer a manager: %s", self._error)
             ready.set()
             self._handle(RoleEvent.MEMBER_STOPPED)
 

@@ -51,7 +51,7 @@ def _find_network(view: View, reference: str) -> api.Network:
     if len(found) != 1:
         raise NotFound(f"network {reference} not found")
     if not is_overlay(found[0]):
-        raise InvalidArgument(f"{reference} is no overlay network, so it connects no hosts")
+        raise InvalidArgument(f"{reference} is not an overlay network, so it connects no hosts")
     return found[0]
 
 

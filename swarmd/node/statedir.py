@@ -81,7 +81,9 @@ class NodeSettings(Struct, frozen=True):
                 continue
             if isinstance(field.default, tuple):
                 if not isinstance(value, list) or not all(isinstance(v, str) for v in value):
-                    raise StateError(f"{origin}: {_stock_name(field.name)} is not a list of texts")
+                    raise StateError(
+                        f"{origin}: {_stock_name(field.name)} is not a list of strings"
+                    )
                 values[field.name] = tuple(value)
             elif type(value) is not type(field.default):
                 raise StateError(
@@ -265,7 +267,7 @@ def remotes_from_json(text: bytes, origin: Path | str = "state.json") -> list[Re
             raise StateError(f"{origin}: an entry is not an object")
         node_id, addr = entry.get("node_id", ""), entry.get("addr", "")
         if not isinstance(node_id, str) or not isinstance(addr, str):
-            raise StateError(f"{origin}: an entry's node_id or addr is not a text")
+            raise StateError(f"{origin}: an entry's node_id or addr is not a string")
         if addr:
             found.append(Remote(node_id, addr))
     return found

@@ -380,7 +380,7 @@ class SwarmNode:
         if not task.done():
             raise JoinInProgress(self.handshake_error)
         if task.cancelled():
-            raise WrongNodeState("the join was given up")
+            raise WrongNodeState("the join was cancelled")
         error = task.result()
         if error is not None:
             raise error
@@ -412,7 +412,7 @@ class SwarmNode:
         if self.joined_drained:
             # Only this keeps a stock scheduler from assigning tasks that the node must reject.
             availability = api.NodeSpec.Availability.DRAIN
-            log.warning("no container engine, and a stock manager leads: joining as drained")
+            log.warning("no container engine, and a Docker Engine leads: joining as drained")
         granted = await client.obtain(root_pem, Request(options.token, availability))
         keys = self._new_keys()
         write = partial(write_joined, self._files, keys, options.settings, remotes.all(), granted)

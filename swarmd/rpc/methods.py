@@ -95,7 +95,10 @@ def _method(descriptor: MethodDescriptor) -> Method:
     # The stubs do not know the type of an extension field.
     extensions = cast(Mapping[object, Any], options.Extensions)
     rule = extensions[options_pb2.tls_authorization]
-    invariant(rule.insecure or len(rule.roles) > 0, f"{descriptor.full_name} says not who may call")
+    invariant(
+        rule.insecure or len(rule.roles) > 0,
+        f"{descriptor.full_name} does not declare who may call it",
+    )
     return Method(
         service=service.full_name,
         name=descriptor.name,

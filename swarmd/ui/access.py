@@ -49,7 +49,7 @@ class HostCheck:
         """Raise a 403 `HTTPError` if the browser reached us under another name."""
         host = _only(request.headers.getall("Host", ()))
         if not host or (self._hosts is not None and host not in self._hosts):
-            raise HTTPError(403, "open this page by the printed address")
+            raise HTTPError(403, "open this page at the printed address")
 
     def check_client(self, request: web.BaseRequest) -> None:
         """Raise a 403 `HTTPError` if another web page asks. Call `check_host` first."""
@@ -57,7 +57,7 @@ class HostCheck:
         site = request.headers.getall("Sec-Fetch-Site", ())
         own = f"{self._scheme}://{request.headers['Host']}"
         if (origins and _only(origins) != own) or (site and _only(site) != "same-origin"):
-            raise HTTPError(403, "requests of other pages are refused")
+            raise HTTPError(403, "requests from other pages are refused")
 
 
 def _only(values: Sequence[str]) -> str:
@@ -91,7 +91,10 @@ class Sessions:
         """Use up a key. Raises a 401 `HTTPError` if it was used before or is too old."""
         made = self._keys.pop(_hash(key), None)
         if made is None or now - made > KEY_SECONDS:
-            raise HTTPError(401, "this address works only once, and soon: run `swarmctl ui` again")
+            raise HTTPError(
+                401,
+                "this address works only once, and only for a short time: run `swarmctl ui` again",
+            )
 
     def open(self) -> str:
         """Return the token of a new session."""

@@ -281,7 +281,7 @@ def test_services_are_grouped_by_stack_and_can_be_searched(scene: Scene) -> None
         search.fill("box SHOP")
         expect(main.locator("tbody th")).to_have_text(["shop_web"])
         search.fill("nothing")
-        expect(main).to_contain_text("No service has these words.")
+        expect(main).to_contain_text("No service matches the filter.")
         search.fill("")
         assert not list(faults_of(scene.page, "services"))
         expect(scene.view(f"services/{web}").locator(".facts")).to_contain_text("alone is healthy")

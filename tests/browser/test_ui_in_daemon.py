@@ -256,7 +256,9 @@ def test_an_image_gets_the_digest_that_its_registry_has(scene: Scene) -> None:
         assert image() == f"{name}:latest@{digests[1]}"
         change(name, "Nothing was changed")
         change("box:2", "Asking the registry")
-        expect(page.get_by_role("dialog")).to_contain_text("No registry tells which image box:2 is")
+        expect(page.get_by_role("dialog")).to_contain_text(
+            "box:2 could not be resolved in a registry"
+        )
         page.get_by_role("button", name="Cancel").click()
         assert image() == f"{name}:latest@{digests[1]}"
     scene.manager.ctl("service", "rm", "pin")

@@ -157,9 +157,9 @@ def test_certificates_that_were_not_renewed_are_named(page: Page) -> None:
         return [notice["text"] for notice in all]
 
     assert said(80, *found) == []
-    assert said(86.5, found[0]) == ["The certificate of m1 was not renewed. It ends in 3 days."]
+    assert said(86.5, found[0]) == ["The certificate of m1 was not renewed. It expires in 3 days."]
     assert said(86.5, *found) == [
-        "The certificates of m1 and m2 were not renewed. The first ends in 3 days."
+        "The certificates of m1 and m2 were not renewed. The first expires in 3 days."
     ]
 
 
@@ -329,8 +329,8 @@ def test_words_and_numbers(page: Page, module: str, name: str, given: Any, resul
     [
         ("", "Type how many"),
         ("-5", "fewer than 0"),
-        ("2.5", "whole tasks"),
-        ("1e999", "whole tasks"),
+        ("2.5", "whole number"),
+        ("1e999", "whole number"),
         ("0", ""),
         ("30000", ""),
     ],
@@ -347,7 +347,7 @@ def test_an_invalid_number_of_tasks_is_explained(page: Page, typed: str, said: s
         (0, 0, "", ""),
         (3, 0, "", "from 3 to 0 tasks?"),
         (1, 2000, "", "from 1 to 2,000 tasks?"),
-        (4, 5, "paused", "The update that was paused then goes on, with box:nosuch."),
+        (4, 5, "paused", "The paused update then resumes, with box:nosuch."),
     ],
 )
 def test_scaling_is_doubted_if_it_may_do_harm(

@@ -72,9 +72,9 @@ def test_every_view_works_and_says_what_a_stock_manager_lacks(scene: Scene) -> N
     assert not [url for url in asked if "/swarmd/" in url]
     expect(scene.page.locator("header .user")).to_have_count(0)
     for view, missing in (
-        ("audit", "Stock engines keep no audit log"),
-        ("cluster", "stock engines do not tell when each ends"),
-        ("join", "This daemon makes no tokens with limits"),
+        ("audit", "Docker Engine keeps no audit log"),
+        ("cluster", "Docker Engine does not report when each expires"),
+        ("join", "Only swarmd managers can create tokens with limits"),
     ):
         expect(show(scene.page, view)).to_contain_text(missing)
 

@@ -107,7 +107,7 @@ def test_join_takes_its_token_from_places_no_process_list_shows(
     [
         (["--token-file", "/none"], "cannot read /none: No such file or directory\n"),
         (["--token-file", "/dev/null"], "the token file is empty\n"),
-        (["--token-file", TOKEN], "--token-file wants the name of a file, not the token\n"),
+        (["--token-file", TOKEN], "--token-file expects the name of a file, not the token\n"),
         (["--token-file", "-", "--token", TOKEN], "--token and --token-file exclude each other\n"),
     ],
 )

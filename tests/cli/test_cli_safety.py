@@ -181,7 +181,7 @@ def test_only_people_are_told_that_the_daemons_advice_means_swarmctl(
 
 def test_recover_on_a_stock_engine_says_that_it_cannot(run: Run) -> None:
     assert run("recover", "--dry-run").exit == 1
-    assert "look first with --dry-run" in run("recover").err
+    assert "preview the recovery with --dry-run" in run("recover").err
 
 
 MOVED = {
@@ -226,7 +226,7 @@ def test_a_stock_daemon_does_none_of_this(run: Run, daemon: FakeDaemon, tmp_path
     for words, what in (
         (("backup", "create", str(new)), "make backups"),
         (("backup", "create", "--no-encryption", str(new)), "make backups"),
-        (("recover", "--dry-run"), "tell what a recovery would do"),
+        (("recover", "--dry-run"), "preview a recovery"),
     ):
         ran = run(*words)
         assert (ran.exit, ran.out) == (1, "")
@@ -241,7 +241,7 @@ STOCK_AGE_FILE = FIXTURES / "cli/backup.age"
 @pytest.mark.parametrize(
     ("change", "passphrase", "text"),
     [
-        (lambda data: data, "wrong", "the passphrase does not fit this backup"),
+        (lambda data: data, "wrong", "the passphrase does not match this backup"),
         (lambda data: data[:-1], "open sesame", "damaged: it is cut off or was changed"),
         (lambda data: data[:60], "open sesame", "damaged: it is cut off or was changed"),
         (lambda data: data.replace(b" 18\n", b" 50\n", 1), "open sesame", "try `age --decrypt`"),
@@ -262,7 +262,7 @@ def test_verify_needs_no_daemon(run: Run, tmp_path: Path) -> None:
     secret.write_text("open sesame\nsecond line\n")
     nowhere = ("-H", "unix:///nonexistent", "backup", "verify")
     ran = run(*nowhere, "--passphrase-file", str(secret), str(path))
-    assert ran.exit == 0 and ran.out.endswith("The backup is whole.\n")
+    assert ran.exit == 0 and ran.out.endswith("The backup is intact.\n")
     assert "Encryption:  passphrase\n" in ran.out and "Objects:     1 nodes\n" in ran.out
     ran = run(*nowhere, str(path))
     assert (ran.out, ran.exit) == ("", 1)
@@ -284,7 +284,7 @@ def test_the_unlock_key_is_used_without_being_asked_for(
 ) -> None:
     daemon.on("GET", "/swarmd/backup/unlockkey", {"UnlockKey": ""})
     ran = run("backup", "create", str(tmp_path / "b"))
-    assert ran.err.startswith("say how to protect the backup: --passphrase-file FILE")
+    assert ran.err.startswith("specify how to protect the backup: --passphrase-file FILE")
     assert "POST" not in json.dumps(daemon.asked())
     empty = tmp_path / "empty"
     empty.write_text("\n")

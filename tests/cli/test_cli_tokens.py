@@ -36,7 +36,7 @@ def moment(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_create_prints_the_commands_to_join_with(run: Run, daemon: FakeDaemon) -> None:
-    daemon.on("POST", "/swarmd/tokens", a_token(Token=TEXT, Warnings=["a stock manager leads"]))
+    daemon.on("POST", "/swarmd/tokens", a_token(Token=TEXT, Warnings=["a Docker Engine leads"]))
     daemon.on("GET", "/info", {"Swarm": {"NodeID": "n1"}})
     daemon.on("GET", "/nodes/n1", {"ManagerStatus": {"Addr": "10.0.0.1:2377"}})
     ran = run("token", "create", "--label", "a=b", "--from", "10.0.0.0/8", "--ephemeral", "10m")
@@ -46,7 +46,7 @@ def test_create_prints_the_commands_to_join_with(run: Run, daemon: FakeDaemon) -
         f"    swarmctl join --token {TEXT} 10.0.0.1:2377\n"
         f"    docker swarm join --token {TEXT} 10.0.0.1:2377\n\n"
     )
-    assert ran.err == "WARNING: a stock manager leads\n"
+    assert ran.err == "WARNING: a Docker Engine leads\n"
     assert daemon.bodies() == [
         {
             "Role": "worker",
@@ -99,7 +99,7 @@ def test_ls_inspect_revoke_and_prune(run: Run, daemon: FakeDaemon) -> None:
 def test_a_stock_engine_has_no_such_tokens(run: Run, daemon: FakeDaemon) -> None:
     daemon.on("POST", "/swarmd/tokens", Reply.error(404, "page not found"))
     ran = run("token", "create")
-    assert ran.err == "this daemon cannot make join tokens that expire: only swarmd can\n"
+    assert ran.err == "this daemon cannot create join tokens that expire: only swarmd can\n"
 
 
 def a_swarm(rule: str = "") -> dict[str, Any]:
@@ -139,8 +139,8 @@ def test_info_says_that_no_node_can_join_now(
     section = recorded("rest/info-swarm-section.json")["two_managers"]
     daemon.on("GET", "/info", {"Swarm": section})
     daemon.on("GET", "/version", {"Components": [{"Name": "swarmd"}]})
-    daemon.on("GET", "/swarmd/tokens", {"Tokens": tokens, "Warnings": ["a stock manager leads"]})
-    assert run("info").err == "WARNING: a stock manager leads\n" * len(tokens)
+    daemon.on("GET", "/swarmd/tokens", {"Tokens": tokens, "Warnings": ["a Docker Engine leads"]})
+    assert run("info").err == "WARNING: a Docker Engine leads\n" * len(tokens)
 
 
 def test_join_token_says_what_holds_for_permanent_tokens(run: Run, daemon: FakeDaemon) -> None:

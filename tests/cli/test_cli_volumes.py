@@ -76,7 +76,7 @@ def test_export_that_is_cut_leaves_no_file(
     (folder := tmp_path / "out").mkdir()
     ran = run("volume", "export", f"-o{folder}/a.tar", "data")
     if length < len(ARCHIVE):
-        assert (ran.exit, list(folder.iterdir())) == (1, []) and "broke off" in ran.err
+        assert (ran.exit, list(folder.iterdir())) == (1, []) and "was interrupted" in ran.err
     else:
         assert (folder / "a.tar").read_bytes() == ARCHIVE
         assert "a.tar exists" in run("volume", "export", f"-o{folder}/a.tar", "data").err

@@ -142,7 +142,7 @@ def test_a_stack_may_have_a_name_that_compose_refuses() -> None:
 @pytest.mark.parametrize(
     ("service", "error"),
     [
-        ({"image": "", "build": {}}, "services.a.build: a swarm builds nothing"),
+        ({"image": "", "build": {}}, "services.a.build: a swarm does not build images"),
         ({"image": "Capital"}, "services.a.image"),
         ({"network_mode": "service:b"}, "services.a.network_mode: tasks are placed one by one"),
         ({"pid": "container:b"}, "services.a.pid: tasks are placed one by one"),

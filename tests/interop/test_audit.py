@@ -135,5 +135,5 @@ def test_what_docker_does_through_swarmd_is_recorded_and_a_stock_manager_is_name
         lab.stock("e1", manager=True)
         wait_listed(m1, e1="Ready Reachable")
         shown = m1.ctl("audit", "--format", "json")
-        assert "WARNING: manager e1 is a stock manager" in shown.stderr
+        assert "WARNING: manager e1 is a Docker Engine" in shown.stderr
         assert "hunter2" not in shown.stdout and "SWMTKN" not in shown.stdout

@@ -123,7 +123,7 @@ def test_a_swarm_comes_back_on_another_machine(place: Path) -> None:
     shown = done(ctl(None, "backup", "verify", "--passphrase-file", "-", file, stdin=PHRASE))
     assert f"ClusterID:   {before['cluster']}\n" in shown
     assert f"NodeID:      {before['self']} (m1)\n" in shown
-    assert shown.endswith("The backup is whole.\n")
+    assert shown.endswith("The backup is intact.\n")
     with Daemon(place / "m2") as m2, Daemon(place / "w") as worker:
         out = done(restore(m2, file, "--keep-tokens", "--passphrase-file", place / "phrase"))
         assert f"node {before['self']} is its only manager" in out
@@ -263,7 +263,7 @@ def test_bad_backups_are_refused_and_nothing_changes(place: Path) -> None:
         assert f"{clear} exists; use --force" in refused(
             ctl(m1, "backup", "create", "--no-encryption", clear)
         )
-        assert "say how to protect the backup" in refused(ctl(m1, "backup", "create", bad))
+        assert "specify how to protect the backup" in refused(ctl(m1, "backup", "create", bad))
         assert "exclude each other" in refused(
             ctl(m1, "backup", "create", "--no-encryption", "--passphrase-file", wrong, bad)
         )
@@ -276,7 +276,7 @@ def test_bad_backups_are_refused_and_nothing_changes(place: Path) -> None:
     with_phrase = ("--passphrase-file", str(place / "phrase"))
     cases: list[tuple[bytes, tuple[str, ...], str]] = [
         (data, (), "give its passphrase"),
-        (data, ("--passphrase-file", str(wrong)), "the passphrase does not fit this backup"),
+        (data, ("--passphrase-file", str(wrong)), "the passphrase does not match this backup"),
         (data, ("--passphrase-file", str(place / "none")), "cannot read"),
         (data[:-1], with_phrase, "the backup is damaged: it is cut off or was changed"),
         (flip(data, 21), with_phrase, "the backup is damaged"),
@@ -341,7 +341,7 @@ def test_recover_says_what_force_does_and_does_nothing(place: Path) -> None:
         healthy = done(ctl(m1, "recover", "--dry-run"))
         assert "Quorum: 3 of 3 reachable, 2 needed\n" in healthy
         assert "there is nothing to recover" in healthy
-        assert "look first with --dry-run" in refused(ctl(m1, "recover"))
+        assert "preview the recovery with --dry-run" in refused(ctl(m1, "recover"))
         before = m1.shape()
         m2.kill()
         m3.kill()

@@ -68,10 +68,10 @@ def test_backups_are_made_reported_and_restored(place: Path) -> None:
         assert daemon.swarm()["Backups"]["Next"].endswith("-01-01T00:00:00Z")
         config.write_text(without_key)
         daemon.restart()  # like a reload, it tries changed settings at once
-        wait_until("it fails again", lambda: "the last good one is of 20" in warnings())
+        wait_until("it fails again", lambda: "the last good one is from 20" in warnings())
         succeeded = metric("last_success_timestamp_seconds")
         daemon.restart()
-        assert "failed, and the last good one is of 20" in warnings()
+        assert "failed, and the last good one is from 20" in warnings()
         assert (metric("failed"), metric("last_success_timestamp_seconds")) == (1, succeeded)
         assert "correct horse" not in daemon.log
 

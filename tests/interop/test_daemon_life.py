@@ -94,7 +94,7 @@ def test_text_log_lines_carry_time_level_and_logger(place: Path) -> None:
     ("args", "text"),
     [
         (["--config", "/nonexistent/swarmd.toml"], "No such file or directory"),
-        (["--tlscert", "cert.pem"], "go together"),
+        (["--tlscert", "cert.pem"], "must be specified together"),
         (["--no-such-flag"], "No such option"),
     ],
 )

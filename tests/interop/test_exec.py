@@ -203,7 +203,7 @@ def test_a_terminal_in_tmux(lab: Lab) -> None:
 
 def test_the_error_for_a_stock_node_gives_a_command_that_works(lab: Lab) -> None:
     status, _, err = run(lab, "task", "exec", "-e", "A=b c", "old", "sh", "-c", 'echo "$A"')
-    assert status == 1 and "node s runs a stock Docker Engine" in err
+    assert status == 1 and "node s runs Docker Engine" in err
     ssh, host, *remote = shlex.split(err.splitlines()[-1])
     assert (ssh, host) == ("ssh", lab.nodes["s"].ip)
     shell = ["env", f"DOCKER_HOST=unix://{lab.nodes['s'].socket}", "sh", "-c", " ".join(remote)]
@@ -317,4 +317,4 @@ def test_a_worker_has_no_part_in_the_commands_and_stats_of_another(lab: Lab) -> 
 
 def test_stats_name_a_stock_node(lab: Lab) -> None:
     got = run(lab, "stats", "--no-stream", "--nodes", "--node=s", "--format={{.CPUPerc}}")
-    assert got == (0, "--\n", "No stats: node s runs a stock Docker Engine, not swarmd\n")
+    assert got == (0, "--\n", "No stats: node s runs Docker Engine, not swarmd\n")

@@ -61,7 +61,7 @@ def test_engines_join_with_tokens_that_expire(lan: Lan) -> None:
         change(e1, "promote", "m1")
         wait_listed(m1, e1="Ready Leader", m1="Ready Reachable")
         listed = m1.ctl("token", "ls")
-        assert "WARNING: a stock manager leads" in listed.stderr
+        assert "WARNING: a Docker Engine leads" in listed.stderr
         assert states(m1) == before
         late = token(m1)
         m1.ctl("token", "prune")

@@ -37,7 +37,7 @@ def test_a_join_without_disk_space_for_the_log_changes_nothing(place: Path) -> N
     small = ["prlimit", "--fsize=10000000"]
     with Daemon(place / "m1") as m1, Daemon(place / "m2", user=small) as m2:
         m1.init()
-        with pytest.raises(ApiError, match="its disk does not take the log"):
+        with pytest.raises(ApiError, match="the log cannot be written to its disk"):
             m2.join(m1.token("Manager"), m1)
         assert m2.state() == "inactive"
         m1.label_self("still", "writes")

@@ -169,7 +169,7 @@ def test_a_deploy_that_dies_after_any_write_is_completed_by_the_next(
 def test_it_says_what_a_stock_manager_cannot_do(swarm: Swarm, tmp_path: Path) -> None:
     done = swarm.deploy("less", shop(tmp_path, "a", depends_on=["db"], privileged=True))
     assert done.returncode == 0
-    assert "depends_on has no effect while a stock manager leads" in done.stderr
+    assert "depends_on has no effect while a Docker Engine leads" in done.stderr
     assert "no node allows privileged" in done.stderr
     for refused in (
         swarm.ctl("stack", "deploy", "--atomic", "-c", str(tmp_path / "compose.yaml"), "less"),

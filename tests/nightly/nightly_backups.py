@@ -42,7 +42,7 @@ def test_the_newest_are_kept_and_the_unlock_key_opens_them(place: Path) -> None:
         assert [str(path) for path in kept] == sorted(written)[-2:]
         verify = ("backup", "verify", "--unlock-key-file", "-", str(kept[0]))
         assert (
-            "is whole" in daemon.run([sys.executable, "-m", "swarmctl", *verify], stdin=key).stdout
+            "is intact" in daemon.run([sys.executable, "-m", "swarmctl", *verify], stdin=key).stdout
         )
         daemon.post("/swarm/unlock", {"UnlockKey": key})
         wait_until("backups go on", lambda: has_written(4), 100)

@@ -192,7 +192,7 @@ def test_under_a_stock_leader_the_errors_say_what_to_do() -> None:
         lab.service("web", on="w", script=IDLE)
         [task] = lab.wait_running("web")
         hint = f"ssh {worker.ip} docker exec web.1.{task['ID']} id\n"
-        for via, reason in (("w", "the leader is a stock manager"), ("s", "only swarmd can")):
+        for via, reason in (("w", "the leader is a Docker Engine"), ("s", "only swarmd can")):
             status, _, err = run(lab, "task", "exec", "web", "id", via=via)
             assert status == 1 and reason in err and err.endswith(hint), err
             status, _, err = run(lab, "stats", via=via)

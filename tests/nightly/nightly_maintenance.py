@@ -194,11 +194,11 @@ def test_a_stock_leader_that_takes_over_a_drain_stops_nothing(lab: Lab) -> None:
         text = stock[0].docker(*listing, check=False).stdout
         return "=Leader" in text and "m=Leader" not in text
 
-    wait_until("a stock manager leads", stock_leads, 90)
+    wait_until("a Docker Engine leads", stock_leads, 90)
     manager.start()
     wait_until("info says so", lambda: "rebalancing" in str(lab.get("/info")["Warnings"]), 60)
     assert "no task moves" in lab.get("/swarmd/drains")["Warnings"][0]
     for command in (("node", "drain", "s"), ("service", "rebalance")):
-        assert "is a stock manager" in manager.ctl(*command, check=False).stderr
+        assert "is a Docker Engine" in manager.ctl(*command, check=False).stderr
     assert [each["ID"] for each in lab.wait_running("pinned")] == [task["ID"]]
     assert lab.get("/nodes/m")["Spec"]["Availability"] == "pause"

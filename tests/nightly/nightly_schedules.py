@@ -75,7 +75,7 @@ def test_a_stock_leader_runs_nothing_and_swarmd_goes_on(tmp_path: Path) -> None:
         wait_listed(e1, m1="Ready", m2="Ready Reachable")
         before = {name: runs(m2, name) for name in often}
         assert "scheduled jobs" in m2.docker("info").stderr
-        assert "stock manager" in m2.ctl("service", "run", "s_c", check=False).stderr
+        assert "is a Docker Engine" in m2.ctl("service", "run", "s_c", check=False).stderr
         assert "do not run until" in deploy(m2, path, c=rare["c"], e=rare["c"])
         assert "would run this global job at once" in deploy(m2, path, d=rare["d"])
         # Once a later job has run, the stock leader has looked at all of them.

@@ -80,7 +80,7 @@ def abilities(site: Site, node: str) -> set[str]:
     lab, own, other = site.lab, site.lab.lan.host(node).ip, "s" if node == "m" else "m"
     get, gateway = "timeout 3 wget -qO-", "$(ip route | awk '/^default/ {print $3}')"
     from_task = {
-        "way out": f"{get} {site.outside.ip}:{CLOSED_PORT}/passwd",
+        "outbound connectivity": f"{get} {site.outside.ip}:{CLOSED_PORT}/passwd",
         "outside names": "timeout 3 nslookup -type=a example.test | grep 192.0.2.7",
         "overlay by name": f"{get} on-{other}",
         "ping the gateway": f"ping -c 1 -W 3 {gateway}",
@@ -107,7 +107,12 @@ def abilities(site: Site, node: str) -> set[str]:
 
 
 def check_abilities(site: Site) -> None:
-    needed = BALANCED | {"way out", "outside names", "overlay by name", "host mode from outside"}
+    needed = BALANCED | {
+        "outbound connectivity",
+        "outside names",
+        "overlay by name",
+        "host mode from outside",
+    }
     found: dict[str, set[str]] = {}
 
     def complete() -> bool:
@@ -168,7 +173,7 @@ def test_network_check_names_the_rule_that_drops(site: Site) -> None:
         [fault] = faults(site.lab, "m")
     finally:
         firewall.shell(undo)
-    assert "no way out" in fault and rule in fault
+    assert "no outbound connectivity" in fault and rule in fault
 
 
 def test_cleanup_leaves_no_setting_and_no_rule(site: Site) -> None:

@@ -322,7 +322,7 @@ async def test_users_and_their_refusals_on_both_listeners_are_recorded(
         ("user-create", "ann", ME, "deployer stack:shop"),
         ("user-create", "bob", ME, "admin"),
         ("info", "", "ann", "foreign origin"),
-        ("ui-request", "", "ann", "requests of other pages are refused"),
+        ("ui-request", "", "ann", "requests from other pages are refused"),
         ("user-revoke", "ann", ME, ""),
         ("info", "", "ann", "revoked"),
         ("ui-request", "", "ann", "revoked"),

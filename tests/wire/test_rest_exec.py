@@ -102,7 +102,7 @@ async def test_a_bad_request_starts_nothing(
     ("error", "status", "text"),
     [
         (Unimplemented("unknown service swarmd.v1.TaskControl"), 501, "exec needs a leader that"),
-        (Unimplemented("node s runs a stock Docker Engine"), 501, "node s runs"),
+        (Unimplemented("node s runs Docker Engine"), 501, "node s runs"),
         (Unavailable("node w is down"), 503, "node w is down"),
         (FailedPrecondition("task t1 is not running"), 400, "task t1 is not"),
     ],

@@ -118,7 +118,7 @@ async def test_the_audit_log_names_the_rebalanced_services_and_force(
     ("leader", "path", "body", "status", "text"),
     [
         ("m2", "/swarmd/nodes/n0/drain", {}, 409, "--availability drain n0"),
-        ("m2", "/swarmd/rebalances", {}, 409, "stock manager"),
+        ("m2", "/swarmd/rebalances", {}, 409, "is a Docker Engine"),
         ("", "/swarmd/nodes/n0/drain", {"Timeout": -1}, 400, "such as 10m"),
         ("", "/swarmd/nodes/none/drain", {}, 404, "node none not found"),
         ("", "/swarmd/rebalances", {"Services": ["web", "none"]}, 404, "service none not found"),

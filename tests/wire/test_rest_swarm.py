@@ -226,7 +226,7 @@ async def test_info_says_what_rests_under_a_stock_leader(tmp_path: Path, version
     backend.client.responses["Control/ListNodes"] = api.ListNodesResponse(nodes=[leader])
     async with serving(tmp_path, backend) as rest:
         text = "".join((await rest.get("/info"))["Warnings"] or ())
-    assert ("a stock manager leads (node m2)" in text and "rebalancing" in text) == (not version)
+    assert ("a Docker Engine leads (node m2)" in text and "rebalancing" in text) == (not version)
 
 
 async def test_info_without_quorum_shows_why(tmp_path: Path) -> None:

@@ -90,8 +90,8 @@ async def test_a_revoked_token_is_gone_and_no_other_resource(tmp_path: Path) -> 
     ("asked", "text"),
     [
         ({"Role": "boss"}, 'invalid Role: "boss", only worker and manager exist'),
-        ({"TTL": -1}, "a join token lives between one second and ten years"),
-        ({"TTL": 10**18}, "a join token lives between one second and ten years"),
+        ({"TTL": -1}, "a join token must be valid for between one second and ten years"),
+        ({"TTL": 10**18}, "a join token must be valid for between one second and ten years"),
         ({"Role": "manager", "TTL": 0}, "a join token for managers has to expire"),
         ({"Role": "manager", "Ephemeral": HOUR}, "only workers can be ephemeral"),
         ({"Role": "manager", "Hostname": "m*"}, "the host name can be limited for workers only"),

@@ -132,7 +132,7 @@ def limitations(spec: Spec, nodes: Sequence[Spec]) -> Iterator[str]:
     """Yield what of a ServiceSpec's extensions cannot take effect on `nodes`."""
     stock = [node for node in nodes if not swarmd_version(node)]
     if labels.DEPENDS_ON_LABEL in spec["Labels"] and any("ManagerStatus" in node for node in stock):
-        yield "depends_on has no effect while a stock manager leads: only swarmd makes tasks wait"
+        yield "depends_on has no effect while a Docker Engine leads: only swarmd makes tasks wait"
     container = spec["TaskTemplate"]["ContainerSpec"]
     privileges = labels.privileges_of(container.get("Labels") or {})
     needed = labels.permissions_for(privileges)
@@ -140,7 +140,7 @@ def limitations(spec: Spec, nodes: Sequence[Spec]) -> Iterator[str]:
     if needed and all(labels.not_allowed(needed, each) for each in engines):
         yield (
             f"no node allows {', '.join(needed)}, so no task starts. Start swarmd on a node with "
-            f"{labels.ALLOW_FLAG} {','.join(needed)}; stock engines cannot run such tasks"
+            f"{labels.ALLOW_FLAG} {','.join(needed)}; Docker Engine nodes cannot run such tasks"
         )
     if labels.PORT_ADDRESSES_LABEL in (container.get("Labels") or {}) and stock:
         yield (
@@ -152,4 +152,4 @@ def limitations(spec: Spec, nodes: Sequence[Spec]) -> Iterator[str]:
         yield "the stop delay has no effect on Docker Engine nodes: they wait 2 seconds at most"
     native = (container.get("Privileges") or {}).get("NoNewPrivileges")
     if "security-opt" in privileges and not needed and stock and not native:
-        yield "security_opt no-new-privileges has no effect on the nodes that run a stock engine"
+        yield "security_opt no-new-privileges has no effect on Docker Engine nodes"

@@ -179,11 +179,16 @@ _COMMON: tuple[Row, ...] = (
         STRING,
         'Run the job at the times of a cron expression, such as "0 3 * * *"; "" removes it',
     ),
-    ("schedule-catch-up", STRING, "How late a missed run is still made up for (h|m|s)"),
+    (
+        "schedule-catch-up",
+        STRING,
+        "Maximum delay after which a missed run is still started (h|m|s)",
+    ),
     (
         "schedule-overlap",
         STRING,
-        'If the last run is still in progress at the next time ("skip", "replace", "allow")',
+        'Action when a run is due while the previous one is in progress ("skip", "replace", '
+        '"allow")',
     ),
     ("schedule-timezone", STRING, 'Time zone of the schedule, such as "Europe/Berlin"'),
     ("stop-delay", STOP_DELAY, "Time between taking a task out of service and stopping it (s|m)"),

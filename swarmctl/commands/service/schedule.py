@@ -54,7 +54,7 @@ def waiting_text(service: Json) -> str:
     """Return a line that says when a scheduled job runs next."""
     schedule = service.get("Schedule") or {}
     if "NextRun" not in schedule:
-        return "scheduled; it runs by the clock only while a swarmd manager leads"
+        return "scheduled; it runs on schedule only while a swarmd manager leads"
     return f"scheduled; next run at {_local(schedule['NextRun'], schedule)}"
 
 

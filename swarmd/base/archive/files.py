@@ -41,7 +41,7 @@ def decrypt(data: bytes, passphrase: str, name: str) -> bytes:
         except pyrage.DecryptError as error:
             reason = str(error).partition("\n")[0]
         if reason == "Decryption failed":
-            raise ArchiveError(f"the {name} does not fit this backup")
+            raise ArchiveError(f"the {name} does not match this backup")
         if not reason.startswith("Excessive work"):
             raise ArchiveError(f"the backup is damaged: it is cut off or was changed ({reason})")
     raise ArchiveError(

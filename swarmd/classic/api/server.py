@@ -107,7 +107,7 @@ def parse_host(text: str) -> tuple[str, str, int]:
         return "unix", rest, 0
     if scheme != "tcp":
         raise InvalidArgument(
-            f"unsupported protocol in {text}: want tcp://ADDR:PORT or unix://PATH"
+            f"unsupported protocol in {text}: expected tcp://ADDR:PORT or unix://PATH"
         )
     try:
         return "tcp", *split_address(rest)

@@ -39,8 +39,15 @@ log = logging.getLogger("swarm")
     help="Address of the Docker Engine joining the cluster; managers must reach it there.",
 )
 @click.option("--heartbeat", default="60s", show_default=True, help="period between heartbeats")
-@click.option("--ttl", default="180s", show_default=True, help="when a silent node is dropped")
-@click.option("--delay", default="0s", show_default=True, help="random delay up to this long")
+@click.option(
+    "--ttl",
+    default="180s",
+    show_default=True,
+    help="time without a heartbeat after which a node is dropped",
+)
+@click.option(
+    "--delay", default="0s", show_default=True, help="maximum random delay before registering"
+)
 @hub_options
 @discovery_argument
 def join(

@@ -62,8 +62,8 @@ class HostType(click.types.StringParamType):
     multiple=True,
     type=HostType(),
     envvar="SWARM_HOST",
-    help="ip/socket to listen on (default: a unix socket for this user alone); the variable "
-    "takes several with commas between",
+    help="ip/socket to listen on (default: a unix socket for this user alone); the variable takes "
+    "a comma-separated list",
 )
 @click.option("--tls", is_flag=True, help="use TLS; implied by --tlsverify")
 @click.option("--tlsverify", is_flag=True, help="use TLS and verify the remote")

@@ -104,7 +104,7 @@ class HubClient:
         except ValueError as error:
             raise InvalidArgument(f"discovery URL {base}: {error}") from error
         if parts.scheme not in ("http", "https") or not parts.hostname:
-            raise InvalidArgument(f"discovery URL {base}: want https://HOST:PORT/PATH")
+            raise InvalidArgument(f"discovery URL {base}: expected https://HOST:PORT/PATH")
         host = f"[{parts.hostname}]" if ":" in parts.hostname else parts.hostname
         secure = context if parts.scheme == "https" else None
         self._path = parts.path.rstrip("/")

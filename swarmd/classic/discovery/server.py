@@ -64,7 +64,9 @@ def parse_listen(
     except ValueError as error:
         raise InvalidArgument(f"{error}: want ADDR:PORT") from None
     if bool(cert_file) != bool(key_file):
-        raise InvalidArgument("the discovery service's certificate and key go together")
+        raise InvalidArgument(
+            "the discovery service's certificate and key must be specified together"
+        )
     if not cert_file and not insecure and not is_loopback(host):
         raise InvalidArgument(
             f"{text}: outside loopback the discovery service needs a certificate and key: "

@@ -64,7 +64,7 @@ class DiscoveryService:
 
     async def _dispatch(self, request: web.BaseRequest) -> web.Response:
         if is_from_web_page(request):
-            return _text(403, "requests of web pages are refused")
+            return _text(403, "requests from web pages are refused")
         prefix, found, rest = request.path.rstrip("/").rpartition("/clusters")
         token = rest[1:]
         if not found or len(prefix) > PREFIX_BYTES_MAX or (rest and not rest.startswith("/")):
@@ -147,7 +147,7 @@ def _too_many(wait_seconds: float) -> web.Response:
 
 
 def _too_slow() -> web.Response:
-    response = _text(408, "the body did not come")
+    response = _text(408, "the request body was not received")
     response.force_close()  # the rest of the body may still arrive
     return response
 

@@ -64,7 +64,7 @@ def reads_responses(
         try:
             await refresh(engine, *args, **kwargs)
         except (LookupError, TypeError, AttributeError, ValueError, RecursionError) as error:
-            text = f"{engine.address} sent what is no response of an engine: {error!r:.200}"
+            text = f"{engine.address} sent an invalid response: {error!r:.200}"
             raise HTTPError(502, text) from error
 
     return reading

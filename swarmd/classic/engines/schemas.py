@@ -48,7 +48,7 @@ def fitted(value: Any, shape: Any) -> Any:
     elif shape is bool and isinstance(value, bool):
         return value
     name = shape.__name__ if isinstance(shape, type) else type(shape).__name__
-    raise TypeError(f"a value of type {type(value).__name__} where {name} is due")
+    raise TypeError(f"a value of type {type(value).__name__} where {name} is expected")
 
 
 def _item(value: Any, shape: Any) -> Any:

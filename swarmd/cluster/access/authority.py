@@ -79,8 +79,8 @@ def requested_key(csr_pem: bytes) -> keys.PublicKey:
         return csr_public_key(csr_pem)
     except InvalidCSR:
         raise InvalidArgument(
-            "invalid CSR: want a signed certificate request in PEM format, for a key of the type "
-            "P-256, P-384, P-521, Ed25519, or RSA with at least 2048 bits"
+            "invalid CSR: expected a signed certificate request in PEM format, for a key of the "
+            "type P-256, P-384, P-521, Ed25519, or RSA with at least 2048 bits"
         ) from None
 
 

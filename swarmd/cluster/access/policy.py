@@ -348,7 +348,7 @@ class _Checker:
             if _VOLUME_NAME.fullmatch(name):
                 yield from self.name("volume", name, f"volume:{name}")
             else:
-                yield Need(ADMIN, f"{name!r} in {labels.VOLUME_GROUP_LABEL} is no volume's name")
+                yield Need(ADMIN, f"{name!r} in {labels.VOLUME_GROUP_LABEL} is not a volume name")
 
     def _use(self, kind: type[Usable], id: str, name: str) -> Iterator[Need]:
         found, noun = self._used.get(id), kind.__name__.lower()
@@ -368,7 +368,9 @@ class _Checker:
         elif mount.type == types.CLUSTER:
             yield Need(f"volume:{source}", f"it mounts the cluster volume {source}")
         elif source:
-            yield Need(ADMIN, f"the mount at {mount.target} is no bind or volume, but has a source")
+            yield Need(
+                ADMIN, f"the mount at {mount.target} is not a bind or volume, but has a source"
+            )
 
     def _bind(self, mount: api.Mount, spec: api.ServiceSpec) -> Iterator[Need]:
         if mount.source in labels.DOCKER_SOCKETS and is_limited_everywhere(spec):
@@ -510,7 +512,7 @@ def _log_driver(driver: api.Driver) -> Iterator[Need]:
 
 def _network(spec: api.NetworkSpec) -> Iterator[Need]:
     if spec.driver_config.name != "overlay":
-        yield Need(ADMIN, "it is no overlay network")
+        yield Need(ADMIN, "it is not an overlay network")
     for key in sorted(set(spec.driver_config.options) - _NETWORK_OPTIONS):
         yield Need(ADMIN, f"it sets the network option {key}")
     if spec.ipam.driver.name not in ("", "default") or spec.ipam.driver.options:

@@ -132,7 +132,7 @@ class Reservations:
 
         if wanted is not None:
             if int(wanted) not in block.span or wanted.version != block.subnet.version:
-                raise CannotAllocate(f"address {wanted} is not to be had in {block.subnet}")
+                raise CannotAllocate(f"address {wanted} is not available in {block.subnet}")
             if is_taken(int(wanted)):
                 raise CannotAllocate(f"address {wanted} is already in use")
             self._give(network_id, int(wanted))

@@ -109,7 +109,10 @@ def _why_skipped(service: ServiceMoves, force: bool) -> str:
         return ""
     spec = service.service.spec.task
     if spec.HasField("restart") and spec.restart.condition == _NEVER:
-        return "its restart condition is none, but a move runs a task anew; use --force to allow it"
+        return (
+            "its restart condition is none, but moving a task starts it again; use --force to "
+            "allow it"
+        )
     data = local_data(spec)
     return data and f"its tasks would leave {data} behind; use --force to move them anyway"
 

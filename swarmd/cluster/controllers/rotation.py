@@ -178,5 +178,5 @@ class Blacklist(Planner):
         return Plan(
             changes=(Update(draft),) if changed else (),
             wake_at=min(ends) + BLACKLIST_GRACE_SECONDS + 1 if ends else None,
-            reason="dropped removed nodes whose certificates are over" if changed else "",
+            reason="dropped removed nodes whose certificates have expired" if changed else "",
         )

@@ -78,8 +78,8 @@ def new_move(view: View, id: str, request: api.MoveVolumeRequest) -> Transfer:
     for task in _holders(view, volumes, source.id):
         if is_wanted(task) and not _can_be_stopped(view, task, volumes):
             raise FailedPrecondition(
-                f"{slot_name(task)} uses volume {volume}, but is a job or is not bound to it. Wait "
-                "for its end, or scale its service to 0"
+                f"{slot_name(task)} uses volume {volume}, but is a job or is not bound to it. "
+                "Wait for it to finish, or scale its service to 0"
             )
     taken = {copy.node_id for name in volumes for copy in bindings.get(name).copies}
     if request.target_id in taken:
@@ -97,7 +97,7 @@ def new_move(view: View, id: str, request: api.MoveVolumeRequest) -> Transfer:
 def new_import(view: View, id: str, volume: str, node_id: str) -> Transfer:
     """Return the import of a volume that is bound to no other node. Raises `SwarmError`."""
     if not VOLUME_NAME.fullmatch(volume):
-        raise InvalidArgument(f"{volume[:100]!r} is no valid name of a volume")
+        raise InvalidArgument(f"{volume[:100]!r} is not a valid volume name")
     _refuse_busy(view, [volume])
     if copies := [copy for copy in Bindings(view).get(volume).copies if copy.node_id != node_id]:
         raise FailedPrecondition(
@@ -324,8 +324,8 @@ def _refuse_busy(view: View, volumes: Sequence[str]) -> None:
             verb = "moved" if transfer.source_id else "imported"
             target = Bindings(view).hostname(min(common), transfer.target_ids[0])
             raise FailedPrecondition(
-                f"volume {min(common)} is being {verb} to node {target}: wait for the end. If that "
-                "node is lost, the transfer fails as soon as the node is down or removed"
+                f"volume {min(common)} is being {verb} to node {target}: wait for that to finish. "
+                "If that node is lost, the transfer fails as soon as the node is down or removed"
             )
 
 

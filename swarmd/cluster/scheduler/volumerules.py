@@ -192,7 +192,7 @@ def _on_node(bindings: Bindings, volume: str, node_id: str) -> Requirement:
         advice = f"If the host has joined again, run `{release} --node NODE`"
     else:
         advice = "The task starts when that node can run it"
-    advice += f". To go on without the data there, run `{release}`"
+    advice += f". To continue without the data there, run `{release}`"
     return Requirement(volume, frozenset([node_id]), reason, advice)
 
 

@@ -99,7 +99,7 @@ def _no_overlay(task: api.Task, info: NodeInfo) -> str:
 
 def _not_allowed(task: api.Task, info: NodeInfo) -> str:
     if not swarmd_version(info.node):
-        return "the node runs a stock engine"
+        return "the node runs Docker Engine without swarmd"
     missing = not_allowed(permissions(task), info.node.description.engine.labels)
     return f"swarmd there lacks {ALLOW_FLAG} {','.join(missing)}"
 

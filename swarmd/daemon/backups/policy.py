@@ -80,7 +80,7 @@ def warning(status: Status, *, overdue: bool, locked: bool) -> str:
     """Return what `info` says about the backups; "" if all is well."""
     last = "there is no good one yet"
     if status.succeeded:
-        last = f"the last good one is of {show_time(int(status.succeeded))}"
+        last = f"the last good one is from {show_time(int(status.succeeded))}"
     if status.error and status.succeeded == status.attempted:
         return status.error
     if status.error:

@@ -51,10 +51,10 @@ def read_passphrase(path: Path) -> str:
                 return passphrase
         reason = "the passphrase is empty"
     except (OSError, UnicodeDecodeError) as error:
-        reason = getattr(error, "strerror", None) or "not a text"
+        reason = getattr(error, "strerror", None) or "not a text file"
     raise SwarmError(
-        f"--backup-passphrase-file {path}: {reason}; want a file that the daemon's user can read, "
-        "with a first line such as that of `openssl rand -base64 24`"
+        f"--backup-passphrase-file {path}: {reason}; expected a file that the daemon's user can "
+        "read, with a first line such as that of `openssl rand -base64 24`"
     )
 
 

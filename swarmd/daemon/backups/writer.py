@@ -87,7 +87,7 @@ def write(job: Job) -> Result:
         encrypted = files.encrypt(job.bundle, job.passphrase)
         files.write(str(directory / job.name), encrypted, verify)
     except OSError as error:
-        return Result(error=f"cannot make {directory}: {error.strerror}{_hint(error, directory)}")
+        return Result(error=f"cannot create {directory}: {error.strerror}{_hint(error, directory)}")
     except (ArchiveError, SwarmError) as error:
         return Result(error=error.message + _hint(error.__context__, directory))
     try:

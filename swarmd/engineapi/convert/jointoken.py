@@ -34,7 +34,7 @@ def grant_of(fields: Fields, token: JoinToken, now: float) -> Grant:
     if role not in (admission.WORKER, admission.MANAGER):
         raise bad_request(f'invalid Role: "{role}", only worker and manager exist')
     if not 0 <= ttl <= TTL_MAX or 0 < ttl < SECOND:
-        raise bad_request("a join token lives between one second and ten years")
+        raise bad_request("a join token must be valid for between one second and ten years")
     if availability not in AVAILABILITIES:
         raise bad_request(f'invalid Availability: "{availability}"')
     if ephemeral < 0 or 0 < ephemeral < SECOND:

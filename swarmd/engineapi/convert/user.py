@@ -37,7 +37,7 @@ def certificate_request(fields: Fields) -> tuple[PublicKey, float]:
     ttl = fields.maybe_number("TTL")
     ttl = TTL_DEFAULT_NANOSECONDS if ttl is None else ttl
     if not SECOND <= ttl <= TTL_MAX_NANOSECONDS:
-        raise bad_request("a user's certificate lives between one second and ten years")
+        raise bad_request("a user's certificate must be valid for between one second and ten years")
     try:
         return authority.requested_key(fields.text("CSR").encode(errors="replace")), ttl / SECOND
     except InvalidArgument as error:

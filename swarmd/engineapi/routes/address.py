@@ -68,7 +68,7 @@ def _warnings(option: str, now: ResolvedAddresses, around: HostNetwork) -> list[
         return []
     return [
         f"This daemon is started with --advertise-addr {option}: unless that is changed too, "
-        "the next start takes it for the address again."
+        "the daemon returns to that address at its next start."
     ]
 
 

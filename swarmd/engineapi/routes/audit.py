@@ -22,7 +22,7 @@ from swarmd.engineapi.routes import Table
 from swarmd.engineapi.timestamps import time_nanos
 
 SERVICE_ENTRIES_DEFAULT = 10
-NO_MANAGER = "this node is no active manager: these are only the requests to its own API"
+NO_MANAGER = "this node is not an active manager: these are only the requests to its own API"
 
 _POSITION = re.compile(r"([a-z0-9]*\.[a-z]+)\.([0-9]{1,15})")
 _MILLIS_MAX = 253_402_300_799_000  # the end of the year 9999

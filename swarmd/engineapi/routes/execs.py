@@ -36,8 +36,8 @@ LINGER_SECONDS = 30.0
 # A client on TCP whose host is silent for 30 + 3 * 10 seconds has gone.
 _KEEPALIVE = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 3}
 STOCK_LEADER = (
-    "exec needs a leader that runs this version of swarmd, and the leader is a stock manager or "
-    "older"
+    "exec needs a leader that runs this version of swarmd, and the leader is a Docker Engine or "
+    "an older swarmd"
 )
 LEADER_LOST = "the connection to the leader of the swarm was lost, which ends the command"
 _FRAME = struct.Struct(">BxxxI")

@@ -43,7 +43,7 @@ from swarmd.gocompat.durations import SECOND
 WRITES_AT_ONCE = 64
 
 _CANNOT = (
-    "the leader (node {}) is a stock manager or an older swarmd, which cannot {}. Nothing was "
+    "the leader (node {}) is a Docker Engine or an older swarmd, which cannot {}. Nothing was "
     "changed. Let a swarmd manager lead, or use `{}`"
 )
 _BOUND_VOLUMES = (
@@ -52,7 +52,7 @@ _BOUND_VOLUMES = (
     "`--leave-waiting`, these tasks stop and wait until the node is active again"
 )
 _PAUSED_WARNING = (
-    "the leader (node {}) is a stock manager or an older swarmd: no task moves until a swarmd "
+    "the leader (node {}) is a Docker Engine or an older swarmd: no task moves until a swarmd "
     "manager leads"
 )
 

@@ -217,7 +217,7 @@ async def create(context: Context, call: RestCall) -> web.StreamResponse:
     if await _name_taken(context, name):
         raise HTTPError(409, f"network with name {name} already exists")
     if not _is_swarm_scoped(fields):
-        require_admin(call, "the network would be the engine's: it has not the driver overlay")
+        require_admin(call, "the network would be local to the engine: its driver is not overlay")
         if context.engine is None:
             raise unavailable(texts.NO_ENGINE)
         created = await _create_local(context.engine, call, fields.text("Driver"))
@@ -326,7 +326,7 @@ async def remove(context: Context, call: RestCall) -> web.StreamResponse:
     call.subject = Subject("network", id, names[id])
     scopes = {network["Id"]: network.get("Scope") for network in local}
     if id in scopes and scopes[id] != "swarm":
-        require_admin(call, "the network is the engine's")
+        require_admin(call, "the network is local to the engine")
         if context.engine is None:
             raise not_found(f"network {call.ident} not found")
         return await relay(call.request, context.engine)

@@ -55,7 +55,7 @@ def plan(view: View, target: Revision, report: Report, *, run_jobs: bool) -> lis
     for name in recorded:
         service = view.named(api.Service, name)
         if service is not None and service.update_status.state in PAUSED:
-            stored.resend[name] = "its paused update goes on"
+            stored.resend[name] = "its paused update resumes"
         elif name in jobs and run_jobs:
             stored.resend[name] = "the job runs again"
         elif name in jobs and service is not None and not _is_finished(view, service):

@@ -24,7 +24,7 @@ from swarmd.engineapi.routes import Table
 
 START_SECONDS_MAX = 15.0
 POLL_SECONDS = 0.05
-_STOCK_LEADER = "the leader, node {}, is a stock manager"
+_STOCK_LEADER = "the leader, node {}, is a Docker Engine"
 _PAUSED_WARNING = f"{_STOCK_LEADER}: scheduled jobs do not run until a swarmd manager leads"
 
 
@@ -86,7 +86,7 @@ async def run_service(context: Context, call: RestCall) -> web.StreamResponse:
             f"`swarmctl service update --force {name}`"
         )
     if leader := await context.backend.leader_without(HISTORIES.name):
-        raise unavailable(f"{_STOCK_LEADER.format(leader)}, which starts no run on request")
+        raise unavailable(f"{_STOCK_LEADER.format(leader)}, which cannot start a run on request")
     await _request_run(context, service.id, force)
     reply = await context.control().get_service(service_id=service.id)
     iteration = reply.service.job_status.job_iteration.index

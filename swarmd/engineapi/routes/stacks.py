@@ -93,7 +93,7 @@ async def diff_stack(context: Context, call: RestCall) -> web.StreamResponse:
     try:
         first, last = (int(call.query.get(name) or 0) for name in ("from", "to"))
     except ValueError:
-        raise bad_request("from and to must be numbers of revisions") from None
+        raise bad_request("from and to must be revision numbers") from None
     after = rollback.numbered(stack, revisions, last or revisions[-1].number)
     first = first or max((r.number for r in revisions if r.number < after.number), default=0)
     before = rollback.numbered(stack, revisions, first).specs() if first else {}
@@ -201,7 +201,10 @@ def _step(fields: Fields) -> Step:
 
 async def _why_unavailable(context: Context) -> str:
     if leader := await context.backend.leader_without(REVISIONS.name):
-        return f"revisions need a swarmd leader that has them, and node {leader} leads without"
+        return (
+            f"revisions need a swarmd leader that supports them, and the leader, node {leader}, "
+            "does not"
+        )
     return ""
 
 

@@ -15,8 +15,8 @@ from swarmd.engineapi.lookups import NODE, SERVICE, find
 from swarmd.engineapi.routes import Table
 
 STOCK_LEADER = (
-    "stats need a leader that runs this version of swarmd, and the leader is a stock manager or "
-    "older: use `docker stats` on the nodes"
+    "stats need a leader that runs this version of swarmd, and the leader is a Docker Engine or "
+    "an older swarmd: use `docker stats` on the nodes"
 )
 
 

@@ -158,7 +158,9 @@ def _readable(stored: api.Resource) -> User:
     user = USERS.value_of(stored)
     if user is None:
         name = USERS.key_of(stored)
-        raise HTTPError(409, f"user {name} is of a later release: ask such a manager")
+        raise HTTPError(
+            409, f"user {name} was stored by a later release: use a manager of that release"
+        )
     return user
 
 

@@ -62,7 +62,7 @@ async def export_volume(context: Context, call: RestCall) -> web.StreamResponse:
             async for output in outputs:
                 await response.write(output.data)
         except SwarmError as error:
-            log.warning("the export of volume %s broke off: %s", call.ident, error.message)
+            log.warning("the export of volume %s was interrupted: %s", call.ident, error.message)
             if (transport := call.request.transport) is not None:
                 transport.abort()
             raise ConnectionResetError from error

@@ -57,7 +57,7 @@ async def _listing(context: Context, call: RestCall) -> dict[str, dict[str, Any]
 
 
 async def release_volume(context: Context, call: RestCall) -> web.StreamResponse:
-    """Give up the binding of a volume, and bind it to the node in the request if there is one.
+    """Release a volume from its node, and bind it to the node in the request if there is one.
 
     Raises `HTTPError`: 404 for an unknown volume or node, 409 if nothing can be released.
     """

@@ -99,13 +99,13 @@ def why_unreachable(node: api.Node) -> SwarmError | None:
     if node.status.state == api.NodeStatus.State.DOWN:
         return Unavailable(f"node {node_name(node)} is down")
     if node.HasField("description") and not swarmd_version(node):
-        return Unimplemented(f"node {node_name(node)} runs a stock Docker Engine, not swarmd")
+        return Unimplemented(f"node {node_name(node)} runs Docker Engine, not swarmd")
     return None
 
 
 def not_listening(node: api.Node) -> SwarmError:
     """Return the error for a swarmd node without a stream of requests."""
     return Unavailable(
-        f"node {node_name(node)} takes no requests now: it is reconnecting, runs an older swarmd, "
-        "or is connected to a stock manager"
+        f"node {node_name(node)} cannot accept requests now: it is reconnecting, runs an older "
+        "swarmd, or is connected to a Docker Engine"
     )

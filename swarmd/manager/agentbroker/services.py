@@ -228,7 +228,7 @@ class TaskControl:
             async for message in requests:
                 await one.input.put(message)
         finally:
-            one.end(Unavailable("the input of the command has broken off"))
+            one.end(Unavailable("the input of the command was interrupted"))
         return api.SendExecInputResponse()
 
     async def get_stats(self, request: api.GetStatsRequest, peer: Peer) -> api.GetStatsResponse:

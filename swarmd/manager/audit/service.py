@@ -22,7 +22,7 @@ UNREACHABLE_TIMEOUT_SECONDS = 0.5
 # Maximum connections for searches at a time, to each manager. It takes few from one node, and Raft
 # needs its own.
 SEARCHES_MAX = 4
-STOCK_MANAGER = "is a stock manager, or an older swarmd: requests to its API are in no log"
+STOCK_MANAGER = "is a Docker Engine, or an older swarmd: requests to its API are in no log"
 
 
 class AuditService:

@@ -218,7 +218,7 @@ class NodeCA:
     async def _renew(self, node_id: str, csr: bytes) -> api.IssueNodeCertificateResponse:
         now = asyncio.get_running_loop().time()
         if not self._server.renewals.take(now, node_id):
-            raise ResourceExhausted("too many certificate requests of this node")
+            raise ResourceExhausted("too many certificate requests from this node")
 
         def change(tx: Transaction) -> api.Node:
             node = tx.get(api.Node, node_id)

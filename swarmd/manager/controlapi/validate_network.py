@@ -44,7 +44,7 @@ def check_network_spec(spec: api.NetworkSpec) -> None:
     if wants_ipv6(spec):
         raise InvalidArgument(
             "overlay networks have only IPv4 addresses: create the network without --ipv6 and "
-            "without IPv6 subnets. Published ports answer IPv6 clients all the same"
+            "without IPv6 subnets. Published ports still accept IPv6 clients"
         )
 
 

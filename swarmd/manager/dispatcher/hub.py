@@ -26,7 +26,7 @@ IDLE_UPDATE_SECONDS = 10.0
 # older ones, but one that its node does not read stays, with a whole message of assignments in
 # memory, until its connection ends.
 STREAMS_PER_NODE_MAX = 4
-TOO_MANY_STREAMS = "too many streams of this node"
+TOO_MANY_STREAMS = "too many streams from this node"
 
 
 class Listener:

@@ -331,7 +331,7 @@ class LeaderState:
         if count > budgets.UPDATES_PER_CALL_MAX:
             raise ResourceExhausted(f"more than {budgets.UPDATES_PER_CALL_MAX} updates in one call")
         if not self._updates.take(self._clock.monotonic(), node_id, max(count, 1)):
-            raise ResourceExhausted("too many updates of this node")
+            raise ResourceExhausted("too many updates from this node")
 
     def queue_statuses(self, reports: Iterable[tuple[str, api.TaskStatus]]) -> None:
         """Queue reports on tasks; `flush` writes them to the store.

@@ -72,7 +72,7 @@ async function updateNow(...[app, path, done, change, query = {}]: Parameters<ty
     // Managers would take the same settings for a change, and could then only roll back to them.
     const isSame = !query["rollback"] && JSON.stringify(before) === JSON.stringify(after);
     if (!isSame) await app.api.post(`${path}/update`, after, { version, ...query });
-    app.tell(isSame ? "Nothing was changed: it is so already." : done);
+    app.tell(isSame ? "Nothing was changed: this setting is already in effect." : done);
     return true;
   } catch (error) {
     app.tell(`Not changed: ${error instanceof Error ? error.message : String(error)}`);
@@ -88,7 +88,7 @@ export function fault(typed: string): string {
   if (typed === "") return "Type how many tasks the service should have.";
   const number = Number(typed);
   if (number < 0) return "A service cannot have fewer than 0 tasks.";
-  return Number.isSafeInteger(number) ? "" : `${typed} is not a number of whole tasks.`;
+  return Number.isSafeInteger(number) ? "" : `${typed} is not a whole number.`;
 }
 
 /** Return what to ask before a service is scaled, or an empty text if nothing speaks against it. */
@@ -102,7 +102,7 @@ export function doubt(service: Service, wanted: number): string {
 
 /** Return a warning if the update of a service was paused. Managers go on with it after any change. */
 const resumed = ({ update, image: name }: Service): string =>
-  update?.state.endsWith("paused") ? ` The update that was paused then goes on, with ${image(name)}.` : "";
+  update?.state.endsWith("paused") ? ` The paused update then resumes, with ${image(name)}.` : "";
 
 /** Scale to the number in a field. If that fails or is not wanted, the field gets the present one. */
 async function scaleTo(app: App, service: Service, input: HTMLInputElement): Promise<void> {
@@ -123,7 +123,7 @@ async function changeImage(app: App, service: Service): Promise<void> {
   if (!wanted) return;
   app.tell(`Asking the registry for ${wanted}.`);
   const pinned = await pin(app, wanted);
-  const question = `No registry tells which image ${wanted} is. Nodes may get different ones, or none.`;
+  const question = `${wanted} could not be resolved in a registry. Nodes may get different images, or none.`;
   if (!pinned && image(service.image) !== wanted && !(await ask(question, "Use it anyway"))) return;
   const change = (spec: Json): object => {
     const template = sub(spec, "TaskTemplate");
@@ -149,7 +149,7 @@ async function pin(app: App, name: string): Promise<string> {
 }
 
 async function restart(app: App, service: Service): Promise<void> {
-  if (!(await ask(`Replace all tasks of ${service.name} by new ones?${resumed(service)}`, "Restart"))) return;
+  if (!(await ask(`Replace all tasks of ${service.name} with new ones?${resumed(service)}`, "Restart"))) return;
   const change = (spec: Json): object => {
     const template = sub(spec, "TaskTemplate");
     return { ...spec, TaskTemplate: { ...template, ForceUpdate: Number(template["ForceUpdate"] ?? 0) + 1 } };

@@ -149,7 +149,7 @@ export class Api {
 }
 
 function silence(limit: number): Refused {
-  const rest = limit === CHANGE_MAX ? " The change may still be made." : " Do more than half of the managers run?";
+  const rest = limit === CHANGE_MAX ? " The change may still be made." : " Are more than half of the managers running?";
   return new Refused(503, `The daemon has not answered for ${limit / 1000} seconds.${rest}`);
 }
 

@@ -150,8 +150,8 @@ function aboutNodeCertificates(swarm: Swarm, now: number): Notice[] {
   const rest = span(Math.min(...late.map((node) => swarm.certificates.get(node.id)?.end ?? now)) - now);
   const text =
     late.length === 1
-      ? `The certificate of ${first.name} was not renewed. It ends in ${rest}.`
-      : `The certificates of ${names(late)} were not renewed. The first ends in ${rest}.`;
+      ? `The certificate of ${first.name} was not renewed. It expires in ${rest}.`
+      : `The certificates of ${names(late)} were not renewed. The first expires in ${rest}.`;
   return [{ level: "warn", text, href: `#/topology/${first.id}` }];
 }
 

@@ -47,7 +47,7 @@ function show(app: App): Child {
     h("h1", null, "Audit and events"),
     search(app),
     (problem || refusal) && h("p.problem", null, problem || refusal),
-    !app.feed.ours && h("p.quiet", null, "Stock engines keep no audit log, so these are their events."),
+    !app.feed.ours && h("p.quiet", null, "Docker Engine keeps no audit log, so these are its events."),
     !isAdmin(app) && h("p.quiet", null, "Only admins read the audit log, so these are the events. Each service shows who changed it."),
     h("p.quiet", { role: "status" }, `${number} shown.`),
     shown.length > 0

@@ -55,7 +55,7 @@ export function authorsSection(app: App, service: Service): Child {
     h("h2", { id: "authors" }, "Who changed it"),
     entries.length > 0
       ? h("ol.moments", null, entries.map(line))
-      : h("p.quiet", null, "The audit log names nobody. It lacks changes that were made through a stock manager."),
+      : h("p.quiet", null, "The audit log names nobody. It lacks changes that were made through a Docker Engine."),
     strings(known.response, "Warnings").map((warning) => h("p.quiet", null, warning)),
   );
 }

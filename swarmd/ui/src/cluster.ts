@@ -133,8 +133,8 @@ function certificates(app: App): Child {
     facts(
       ["Root certificate", end && `valid until ${day(end)}, ${span(end - app.now)} from now`],
       ["Replacement of the root", cluster.rotating ? state("busy", "in progress") : ""],
-      ["Nodes' certificates", app.feed.ours ? life : `${life}; stock engines do not tell when each ends`],
-      ["The first of them to end", first && `${day(first[1].end)}, of ${all.get(first[0])?.name}`],
+      ["Nodes' certificates", app.feed.ours ? life : `${life}; Docker Engine does not report when each expires`],
+      ["First certificate to expire", first && `${day(first[1].end)}, of ${all.get(first[0])?.name}`],
       ["Older certificates", issued],
       ["Managers after a restart", cluster.locked ? "need the unlock key" : "start without a key"],
       ["Swarm", h("code", null, cluster.id)],

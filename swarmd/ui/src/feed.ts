@@ -26,7 +26,7 @@ const PAST_SECONDS = 24 * 3600;
 
 const LOOKS = 6; // the looks, ten seconds apart, at which a page is hidden before it lets go
 
-const GONE = "The page's server does not answer. Has it ended?";
+const GONE = "The page's server does not answer. Is it still running?";
 
 const isUnknownPath = (error: unknown): boolean => error instanceof Refused && [400, 404, 405, 501].includes(error.status);
 

@@ -40,7 +40,7 @@ let permanentVersion = -1;
 
 function show(app: App): Child {
   const { changes } = app.api.session;
-  if (!isAdmin(app)) return [h("h1", null, "Join a node"), empty("Only admins can add nodes", "Ask one for the command.")];
+  if (!isAdmin(app)) return [h("h1", null, "Join a node"), empty("Only admins can add nodes", "Ask an admin for the join command.")];
   return [
     h("h1", null, "Join a node"),
     h("p", null, "A machine with Docker or swarmd becomes a node when you run one command on it."),
@@ -113,12 +113,12 @@ function permanent(app: App): Child {
       h(
         "p.quiet",
         null,
-        "This token never expires. Replace it if strangers may have seen it: ",
+        "This token never expires. Replace it if it may have leaked: ",
         h("code", null, `docker swarm join-token --rotate ${role}`),
       ),
     ),
   ]);
-  return [sections, !app.feed.ours && h("p.quiet", null, "This daemon makes no tokens with limits. Managers of swarmd do.")];
+  return [sections, !app.feed.ours && h("p.quiet", null, "Only swarmd managers can create tokens with limits.")];
 }
 
 function limited(app: App): Child {

@@ -191,12 +191,12 @@ const ADVICE: readonly (readonly [RegExp, string])[] = [
   [/constraint/i, "Give a node the label that the service asks for, or change the service's constraint."],
   [/resources|reserved/i, "Reserve less for the service, or add a node."],
   [/port .*already|address already/i, "The port is taken on every node. Publish another one, or run fewer tasks than there are nodes."],
-  [/no overlay networks/i, "A node of swarmd lacks something for overlay networks and published ports. Run swarmctl info there."],
+  [/no overlay networks/i, "A swarmd node lacks something for overlay networks and published ports. Run swarmctl info there."],
   [/missing plugin/i, "A node lacks a driver for a network, a volume or the log. If it runs swarmd and the network is an overlay, run swarmctl info there."],
   [/bind source|failed to mount/i, "Create the folder on the nodes, or use a volume."],
   [/out of memory/, "Raise the service's memory limit, or look in its log for why it needs more."],
   [/code 137/, "Look at the log. If memory ran out, raise the service's limit."],
-  [/exit code|non-zero|health check/i, "Its log tells more."],
+  [/exit code|non-zero|health check/i, "See its log for details."],
   [/addresses/, "Its network may have no address left."],
 ];
 

@@ -97,7 +97,7 @@ export function scheduleSection(app: App, own: Schedule): Child {
     facts(
       ["Runs at", when(own)],
       ["Next run", own.next ? `${clock(own.next, now)}, ${nextRun(own, now)}` : ""],
-      ["While a run goes on", OVERLAPS[own.overlap] ?? own.overlap],
+      ["While a run is in progress", OVERLAPS[own.overlap] ?? own.overlap],
       ["Last skipped", own.skipped ? `${clock(own.skipped, now)}: ${own.skipReason}` : ""],
     ),
     own.runs.length > 0 && table("Last runs", columns, own.runs, (run) => String(run.iteration)),

@@ -80,7 +80,7 @@ function overview(app: App): Child {
       "div.fields",
       { key: "search", role: "search" },
       h("label", null, h("span", null, "Search by name, stack or image"), h("input", input)),
-      h("span.quiet", { role: "status" }, rows.length > 0 ? count(rows.length, "service") : "No service has these words."),
+      h("span.quiet", { role: "status" }, rows.length > 0 ? count(rows.length, "service") : "No service matches the filter."),
     ),
     stacks.map(([name, services]) => {
       const title = name ? `Stack ${name}` : "Without a stack";
@@ -266,7 +266,7 @@ function logView(app: App, service: Service): Child {
       { key: "log", role: "log", "aria-live": "off", "aria-label": `Log of ${service.name}`, tabindex: 0 },
       lines.length > 0
         ? h("ol", null, lines.map((line) => lineOf(app, line)))
-        : h("p.quiet", null, filter ? "No line has these words." : "No lines yet."),
+        : h("p.quiet", null, filter ? "No line matches the filter." : "No lines yet."),
     ),
   ];
 }

@@ -17,7 +17,7 @@ interface Verdict {
 const FRESH = 15_000; // milliseconds until the manager is asked again
 const ASKED_MAX = 20; // groups of tasks whose nodes are asked for
 const NAMES_MAX = 12;
-const STOCK = "This daemon does not tell why each node refuses a task. Managers of swarmd do.";
+const STOCK = "Only swarmd managers report why each node refuses a task.";
 const verdicts = new Map<string, { readonly time: number; readonly found: readonly Verdict[] }>();
 let asking = false;
 

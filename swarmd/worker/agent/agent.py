@@ -200,7 +200,10 @@ class Agent:
         self._stopping = True
         self.reopen()
         if not await until(self._announced, ANNOUNCE_SECONDS):
-            log.warning("agent: no leader heard of this stop, so it may replace the tasks soon")
+            log.warning(
+                "agent: the leader was not notified of this shutdown, so it may replace the tasks "
+                "soon"
+            )
 
     async def _description(self) -> api.NodeDescription:
         description = await self._describe()

@@ -77,6 +77,6 @@ async def _logged(what: str, work: Awaitable[None]) -> None:
     try:
         await work
     except* SwarmError as group:
-        log.debug("agent: %s broke off: %r", what, group)
+        log.debug("agent: %s was interrupted: %r", what, group)
     except* Exception:  # no request may end the daemon
         log.exception("agent: %s failed", what)

@@ -190,7 +190,7 @@ class NetworkCopies:
 
     async def _remove_stale(self, overlays: Sequence[LocalEndpoint], error: HTTPError) -> bool:
         """Remove copies that the engine lists but cannot use: it started before their devices."""
-        log.info("creating the engine's networks anew: %s", error.message)
+        log.info("recreating the engine's networks: %s", error.message)
         async with self._lock:
             for one in overlays:
                 path = f"/networks/{segment(one.name)}"

@@ -61,7 +61,7 @@ class VolumeData:
         """Carry out an operation, and yield its output. Raises `SwarmError` with the reason."""
         name, action = operation.volume, operation.action
         if action != _Action.LIST and not volumes.VOLUME_NAME.fullmatch(name):
-            raise TaskFailed(f"{name[:100]!r} is no valid name of a volume")
+            raise TaskFailed(f"{name[:100]!r} is not a valid volume name")
         try:
             with translated():
                 if action == _Action.LIST:

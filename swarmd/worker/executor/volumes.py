@@ -32,7 +32,7 @@ async def check_existing_volumes(
                 raise
             raise TaskFailed(
                 f"volume {name} has been removed from this node, with its data. Restore a backup "
-                f"with `swarmctl volume import {name}`. To go on with an empty volume, run "
+                f"with `swarmctl volume import {name}`. To continue with an empty volume, run "
                 f"`swarmctl volume release {name}`"
             ) from None
 

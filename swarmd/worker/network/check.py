@@ -197,8 +197,8 @@ class NetworkCheck:
             yield f"{host} does not respond on port {ports}, which gossip needs: {advice}"
         elif is_absent:
             yield (
-                f"{host} responds on port {port} but is no member of the gossip: if that lasts a "
-                "minute, see whether it can reach the address that this node advertises"
+                f"{host} responds on port {port} but is not a member of the gossip: if that lasts "
+                "a minute, see whether it can reach the address that this node advertises"
             )
 
     async def _inbound(
@@ -310,7 +310,7 @@ class NetworkCheck:
         return [
             f"no records have come from {self._host(host)}"
             + (f" for its tasks of {_some(services)}" if services else "")
-            + ", so its containers cannot be reached from here: mend the faults of port "
+            + ", so its containers cannot be reached from here: fix the faults of port "
             f"{self._node.gossip_port} first; if there are none, see that node's log"
             for host, services in sorted(missing.items())
         ]

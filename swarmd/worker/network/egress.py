@@ -55,12 +55,18 @@ class EgressCheck:
         """Return what was found. `addresses` are the host's, each with its device."""
         destination = _destination(address for _, address in addresses)
         if destination is None:
-            return [Finding("warning", "this host has no route to others, so containers have none")]
+            return [
+                Finding("warning", "this host has no route to other hosts, so containers have none")
+            ]
         try:
             async with self._running:
                 lines = await self._trace(layout, destination)
         except (OSError, KernelError) as error:
-            return [Finding("warning", f"the containers' way out could not be tested: {error}")]
+            return [
+                Finding(
+                    "warning", f"the containers' outbound connectivity could not be tested: {error}"
+                )
+            ]
         return [describe_trace(layout, lines)]
 
     async def _trace(self, layout: Layout, destination: str) -> list[str]:
@@ -155,10 +161,13 @@ def describe_trace(layout: Layout, lines: list[str]) -> Finding:
     drop, uplink = find_drop(layout, lines), layout.uplink
     if drop and drop.table == _table_name(layout):
         return Finding("ok", "this host's firewall lets containers in overlay networks out")
-    subject = "containers in overlay networks have no way out"
+    subject = "containers in overlay networks have no outbound connectivity"
     if drop is None:
         if not any(_table_name(layout) in line for line in lines):
-            return Finding("warning", "the containers' way out could not be tested: no trace came")
+            return Finding(
+                "warning",
+                "the containers' outbound connectivity could not be tested: no trace was received",
+            )
         return Finding(
             "fault",
             f"{subject}: their packets are lost in this host, and no rule of nftables drops them; "

@@ -132,8 +132,8 @@ class HostFirewall:
         self._retry_at = now() + RETRY_SECONDS if error else 0.0
         if error and allowed:
             self._firewalld_problem = (
-                f"firewalld gives containers in overlay networks no way out (firewall-cmd {error})"
-                f": {firewalld_advice(self._uplink)}"
+                "firewalld gives containers in overlay networks no outbound connectivity "
+                f"(firewall-cmd {error}): {firewalld_advice(self._uplink)}"
             )
         return 0 if error else 1
 

@@ -47,7 +47,7 @@ def test_bad_expression_is_refused_with_a_right_one(expression: str) -> None:
 
 
 def test_an_hour_that_the_zone_always_skips_is_refused() -> None:
-    with pytest.raises(ValueError, match="no such time comes"):
+    with pytest.raises(ValueError, match="it matches no date"):
         parse_cron("* 2 8-14 3 */7", "America/New_York")
 
 

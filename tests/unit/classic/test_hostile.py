@@ -142,5 +142,5 @@ def test_a_response_is_taken_without_what_the_api_does_not_know() -> None:
         if good:
             assert fitted(ports, CONTAINER) == ports
         else:
-            with pytest.raises(TypeError, match="where Port is due"):
+            with pytest.raises(TypeError, match="where Port is expected"):
                 fitted(ports, CONTAINER)

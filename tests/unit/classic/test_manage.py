@@ -435,7 +435,7 @@ async def test_an_engine_that_returns_nonsense_costs_only_itself(nonsense: dict[
         for name, value in nonsense.items():
             setattr(one, name, value)
         await eventually(
-            lambda: "no response of an engine" in it.cluster.engines[one.address].error
+            lambda: "sent an invalid response" in it.cluster.engines[one.address].error
         )
         two.add("db")
         await eventually(lambda: len(it.cluster.engines[two.address].engine_state.containers) == 2)

@@ -89,7 +89,7 @@ def test_a_late_backup_is_named_with_its_reason() -> None:
     status = Status(succeeded=at("01 03:00"), attempted=at("01 03:00"))
     assert policy.warning(status, overdue=False, locked=True) == ""
     assert policy.warning(status, overdue=True, locked=True) == (
-        "a scheduled backup is overdue, and the last good one is of 2026-03-01T03:00:00Z: "
+        "a scheduled backup is overdue, and the last good one is from 2026-03-01T03:00:00Z: "
         "this manager is locked"
     )
 

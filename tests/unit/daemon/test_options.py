@@ -89,7 +89,7 @@ def test_a_directory_that_cannot_be_made_names_its_option(tmp_path: Path) -> Non
     (tmp_path / "file").write_text("")
     settings = resolved(["--state-dir", str(tmp_path / "s"), "--run-dir", f"{tmp_path}/file/run"])
     assert isinstance(settings, DaemonConfig)
-    with pytest.raises(SwarmError, match=r"cannot make .*file/run: .*\(--run-dir\)"):
+    with pytest.raises(SwarmError, match=r"cannot create .*file/run: .*\(--run-dir\)"):
         prepare_directories(settings)
 
 
@@ -112,20 +112,23 @@ def test_command_line_beats_environment_beats_file(tmp_path: Path) -> None:
 FILES = ["--tlscacert", "ca.pem", "--tlscert", "cert.pem", "--tlskey", "key.pem"]
 REFUSED: list[tuple[list[str], str]] = [
     (["-H", "tcp://127.0.0.1"], "missing port"),
-    (["--tls-san", "a b"], "want a DNS name or an IP address"),
-    ([*FILES, "--tls-san", "a.example"], "the daemon makes no certificate"),
+    (["--tls-san", "a b"], "expected a DNS name or an IP address"),
+    ([*FILES, "--tls-san", "a.example"], "the daemon does not generate a certificate"),
     (["--tls-role", "ci=viewer"], "need --tlscacert"),
     (["--tls-default-role", "viewer"], "need --tlscacert"),
-    ([*FILES, "--tls-role", "viewer"], "want CN=ROLE"),
+    ([*FILES, "--tls-role", "viewer"], "expected CN=ROLE"),
     ([*FILES, "--tls-role", "ci=viewer", "--tls-role", "ci=admin"], "once for a CN"),
     ([*FILES, "--tls-role", "ci=root"], "use viewer, deployer or admin"),
     ([*FILES, "--tls-role", "ci=admin:shop"], "only a deployer has stacks"),
-    (["-H", "fd://"], "want unix://PATH or tcp://ADDR:PORT"),
-    (["-H", "unix://"], "want unix://PATH or tcp://ADDR:PORT"),
-    (["--tlscert", "c.pem"], "go together"),
-    (["--engine", "docker"], "want auto, none or unix://PATH"),
+    (["-H", "fd://"], "expected unix://PATH or tcp://ADDR:PORT"),
+    (["-H", "unix://"], "expected unix://PATH or tcp://ADDR:PORT"),
+    (["--tlscert", "c.pem"], "must be specified together"),
+    (["--engine", "docker"], "expected auto, none or unix://PATH"),
     (["--discovery-listen", "0.0.0.0:7000"], "needs a certificate and key"),
-    (["--discovery-listen", "127.0.0.1:7000", "--discovery-tlscert", "c"], "go together"),
+    (
+        ["--discovery-listen", "127.0.0.1:7000", "--discovery-tlscert", "c"],
+        "must be specified together",
+    ),
     (["--discovery-tlskey", "k.pem"], "need --discovery-listen"),
     (["--ui-listen", "127.0.0.1"], "missing port"),
     (["--ui-allow-changes"], "needs --ui-listen"),

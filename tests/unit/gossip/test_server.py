@@ -73,7 +73,7 @@ async def test_peers_find_each_other_and_announce_their_leave() -> None:
 
 async def test_another_swarm_stays_outside(caplog: pytest.LogCaptureFixture) -> None:
     async with peers(key_ring(1, 2, 3), key_ring(7, 8, 9)) as (one, two):
-        await eventually(lambda: "no key of this swarm opens it" in caplog.text)
+        await eventually(lambda: "no key of this swarm decrypts it" in caplog.text)
         assert len(one.cluster.members) == len(two.cluster.members) == 1
 
 

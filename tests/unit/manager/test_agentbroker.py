@@ -188,8 +188,8 @@ def world_test(test: Callable[[World], Awaitable[None]]) -> Callable[[], None]:
         ("a1", (), InvalidArgument, "No exec command specified"),
         ("a9", ("sh",), NotFound, "task a9 not found"),
         ("a3", ("sh",), FailedPrecondition, "task a3 is not running: its state is failed"),
-        ("s1", ("sh",), Unimplemented, "node host-s runs a stock Docker Engine"),
-        ("b1", ("sh",), Unavailable, "node host-b takes no requests now"),
+        ("s1", ("sh",), Unimplemented, "node host-s runs Docker Engine"),
+        ("b1", ("sh",), Unavailable, "node host-b cannot accept requests now"),
     ],
 )
 def test_exec_says_why_it_cannot_start(
@@ -330,7 +330,7 @@ async def test_stats_name_each_task_and_each_node_that_cannot_report(world: Worl
         ("web-a.2", usage),
     ]
     assert found["a"].usage.memory_bytes > 0 and not found["a"].error
-    assert "stock Docker Engine" in found["s"].error and "takes no requests" in found["b"].error
+    assert "runs Docker Engine" in found["s"].error and "cannot accept requests" in found["b"].error
     assert list(await world.stats(service_ids=["web-b"])) == ["b"]
     assert list(await world.stats(node_ids=["a", "s"])) == ["a", "s"]
 

@@ -82,7 +82,7 @@ def test_a_certificate_that_cannot_be_written_down_is_asked_for_again(
             with full_disk():
                 kit.node.certificate.renew_now()
                 await asyncio.sleep(1)
-            assert "the new certificate was not written down" in caplog.text
+            assert "the new certificate could not be saved" in caplog.text
             assert kit.node.identity == KeyStore(kit.state, SeededEntropy(2)).open() == kit.first
             await asyncio.sleep(60)
             assert kit.node.identity == KeyStore(kit.state, SeededEntropy(2)).open() != kit.first

@@ -105,7 +105,7 @@ async def test_without_disk_space_nobody_is_asked(
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     monkeypatch.setattr(Files, "allocate", full)
-    with pytest.raises(CannotJoin, match=r"its disk does not take the log: .*No space left"):
+    with pytest.raises(CannotJoin, match=r"the log cannot be written to its disk: .*No space left"):
         await node.log.prepare()
     assert not node.state.may_be_member()
 

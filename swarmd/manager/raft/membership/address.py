@@ -124,7 +124,7 @@ class OwnAddress:
                     return ""
             except SwarmError as error:
                 return error.message
-        return "the change was accepted, but has not come here yet"
+        return "the change was accepted, but has not reached this manager yet"
 
     async def move(self, addr: str, *, unchecked: bool = False) -> None:
         """Change this manager's address; return when the member list has it.

@@ -66,7 +66,8 @@ def force_alone(log: Log, own: api.RaftMember, new_id: int) -> ForcedLog:
     """
     if log.hard_state.commit == 0:
         raise FailedPrecondition(
-            "this manager has not received the cluster's state yet: there is nothing to go on from"
+            "this manager has not received the cluster's state yet: there is nothing to recover "
+            "from"
         )
     members = _members_at_snapshot(log)
     kept = _committed(log, members, own.raft_id)

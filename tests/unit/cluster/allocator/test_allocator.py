@@ -387,8 +387,8 @@ class TestNetworks:
         [
             ({"subnet": "10.0.0.0/16"}, "subnet 10.0.0.0/16 overlaps with 10.0.0.0/24"),
             ({"subnet": "nonsense"}, "invalid subnet nonsense"),
-            ({"subnet": "10.60.0.0/24", "gateway": "10.61.0.1"}, "10.61.0.1 is not to be had"),
-            ({"subnet": "10.60.0.0/24", "gateway": "10.60.0.0"}, "10.60.0.0 is not to be had"),
+            ({"subnet": "10.60.0.0/24", "gateway": "10.61.0.1"}, "10.61.0.1 is not available"),
+            ({"subnet": "10.60.0.0/24", "gateway": "10.60.0.0"}, "10.60.0.0 is not available"),
             ({"subnet": "10.60.0.0/24", "gateway": "x"}, "invalid gateway x"),
             ({"subnet": "10.60.0.0/32"}, "no address is left in 10.60.0.0/32"),
             ({"subnet": "::/64"}, "there is no default pool for IPv6"),

@@ -502,7 +502,7 @@ def test_waiting_task_names_volume_node_and_ways_out_until_it_is_released() -> N
     assert swarm.deploy(service("db", "data")) == "-"
     assert swarm.error("db") == (
         "volume data is on node c, which is down. The task starts when that node can run it. "
-        "To go on without the data there, run `swarmctl volume release data`"
+        "To continue without the data there, run `swarmctl volume release data`"
     )
     reasons = [verdict.reason for verdict in verdicts(swarm.store.view(), swarm.tasks("db")[0])]
     assert reasons[0].startswith("volume data is on node c") and "node is down" in reasons[2]

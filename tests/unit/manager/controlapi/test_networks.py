@@ -123,7 +123,7 @@ BAD_SPECS: list[tuple[dict[str, object], str, str]] = [
             fields,
             "INVALID_ARGUMENT",
             "overlay networks have only IPv4 addresses: create the network without --ipv6 and "
-            "without IPv6 subnets. Published ports answer IPv6 clients all the same",
+            "without IPv6 subnets. Published ports still accept IPv6 clients",
         )
         for fields in ({"ipv6_enabled": True}, ipam(subnet="fd00:1::/64"))
     ),

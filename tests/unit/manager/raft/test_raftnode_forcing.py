@@ -127,7 +127,7 @@ def test_a_sole_voter_that_admitted_another_needs_it_from_there_on() -> None:
 @pytest.mark.parametrize(
     ("state", "reason"),
     [
-        (log(0), "nothing to go on from"),
+        (log(0), "nothing to recover from"),
         (log(2, add(1, 2), conf(2, raftpb.ConfChangeRemoveNode, 1)), "was removed"),
     ],
 )
