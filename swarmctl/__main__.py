@@ -25,7 +25,7 @@ DOCKER_COMMAND_HINT = (
 EXEC_HINT = "For a task on any node: swarmctl task exec -it SERVICE sh"
 RESTART_HINT = "Use `swarmctl service update --force SERVICE`, which replaces its tasks in turn."
 # Commands that people try, by their group and name, and what they are looking for.
-MEANT = {
+COMMAND_HINTS = {
     ("swarmctl", "logs"): "Use `swarmctl service logs SERVICE` or `swarmctl stack logs STACK`.",
     ("swarmctl", "ps"): "Use `swarmctl task ls` for all tasks, or `swarmctl service ps SERVICE`.",
     ("swarmctl", "restart"): RESTART_HINT,
@@ -138,7 +138,7 @@ def main(args: Sequence[str] | None = None) -> int:
         error.show()
         return 0
     except click.UsageError as error:
-        if meant := _meant(error):  # in place of click's guess by the spelling
+        if meant := _command_hint(error):  # in place of click's guess by the spelling
             error = click.UsageError(meant, error.ctx)
         error.show()
         if any(error.message.startswith(f"No such command {name!r}") for name in DOCKER_COMMANDS):
@@ -157,9 +157,9 @@ def main(args: Sequence[str] | None = None) -> int:
         return error.status
 
 
-def _meant(error: click.UsageError) -> str:
-    """Return the message for an unknown command that is one of `MEANT`, else ""."""
-    for (group, name), hint in MEANT.items():
+def _command_hint(error: click.UsageError) -> str:
+    """Return the message for an unknown command that is one of `COMMAND_HINTS`, else ""."""
+    for (group, name), hint in COMMAND_HINTS.items():
         unknown = f"No such command {name!r}."
         if error.ctx and error.ctx.command.name == group and error.message.startswith(unknown):
             return f"{unknown} {hint}"

@@ -16,7 +16,7 @@ DEFAULT = "default"
 
 
 def settings_folder(env: Mapping[str, str]) -> str:
-    """Return the folder of docker's settings."""
+    """Return the folder of docker's settings: `$DOCKER_CONFIG`, else `~/.docker`."""
     return env.get("DOCKER_CONFIG") or os.path.expanduser("~/.docker")
 
 

@@ -47,7 +47,11 @@ class DaemonAddress(NamedTuple):
 
 
 def default_socket(env: Mapping[str, str], uid: int) -> str:
-    """Return the socket of a local swarmd: the system's for root, else the user's own."""
+    """Return the socket of a local swarmd: the system's for root, else the user's own.
+
+    The user's own is `$XDG_RUNTIME_DIR/swarmd/swarmd.sock`. Without that variable, the system's
+    socket is returned.
+    """
     runtime = env.get("XDG_RUNTIME_DIR", "")
     if uid == 0 or not runtime:
         return SYSTEM_SOCKET

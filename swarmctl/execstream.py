@@ -89,7 +89,7 @@ class ExecStream:
         if self._unsent:
             self._send()
         if self._output and self._output_to in ready:
-            # No more than a pipe takes without blocking.
+            # Write no more than a pipe accepts without blocking.
             with suppress(BlockingIOError):
                 written = os.write(self._output_to, self._output[: select.PIPE_BUF])
                 self._output = self._output[written:]

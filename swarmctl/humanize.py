@@ -1,4 +1,4 @@
-"""Texts for people: ages, natural order, short forms, and escaped control characters."""
+"""Human-readable texts: ages, natural order, short forms, and escaped control characters."""
 
 from __future__ import annotations
 

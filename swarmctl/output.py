@@ -24,12 +24,12 @@ TEMPLATE_EXIT_CODE = 64  # exit code for an invalid template, in commands where 
 
 
 def echo(*words: object) -> None:
-    """Print a line for people to standard output, with control characters escaped."""
+    """Print a human-readable line to standard output, with control characters escaped."""
     click.echo(" ".join(printable(str(word)) for word in words))
 
 
 def warn(*words: object) -> None:
-    """Print a line for people to standard error, with control characters escaped."""
+    """Print a human-readable line to standard error, with control characters escaped."""
     sys.stdout.flush()  # keeps the order where both streams go to one file
     click.echo(" ".join(printable(str(word)) for word in words), err=True)
 

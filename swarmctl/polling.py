@@ -1,4 +1,4 @@
-"""Waits for work that the managers do, and that goes on if the command ends."""
+"""Waits for work that the managers do, and that continues if the command ends."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Callable
 from swarmctl.errors import ApiError, CliError, ConnectError
 
 POLL_SECONDS = 0.5
-# For so long the managers may fail to respond, as during an election, before a command gives up.
+# How long the managers may fail to respond, as during an election, before a command gives up.
 OUTAGE_SECONDS = 60.0
 
 

@@ -32,7 +32,7 @@ def base_name(stored: Json) -> str:
 
 def versions_of(name: str, stored: Iterable[Json]) -> list[Json]:
     """Return the versions of `name` among the API's secrets or configs. The newest is the last."""
-    return sorted((each for each in stored if base_name(each) == name), key=_created_at)
+    return sorted((version for version in stored if base_name(version) == name), key=_created_at)
 
 
 def _created_at(stored: Json) -> float:
@@ -46,25 +46,25 @@ def named(kind: str, name: str, stored: Sequence[Json]) -> list[Json]:
     the stack, or none, of the oldest version if that has the plain name. Raises CliError if there
     is no such version, and several could be the owner.
     """
-    found = [each for each in stored if name in (base_name(each), each["Spec"]["Name"])]
+    found = [version for version in stored if name in (base_name(version), version["Spec"]["Name"])]
     found.sort(key=_created_at)
-    owners = {stack_of(each) for each in found}
+    owners = {stack_of(version) for version in found}
     if found and found[0]["Spec"]["Name"] == name:
         owners = {stack_of(found[0])}
     if len(owners) > 1:
-        names = ", ".join(each["Spec"]["Name"] for each in found)
+        names = ", ".join(version["Spec"]["Name"] for version in found)
         raise CliError(f"{kind} {name}: has versions of several stacks. Name one: {names}")
-    found = [each for each in found if stack_of(each) in owners]
+    found = [version for version in found if stack_of(version) in owners]
     return versions_of(name, found) or found
 
 
 def next_version(spec: Json, stored: Sequence[Json]) -> Json:
     """Return `spec` as a new version, with a name that none of the `stored` objects has."""
-    name, taken = spec["Name"], {each["Spec"]["Name"] for each in stored}
-    known = [each["Spec"]["Name"] for each in versions_of(name, stored)]
+    name, taken = spec["Name"], {version["Spec"]["Name"] for version in stored}
+    known = [version["Spec"]["Name"] for version in versions_of(name, stored)]
     if not known and name not in taken:
         return spec
-    numbers = [int(found[1]) for each in known if (found := _NUMBER.search(each))]
+    numbers = [int(found[1]) for known_name in known if (found := _NUMBER.search(known_name))]
     number = max(numbers, default=1) + 1
     while (new := f"{name[: NAME_CHARS_MAX - len(str(number)) - 2]}.v{number}") in taken:
         number += 1
@@ -72,7 +72,10 @@ def next_version(spec: Json, stored: Sequence[Json]) -> Json:
 
 
 def name_prefix(name: str) -> str:
-    """Return how the names of all versions of `name` begin. A long one is cut for the number."""
+    """Return the prefix that the names of all versions of `name` share.
+
+    A long name is truncated to leave space for a suffix such as `.v2`.
+    """
     return name[: NAME_CHARS_MAX - len(".v999999")]
 
 
@@ -118,16 +121,19 @@ def point_to(kind: str, service_spec: Json, name: str, version_name: str, versio
 def unused(kind: str, old_versions: Iterable[Json], services: Iterable[Json]) -> list[Json]:
     """Return those of `old_versions` that none of the API's `services` needs, even to roll back."""
     specs = [
-        each[field] for each in services for field in ("Spec", "PreviousSpec") if field in each
+        service[field]
+        for service in services
+        for field in ("Spec", "PreviousSpec")
+        if field in service
     ]
     needed = {use[f"{kind.title()}Name"] for spec in specs for use in references(kind, spec)}
-    return [each for each in old_versions if each["Spec"]["Name"] not in needed]
+    return [version for version in old_versions if version["Spec"]["Name"] not in needed]
 
 
 def family_of(version: Json, stored: Iterable[Json]) -> list[Json]:
     """Return the versions with the same name and owner as `version`. The newest is the last."""
     found = versions_of(base_name(version), stored)
-    return [each for each in found if stack_of(each) == stack_of(version)]
+    return [candidate for candidate in found if stack_of(candidate) == stack_of(version)]
 
 
 def remove_unused(client: Client, kind: str, old_versions: Sequence[Json]) -> list[Json]:
@@ -139,15 +145,15 @@ def remove_unused(client: Client, kind: str, old_versions: Sequence[Json]) -> li
     gone = unused(kind, gone, ({"Spec": {"TaskTemplate": task["Spec"]}} for task in live))
     kept = _kept_by_revisions(client) if gone else set()
     gone = [version for version in gone if version["ID"] not in kept]
-    for each in gone:
+    for candidate in gone:
         try:
-            client.delete(f"/{kind}s/{each['ID']}")
+            client.delete(f"/{kind}s/{candidate['ID']}")
         except ApiError as error:
             if error.code != 404:  # the leader removes them, too
-                warn(f"failed to remove {kind} {each['Spec']['Name']}: {error.message}")
+                warn(f"failed to remove {kind} {candidate['Spec']['Name']}: {error.message}")
         else:
-            warn(f"Removed {kind} {each['Spec']['Name']}, which no rollback needs any more")
-    return [each for each in old_versions if each not in gone]
+            warn(f"Removed {kind} {candidate['Spec']['Name']}, which no rollback needs any more")
+    return [version for version in old_versions if version not in gone]
 
 
 def _kept_by_revisions(client: Client) -> set[str]:
@@ -171,5 +177,5 @@ def remove_displaced(client: Client, service: Json) -> None:
         )
         if before - after and any(_NUMBER.search(name) for name in after):
             stored = client.get(f"/{kind}s").json() or []
-            old = [each for each in stored if each["Spec"]["Name"] in before - after]
+            old = [version for version in stored if version["Spec"]["Name"] in before - after]
             remove_unused(client, kind, [e for e in old if e != family_of(e, stored)[-1]])

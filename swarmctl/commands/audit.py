@@ -119,9 +119,9 @@ def _follow(client: Client, filters: Mapping[str, str], cursor: str, printer: _P
         found = _fetch_after(client, filters, cursor)
         cursor, waited = found["Cursor"], {entry["ID"] for entry in held}
         entries = _once([*held, *found["Entries"]])
-        # A change is stored a moment before its request ends, and only that tells the user.
-        held = [one for one in entries if not one["User"] and one["ID"] not in waited]
-        printer.print(one for one in entries if one["User"] or one["ID"] in waited)
+        # A change is stored a moment before its request ends, and only the request names the user.
+        held = [entry for entry in entries if not entry["User"] and entry["ID"] not in waited]
+        printer.print(entry for entry in entries if entry["User"] or entry["ID"] in waited)
         printer.warn(found)
 
 

@@ -126,7 +126,7 @@ def verify(options: Options, path: str) -> None:
     _, facts, protection = _read(options, path)
     counts = facts.get("Objects") or {}
     objects = ", ".join(f"{count} {kind}" for kind, count in counts.items() if count)
-    managers = ", ".join(one.get("Addr", "") for one in facts.get("Managers") or ())
+    managers = ", ".join(manager.get("Addr", "") for manager in facts.get("Managers") or ())
     for label, value in (
         ("Created", facts.get("Created", "")),
         ("Encryption", protection),
@@ -172,7 +172,7 @@ def restore(client: Client, options: Options, path: str) -> None:
     else:
         echo("All join tokens of the backup are replaced or revoked: see 'swarmctl join-token'.")
     warn("WARNING: nodes that were removed since the backup are members again.")
-    with suppress(CliError):  # the restore has succeeded all the same
+    with suppress(CliError):  # the restore has still succeeded
         if names := [user["Name"] for user in client.get("/swarmd/users").json()]:
             listed = ", ".join(names)
             warn(f"WARNING: the backup's users are valid, even if revoked since: {listed}")

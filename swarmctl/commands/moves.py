@@ -73,11 +73,13 @@ class _DrainWatch:
             now = node["Spec"]["Availability"]
             raise CliError(f"the drain of node {self._name} was cancelled: it is now {now}")
         self._progress.warn(listed["Warnings"])
-        drain = next((each for each in listed["Drains"] if each["NodeID"] == self._node_id), None)
+        drain = next(
+            (drain for drain in listed["Drains"] if drain["NodeID"] == self._node_id), None
+        )
         if drain is not None:
             self._show(drain["Tasks"])
         if not labelled:
-            # Only global services are left. The timeout may have struck between two polls.
+            # Only global services are left. The timeout may have expired between two polls.
             self.timed_out |= time.monotonic() >= self._deadline
             self._deadline = math.inf
         elif drain is not None:
@@ -218,7 +220,11 @@ def rebalance(
         body = {"Services": list(references), "Force": force, "DryRun": dry_run}
         reply = client.post("/swarmd/rebalances", body).json()
     services = sorted(reply["Services"], key=lambda service: service["Name"])
-    skipped = [f"{each['Name']} stays: {each['Skipped']}" for each in services if each["Skipped"]]
+    skipped = [
+        f"{service['Name']} stays: {service['Skipped']}"
+        for service in services
+        if service["Skipped"]
+    ]
     progress = _Progress(quiet=quiet)
     progress.warn([*reply["Warnings"], *skipped])
     moves = [move for service in services for move in service["Moves"]]
@@ -231,7 +237,11 @@ def rebalance(
     elif dry_run:
         echo(f"{_count(len(moves), 'task')} would move.")
     elif not detach:
-        _follow(client, {each["ID"]: each["Name"] for each in services if each["Moves"]}, progress)
+        _follow(
+            client,
+            {service["ID"]: service["Name"] for service in services if service["Moves"]},
+            progress,
+        )
 
 
 def _follow(client: Client, names: dict[str, str], progress: _Progress) -> None:
@@ -243,11 +253,11 @@ def _follow(client: Client, names: dict[str, str], progress: _Progress) -> None:
         progress.warn(listed["Warnings"])
         latest.clear()
         latest.update((e["ServiceID"], e) for e in listed["Rebalances"] if e["ServiceID"] in names)
-        for id, each in latest.items():
-            counted = f"{each['Moved']} of {each['Moved'] + each['Left']} moved"
-            if each["Moved"] + each["Left"]:
-                progress.line(names[id], "; ".join(filter(None, (counted, each["Message"]))))
-        return all(each["State"] != "running" for each in latest.values())
+        for id, rebalance in latest.items():
+            counted = f"{rebalance['Moved']} of {rebalance['Moved'] + rebalance['Left']} moved"
+            if rebalance["Moved"] + rebalance["Left"]:
+                progress.line(names[id], "; ".join(filter(None, (counted, rebalance["Message"]))))
+        return all(rebalance["State"] != "running" for rebalance in latest.values())
 
     poll(is_done, "The rebalance continues. `swarmctl service rebalance --cancel` stops it.")
     errors = []
@@ -258,13 +268,13 @@ def _follow(client: Client, names: dict[str, str], progress: _Progress) -> None:
             reason = printable(latest[id]["Message"], keep="")
             errors.append(CliError(f"the rebalance of {name} has stopped: {reason}"))
     raise_all(errors)
-    echo(f"{_count(sum(each['Moved'] for each in latest.values()), 'task')} moved.")
+    echo(f"{_count(sum(rebalance['Moved'] for rebalance in latest.values()), 'task')} moved.")
 
 
 def _cancel(client: Client, references: Sequence[str]) -> None:
     if not references:
         listed = client.get("/swarmd/rebalances").json()["Rebalances"]
-        references = [each["ServiceID"] for each in listed if each["State"] == "running"]
+        references = [entry["ServiceID"] for entry in listed if entry["State"] == "running"]
     errors = []
     for reference in references:
         try:

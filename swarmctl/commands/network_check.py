@@ -39,12 +39,12 @@ def check(client: Client, reference: str | None, output_format: str) -> None:
         if "page not found" not in error.message:
             raise
         raise CliError("this daemon is not swarmd: run the check on a swarmd node") from None
-    for one in findings:
+    for finding in findings:
         if output_format == "json":
-            output.echo(json.dumps(one))
+            output.echo(json.dumps(finding))
         else:
-            level = "FAULT" if one["Level"] == "fault" else one["Level"]
-            where = f"network {one['Network']}: " if one["Network"] else ""
-            output.echo(printable(f"{level:8}{where}{one['Text']}", keep=""))
-    if faults := sum(one["Level"] == "fault" for one in findings):
+            level = "FAULT" if finding["Level"] == "fault" else finding["Level"]
+            where = f"network {finding['Network']}: " if finding["Network"] else ""
+            output.echo(printable(f"{level:8}{where}{finding['Text']}", keep=""))
+    if faults := sum(finding["Level"] == "fault" for finding in findings):
         raise CliError("1 fault was found" if faults == 1 else f"{faults} faults were found")

@@ -37,8 +37,8 @@ def peers(client: Client, reference: str | None, output_format: str) -> None:
         raise CliError(
             "this daemon is not swarmd: `network inspect --verbose NETWORK` lists its peers"
         ) from None
-    rows = [one for one in found if not network or network in one["Networks"]]
-    rows.sort(key=lambda one: (natural_key(one["Hostname"]), natural_key(one["Addr"])))
+    rows = [peer for peer in found if not network or network in peer["Networks"]]
+    rows.sort(key=lambda peer: (natural_key(peer["Hostname"]), natural_key(peer["Addr"])))
     _LISTING.print(map(_row, rows), output_format, False)
 
 

@@ -62,11 +62,15 @@ def preflight(client: Client) -> None:
     Run it on the host to migrate, against a Docker Engine manager's socket. It changes nothing.
     The exit status is 1 if something would stop.
     """
-    nodes = client.get("/nodes").json()  # first, for the usual error on a node that is no manager
+    nodes = client.get(
+        "/nodes"
+    ).json()  # first, for the usual error on a node that is not a manager
     networks, services = client.get("/networks").json(), client.get("/services").json()
     # A service names the networks host and bridge by ids of the swarm's, which are not listed.
-    listed = {name for one in networks for name in (one["Id"], one["Name"])}
-    for target in sorted({one for service in services for one in _network_ids(service)} - listed):
+    listed = {name for network in networks for name in (network["Id"], network["Name"])}
+    for target in sorted(
+        {network_id for service in services for network_id in _network_ids(service)} - listed
+    ):
         with suppress(ApiError):
             networks.append(client.get(path_of("network", target)).json() | {"Id": target})
     swarm = SwarmSnapshot(
@@ -79,10 +83,10 @@ def preflight(client: Client) -> None:
         client.get("/containers/json", {"all": "1"}).json(),
     )
     found = [*_missing_programs(), *obstacles(swarm)]
-    for one in sorted(found, key=lambda one: not one.stops):
-        level = "STOPS" if one.stops else "changes"
-        echo(printable(f"{level:9}{one.subject}: {one.text}", keep=""))
-    if count := sum(one.stops for one in found):
+    for obstacle in sorted(found, key=lambda obstacle: not obstacle.stops):
+        level = "STOPS" if obstacle.stops else "changes"
+        echo(printable(f"{level:9}{obstacle.subject}: {obstacle.text}", keep=""))
+    if count := sum(obstacle.stops for obstacle in found):
         raise CliError(f"{count} {'thing' if count == 1 else 'things'} would stop working")
     echo(f"Nothing would stop working (services: {len(swarm.services)}, nodes: {len(nodes)}).")
 
@@ -92,7 +96,9 @@ def obstacles(swarm: SwarmSnapshot) -> Iterator[Obstacle]:
     yield from _of_nodes(swarm)
     for network in swarm.networks:
         if network.get("Scope") == "swarm":
-            users = [_name(one) for one in swarm.services if network in _networks(one, swarm)]
+            users = [
+                _name(service) for service in swarm.services if network in _networks(service, swarm)
+            ]
             used = f" (used by {', '.join(sorted(users))})" if users else ""
             for text in _of_network(network, swarm):
                 yield Obstacle(f"network {network['Name']}{used}", text)
@@ -154,7 +160,7 @@ def _of_network(network: Json, swarm: SwarmSnapshot) -> Iterator[str]:
             "swarmd nodes give only IPv4 addresses, and reject new tasks in a network with IPv6: "
             f"create it without --ipv6, or {_KEEP_STOCK_NODE}"
         )
-    for local in (one for one in swarm.networks if one.get("Scope") == "local"):
+    for local in (network for network in swarm.networks if network.get("Scope") == "local"):
         for subnet in _subnets(network):
             if any(subnet.overlaps(other) for other in _subnets(local)):
                 yield (
@@ -217,7 +223,7 @@ def _too_new(service: Json, swarm: SwarmSnapshot) -> Iterator[str]:
 
 
 def _of_containers(swarm: SwarmSnapshot) -> Iterator[Obstacle]:
-    overlays = {one["Name"] for one in swarm.networks if one.get("Driver") == "overlay"}
+    overlays = {network["Name"] for network in swarm.networks if network.get("Driver") == "overlay"}
     for container in swarm.containers:
         attached = sorted(overlays & set(_get(container, "NetworkSettings", "Networks") or ()))
         if attached and not _get(container, "Labels", "com.docker.swarm.task.id"):
@@ -237,7 +243,9 @@ def _of_ports(swarm: SwarmSnapshot) -> Iterator[Obstacle]:
                 f"ingress network; the label {CLIENT_ADDRESS_LABEL}=false keeps that as it is"
             )
             yield Obstacle(subject, text, stops=False)
-        in_overlay = any(one.get("Driver") == "overlay" for one in _networks(service, swarm))
+        in_overlay = any(
+            network.get("Driver") == "overlay" for network in _networks(service, swarm)
+        )
         if _ports(service, "host") and (in_overlay or _ports(service, "ingress")):
             yield Obstacle(subject, "its host-mode ports are published on IPv4 only", stops=False)
 
@@ -261,12 +269,12 @@ def _engine(node: Json) -> tuple[int, ...]:
 def _network_ids(service: Json) -> set[str]:
     spec = service["Spec"]
     attachments = _get(spec, "TaskTemplate", "Networks") or spec.get("Networks") or ()
-    return {one["Target"] for one in attachments if one.get("Target")}
+    return {attachment["Target"] for attachment in attachments if attachment.get("Target")}
 
 
 def _networks(service: Json, swarm: SwarmSnapshot) -> list[Json]:
     targets = _network_ids(service)
-    return [one for one in swarm.networks if {one["Id"], one["Name"]} & targets]
+    return [network for network in swarm.networks if {network["Id"], network["Name"]} & targets]
 
 
 def _ports(service: Json, mode: str) -> list[Json]:
@@ -276,9 +284,11 @@ def _ports(service: Json, mode: str) -> list[Json]:
 
 def _subnets(network: Json) -> list[IPv4Network | IPv6Network]:
     configs = _get(network, "IPAM", "Config") or ()
-    return [ip_network(one["Subnet"], strict=False) for one in configs if one.get("Subnet")]
+    return [
+        ip_network(config["Subnet"], strict=False) for config in configs if config.get("Subnet")
+    ]
 
 
 def _targets(container: Json, kind: str, directory: str) -> set[str]:
-    names = (_get(one, "File", "Name") for one in container.get(kind) or ())
+    names = (_get(reference, "File", "Name") for reference in container.get(kind) or ())
     return {posixpath.normpath(posixpath.join(directory, name)) for name in names if name}

@@ -40,11 +40,13 @@ def _known(found: Found) -> Iterator[str]:
     yield f"Swarm {found['ClusterID']} as this manager ({found['NodeID']}) knows it:"
     yield ""
     rows = ["NODE ID\tHOSTNAME\tADDRESS\tSTATUS"]
-    for one in found["Managers"]:
-        status = "reachable" if one["Reachable"] else "unreachable"
-        notes = [word for word, key in (("this node", "Self"), ("leader", "Leader")) if one[key]]
+    for manager in found["Managers"]:
+        status = "reachable" if manager["Reachable"] else "unreachable"
+        notes = [
+            word for word, key in (("this node", "Self"), ("leader", "Leader")) if manager[key]
+        ]
         status = ", ".join([status, *notes])
-        rows.append(f"{one['NodeID']}\t{one['Hostname']}\t{one['Addr']}\t{status}")
+        rows.append(f"{manager['NodeID']}\t{manager['Hostname']}\t{manager['Addr']}\t{status}")
     yield align("\n".join(rows))
     yield ""
     lost = "" if _has_quorum(found) else ": the quorum is lost"
@@ -75,9 +77,9 @@ def _outcome(found: Found) -> Iterator[str]:
     yield f"  as of entry {found['CommitIndex']}"
     if found["Dropped"]:
         yield f"- drop {found['Dropped']} entries after it that were not committed"
-    for one in found["Managers"]:
-        if not one["Self"]:
-            name = one["Hostname"] or one["NodeID"]
-            yield f"- remove {name} ({one['Addr']}) from the managers"
+    for manager in found["Managers"]:
+        if not manager["Self"]:
+            name = manager["Hostname"] or manager["NodeID"]
+            yield f"- remove {name} ({manager['Addr']}) from the managers"
     yield "A removed swarmd manager that starts again rejoins by itself and counts for the quorum."
     yield "To keep it out, run `swarmctl node rm --force NODE` here before it starts again."

@@ -34,7 +34,7 @@ def rotate(client: Client, options: Options, kind: str, reference: str, data: by
     stored = client.get(f"/{kind}s").json() or []
     family = _family(kind, reference, stored)
     newest = _newest(client, kind, family[-1], stored, data)
-    old = [each for each in family if each["ID"] != newest["ID"]]
+    old = [version for version in family if version["ID"] != newest["ID"]]
     errors: dict[str, str] = {}
     rolling = []
     for service in sorted(client.get("/services").json() or [], key=_name):
@@ -61,8 +61,8 @@ def rotate(client: Client, options: Options, kind: str, reference: str, data: by
             "with the same or with other content, or use `swarmctl service rollback`."
         )
         raise CliError("\n".join([*lines, advice]))
-    for each in versions.remove_unused(client, kind, old):
-        echo(f"Keeping {kind} {_name(each)} while a service or its rollback needs it")
+    for old_version in versions.remove_unused(client, kind, old):
+        echo(f"Keeping {kind} {_name(old_version)} while a service or its rollback needs it")
 
 
 def _name(stored: Json) -> str:
@@ -70,7 +70,7 @@ def _name(stored: Json) -> str:
 
 
 def _family(kind: str, reference: str, stored: Sequence[Json]) -> list[Json]:
-    found = [each for each in stored if each["ID"] == reference]
+    found = [candidate for candidate in stored if candidate["ID"] == reference]
     if not (found := found or versions.named(kind, reference, stored)):
         hint = one_of(kind, reference, map(versions.base_name, stored))
         raise CliError(f"no such {kind}: {reference}; {hint}")
@@ -97,8 +97,8 @@ def _update(
     attempts = 1
     while True:
         spec = copy.deepcopy(service["Spec"])
-        for each in old:
-            versions.point_to(kind, spec, _name(each), _name(newest), newest["ID"])
+        for version in old:
+            versions.point_to(kind, spec, _name(version), _name(newest), newest["ID"])
         if spec == service["Spec"]:
             state = _state_of_rotation(kind, service, old, newest)
             if state != "paused":

@@ -141,7 +141,7 @@ def _fetch(client: Client, reference: str, kind: str) -> tuple[Struct, str]:
 
 
 def _pretty(entry: dict[str, Any], kind: str) -> str:
-    """Return one object as text for people, in docker's exact layout."""
+    """Return one object as human-readable text, in docker's exact layout."""
     spec, gap = entry["Spec"], " " * 14 if kind == "secret" else "\t\t\t"
     lines = [f"ID:{gap}{entry['ID']}", f"Name:{gap}{spec.get('Name', '')}"]
     labels = spec.get("Labels") or {}

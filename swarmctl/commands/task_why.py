@@ -35,7 +35,9 @@ _EXIT_CODES = {126: "the command cannot be run", 127: "the command was not found
 
 def task_references(client: Client) -> list[str]:
     """Return the names of services and of their slots, for completion."""
-    services = {one["ID"]: one["Spec"]["Name"] for one in client.get("/services").json()}
+    services = {
+        service["ID"]: service["Spec"]["Name"] for service in client.get("/services").json()
+    }
     slots = {
         f"{services[task['ServiceID']]}.{task['Slot']}"
         for task in client.get("/tasks").json()

@@ -216,11 +216,11 @@ def update(client: Client, options: Options, name: str) -> None:
     request = {"Role": options["role"] or found["Role"]}
     for field, noun in (("Stacks", "stack"), ("Grants", "grant")):
         removed = options[f"{noun}-rm"]
-        if missing := [one for one in removed if one not in found[field]]:
+        if missing := [value for value in removed if value not in found[field]]:
             has = ", ".join(found[field]) or "none"
             raise CliError(f"user {found['Name']} has no {noun} {missing[0]}: it has {has}")
         kept = found[field] if request["Role"] == "deployer" else []
-        request[field] = [one for one in kept if one not in removed] + options[f"{noun}-add"]
+        request[field] = [value for value in kept if value not in removed] + options[f"{noun}-add"]
     query = {"version": str(found["Version"]["Index"])}
     _warn_without_stacks(
         client.post(f"{path_of(_KIND, found['ID'])}/update", request, query).json()

@@ -31,7 +31,7 @@ Json = dict[str, Any]
 
 _KIND = "swarmd/volume"  # its path is /swarmd/volumes
 _READ_BYTES = 1 << 20
-# tar takes an archive that ends between two files for a whole one, but not if this follows.
+# tar accepts an archive that is truncated between two files. Appending this makes it fail.
 _NO_HEADER = b"the export has failed\n".ljust(1024, b"!")
 _CANNOT_BE_CANCELLED = (
     "A move cannot be cancelled, but it fails as soon as its target node is down or removed. The "
@@ -125,11 +125,13 @@ def import_(client: Client, name: str, node: str | None, path: str | None) -> No
         raise CliError("an archive is not read from a terminal: use --input, or redirect it")
     query = {"node": own_node(client, node or "")}
     with only_swarmd("import a volume"):
-        reply = client.upload_stream(f"{path_of(_KIND, name)}/import", _pieces(path), query).json()
+        reply = client.upload_stream(
+            f"{path_of(_KIND, name)}/import", _read_chunks(path), query
+        ).json()
     echo(printable(f"Volume {name} is imported, and bound to node {reply['Hostname']}."))
 
 
-def _pieces(path: str | None) -> Iterator[bytes]:
+def _read_chunks(path: str | None) -> Iterator[bytes]:
     try:
         with open(path or sys.stdin.fileno(), "rb", buffering=0, closefd=bool(path)) as file:
             yield from iter(partial(file.read, _READ_BYTES), b"")

@@ -60,11 +60,11 @@ def _is_pool(pool: Json) -> bool:
     try:
         subnet = ipaddress.ip_network(pool.get("Subnet", ""), strict=False)
         inner = [
-            ipaddress.ip_interface(pool[each]) for each in ("Gateway", "IPRange") if each in pool
+            ipaddress.ip_interface(pool[field]) for field in ("Gateway", "IPRange") if field in pool
         ]
     except ValueError:
         return False
-    return all(each.ip in subnet for each in inner)
+    return all(part.ip in subnet for part in inner)
 
 
 def _shared_number_errors(spec: Json) -> Iterator[tuple[str, str]]:

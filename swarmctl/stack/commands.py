@@ -144,7 +144,7 @@ def deploy(client: Client, options: Options, name: str | None) -> None:
     project = compose.load(_source(options), name or "", find_relative_binds=elsewhere)
     api_version = tuple(map(int, client.api_version.split(".")))
     wanted = convert(project, api_version, has_docker_nodes=not all(map(swarmd_version, nodes)))
-    release.carry_out(client, release.prepare_deploy(client, wanted, nodes, settings), settings)
+    release.execute(client, release.prepare_deploy(client, wanted, nodes, settings), settings)
 
 
 @stack.command()
@@ -163,7 +163,7 @@ def rollback(client: Client, options: Options, name: str, revision: int | None) 
     settings = _settings(options, "run-jobs")
     revisions.require_history(client, name, "rollback")
     prepared = release.prepare_rollback(client, name, revision or 0, settings)
-    release.carry_out(client, prepared, settings)
+    release.execute(client, prepared, settings)
 
 
 @stack.command()
@@ -252,7 +252,7 @@ def logs(client: Client, options: Options, name: str, keys: Sequence[str]) -> No
     if not known:
         raise CliError(f"nothing found in stack: {name}")
     chosen = [key if key in known else f"{name}_{key}" for key in keys] or known
-    if missing := [each for each in chosen if each not in known]:
+    if missing := [service for service in chosen if service not in known]:
         raise CliError(f"no such service in stack {name}: {', '.join(missing)}")
     results: queue.SimpleQueue[Exception | None] = queue.SimpleQueue()
 
@@ -297,13 +297,14 @@ def rm(client: Client, detach: bool, names: Sequence[str]) -> None:
     errors = []
     for name in names:
         found = [
-            (kind, each.get("Spec", each)["Name"], each.get("ID") or each["Id"])
+            (kind, stored.get("Spec", stored)["Name"], stored.get("ID") or stored["Id"])
             for kind in ("service", "secret", "config", "network")
-            for each in sorted(
-                calls.list_of(client, kind, name), key=lambda each: each.get("Spec", each)["Name"]
+            for stored in sorted(
+                calls.list_of(client, kind, name),
+                key=lambda stored: stored.get("Spec", stored)["Name"],
             )
         ]
-        removed = [_remove(client, *each) for each in found]
+        removed = [_remove(client, *target) for target in found]
         if not found:
             warn(f"Nothing found in stack: {name}")
         elif not all(removed):

@@ -101,7 +101,7 @@ def run_config(
     # `docker stack deploy` needed that key for years, and other users of the file may still.
     text = "\n".join(line for line in lines if "`version` is obsolete" not in line)
     if (unknown := text.removeprefix("unknown flag: ").partition("\n")[0]) in _NEWER_FLAGS:
-        rest = [[each for each in words if each != unknown] for words in (arguments, options)]
+        rest = [[word for word in words if word != unknown] for words in (arguments, options)]
         return run_config(rest[0], stdin, *rest[1], show_warnings=show_warnings)
     if "no configuration file provided" in text:
         text = "no compose.yaml in this directory or above: name a file with --compose-file (-c)"

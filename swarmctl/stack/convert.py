@@ -59,7 +59,9 @@ def convert(
             first_keys[name] = key
             stack.networks[name] = _network(context, key, name, entry)
     for kind in KINDS:
-        used = {use["source"] for each in services.values() for use in each.get(f"{kind}s", ())}
+        used = {
+            use["source"] for service in services.values() for use in service.get(f"{kind}s", ())
+        }
         for key, entry in context.section(f"{kind}s").items():
             if not entry.get("external") and (spec := _file(context, kind, key, key in used)):
                 stack.files[kind, spec["Name"]] = spec
@@ -70,14 +72,16 @@ def _network(context: Context, key: str, name: str, entry: Json) -> Json:
     driver, options = entry.get("driver", "overlay"), entry.get("driver_opts") or {}
     if driver == "bridge":  # Compose's default; what it means to the services is an overlay network
         driver = "overlay"
-        for option in [each for each in options if ".network.bridge." in each]:
+        for option in [option for option in options if ".network.bridge." in option]:
             path = f"networks.{key}.driver_opts.{option}"
             context.report.warn(path, "ignored: in a swarm, this is an overlay network")
-        options = {each: value for each, value in options.items() if ".network.bridge." not in each}
+        options = {
+            option: value for option, value in options.items() if ".network.bridge." not in option
+        }
     ipam, pools = entry.get("ipam") or {}, []
     for pool in ipam.get("config") or ():
         fields = {"Subnet": "subnet", "IPRange": "ip_range", "Gateway": "gateway"}
-        pools.append(omit_empty({field: pool.get(each) for field, each in fields.items()}))
+        pools.append(omit_empty({field: pool.get(source) for field, source in fields.items()}))
     return omit_empty(
         {
             "Name": name,

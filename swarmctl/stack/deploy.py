@@ -23,7 +23,7 @@ from swarmctl.stack.context import PREDEFINED_NETWORKS
 from swarmctl.stack.convert import Stack
 from swarmctl.stack.logins import is_renewal, warn_of_lookups
 from swarmctl.stack.plan import Stored, candidate_versions, used_networks
-from swarmctl.stack.readiness import has_given_up
+from swarmctl.stack.readiness import has_failed_permanently
 from swarmctl.stack.revisions import Lock
 from swarmctl.versions import stack_of
 from swarmd.base.labels import IMAGE_LABEL, NAMESPACE_LABEL
@@ -44,7 +44,9 @@ def list_of(client: Client, kind: str, stack: str, *filters: tuple[str, str]) ->
 def read_stored(client: Client, stack: Stack, nodes: list[Json]) -> Stored:
     """Return what the swarm has of all that matters to `stack`. Writes nothing."""
     stored = Stored(client.get("/services").json() or [], nodes=nodes)
-    listed = sorted(client.get("/networks").json() or [], key=lambda each: each["Scope"] == "swarm")
+    listed = sorted(
+        client.get("/networks").json() or [], key=lambda network: network["Scope"] == "swarm"
+    )
     stored.networks = {network["Name"]: network for network in listed}
     for name in used_networks(stack).intersection(PREDEFINED_NETWORKS):
         # The list has the engine's own network of this name, and services use the swarm's.
@@ -62,7 +64,11 @@ def read_stored(client: Client, stack: Stack, nodes: list[Json]) -> Stored:
     for service in own:
         if (service.get("UpdateStatus") or {}).get("State") == "paused":
             stored.resend[service["Spec"]["Name"]] = "its paused update resumes"
-        elif "JobStatus" in service and not is_scheduled(service) and has_given_up(service, tasks):
+        elif (
+            "JobStatus" in service
+            and not is_scheduled(service)
+            and has_failed_permanently(service, tasks)
+        ):
             stored.resend[service["Spec"]["Name"]] = "the job has failed, and runs again"
     return stored
 
@@ -108,7 +114,7 @@ def apply(
         count = (
             min(len(waiting), CONNECTIONS_MAX) if batch and client.endpoint.scheme != "ssh" else 1
         )
-        work = partial(_work_off, waiting, steps, headers, lock)
+        work = partial(_apply_queued, waiting, steps, headers, lock)
         with ExitStack() as stack:
             others = [stack.enter_context(closing(client.clone())) for _ in range(count - 1)]
             pool = stack.enter_context(ThreadPoolExecutor())
@@ -118,7 +124,7 @@ def apply(
             future.result()
 
 
-def _work_off(
+def _apply_queued(
     waiting: deque[Step],
     steps: Sequence[Step],
     headers: Mapping[str, dict[str, str]],
@@ -175,7 +181,7 @@ def _write(client: Client, step: Step, headers: dict[str, str] | None) -> Json:
         except ApiError as error:
             if "update out of sequence" not in error.message or attempts == UPDATE_ATTEMPTS:
                 raise
-            # Managers write into a service, too. Only another spec is a conflict.
+            # Managers also write to a service. Only a changed spec is a conflict.
             old, attempts = client.get(path).json(), attempts + 1
             if old["Spec"] != step.old["Spec"]:
                 raise

@@ -43,7 +43,7 @@ def _image(spec: Json) -> str:
 
 
 def is_renewal(step: Step) -> bool:
-    """Whether a step only sends a service's login again, which is no update of the service."""
+    """Whether a step only sends a service's login again, which is not an update of the service."""
     return list(step.details) == [RESEND]
 
 

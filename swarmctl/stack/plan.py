@@ -78,11 +78,13 @@ def plan(stack: Stack, stored: Stored, *, prune: bool = False) -> list[Step]:
             previous = {"PreviousSpec": step.old["Spec"]} if step.old else {}
             staying[step.name] = {"Spec": step.spec, **previous}
     # After a paused update, tasks and a rollback still need the last good version.
-    paused = any(_is_paused(each) for each in stored.services if stack_of(each) == stack.name)
+    paused = any(
+        _is_paused(service) for service in stored.services if stack_of(service) == stack.name
+    )
     for kind in () if paused else versions.KINDS:
         old = _old_versions(stack.name, stored.files[kind], kind, steps, current)
-        for each in versions.unused(kind, old, staying.values()):
-            steps.append(Step("remove", kind, name_of(each), old=each))
+        for version in versions.unused(kind, old, staying.values()):
+            steps.append(Step("remove", kind, name_of(version), old=version))
     return steps
 
 
@@ -154,7 +156,7 @@ def _file_steps(
     listed, chosen = stored.files[kind], {}
     uses = (use for spec in specs.values() for use in versions.references(kind, spec))
     names = {use[f"{kind.title()}Name"] for use in uses}
-    for name in sorted(names | {name for each, name in stack.files if each == kind}):
+    for name in sorted(names | {name for file_kind, name in stack.files if file_kind == kind}):
         wanted = stack.files.get((kind, name))
         if wanted is None:
             old = _external(stack, kind, name, listed)
@@ -203,9 +205,9 @@ def _old_versions(
     stack: str, listed: list[Json], kind: str, steps: list[Step], current: set[str]
 ) -> Iterator[Json]:
     """Yield the stack's secrets or configs that have a successor, or get one by `steps`."""
-    own = [each for each in listed if stack_of(each) == stack]
+    own = [candidate for candidate in listed if stack_of(candidate) == stack]
     created = [step for step in steps if (step.action, step.kind) == ("create", kind)]
     renewed = {versions.base_name({"Spec": step.spec}) for step in created}
-    for name in sorted({versions.base_name(each) for each in own}):
+    for name in sorted({versions.base_name(version) for version in own}):
         found = versions.versions_of(name, own)
         yield from (e for e in (found if name in renewed else found[:-1]) if e["ID"] not in current)

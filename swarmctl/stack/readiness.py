@@ -1,4 +1,4 @@
-"""Decide from services and their tasks whether a deploy has succeeded, failed or goes on. Pure."""
+"""Decide from services and tasks whether a deploy has succeeded, failed or is running. Pure."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _ROLLBACKS = {
 
 
 class State(Enum):
-    """How a service is doing. STUCK may still mend; FAILED does not without a change."""
+    """The state of a service. A STUCK one may still recover; a FAILED one needs a change."""
 
     READY = "ready"
     STARTING = "starting"
@@ -37,7 +37,7 @@ class State(Enum):
 
 
 class Status(NamedTuple):
-    """A service's state, and a text for people: its progress, or the reason of its task."""
+    """A service's state, and a human-readable text: its progress, or the reason of its task."""
 
     state: State
     text: str
@@ -90,7 +90,7 @@ def _wanted_count(service: Json, tasks: Sequence[Json]) -> int | None:
     return len({task.get("NodeID") for task in (*filter(_is_wanted, tasks), *ended)}) or None
 
 
-def has_given_up(service: Json, tasks: Iterable[Json]) -> bool:
+def has_failed_permanently(service: Json, tasks: Iterable[Json]) -> bool:
     """Whether tasks of a service have failed, and none runs or is going to."""
     own = _of_this_run(service, tasks)
     return not any(map(_is_wanted, own)) and any(_state(t) in _FAILED for t in _last_tasks(own))
@@ -135,7 +135,7 @@ class Readiness:
                 chain.append(other)
             state = found[chain[-1]].state if chain[-1] in found else State.STUCK
             if len(chain) > 1 and found[name].state is State.STARTING:
-                # One that is ready and still waited for has ended, and will not become healthy.
+                # A service that is ready but still awaited has ended, and will not become healthy.
                 found[name] = Status(
                     State.STUCK if state is State.READY else state, found[name].text
                 )
@@ -253,5 +253,5 @@ def _awaited(service: Json, text: str) -> str:
     """Return the name of the dependency that a status text names, or ""."""
     labels = service["Spec"]["Labels"]
     prefix = f"{labels.get(NAMESPACE_LABEL)}_"
-    names = (each.service for each in dependencies_of(labels))
+    names = (dependency.service for dependency in dependencies_of(labels))
     return next((n for n in names if f"waiting for {n.removeprefix(prefix)} to " in text), "")

@@ -1,6 +1,6 @@
 """A deploy or a rollback, from its check to its outcome.
 
-`prepare_deploy` and `prepare_rollback` return a `Release`, and `carry_out` is the same for both.
+`prepare_deploy` and `prepare_rollback` return a `Release`, and `execute` is the same for both.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ def prepare_deploy(client: Client, stack: Stack, nodes: list[Json], settings: Se
             release.number = _begin_deploy(client, release, history["Revision"], settings)
         return release
 
-    return _in_turn(client, stack.name, settings, attempt)
+    return _attempt_when_unlocked(client, stack.name, settings, attempt)
 
 
 def _removes_version(step: Step) -> bool:
@@ -167,7 +167,7 @@ def prepare_rollback(
         stack = Stack(name, report, response["Specs"])
         return Release(stack, steps, headers, history, response["Revision"], response["RollbackTo"])
 
-    return _in_turn(client, name, settings, attempt)
+    return _attempt_when_unlocked(client, name, settings, attempt)
 
 
 def _logins(steps: list[Step], report: Report, *, send: bool) -> dict[str, dict[str, str]]:
@@ -181,11 +181,11 @@ def _logins(steps: list[Step], report: Report, *, send: bool) -> dict[str, dict[
     return {name: {AUTH_HEADER: for_image(image)} for name, image in images.items() if image}
 
 
-def _in_turn(
+def _attempt_when_unlocked(
     client: Client, name: str, settings: Settings, attempt: Callable[[Json | None], Release]
 ) -> Release:
     """Call `attempt` with the stack's history while no other deploy writes, until it is first."""
-    read = revisions.read_history if settings.dry_run else revisions.wait_for_turn
+    read = revisions.read_history if settings.dry_run else revisions.wait_until_unlocked
     for _ in range(ATTEMPTS_MAX - 1):
         try:
             return attempt(read(client, name))
@@ -202,7 +202,7 @@ def _raise_errors(report: Report, ending: str = "Nothing was deployed.") -> None
         raise CliError("\n".join([*report.errors, ending]))
 
 
-def carry_out(client: Client, release: Release, settings: Settings) -> None:
+def execute(client: Client, release: Release, settings: Settings) -> None:
     """Write the steps and wait for the services, or only print the steps. Raises CliError."""
     _announce(release, settings)
     if settings.dry_run:
@@ -214,7 +214,7 @@ def carry_out(client: Client, release: Release, settings: Settings) -> None:
         if settings.atomic and _is_undoable(release):
             warn("\n".join(errors))
             raise CliError(_undo(client, release, settings))
-        raise CliError("\n".join([*errors, *_way_back(client, release)]))
+        raise CliError("\n".join([*errors, *_rollback_hint(client, release)]))
     if release.number and settings.detach:
         echo(f"Revision {release.number} has begun: see `swarmctl stack history {name}`")
     elif release.number:
@@ -278,7 +278,7 @@ def _undo(client: Client, release: Release, settings: Settings) -> str:
     )
     try:
         rollback = prepare_rollback(client, name, 0, back, after=number)
-        carry_out(client, rollback, back)
+        execute(client, rollback, back)
     except CliError as error:
         return f"{error.message}\nThe deploy has failed, and the stack {name} was NOT rolled back."
     return (
@@ -286,7 +286,7 @@ def _undo(client: Client, release: Release, settings: Settings) -> str:
     )
 
 
-def _way_back(client: Client, release: Release) -> list[str]:
+def _rollback_hint(client: Client, release: Release) -> list[str]:
     """Return lines that say which services are on which revision, and how to go back."""
     name = release.stack.name
     lines = [f"The stack stays deployed: see `swarmctl stack ps {name}` and `stack logs`."]

@@ -23,7 +23,7 @@ NEEDS_SWARMD = "revisions need a swarmd manager, and this manager has none"
 
 
 def stack_path(stack: str, rest: str = "") -> str:
-    """Return the path of a stack's revisions, or of `rest` below it."""
+    """Return the API path `/swarmd/stacks/STACK`, with `rest` appended unquoted."""
     return f"/swarmd/stacks/{quote(stack, safe='')}{rest}"
 
 
@@ -43,7 +43,7 @@ def read_history(client: Client, stack: str) -> Json | None:
 
 
 def require_history(client: Client, stack: str, command: str) -> Json:
-    """Return what `read_history` does. Raises CliError if the daemon or the stack has none."""
+    """Return the result of `read_history`. Raises CliError if the daemon or the stack has none."""
     history = read_history(client, stack)
     if history is None:
         raise CliError(f"cannot run `stack {command}`: {NEEDS_SWARMD}")
@@ -53,8 +53,8 @@ def require_history(client: Client, stack: str, command: str) -> Json:
     return history
 
 
-def wait_for_turn(client: Client, stack: str) -> Json | None:
-    """Return what `read_history` does, once no other deploy is writing. Raises CliError."""
+def wait_until_unlocked(client: Client, stack: str) -> Json | None:
+    """Return the result of `read_history`, once no other deploy is writing. Raises CliError."""
     deadline, is_told = time.monotonic() + LOCK_WAIT_SECONDS, False
     while (history := read_history(client, stack)) and history["Locked"]:
         if history["Unavailable"]:
@@ -70,7 +70,7 @@ def wait_for_turn(client: Client, stack: str) -> Json | None:
 
 
 def wait_for_outcome(client: Client, stack: str, number: int) -> Json | None:
-    """Return what `read_history` does, after a short wait for the leader to judge `number`."""
+    """Return the result of `read_history`, after a short wait for the leader to judge `number`."""
     deadline = time.monotonic() + OUTCOME_WAIT_SECONDS
     while True:
         history = read_history(client, stack)

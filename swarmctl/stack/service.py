@@ -226,13 +226,20 @@ class ServiceConverter:
             "MemoryBytes": memory,
             "Pids": max(limits.get("pids") or service.get("pids_limit") or 0, 0),
         }
-        generic = (each["discrete_resource_spec"] for each in reserved.get("generic_resources", ()))
+        generic = (
+            resource["discrete_resource_spec"] for resource in reserved.get("generic_resources", ())
+        )
         reservation = {
             "NanoCPUs": _nano(reserved.get("cpus", 0)),
             "MemoryBytes": int(reserved.get("memory") or service.get("mem_reservation") or 0),
             "GenericResources": [
-                {"DiscreteResourceSpec": {"Kind": each.get("kind"), "Value": each.get("value")}}
-                for each in generic
+                {
+                    "DiscreteResourceSpec": {
+                        "Kind": resource.get("kind"),
+                        "Value": resource.get("value"),
+                    }
+                }
+                for resource in generic
             ],
         }
         found = omit_empty({"Limits": omit_empty(limit), "Reservations": omit_empty(reservation)})
@@ -254,8 +261,8 @@ class ServiceConverter:
             {
                 "Constraints": list(placement.get("constraints", ())),
                 "Preferences": [
-                    {"Spread": {"SpreadDescriptor": each.get("spread", "")}}
-                    for each in placement.get("preferences", ())
+                    {"Spread": {"SpreadDescriptor": preference.get("spread", "")}}
+                    for preference in placement.get("preferences", ())
                 ],
                 "MaxReplicas": placement.get("max_replicas_per_node"),
                 "Platforms": [omit_empty(platform)] if system else [],
@@ -378,7 +385,8 @@ class ServiceConverter:
         found = {
             "devices": [_device(entry) for entry in service.get("devices", ())],
             "gpus": [
-                _gpus(each) for each in (*service.get("gpus", ()), *reserved.get("devices", ()))
+                _gpus(request)
+                for request in (*service.get("gpus", ()), *reserved.get("devices", ()))
             ],
             "privileged": service.get("privileged"),
             "security-opt": [self._security_opt(text) for text in service.get("security_opt", ())],
@@ -393,7 +401,7 @@ class ServiceConverter:
                 self._refuse(name.replace("-", "_"), _NO_NAMESPACE if shared else str(error))
                 del found[name]
         restricted = any(map(labels.only_restricts, service.get("security_opt", ())))
-        if restricted and self._context.api_version >= (1, 44):  # stock nodes know this one, too
+        if restricted and self._context.api_version >= (1, 44):  # Docker Engine supports it, too
             container["Privileges"]["NoNewPrivileges"] = True
         return omit_empty(found)
 

@@ -198,7 +198,7 @@ class NodeBackend:
 
     async def move(self, request: MoveRequest) -> None:
         """Change the address under which the other managers know this one."""
-        settings = readdressed(self._node.settings, request.addresses)
+        settings = with_addresses(self._node.settings, request.addresses)
         await self._node.move(settings, force=request.force)
 
     async def preview_recovery(self) -> RecoveryPreview:
@@ -247,7 +247,10 @@ class NodeBackend:
         """Return the nodes that exchange the state of overlay networks by gossip."""
         view = self._manager().store.view()
         found = await self._network.members(view) if self._network is not None else []
-        return [GossipNode(one.hostname, one.ip, one.state, one.networks) for one in found]
+        return [
+            GossipNode(result.hostname, result.ip, result.state, result.networks)
+            for result in found
+        ]
 
     async def check_network(self, reference: str) -> list[NetworkFinding]:
         """Test one overlay network, or with "" all, from this node.
@@ -260,7 +263,7 @@ class NodeBackend:
         with suppress(Unavailable):
             view = self._manager().store.view()
         found = await self._network.check(view, reference)
-        return [NetworkFinding(one.level, one.text, one.network) for one in found]
+        return [NetworkFinding(result.level, result.text, result.network) for result in found]
 
     async def check_ports(self) -> list[NetworkFinding]:
         """Return the faults of the ports for gossip and VXLAN between this node and a manager."""
@@ -416,14 +419,14 @@ def _makes_events(event: Event) -> bool:
     return isinstance(event.object, _EVENTFUL)
 
 
-def readdressed(settings: NodeSettings, now: ResolvedAddresses) -> NodeSettings:
+def with_addresses(settings: NodeSettings, now: ResolvedAddresses) -> NodeSettings:
     """Return a copy of `settings` with the addresses in `now`."""
     return replace(
         settings, listen_addr=now.listen, advertise_addr=now.advertise, local_addr=now.local
     )
 
 
-def at_start(option: str, interfaces: Interfaces, settings: NodeSettings) -> NodeSettings:
+def settings_at_start(option: str, interfaces: Interfaces, settings: NodeSettings) -> NodeSettings:
     """Return the settings of the node's last run, changed by the daemon's option --advertise-addr.
 
     Raises `InvalidArgument` if the option cannot be used now, for example because the interface has
@@ -444,7 +447,7 @@ def at_start(option: str, interfaces: Interfaces, settings: NodeSettings) -> Nod
         wanted.advertise,
         settings.advertise_addr or "found out at the join",
     )
-    return readdressed(settings, wanted)
+    return with_addresses(settings, wanted)
 
 
 def _host(addr: str) -> str:

@@ -74,11 +74,13 @@ class WithNetworkService(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield each family once."""
-        families = {one.name: one for collector in self._own for one in collector.collect()}
+        families = {
+            family.name: family for collector in self._own for family in collector.collect()
+        }
         text = re.sub(r"\bprocess_", "swarmd_network_process_", (self._service or b"").decode())
-        for one in text_string_to_metric_families(text):
-            if one.name.startswith(("swarmd_network_", "swarmd_gossip_")):
-                families[one.name] = one
+        for family in text_string_to_metric_families(text):
+            if family.name.startswith(("swarmd_network_", "swarmd_gossip_")):
+                families[family.name] = family
         yield from families.values()
         is_up = self._service is not None
         yield _gauge("swarmd_network_up", "1 if the network service responds", is_up)
@@ -112,8 +114,8 @@ def _of_node(node: SwarmNode, manager: Manager | None) -> Iterator[Metric]:
     state = GaugeMetricFamily(
         "swarmd_local_state", "1 for this node's state, as in `info`", labels=["state"]
     )
-    for each in LocalNodeState:
-        state.add_metric([each.value], each is node.local_state)
+    for known_state in LocalNodeState:
+        state.add_metric([known_state.value], known_state is node.local_state)
     yield state
     wanted = node.network is not None and node.membership is not None and node.network.is_expected
     yield _gauge("swarmd_network_expected", "1 if this node should have a network service", wanted)

@@ -59,7 +59,7 @@ class DockerEngine:
         self._error = ""
         self._in_swarm = False
         self.overlay_obstacle = ""
-        """What about the engine rules out overlay networks, as of the last `describe`; or ""."""
+        """Why the engine cannot have overlay networks, as of the last `describe`; or ""."""
 
     async def describe(self) -> api.NodeDescription | None:
         """Return the engine's part of the node's description; None while no engine responds.
@@ -129,10 +129,10 @@ def description_of(info: dict[str, Any]) -> api.NodeDescription:
 
 def _generic(resources: Iterable[Any]) -> Iterator[api.GenericResource]:
     """Yield the generic resources that the operator configured at the engine."""
-    for one in resources:
-        if named := one.get("NamedResourceSpec"):
+    for resource in resources:
+        if named := resource.get("NamedResourceSpec"):
             spec = api.NamedGenericResource(kind=named["Kind"], value=named["Value"])
             yield api.GenericResource(named_resource_spec=spec)
-        elif counted := one.get("DiscreteResourceSpec"):
+        elif counted := resource.get("DiscreteResourceSpec"):
             amount = api.DiscreteGenericResource(kind=counted["Kind"], value=counted["Value"])
             yield api.GenericResource(discrete_resource_spec=amount)

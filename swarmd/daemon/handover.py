@@ -1,4 +1,4 @@
-"""Hands a node that root has started with `swarmd &` over to the systemd units. Tasks go on.
+"""Hands a node that root has started with `swarmd &` over to the systemd units. Tasks survive.
 
 swarmd-net.service runs `swarmd --hand-over-to-units` before its own start, if the run directory
 belongs to root. systemd itself then gives the state directory to the user of swarmd.service.
@@ -23,7 +23,7 @@ from swarmd.worker.network.privileges import unprivileged_user
 
 log = logging.getLogger(__name__)
 
-# As in the units.
+# These values must match the systemd units.
 UNIT_USER = "swarmd"
 UNIT_RUN_DIR = Path("/run/swarmd")
 UNIT_NAMESPACE = Path("/run/netns/swarmd")
@@ -46,7 +46,7 @@ def hand_over() -> None:
         _move_namespace(router)
     for path in router.parent.glob("*"):  # `nobody` had them if the service's user did not exist
         os.chown(path, *unprivileged_user(), follow_symlinks=False)
-    _give_run_directory()
+    _chown_run_directory()
 
 
 def _listener_of(path: Path) -> int:
@@ -78,7 +78,7 @@ def _move_namespace(router: Path) -> None:
         raise SwarmError(f"the router's namespace cannot be moved: {done.stderr.strip()}")
 
 
-def _give_run_directory() -> None:
+def _chown_run_directory() -> None:
     """Secrets, and the sockets that tasks have mounted, keep the owners that containers expect.
 
     The directory itself comes last: until then, the unit's user can change nothing in it.

@@ -35,11 +35,16 @@ class NodeLocalNetworks:
             for address in ([port.host_address] if port.host_address else ["0.0.0.0", "::"])
         ]
         ingress = None
-        for one in config.attachments:
-            if one.network.ingress and (subnet := one.network.subnet_of(one.address)):
-                address = IPv4Interface((one.address, subnet.cidr.prefixlen))
+        for attachment in config.attachments:
+            if attachment.network.ingress and (
+                subnet := attachment.network.subnet_of(attachment.address)
+            ):
+                address = IPv4Interface((attachment.address, subnet.cidr.prefixlen))
                 ingress = IngressEndpoint(
-                    one.network.name, one.network.id, address, one.effective_mac
+                    attachment.network.name,
+                    attachment.network.id,
+                    address,
+                    attachment.effective_mac,
                 )
         return OverlayFacts(ports, config.dns_servers, ingress)
 
@@ -53,25 +58,27 @@ class NodeLocalNetworks:
             found = (await self._network.client.status()).networks[network_id]
         except (Unavailable, KeyError):
             return {}
-        out: Json = {"Peers": [{"Name": one.name, "IP": one.address} for one in found.peers]}
+        out: Json = {"Peers": [{"Name": peer.name, "IP": peer.address} for peer in found.peers]}
         if verbose:
             services = enumerate(sorted(found.services.items()))
-            out["Services"] = {name: _service(one, index) for index, (name, one) in services}
+            out["Services"] = {
+                name: _service(service, index) for index, (name, service) in services
+            }
         return out
 
 
 def _service(service: ServiceStatus, index: int) -> Json:
     return {
         "VIP": service.virtual_ip,  # not "<nil>" as before Engine 29, which docker 29 refuses
-        "Ports": [f"Target: {one.target}, Publish: {one.published}" for one in service.ports],
+        "Ports": [f"Target: {port.target}, Publish: {port.published}" for port in service.ports],
         "LocalLBIndex": index,
         "Tasks": [
             {
-                "Name": one.name,
-                "EndpointID": one.endpoint_id,
-                "EndpointIP": one.address,
-                "Info": {"Host IP": one.host_address},
+                "Name": task.name,
+                "EndpointID": task.endpoint_id,
+                "EndpointIP": task.address,
+                "Info": {"Host IP": task.host_address},
             }
-            for one in service.tasks
+            for task in service.tasks
         ],
     }

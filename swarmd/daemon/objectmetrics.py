@@ -63,7 +63,7 @@ def drain_metrics(view: View, now: float) -> Iterator[GaugeMetricFamily]:
     for drain in drains(view, now):
         names = (node_name(drain.node), drain.node.id)
         for step in Step:
-            left.add_metric([*names, step.value], sum(one.step is step for one in drain.tasks))
+            left.add_metric([*names, step.value], sum(task.step is step for task in drain.tasks))
     yield left
 
 

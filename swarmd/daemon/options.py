@@ -217,7 +217,7 @@ def command(config: str | None, **options: Any) -> None:
         elif options["hand_over_to_units"]:
             hand_over()
         else:
-            main(settings, read_again)
+            main(settings, reload_config)
     except SwarmError as error:
         logging.getLogger("swarmd").critical("%s", error)
         raise SystemExit(1) from error
@@ -226,7 +226,7 @@ def command(config: str | None, **options: Any) -> None:
         raise SystemExit(1) from error
 
 
-def read_again() -> DaemonConfig:
+def reload_config() -> DaemonConfig:
     """Read the settings again from command line, environment and file.
 
     Raises `click.ClickException` for settings that cannot be used.
@@ -418,7 +418,7 @@ def check_gossip(listen: str) -> str:
 
 
 def check_host(host: str) -> None:
-    """Raise `click.UsageError` if `host` is no address for the API."""
+    """Raise `click.UsageError` if `host` is not an address for the API."""
     if host.startswith("unix://") and len(host) > len("unix://"):
         return
     if host.startswith("tcp://"):

@@ -22,7 +22,7 @@ from swarmd.base.clock import SystemClock
 from swarmd.base.entropy import SystemEntropy
 from swarmd.base.errors import SwarmError
 from swarmd.classic.discovery.server import DiscoveryServer, parse_listen
-from swarmd.daemon.backend import NodeBackend, at_start
+from swarmd.daemon.backend import NodeBackend, settings_at_start
 from swarmd.daemon.backups.scheduler import BackupScheduler
 from swarmd.daemon.collector import all_metrics
 from swarmd.daemon.config import DaemonConfig, Discovery
@@ -62,10 +62,10 @@ log = logging.getLogger("swarmd")
 SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 
-def main(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) -> None:
+def main(config: DaemonConfig, reload_config: Callable[[], DaemonConfig]) -> None:
     """Run the daemon; returns after a clean stop. Raises `SwarmError` or `OSError`.
 
-    `read_again` returns the settings that hold after a SIGHUP.
+    `reload_config` returns the settings that hold after a SIGHUP.
     """
     raise_limit()
     with contextlib.ExitStack() as stack:
@@ -75,12 +75,12 @@ def main(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) -> None:
             stack.enter_context(pidfile(config.pidfile))
         with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             try:
-                runner.run(serve(config, read_again))
+                runner.run(serve(config, reload_config))
             except BaseExceptionGroup as group:
                 raise first_of(group) from group
 
 
-async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) -> None:
+async def serve(config: DaemonConfig, reload_config: Callable[[], DaemonConfig]) -> None:
     """Run the node, the REST API and the metrics endpoint until a signal arrives."""
     stop, hangup = asyncio.Event(), asyncio.Event()
     handle_signals(config, stop, hangup)
@@ -101,7 +101,9 @@ async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) ->
         below.spawn(node.run(node_ready), "node")
         await node_ready.wait()
         await metrics.listen(config.metrics_addr)
-        above.spawn(reload_at(hangup, Reloader(config, read_again, metrics, backups)), "reload")
+        above.spawn(
+            reload_on_hangup(hangup, Reloader(config, reload_config, metrics, backups)), "reload"
+        )
         above.spawn(backups.run(), "backups")
         if config.discovery is not None:
             above.spawn(serve_discovery(config, config.discovery, hub_ready), "discovery")
@@ -122,7 +124,7 @@ async def serve(config: DaemonConfig, read_again: Callable[[], DaemonConfig]) ->
             # Warns of an engine that is in a swarm too. The agent would do so, but it does not
             # start if that engine has taken the manager's port.
             above.spawn(engine.describe(), "engine-check")
-        calm_collector()
+        tune_garbage_collector()
         await stop.wait()
         log.info("stopping")
         notify("STOPPING=1")
@@ -144,7 +146,7 @@ def handle_signals(config: DaemonConfig, stop: asyncio.Event, hangup: asyncio.Ev
     signal.signal(signal.SIGUSR1, lambda *_: write_stacks(config.run_dir, loop, clock.now()))
 
 
-async def reload_at(hangup: asyncio.Event, reloader: Reloader) -> None:
+async def reload_on_hangup(hangup: asyncio.Event, reloader: Reloader) -> None:
     """Reload the settings whenever `hangup` is set, which happens at SIGHUP."""
     while True:
         await hangup.wait()
@@ -152,7 +154,7 @@ async def reload_at(hangup: asyncio.Event, reloader: Reloader) -> None:
         await reloader.reload()
 
 
-def calm_collector() -> None:
+def tune_garbage_collector() -> None:
     """Let Python's garbage collector check long-lived objects less often.
 
     Modules and stored objects live as long as the process. Checking them again and again takes a
@@ -200,7 +202,7 @@ def build(
         volumes=VolumeReport(client),
         former_tasks=FormerTasks(client, Records(records)),
     )
-    readdress = partial(at_start, config.advertise_addr, system_interfaces)
+    readdress = partial(settings_at_start, config.advertise_addr, system_interfaces)
     node = SwarmNode(StateDir(config.state_dir / "swarm"), deps, readdress)
     facts = read_host_facts(
         VERSION,

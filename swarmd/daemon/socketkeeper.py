@@ -15,7 +15,9 @@ def keep(listener: int, control: socket.socket, path: str) -> None:
     """Hand `listener` to each client of `control`, for as long as `path` is that socket."""
     inode = os.stat(path).st_ino
     control.settimeout(CHECK_SECONDS)
-    clients: list[socket.socket] = []  # the newest stays open: its end tells swarmd of ours
+    clients: list[
+        socket.socket
+    ] = []  # the newest stays open: swarmd detects our exit when it closes
     while os.path.exists(path) and os.stat(path).st_ino == inode:
         try:
             clients[:] = [control.accept()[0]]

@@ -52,12 +52,12 @@ class TaskSocket:
         self._path = ""
         self._error = "it is not open"
         self.listener: socket.socket | None = None
-        """What the API server accepts connections from; None if `open` has failed."""
+        """The API server's listening socket; None if `open` has failed."""
 
     def open(self) -> None:
         """Take the socket back from the keeper, or make a new one. Failures only reject tasks."""
         try:
-            self.listener = self._take_back() or self._listen()
+            self.listener = self._receive_from_keeper() or self._listen()
         except OSError as error:
             self._error = f"{self._directory}: {error}"
             log.warning("tasks cannot mount the Docker socket: %s", self._error)
@@ -126,7 +126,7 @@ class TaskSocket:
                 except TaskFailed as error:
                     log.warning("%s", error)
 
-    def _take_back(self) -> socket.socket | None:
+    def _receive_from_keeper(self) -> socket.socket | None:
         keeper = socket.socket(socket.AF_UNIX)
         try:
             keeper.settimeout(KEEPER_TIMEOUT_SECONDS)
@@ -188,12 +188,16 @@ class TaskSockets:
     def listeners(self) -> dict[socket.socket, Principal]:
         """Return the open sockets, each with whom its clients are taken for."""
         pairs = self.by_role.items()
-        return {each.listener: Principal("task", role) for role, each in pairs if each.listener}
+        return {
+            task_socket.listener: Principal("task", role)
+            for role, task_socket in pairs
+            if task_socket.listener
+        }
 
     def release(self) -> None:
         """Let the keepers end: no container has a socket any more."""
-        for each in self.by_role.values():
-            each.release()
+        for task_socket in self.by_role.values():
+            task_socket.release()
 
 
 def _listening(path: Path) -> socket.socket:

@@ -33,7 +33,7 @@ class InProcessDialer(Dialer):
     """Connects the web UI with the REST API in this process, through a pair of sockets."""
 
     def __init__(self, server: RawServer, client: Principal) -> None:
-        """The API, served by `server`, takes all calls for those of `client`."""
+        """The API, served by `server`, treats all calls as made by `client`."""
         super().__init__("this daemon", "the REST API")
         self._protocol = acting_as(server, client)
 

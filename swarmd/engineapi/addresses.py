@@ -121,16 +121,16 @@ def resolve_advertise(text: str, port: str, around: HostNetwork) -> tuple[str, s
     """
     if text:
         parts = _parts(text) or (text, port)
-        return str(_certain(parts[0], around.interfaces, BAD_ADVERTISE)), parts[1]
+        return str(_require_address(parts[0], around.interfaces, BAD_ADVERTISE)), parts[1]
     if around.default_advertise:
         parts = _parts(around.default_advertise) or (around.default_advertise, port)
-        return str(_certain(parts[0], around.interfaces, BAD_DEFAULT_ADVERTISE)), parts[1]
+        return str(_require_address(parts[0], around.interfaces, BAD_DEFAULT_ADVERTISE)), parts[1]
     return str(system_address(around)), port
 
 
 def resolve_data_path(text: str, interfaces: Sequence[Interface]) -> str:
     """Return the IP address for the traffic of overlay networks, or "" when not given."""
-    return str(_certain(text, interfaces, BAD_DATA_PATH)) if text else ""
+    return str(_require_address(text, interfaces, BAD_DATA_PATH)) if text else ""
 
 
 def resolve_init(listen: str, advertise: str, around: HostNetwork) -> ResolvedAddresses:
@@ -265,7 +265,7 @@ def _named_address(text: str, interfaces: Sequence[Interface]) -> Address | None
     return _parse(text)
 
 
-def _certain(text: str, interfaces: Sequence[Interface], error: str) -> Address:
+def _require_address(text: str, interfaces: Sequence[Interface], error: str) -> Address:
     address = _named_address(text, interfaces)
     if address is None or address.is_unspecified:
         raise bad_request(error)

@@ -55,7 +55,7 @@ from swarmd.engineapi.routes import (
     volumedata,
     volumes,
 )
-from swarmd.engineapi.routes.engine import pass_on
+from swarmd.engineapi.routes.engine import forward_request
 from swarmd.engineapi.usersessions import UserSessions
 from swarmd.http.server import add_versioned_route
 
@@ -103,7 +103,7 @@ class EngineAPI:
         is_task: Callable[[dict[str, Any]], bool] = lambda listed: False,
         interfaces: Interfaces = system_interfaces,
         default_advertise: str = "",
-        describe_image: DescribeImage = registry.describe_apart,
+        describe_image: DescribeImage = registry.describe_in_subprocess,
     ) -> None:
         """`find_engine` returns the path of the local engine's socket, or None if there is none.
 
@@ -192,7 +192,7 @@ class EngineAPI:
     async def _default_route(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Pass a request without a route to the engine. This must be the last middleware."""
         if request.match_info.http_exception is not None:
-            return await self._call(pass_on, request)
+            return await self._call(forward_request, request)
         return await handler(request)
 
     async def _call(self, route: Route, request: web.Request) -> web.StreamResponse:

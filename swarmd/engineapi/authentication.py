@@ -39,7 +39,7 @@ class CertificateRoles(Struct, frozen=True):
     """The rights of the clients of the operator's own CA (`--tlscacert`)."""
 
     named: Mapping[str, Principal] = field(default_factory=dict)
-    """By the common name in the certificate."""
+    """Keyed by the common name in the certificate."""
     default: Role | None = Role.ADMIN
     """The role of all others; None refuses them."""
 
@@ -91,7 +91,7 @@ class Authenticator:
         self._sessions = sessions
         self.roles = CertificateRoles()
         self._clock = clock
-        # By connection. Decoding a certificate takes longer than all other checks of a request.
+        # Cached per connection: decoding a certificate takes longer than all other checks.
         self._certificates: WeakKeyDictionary[object, _Certificate] = WeakKeyDictionary()
 
     @web.middleware

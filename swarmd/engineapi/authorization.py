@@ -114,7 +114,7 @@ async def authorize(context: Context, call: RestCall) -> Context:
     if principal.role is Role.ADMIN:
         return context
     if rule.permission is Permission.ADMIN:
-        # At these words `docker inspect NAME` goes on from containers to services, tasks and nodes.
+        # On this error, `docker inspect NAME` moves from containers to services, tasks and nodes.
         require_admin(call, f"{call.request.method} {call.path} is not supported for this role")
     if not call.request.raw_path.startswith("/") or "#" in call.request.raw_path:
         require_admin(call, "the engine could read this target as another path")
@@ -358,9 +358,9 @@ def _references(spec: api.ServiceSpec) -> dict[tuple[ObjectKind[Any], str], None
     container = spec.task.container
     return dict.fromkeys(
         [
-            *((SECRET, each.secret_id) for each in container.secrets),
-            *((CONFIG, each.config_id) for each in container.configs),
-            *((NETWORK, each.target) for each in profile.attachments(spec)),
+            *((SECRET, reference.secret_id) for reference in container.secrets),
+            *((CONFIG, reference.config_id) for reference in container.configs),
+            *((NETWORK, attachment.target) for attachment in profile.attachments(spec)),
         ]
     )
 

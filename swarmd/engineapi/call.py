@@ -24,7 +24,7 @@ from swarmd.http.filters import Filters
 
 # Maximum body of a request about the cluster. Configs contain up to 1,000 KiB, sent as base64.
 BODY_BYTES_MAX = 4 << 20
-# Maximum JSON values in the body of a client that is no admin. While they are converted and checked
+# Maximum JSON values in the body of a non-admin client. While they are converted and checked
 # the daemon does nothing else, and a body of the maximum size can hold a million.
 BODY_VALUES_MAX = 10_000
 # API version of engine 23.0, the first that checks Content-Type and data after the JSON value.

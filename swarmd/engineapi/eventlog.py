@@ -38,19 +38,19 @@ class EventLog:
         self._kept_events = 0
         self._listeners: dict[int, Channel[Json]] = {}
         self._count = 0
-        self._poke = asyncio.Event()
+        self._wake = asyncio.Event()
 
-    def poke(self) -> None:
+    def wake(self) -> None:
         """Check now whether this node has become a manager."""
-        self._poke.set()
+        self._wake.set()
 
     async def run(self) -> None:
         """Receive the manager's events while this node is a manager. Runs until cancelled."""
         while True:
-            self._poke.clear()
+            self._wake.clear()
             if self._backend.local().control_available:
                 await self._follow()
-            await until(self._poke, RETRY_SECONDS)
+            await until(self._wake, RETRY_SECONDS)
 
     async def _follow(self) -> None:
         try:

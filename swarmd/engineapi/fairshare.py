@@ -73,7 +73,7 @@ class FairShare:
 
     @types.coroutine
     def run(self, user: str, request: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
-        """Await `request`. Each time that it is ready to go on, it first waits for its turn.
+        """Await `request`. Each time that it is ready to resume, it first waits for its turn.
 
         So a request pays for the processor time that it takes, and a stream that is idle is free.
         """

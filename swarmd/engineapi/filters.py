@@ -79,7 +79,11 @@ def task_filters(filters: Filters) -> api.ListTasksRequest.Filters:
 
 
 def stored_filters(filters: Filters, keys: frozenset[str]) -> dict[str, Any]:
-    """Return the filters of GET /secrets or /configs for Control. `keys`: the allowed filters."""
+    """Return the filters of GET /secrets or /configs for the control API.
+
+    `keys` are the allowed filters. The result has the keys `names`, `name_prefixes`, `id_prefixes`
+    and `labels`.
+    """
     filters.check(keys)
     return {
         "names": filters.get("names"),

@@ -35,11 +35,11 @@ def decode_json(body: bytes, *, strict: bool) -> Any:
 def has_more_values(value: Any, values_max: int) -> bool:
     """Whether decoded JSON consists of more than `values_max` values. Looks at no more of them."""
     values = [value]
-    for each in values:
-        if isinstance(each, dict | list):
-            if len(values) + len(each) > values_max:
+    for item in values:
+        if isinstance(item, dict | list):
+            if len(values) + len(item) > values_max:
                 return True
-            values += each.values() if isinstance(each, dict) else each
+            values += item.values() if isinstance(item, dict) else item
     return False
 
 

@@ -160,8 +160,12 @@ class ListenerTLS:
         if now >= self._addresses_at + ADDRESSES_SECONDS:
             self._addresses_at = now
             with suppress(OSError):  # then those of the last time are used
-                found = (address for one in self._interfaces() for address in one.addresses)
-                self._addresses = tuple(str(one) for one in found if not one.is_link_local)
+                found = (
+                    address for interface in self._interfaces() for address in interface.addresses
+                )
+                self._addresses = tuple(
+                    str(address) for address in found if not address.is_link_local
+                )
         return self._addresses
 
 
@@ -195,7 +199,7 @@ def _server_roots(listen: TcpListen) -> bytes:
         top, roots = _certificates(listen.cert_file)[-1:], _certificates(listen.ca_file)
     except SwarmError:  # OpenSSL reads certificates that our library does not
         return b""
-    is_own = any(chains.is_signed_by(one, root) for one in top for root in roots)
+    is_own = any(chains.is_signed_by(certificate, root) for certificate in top for root in roots)
     return b"".join(map(chains.to_pem, roots if is_own else top))
 
 
@@ -203,7 +207,9 @@ def _certificates(path: str) -> list[x509.Certificate]:
     """Return the certificates in a file, which may also contain a private key."""
     with _named(path):
         blocks, _ = pem.decode(Path(path).read_bytes())
-    return chains.parse(b"".join(pem.encode(one) for one in blocks if one.label == "CERTIFICATE"))
+    return chains.parse(
+        b"".join(pem.encode(block) for block in blocks if block.label == "CERTIFICATE")
+    )
 
 
 @contextmanager

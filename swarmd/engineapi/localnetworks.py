@@ -117,7 +117,7 @@ def show_container(container: Json, networks: LocalNetworks) -> None:
         host |= {} if listed else {name: requested[name] for name in ("Dns", "PortBindings")}
     if original := original_of(host.get("NetworkMode") or ""):
         host["NetworkMode"] = original[0]
-    overlays = {one.network.id for one in networks.attachments()}
+    overlays = {attachment.network.id for attachment in networks.attachments()}
     shown = {}
     for name, endpoint in (settings.get("Networks") or {}).items():
         original = original_of(name)
@@ -157,8 +157,10 @@ def _ingress_endpoint(ingress: IngressEndpoint, container_id: str) -> Json:
 
 
 def _listed_ports(known: Iterable[Json], ports: Sequence[PublishedPort]) -> list[Json]:
-    ours = {(one.target, one.protocol) for one in ports}
-    return [one for one in known if (one.get("PrivatePort"), one.get("Type")) not in ours] + [
+    ours = {(port.target, port.protocol) for port in ports}
+    return [
+        entry for entry in known if (entry.get("PrivatePort"), entry.get("Type")) not in ours
+    ] + [
         {"IP": p.address, "PrivatePort": p.target, "PublicPort": p.published, "Type": p.protocol}
         for p in ports
     ]
@@ -166,9 +168,9 @@ def _listed_ports(known: Iterable[Json], ports: Sequence[PublishedPort]) -> list
 
 def _bindings(ports: Iterable[PublishedPort]) -> dict[str, list[Json]]:
     found: dict[str, list[Json]] = {}
-    for one in ports:
-        binding = {"HostIp": one.address, "HostPort": str(one.published)}
-        found.setdefault(f"{one.target}/{one.protocol}", []).append(binding)
+    for port in ports:
+        binding = {"HostIp": port.address, "HostPort": str(port.published)}
+        found.setdefault(f"{port.target}/{port.protocol}", []).append(binding)
     return found
 
 
@@ -179,9 +181,12 @@ def as_original(copy: Json) -> Json:
 
 
 def balancer_endpoint(attachment: api.NetworkAttachment) -> dict[str, Json]:
-    """Return the entry of a network's `Containers` that stands for the node's own address."""
+    """Return the entry of a network's `Containers` that stands for the node's own address.
+
+    Its key is "ingress-sbox" in the ingress network and "lb-NETWORK" in others, as in Docker.
+    """
     name = attachment.network.spec.annotations.name
-    address = next((one for one in attachment.addresses if "." in one), "0.0.0.0/0")
+    address = next((cidr for cidr in attachment.addresses if "." in cidr), "0.0.0.0/0")
     entry = {
         "Name": f"{name}-endpoint",
         "EndpointID": "",

@@ -22,7 +22,7 @@ UNFINISHED_MAX_BYTES = 16 << 20
 # Lines beyond this size are sorted on disk, where they take at most a quarter of the free space.
 MEMORY_MAX_BYTES = 4 << 20
 DISK_MAX_BYTES = 1 << 30
-# What Python needs for a line in memory, besides its text.
+# Python's memory overhead per line, in addition to its text.
 _OVERHEAD_BYTES = 150
 _READ_BYTES = 16 * 1024
 _SOURCES_MAX = 50_000

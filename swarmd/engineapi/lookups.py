@@ -73,7 +73,7 @@ async def _by_name_or_prefix(
     except SwarmError:
         found = []
     if not strict:
-        found = [one for one in found if not _is_down(one)] or found
+        found = [candidate for candidate in found if not _is_down(candidate)] or found
     if not found:
         found = await kind.list(control, {"id_prefixes": [text]})
     return only_match(kind, text, found)

@@ -15,7 +15,7 @@ from swarmd.engineapi.lookups import CONFIG, NETWORK, SECRET, SERVICE, TASK, Obj
 
 
 class Permission(Enum):
-    """What a route asks of its caller."""
+    """The permission that a route requires of its caller."""
 
     READ = "read"  # every role
     DEPLOY = "deploy"  # admins, and deployers within their stacks

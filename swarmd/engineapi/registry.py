@@ -46,7 +46,11 @@ _DIGEST = re.compile(r"sha(256|384|512):[0-9a-f]+")
 
 
 def credentials(header: str) -> dict[str, str]:
-    """Return the credentials in an X-Registry-Auth header. An invalid header counts as empty."""
+    """Return the credentials in an X-Registry-Auth header. An invalid header counts as empty.
+
+    The header is a JSON object in URL-safe base64. The result has its string fields with
+    lower-case keys, such as `username` and `password`.
+    """
     try:
         found = json.loads(urlsafe_b64decode(header + "=" * (-len(header) % 4)))
     except (ValueError, RecursionError):
@@ -62,7 +66,7 @@ def has_login(header: str) -> bool:
     return any(found.get(key) for key in ("password", "auth", "identitytoken", "registrytoken"))
 
 
-async def describe_apart(image: ImageReference, auth: Mapping[str, str]) -> Json:
+async def describe_in_subprocess(image: ImageReference, auth: Mapping[str, str]) -> Json:
     """Run `describe` in a process of its own, and return its result.
 
     A registry can keep its client busy with useless responses. A manager that is busy for seconds
@@ -142,8 +146,8 @@ class _Repository:
             digest = str(config.get("digest"))
             with suppress(HTTPError):  # the image's digest is useful without its platform, too
                 found = [_object((await self._get(f"/blobs/{digest}", digest))[1])]
-        parts = [one for one in found if isinstance(one, dict)]
-        return [{key: one[key] for key in _PLATFORM if one.get(key)} for one in parts]
+        parts = [manifest for manifest in found if isinstance(manifest, dict)]
+        return [{key: part[key] for key in _PLATFORM if part.get(key)} for part in parts]
 
     async def _get(self, path: str, digest: str) -> tuple[str, bytes]:
         """Return type and body of a manifest or blob. With a `digest`, the body must match it."""
@@ -187,7 +191,9 @@ class _Repository:
         """Return the Authorization header that the registry asks for."""
         user, password = self._auth.get("username", ""), self._auth.get("password", "")
         basic = "Basic " + b64encode(f"{user}:{password}".encode()).decode() if user else ""
-        asked = next((one for one in challenges if one.lower().startswith("bearer ")), None)
+        asked = next(
+            (challenge for challenge in challenges if challenge.lower().startswith("bearer ")), None
+        )
         if asked is None:
             return basic
         wanted = {key.lower(): value for key, value in _PARAMETER.findall(asked)}
@@ -241,7 +247,7 @@ def _proxy(url: str) -> str | None:
 
 
 def main() -> None:
-    """Run `describe` in the process that `describe_apart` has started.
+    """Run `describe` in the process that `describe_in_subprocess` has started.
 
     Reads its arguments from standard input and writes the result to standard output, as JSON.
     """

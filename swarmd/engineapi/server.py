@@ -72,7 +72,7 @@ class APIServer:
             tasks.spawn(context.sessions.run(), "user-sessions")
             for path in self._unix_paths:
                 await listen_unix(stack, limited(web_server, most, most), path, BACKLOG_MAX)
-                _give_to_group(path, self._group)
+                _set_group(path, self._group)
             for listener, principal in self._listeners.items():
                 # A limit of their own: tasks must not crowd out the operator.
                 factory, loop = (
@@ -95,7 +95,7 @@ class APIServer:
             await self.api.broken
 
 
-def _give_to_group(path: str, group: str) -> None:
+def _set_group(path: str, group: str) -> None:
     try:
         os.chown(path, -1, grp.getgrnam(group).gr_gid)
     except (

@@ -106,7 +106,7 @@ STOCK_LEADER = (
     "a Docker Engine leads (node {}): it refuses nodes that present these tokens, until a swarmd "
     "manager leads"
 )
-# What only a leader that runs swarmd does, for the warning in /info.
+# The features that need a swarmd leader, for the warning in /info.
 NEEDS_SWARMD_LEADER = (
     "join tokens that expire",
     "dependencies between services",

@@ -73,8 +73,8 @@ class UserSessions:
         if isinstance(connection, Handler):
             self._sessions.pop(connection, None)
 
-    async def outlast_leases(self) -> None:
-        """Wait until no manager goes by what it was told about users before this call."""
+    async def wait_for_lease_expiry(self) -> None:
+        """Wait until no manager relies on user records that it read before this call."""
         await asyncio.sleep(LEASE_SECONDS)
 
     async def run(self) -> None:

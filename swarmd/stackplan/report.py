@@ -1,4 +1,4 @@
-"""What a plan has to say besides its steps."""
+"""The warnings and errors of a plan."""
 
 from __future__ import annotations
 

@@ -70,7 +70,7 @@ def name_of(stored: Json) -> str:
 
 
 def change_lines(old: Json, new: Json) -> list[str]:
-    """Return the differences of two specs for people. `old` is empty for a new object."""
+    """Return one line per difference between two specs. `old` is empty for a new object."""
     return [str(change) for change in differences(old, new) if change.path != "Name"]
 
 

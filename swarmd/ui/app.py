@@ -16,7 +16,7 @@ from aiohttp import web
 from swarmd.base.clock import Clock
 from swarmd.http.errors import HTTPError
 from swarmd.ui.access import HostCheck, Sessions
-from swarmd.ui.calls import pass_on, target_of
+from swarmd.ui.calls import forward_request, target_of
 from swarmd.ui.daemon import ClientDialer, Daemon
 from swarmd.ui.files import StaticFile, find_file
 
@@ -43,7 +43,7 @@ _FILE = {**SECURITY, "Cache-Control": "no-cache", "Vary": "Accept-Encoding"}
 class UIInfo(NamedTuple):
     """Facts that the server tells the web UI, about itself and the daemon."""
 
-    daemon: str  # the address of the daemon, for people
+    daemon: str  # the address of the daemon, for display
     version: str
     changes: bool = False  # whether it may change the swarm and read join tokens
     needs_key: bool = True  # False if TLS has identified the client
@@ -61,7 +61,7 @@ class UIApp:
         clock: Clock,
         on_refusal: OnRefusal | None = None,
     ) -> None:
-        """`on_refusal` is told of each 403 that does not come from the daemon."""
+        """`on_refusal` is called for each 403 that does not come from the daemon."""
         self._on_refusal = on_refusal
         self._daemon = daemon
         self._facts = facts
@@ -107,7 +107,7 @@ class UIApp:
             self._sessions.check(_bearer(request))
             changes = self._facts.changes
             target = target_of(request.method, raw.removeprefix(API), changes=changes)
-            return await pass_on(request, daemon, target, changes, _RESPONSE_HEADERS)
+            return await forward_request(request, daemon, target, changes, _RESPONSE_HEADERS)
         if "Origin" in request.headers:  # a link from another page has none, and may lead here
             self._host_check.check_client(request)
         if request.method not in ("GET", "HEAD"):

@@ -122,7 +122,7 @@ def without_tokens(data: bytes) -> bytes:
     return json.dumps(swarm, ensure_ascii=False).encode()
 
 
-async def pass_on(
+async def forward_request(
     request: web.BaseRequest, daemon: Daemon, target: str, changes: bool, common: Mapping[str, str]
 ) -> web.StreamResponse:
     """Send a call to the daemon, and the daemon's response to the browser as it arrives.

@@ -33,7 +33,7 @@ def find_file(path: str, folder: Path = FOLDER) -> StaticFile | None:
     """Return the file for a request's path, or None. Only files directly in `folder` are served."""
     name = path.removeprefix("/") or INDEX
     content_type = _TYPES.get(Path(name).suffix)
-    if content_type is None or name not in {each.name for each in folder.iterdir()}:
+    if content_type is None or name not in {path.name for path in folder.iterdir()}:
         return None
     file = folder / name
     return _read(file, file.stat().st_mtime_ns, content_type)

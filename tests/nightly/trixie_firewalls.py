@@ -80,7 +80,7 @@ def abilities(site: Site, node: str) -> set[str]:
     lab, own, other = site.lab, site.lab.lan.host(node).ip, "s" if node == "m" else "m"
     get, gateway = "timeout 3 wget -qO-", "$(ip route | awk '/^default/ {print $3}')"
     from_task = {
-        "outbound connectivity": f"{get} {site.outside.ip}:{CLOSED_PORT}/passwd",
+        "way out": f"{get} {site.outside.ip}:{CLOSED_PORT}/passwd",
         "outside names": "timeout 3 nslookup -type=a example.test | grep 192.0.2.7",
         "overlay by name": f"{get} on-{other}",
         "ping the gateway": f"ping -c 1 -W 3 {gateway}",
@@ -107,12 +107,7 @@ def abilities(site: Site, node: str) -> set[str]:
 
 
 def check_abilities(site: Site) -> None:
-    needed = BALANCED | {
-        "outbound connectivity",
-        "outside names",
-        "overlay by name",
-        "host mode from outside",
-    }
+    needed = BALANCED | {"way out", "outside names", "overlay by name", "host mode from outside"}
     found: dict[str, set[str]] = {}
 
     def complete() -> bool:

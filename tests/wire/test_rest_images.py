@@ -79,10 +79,10 @@ async def test_another_process_asks_and_trusts_the_systems_certificates(
         digest = registry.add("box", "1", {})
         image = images.parse(f"0.0.0.0:{registry.host.rpartition(':')[2]}/box:1")
         assert image is not None
-        found = await registry_client.describe_apart(image, PASSWORD)
+        found = await registry_client.describe_in_subprocess(image, PASSWORD)
         assert found["Descriptor"]["digest"] == digest
         with pytest.raises(HTTPError, match="manifest unknown"):
-            await registry_client.describe_apart(image._replace(tag="2"), PASSWORD)
+            await registry_client.describe_in_subprocess(image._replace(tag="2"), PASSWORD)
 
 
 async def test_rejections_of_a_registry_are_shown(tmp_path: Path) -> None:
@@ -195,7 +195,7 @@ async def test_a_registry_cannot_keep_the_manager_busy() -> None:
     image = images.parse(f"{host}:{port}/box")
     assert image is not None
     async with Tasks() as tasks, asyncio.timeout(60):
-        asking = tasks.spawn(registry_client.describe_apart(image, {}), "ask")
+        asking = tasks.spawn(registry_client.describe_in_subprocess(image, {}), "ask")
         await flooded.wait()
         asking.cancel()
         await gone.wait()

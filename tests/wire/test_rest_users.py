@@ -327,7 +327,7 @@ async def test_own_ca_works_beside_users(tmp_path: Path) -> None:
         manager.api.authenticator.roles = CertificateRoles(named, None)
         assert await seen() == ["ann viewer", "403 None", "cert:ci deployer"]
         manager.backend.state = LOCKED
-        await manager.api.context.sessions.outlast_leases()
+        await manager.api.context.sessions.wait_for_lease_expiry()
         assert await seen() == ["503 None", "403 None", "cert:ci deployer"]
         connection = await manager.connect(ci)
         swarm.clock.advance(DAY)

@@ -34,7 +34,7 @@ MONITOR = 5 * SECOND  # monitoring period of a service without its own
 GIVEN_UP_SECONDS = 2.0
 # A global service that has no task for so long fits no node.
 NO_NODE_SECONDS = 10.0
-# The error of a task that a manager took from its node. It is no failure of the task.
+# The error of a task that a manager took from its node. It is not a failure of the task.
 DISPLACED = "assigned node no longer meets constraints"
 MAX_PROGRESS_LINES = 20  # one for each task; of more tasks only the number is shown
 MAX_ERROR_CHARS = 75
@@ -56,7 +56,7 @@ def _state(task: Task) -> str:
     return str(task.get("Status", {}).get("State", ""))
 
 
-def _one_each(
+def _one_task_per_key(
     tasks: Iterable[Task], key: Callable[[Task], Any], *, desired: bool = True
 ) -> dict[Any, Task]:
     """Group the tasks by `key`, and return the least advanced task of each group.
@@ -159,7 +159,7 @@ class _Running(_Lines):
         """
         replicated = service["Spec"]["Mode"].get("Replicated")
         if replicated is None:
-            current = _one_each(tasks, lambda task: task.get("NodeID", ""))
+            current = _one_task_per_key(tasks, lambda task: task.get("NodeID", ""))
             # Nodes that are down, drained or no longer fit have only old tasks.
             current = {
                 node: task
@@ -169,7 +169,7 @@ class _Running(_Lines):
             wanted = len(current)
         else:
             here = (task for task in tasks if task.get("NodeID", "") in up | {""})
-            current = _one_each(here, lambda task: task.get("Slot", 0))
+            current = _one_task_per_key(here, lambda task: task.get("Slot", 0))
             wanted = replicated.get("Replicas", 0)
         if not self._begun:
             if replicated is None and not wanted:
@@ -229,7 +229,7 @@ class _Job(_Lines):
             self._overall(0, total)
             self._active(0, min(total, most), most)
             self.begin(total)
-        current = _one_each(tasks, lambda task: task.get("Slot", 0), desired=False)
+        current = _one_task_per_key(tasks, lambda task: task.get("Slot", 0), desired=False)
         for slot, task in current.items() if total <= MAX_PROGRESS_LINES else ():
             self.show(f"{slot + 1}/{total}", task, _COMPLETE)
         states = [_ORDER[_state(task)] for task in current.values()]
@@ -255,7 +255,7 @@ class _Job(_Lines):
             self._nodes = {task.get("NodeID", "") for task in tasks}
             self._overall(0, len(self._nodes))
         own = (task for task in tasks if task.get("NodeID", "") in (self._nodes or ()))
-        current = _one_each(own, lambda task: task.get("NodeID", ""), desired=False)
+        current = _one_task_per_key(own, lambda task: task.get("NodeID", ""), desired=False)
         for node, task in current.items() if len(self._nodes) <= MAX_PROGRESS_LINES else ():
             self.show(self.names.node(node), task, _COMPLETE)
         done = sum(_state(task) == "complete" for task in current.values())
@@ -362,7 +362,7 @@ class _Convergence:
         wanted = self._tasks(service, ("desired-state", "running"))
         return sum(_state(task) == "running" and task.get("ID") not in ids for task in wanted)
 
-    def _fate(self, task: Task) -> str:
+    def _failure_text(self, task: Task) -> str:
         return with_log(self._client, reason_of(task, self._names), task)
 
     def _update_error(self, service: Task, what: str, message: str) -> CliError:
@@ -382,7 +382,9 @@ class _Convergence:
             return CliError(f"service {what}: {message}")
         if what.endswith("paused"):  # scripts look for docker's words
             text = message.replace(f"task {blamed}", "a task")
-        return CliError(f"service {what}: {text}: {self._fate(max(failed, key=_created_at))}")
+        return CliError(
+            f"service {what}: {text}: {self._failure_text(max(failed, key=_created_at))}"
+        )
 
     def _count_failures(self, tasks: list[Task]) -> None:
         for task in tasks:
@@ -391,7 +393,7 @@ class _Convergence:
             elif task["ID"] in self._failed:
                 self._failed[task["ID"]] = True
                 if sum(self._failed.values()) >= self._failures_max:
-                    raise CliError(f"its tasks keep failing: {self._fate(task)}")
+                    raise CliError(f"its tasks keep failing: {self._failure_text(task)}")
 
     def _poll_scheduled(self, service: Task, view: _Running | _Job) -> bool:
         """Follow the run of a scheduled job by its history. An update starts none."""
@@ -462,7 +464,7 @@ class _Convergence:
             last = [task for task in last if _ended_by_itself(task)]
         if failed := [task for task in last if _state(task) != "complete"]:
             what = "job" if job else "service"
-            raise CliError(f"{what} failed, and is not restarted: {self._fate(failed[0])}")
+            raise CliError(f"{what} failed, and is not restarted: {self._failure_text(failed[0])}")
         if job or not last or any(_state(task) != "running" for task in wanted):
             return False
         self._progress.note(f"{len(last)} of the tasks have completed, and are not restarted")
@@ -477,7 +479,7 @@ class _Convergence:
         failed = [task for task in tasks if _state(task) in ("failed", "rejected")]
         if failed and not any(_state(task) == "running" for task in tasks):
             raise CliError(
-                f"service update completed, but no new task runs: {self._fate(failed[0])}"
+                f"service update completed, but no new task runs: {self._failure_text(failed[0])}"
             )
 
     def _verify(self, converged: bool, now: float, monitor: float) -> None:

@@ -107,8 +107,12 @@ def apply_flags(options: Options, spec: Spec) -> None:
         return [value for flag in flags if flag in options.changed for value in options[flag]]
 
     if added_or_removed := values("depends-on", "depends-on-add", "depends-on-rm"):
-        gone = {each.service for each in added_or_removed}
-        kept = [each for each in labels.dependencies_of(spec["Labels"]) if each.service not in gone]
+        gone = {entry.service for entry in added_or_removed}
+        kept = [
+            dependency
+            for dependency in labels.dependencies_of(spec["Labels"])
+            if dependency.service not in gone
+        ]
         spec["Labels"].pop(labels.DEPENDS_ON_LABEL, None)
         spec["Labels"] |= labels.dependency_labels([*kept, *values("depends-on", "depends-on-add")])
     task = spec["TaskTemplate"]
@@ -129,7 +133,7 @@ def apply_flags(options: Options, spec: Spec) -> None:
 
 
 def limitations(spec: Spec, nodes: Sequence[Spec]) -> Iterator[str]:
-    """Yield what of a ServiceSpec's extensions cannot take effect on `nodes`."""
+    """Yield a warning for each extension of a ServiceSpec that cannot take effect on `nodes`."""
     stock = [node for node in nodes if not swarmd_version(node)]
     if labels.DEPENDS_ON_LABEL in spec["Labels"] and any("ManagerStatus" in node for node in stock):
         yield "depends_on has no effect while a Docker Engine leads: only swarmd makes tasks wait"
@@ -137,7 +141,7 @@ def limitations(spec: Spec, nodes: Sequence[Spec]) -> Iterator[str]:
     privileges = labels.privileges_of(container.get("Labels") or {})
     needed = labels.permissions_for(privileges)
     engines = (node.get("Description", {}).get("Engine", {}).get("Labels") or {} for node in nodes)
-    if needed and all(labels.not_allowed(needed, each) for each in engines):
+    if needed and all(labels.not_allowed(needed, engine_labels) for engine_labels in engines):
         yield (
             f"no node allows {', '.join(needed)}, so no task starts. Start swarmd on a node with "
             f"{labels.ALLOW_FLAG} {','.join(needed)}; Docker Engine nodes cannot run such tasks"

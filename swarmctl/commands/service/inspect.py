@@ -54,7 +54,7 @@ def _network(client: Client, entry: Spec) -> str:
 
 
 def pretty_service(service: Spec, networks: list[str], now: float) -> str:
-    """Return one service as text for people. `networks` are the names of its networks."""
+    """Return one service as human-readable text. `networks` are the names of its networks."""
     spec, task = service["Spec"], _task(service)
     lines = ["", f"ID:\t\t{service['ID']}", f"Name:\t\t{spec.get('Name', '')}"]
     lines += _pairs("Labels:", spec.get("Labels"), " {}", "={}")

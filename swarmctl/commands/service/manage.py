@@ -48,7 +48,7 @@ def _warn(warnings: Sequence[str] | None) -> None:
 
 
 def _extend(client: Client, options: Options, spec: Service) -> None:
-    """Apply the flags that docker lacks, and say what of them this swarm cannot do."""
+    """Apply the flags that docker lacks, and warn of those that this swarm cannot honour."""
     schedule.apply_flags(options, spec)
     if options.changed & extensions.FLAGS:
         try:
@@ -254,7 +254,9 @@ def run(client: Client, options: Options, reference: str) -> None:
         if error.code != 404:
             raise
         jobs = [
-            each["Spec"]["Name"] for each in client.get("/services").json() if "JobStatus" in each
+            service["Spec"]["Name"]
+            for service in client.get("/services").json()
+            if "JobStatus" in service
         ]
         raise CliError(f"no such service: {reference}; {one_of('job', reference, jobs)}") from None
     query = {"force": "true"} if options["force"] else {}

@@ -59,7 +59,10 @@ def waiting_text(service: Json) -> str:
 
 
 def cells(service: Json, now: float) -> dict[str, str]:
-    """Return the fields of `TITLES` for a list of services."""
+    """Return the columns `Schedule`, `NextRun` and `LastRun` of `service ls` for one service.
+
+    All are "" if the service has no schedule. `now` is in seconds since the epoch.
+    """
     if (schedule := service.get("Schedule")) is None:
         return dict.fromkeys(TITLES, "")
     last = next(iter(schedule["Runs"]), None)

@@ -112,4 +112,4 @@ def parse_host(text: str) -> tuple[str, str, int]:
     try:
         return "tcp", *split_address(rest)
     except ValueError as error:
-        raise InvalidArgument(f"{error}: want ADDR:PORT") from None
+        raise InvalidArgument(f"{error}: expected ADDR:PORT") from None

@@ -62,7 +62,7 @@ def parse_listen(
     try:
         host, port = split_address(text)
     except ValueError as error:
-        raise InvalidArgument(f"{error}: want ADDR:PORT") from None
+        raise InvalidArgument(f"{error}: expected ADDR:PORT") from None
     if bool(cert_file) != bool(key_file):
         raise InvalidArgument(
             "the discovery service's certificate and key must be specified together"

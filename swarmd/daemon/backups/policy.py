@@ -39,7 +39,7 @@ def series_name(cluster_id: str, node_id: str) -> str:
     A new swarm on the same host must not displace the backups of the lost one. The ids come from a
     certificate, so only letters and digits are kept.
     """
-    ids = (re.sub(r"[^a-zA-Z0-9]", "", each)[:12] for each in (cluster_id, node_id))
+    ids = (re.sub(r"[^a-zA-Z0-9]", "", identifier)[:12] for identifier in (cluster_id, node_id))
     return "-".join(("swarm", *ids))
 
 

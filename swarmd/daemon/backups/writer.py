@@ -91,7 +91,9 @@ def write(job: Job) -> Result:
     except (ArchiveError, SwarmError) as error:
         return Result(error=error.message + _hint(error.__context__, directory))
     try:
-        names = [each.name for each in os.scandir(directory) if each.is_file(follow_symlinks=False)]
+        names = [
+            entry.name for entry in os.scandir(directory) if entry.is_file(follow_symlinks=False)
+        ]
         for name in surplus(names, job.series, job.name, job.keep):
             (directory / name).unlink(missing_ok=True)
     except OSError as error:

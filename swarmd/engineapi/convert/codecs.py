@@ -126,7 +126,7 @@ _MESSAGES = {
     "Timestamp": Codec(time_text),
     "Version": Codec(version_json),
 }
-# A duration that is no pointer in Go: 0 is left out of the JSON, and an absent one is stored as 0.
+# A duration that is not a Go pointer: 0 is omitted from the JSON, and an absent one is stored as 0.
 PLAIN_DURATION = Codec(
     lambda value: nanoseconds(value) or None, lambda fields, name: duration(fields.number(name))
 )

@@ -176,7 +176,7 @@ class Fields:
 def fields_of(raw: object, type_name: str) -> Fields:
     """Return a whole request body as `Fields`.
 
-    If it is no JSON object, the error text names `type_name`, the Go type with its package. That
+    If it is not a JSON object, the error text names `type_name`, the Go type with its package. That
     error is a `WrongType`.
     """
     if raw is not None and not isinstance(raw, dict):

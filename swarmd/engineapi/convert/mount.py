@@ -16,7 +16,7 @@ from swarmd.engineapi.convert.table import Field, Table
 
 
 def _show_tmpfs_options(text: str) -> Any:
-    """The field holds JSON: lists of one or two strings. Text that is no JSON is not shown."""
+    """The field holds JSON: lists of one or two strings. Text that is not JSON is not shown."""
     try:
         return json.loads(text) or None
     except ValueError:

@@ -13,7 +13,12 @@ from swarmd.stackplan.steps import change_lines
 
 
 def stack_json(name: str, live: Specs, revisions: Sequence[Revision], named: Lookup) -> Json:
-    """Return the summary of a stack that has the services `live`."""
+    """Return the summary of a stack that has the services `live`.
+
+    The keys are `Name`; `Revision`, `Outcome` and `Locked`, which describe the newest revision;
+    `Mixed`; `Services` (name to revision number); `RollbackTo` (0 if there is no target); and
+    `Keeps`, the IDs of the objects that the revisions need.
+    """
     numbers, target = model.numbers_of(live, revisions), model.default_target(live, revisions)
     newest = revisions[-1] if revisions else None
     return {
@@ -29,7 +34,11 @@ def stack_json(name: str, live: Specs, revisions: Sequence[Revision], named: Loo
 
 
 def revision_json(revision: Revision, named: Lookup) -> Json:
-    """Return a revision without its specs."""
+    """Return a revision without its specs.
+
+    The keys are `Number`, `CreatedAt` (RFC 3339), `User`, `Action`, `RollbackTo`, `Message`,
+    `Outcome`, `Reason`, `Changed` (names) and `Unrestorable` (why it cannot be restored).
+    """
     return {
         "Number": revision.number,
         "CreatedAt": time_text(timestamp(revision.created_at)),
@@ -45,7 +54,11 @@ def revision_json(revision: Revision, named: Lookup) -> Json:
 
 
 def changes_json(before: Specs, after: Specs) -> list[Json]:
-    """Return the services that differ, each with lines that hide the values of variables."""
+    """Return the services that differ, each with lines that hide the values of variables.
+
+    Each entry is `{"Name": ..., "Action": ..., "Details": [LINE, ...]}`. The action is "create",
+    "update" or "remove".
+    """
     changes: list[Json] = []
     for name in sorted({*before, *after}):
         if name not in after:

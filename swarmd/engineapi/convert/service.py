@@ -33,7 +33,7 @@ _update_word = words(api.UpdateStatus.UpdateState)
 
 
 def mode_word(spec: api.ServiceSpec) -> str:
-    """Return the service's mode in the words of the `mode` filter."""
+    """Return the service's mode as the `mode` filter spells it, such as "replicated-job"."""
     return (spec.WhichOneof("mode") or "").replace("_", "-")
 
 

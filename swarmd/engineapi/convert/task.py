@@ -190,5 +190,9 @@ def task_row(task: api.Task) -> tuple[object, ...]:
         spec.container.image,
         reserved.nano_cpus,
         reserved.memory_bytes,
-        [(each.network.id, address) for each in task.networks for address in each.addresses],
+        [
+            (attachment.network.id, address)
+            for attachment in task.networks
+            for address in attachment.addresses
+        ],
     )

@@ -45,7 +45,11 @@ def certificate_request(fields: Fields) -> tuple[PublicKey, float]:
 
 
 def user_json(stored: api.Resource, now: float) -> Json:
-    """Return one user as JSON. `now` is in seconds since the epoch."""
+    """Return one user as JSON. `now` is in seconds since the epoch.
+
+    The keys are `ID`, `Version`, `CreatedAt`, `UpdatedAt`, `Name`, `Role`, `Stacks`, `Grants`,
+    `State`, `ExpiresAt` and `Fingerprint`. `State` is "unreadable" if the record cannot be decoded.
+    """
     user = USERS.value_of(stored)
     return {
         "ID": stored.id,

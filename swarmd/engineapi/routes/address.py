@@ -36,7 +36,7 @@ async def update(context: Context, call: RestCall) -> web.StreamResponse:
         await context.backend.move(MoveRequest(wanted, force=fields.flag("Force")))
     except SwarmError as error:
         raise plain(error) from error
-    context.events.poke()
+    context.events.wake()
     response = _json(wanted)
     response["PreviousAddr"] = known.advertise
     response["Warnings"] = _warnings(context.default_advertise, wanted, around)

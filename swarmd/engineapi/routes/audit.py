@@ -49,18 +49,18 @@ async def entries(context: Context, call: RestCall) -> web.StreamResponse:
     shown = merged if query.forward else _newest(merged, query.limit)
     logs = [(node, excerpt) for node in nodes for excerpt in node.excerpts]
     # A manager that has not responded keeps its position.
-    positions = {**query.after, **{f"{node.node_id}.{one.log}": one.position for node, one in logs}}
+    positions = {**query.after, **{f"{node.node_id}.{log.log}": log.position for node, log in logs}}
     warnings = [] if context.backend.local().control_available else [NO_MANAGER]
     return call.replies.json(
         {
             "Entries": msgspec.to_builtins(shown),
-            "Truncated": len(shown) < len(merged) or any(one.truncated for _, one in logs),
+            "Truncated": len(shown) < len(merged) or any(log.truncated for _, log in logs),
             "Cursor": ",".join(f"{name}.{at}" for name, at in sorted(positions.items())) or "0",
-            "Logs": [_log_json(node, one) for node, one in logs],
+            "Logs": [_log_json(node, log) for node, log in logs],
             "Problems": [
-                f"{node.hostname}, {one.log} log: {problem}"
-                for node, one in logs
-                for problem in one.problems
+                f"{node.hostname}, {log.log} log: {problem}"
+                for node, log in logs
+                for problem in log.problems
             ],
             "Warnings": [*warnings, *_warnings(nodes)],
         }
@@ -73,8 +73,8 @@ async def service_changes(context: Context, call: RestCall) -> web.StreamRespons
     service = await find(context.control(), SERVICE, call.ident)
     nodes = await _search(context, api.AuditQuery(changed_service=service.id, limit=limit))
     shown = [
-        {"Time": one.time, "Action": one.action, "User": one.user, "Detail": one.detail}
-        for one in _newest(merge(nodes), limit)
+        {"Time": entry.time, "Action": entry.action, "User": entry.user, "Detail": entry.detail}
+        for entry in _newest(merge(nodes), limit)
     ]
     return call.replies.json({"Entries": shown, "Warnings": list(_warnings(nodes))})
 

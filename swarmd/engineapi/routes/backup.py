@@ -28,9 +28,9 @@ _PIECE_BYTES = 1 << 20
 async def create(context: Context, call: RestCall) -> web.StreamResponse:
     """Return this manager's state as a backup. Works without a leader.
 
-    Raises `HTTPError` if this node is no manager, or its state cannot be read.
+    Raises `HTTPError` if this node is not a manager, or its state cannot be read.
     """
-    _refuse_others(context)
+    _require_manager(context)
     try:
         data = await context.backend.backup()
     except SwarmError as error:
@@ -52,9 +52,9 @@ async def unlock_key(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the unlock key as this manager knows it, to encrypt a backup with.
 
     Unlike /swarm/unlockkey it works without a leader. The backup itself contains the same key.
-    Raises `HTTPError` if this node is no manager.
+    Raises `HTTPError` if this node is not a manager.
     """
-    _refuse_others(context)
+    _require_manager(context)
     try:
         key = context.backend.known_unlock_key()
     except SwarmError as error:
@@ -92,7 +92,7 @@ async def restore(context: Context, call: RestCall) -> web.StreamResponse:
         node_id = await context.backend.restore(request)
     except SwarmError as error:
         raise plain(error) from error
-    context.events.poke()
+    context.events.wake()
     try:
         if not call.flag("keepTokens"):
             await revoke_all(context)
@@ -104,9 +104,9 @@ async def restore(context: Context, call: RestCall) -> web.StreamResponse:
 async def recovery(context: Context, call: RestCall) -> web.StreamResponse:
     """Return quorum, members and log position as this manager sees them.
 
-    Raises `HTTPError` if this node is no manager.
+    Raises `HTTPError` if this node is not a manager.
     """
-    _refuse_others(context)
+    _require_manager(context)
     try:
         found = await context.backend.preview_recovery()
     except SwarmError as error:
@@ -139,7 +139,7 @@ async def recovery(context: Context, call: RestCall) -> web.StreamResponse:
     )
 
 
-def _refuse_others(context: Context) -> None:
+def _require_manager(context: Context) -> None:
     local = context.backend.local()
     if not local.is_manager:
         raise why_no_manager(local)

@@ -20,7 +20,7 @@ from swarmd.engineapi.engine import EngineClient
 from swarmd.engineapi.errors import HTTPError, bad_request
 from swarmd.engineapi.localnetworks import LocalNetworks, show_container
 from swarmd.engineapi.routes import Route, Table
-from swarmd.engineapi.routes.engine import pass_on
+from swarmd.engineapi.routes.engine import forward_request
 from swarmd.http.filters import Filters
 from swarmd.http.relay import relay
 
@@ -37,7 +37,7 @@ def _in_swarm(handler: _Handler) -> Route:
     async def route(context: Context, call: RestCall) -> web.StreamResponse:
         networks = context.networks
         if context.engine is None or networks is None or not networks.attacher.active:
-            return await pass_on(context, call)
+            return await forward_request(context, call)
         try:
             return await handler(call, context.engine, networks)
         except HTTPError as error:
@@ -57,7 +57,7 @@ async def _forward(
 
 
 async def _object(call: RestCall) -> Json:
-    """Return the request's body; empty if it is no object, which the engine will point out."""
+    """Return the request's body; empty if it is not an object, which the engine will report."""
     try:
         body = json.loads(await call.body())
     except ValueError:
@@ -70,7 +70,7 @@ async def list_containers(context: Context, call: RestCall) -> web.StreamRespons
     engine, networks = context.engine, context.networks
     networks = networks if networks is not None and networks.attacher.active else None
     if engine is None or (networks is None and "is-task" not in call.query.get("filters", "")):
-        return await pass_on(context, call)
+        return await forward_request(context, call)
     filters = call.filters()
     passed = {key: filters.get(key) for key in filters if key != "is-task"}
     if "network" in passed:
@@ -85,7 +85,7 @@ async def list_containers(context: Context, call: RestCall) -> web.StreamRespons
         await _forward(call, engine, f"{call.request.rel_url.raw_path}?{urlencode(query)}") or []
     )
     if "is-task" in filters:
-        found = [one for one in found if context.is_task(one) in wanted][:limit]
+        found = [container for container in found if context.is_task(container) in wanted][:limit]
     if networks is not None:
         for container in found:
             show_container(container, networks)

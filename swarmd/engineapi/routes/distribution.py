@@ -19,7 +19,7 @@ from swarmd.engineapi.call import RestCall
 from swarmd.engineapi.context import Context
 from swarmd.engineapi.errors import HTTPError, bad_request, not_found, unavailable
 from swarmd.engineapi.routes import Table
-from swarmd.engineapi.routes.engine import pass_on
+from swarmd.engineapi.routes.engine import forward_request
 from swarmd.http.errors import Unreachable
 
 AUTH_HEADER = "X-Registry-Auth"
@@ -48,7 +48,7 @@ async def login(context: Context, call: RestCall) -> web.StreamResponse:
     As with a look-up, only admins learn why it failed; others get a 400 `HTTPError`.
     """
     if call.principal.role is Role.ADMIN or context.engine is None:
-        return await pass_on(context, call)
+        return await forward_request(context, call)
     body = await call.body()
     try:
         response = await context.engine.call("POST", "/auth", body, "application/json")

@@ -146,7 +146,7 @@ class DryRun:
                 self.warnings += [f"{subject}: {warning}" for warning in warnings]
 
     async def _try_with_rights(self, step: Step, needs: Sequence[Need]) -> None:
-        """Make a refused step all the same, because the checks of later ones depend on it.
+        """Apply a refused step anyway, because the checks of later ones depend on it.
 
         A service that no grant allows is left out: its templates could take any time to expand.
         """

@@ -55,10 +55,10 @@ _DEEP = ("images", "plugins")
 def is_engine_path(method: str, path: str) -> bool:
     """Whether `method` and `path` (without version) are an endpoint of container engines."""
     parts = path.split("/")[1:]
-    return any(_fits(shape, parts) for shape in _SHAPES.get(method, ()))
+    return any(_matches(shape, parts) for shape in _SHAPES.get(method, ()))
 
 
-def _fits(shape: list[str], parts: list[str]) -> bool:
+def _matches(shape: list[str], parts: list[str]) -> bool:
     if len(parts) > len(shape) and shape[0] in _DEEP and "*" in shape:
         extra = len(parts) - len(shape)
         parts = [parts[0], "/".join(parts[1 : 2 + extra]), *parts[2 + extra :]]
@@ -92,7 +92,7 @@ def missing_text(method: str, path: str) -> str:
     return ""
 
 
-async def pass_on(context: Context, call: RestCall) -> web.StreamResponse:
+async def forward_request(context: Context, call: RestCall) -> web.StreamResponse:
     """Handle a path that is not about the cluster: pass it to the engine, if there is one.
 
     Raises `HTTPError` (404 or 503) if there is none.

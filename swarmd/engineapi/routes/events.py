@@ -68,7 +68,7 @@ async def events(context: Context, call: RestCall) -> web.StreamResponse:
     now = int(context.clock.now() * 1e9)
     if end == 0:  # stock engines send all past events for this, and no new ones
         end = now
-    # The engine's events tell, among others, the commands that were run in any container.
+    # The engine's events reveal, among other things, the commands that were run in any container.
     is_admin = call.principal.role is Role.ADMIN
     client = context.engine if is_admin and filters.get("scope") != ["swarm"] else None
     response, mark = _response(call)

@@ -38,12 +38,12 @@ async def peers(context: Context, call: RestCall) -> web.StreamResponse:
     return call.replies.json(
         [
             {
-                "Hostname": one.hostname,
-                "Addr": one.addr,
-                "State": one.state,
-                "Networks": list(one.networks),
+                "Hostname": result.hostname,
+                "Addr": result.addr,
+                "State": result.state,
+                "Networks": list(result.networks),
             }
-            for one in found
+            for result in found
         ]
     )
 
@@ -65,7 +65,10 @@ async def check(context: Context, call: RestCall) -> web.StreamResponse:
     except SwarmError as error:
         raise plain(error) from error
     return call.replies.json(
-        [{"Level": one.level, "Network": one.network, "Text": one.text} for one in found]
+        [
+            {"Level": result.level, "Network": result.network, "Text": result.text}
+            for result in found
+        ]
     )
 
 

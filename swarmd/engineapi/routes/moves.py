@@ -72,7 +72,7 @@ async def drain_node(context: Context, call: RestCall) -> web.StreamResponse:
     node = await find(context.control(), NODE, call.ident)
     call.subject = subject_of(node)
     instead = f"swarmctl node update --availability drain {call.ident}"
-    await _require_mover(context, "drain a node step by step", instead)
+    await _require_leader_support(context, "drain a node step by step", instead)
     now, deadline = context.clock.now(), moves.drain_deadline(node)
     bound = ", ".join(volumes.bound_on(context, node))
     is_under_way = moves.is_draining(node)
@@ -110,7 +110,7 @@ async def _data_left_behind(context: Context, node: api.Node) -> list[str]:
 
 async def list_drains(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the nodes that are draining and not yet empty, from this manager's own state."""
-    context.control()  # raises the usual error on a node that is no manager
+    context.control()  # raises the usual error on a node that is not a manager
     now = context.clock.now()
     found = [_drain_json(drain, now) for drain in _drains(context, now)]
     return call.replies.json({"Drains": found, "Warnings": await _warnings(context, bool(found))})
@@ -121,7 +121,7 @@ def _drains(context: Context, now: float) -> list[DrainProgress]:
 
 
 def _drain_json(drain: DrainProgress, now: float) -> dict[str, Any]:
-    steps = Counter(each.step for each in drain.tasks)
+    steps = Counter(remaining.step for remaining in drain.tasks)
     return {
         "NodeID": drain.node.id,
         "Hostname": drain.node.description.hostname,
@@ -133,15 +133,15 @@ def _drain_json(drain: DrainProgress, now: float) -> dict[str, Any]:
         "Blocked": steps[Step.BLOCKED],
         "Tasks": [
             {
-                "ID": each.task.id,
-                "Name": slot_name(each.task)
-                if each.task.slot
-                else placed_name(each.task, drain.node),
-                "ServiceID": each.task.service_id,
-                "State": each.step.value,
-                "Reason": each.reason,
+                "ID": remaining.task.id,
+                "Name": slot_name(remaining.task)
+                if remaining.task.slot
+                else placed_name(remaining.task, drain.node),
+                "ServiceID": remaining.task.service_id,
+                "State": remaining.step.value,
+                "Reason": remaining.reason,
             }
-            for each in drain.tasks
+            for remaining in drain.tasks
         ],
     }
 
@@ -153,7 +153,7 @@ def blocked_drains(context: Context) -> list[str]:
     """
     found = []
     for drain in _drains(context, context.clock.now()):
-        if blocked := [each for each in drain.tasks if each.step is Step.BLOCKED]:
+        if blocked := [remaining for remaining in drain.tasks if remaining.step is Step.BLOCKED]:
             more = f" and {len(blocked) - 1} more" if len(blocked) > 1 else ""
             name, first = drain.node.description.hostname, blocked[0]
             found.append(
@@ -176,20 +176,22 @@ async def rebalance(context: Context, call: RestCall) -> web.StreamResponse:
     call.audit.detail = _audit_detail(services, force)  # if the request fails
     unrestricted = acting_for(context, call, *services)
     if not dry_run:
-        await _require_mover(context, "rebalance", "swarmctl service update --force SERVICE")
+        await _require_leader_support(
+            context, "rebalance", "swarmctl service update --force SERVICE"
+        )
     ids = [service.id for service in services]
     previews = context.backend.read(lambda view: preview(view, ids, now, force=force))
     call.audit.skipped = dry_run
     if not dry_run:
-        moved = [each.service for each in previews if each.moves]
+        moved = [preview.service for preview in previews if preview.moves]
         call.audit.detail = _audit_detail(moved, force)
-        await _store(unrestricted, [Rebalance(each.id, now, force) for each in moved])
-    shown = [_preview_json(each) for each in previews]
+        await _store(unrestricted, [Rebalance(service.id, now, force) for service in moved])
+    shown = [_preview_json(preview) for preview in previews]
     return call.replies.json({"Services": shown, "Warnings": await _absent_nodes(context)})
 
 
 def _audit_detail(services: Sequence[api.Service], force: bool) -> str:
-    names = ", ".join(each.spec.annotations.name for each in services)
+    names = ", ".join(service.spec.annotations.name for service in services)
     return f"forced: {names or 'nothing to move'}" if force else names
 
 
@@ -241,7 +243,7 @@ async def _store(context: Context, requests: Sequence[Rebalance]) -> None:
         return
     rebalances = context.control().resources(REBALANCES)
     await rebalances.register()
-    former = {each.service_id: resource for resource, each in await _stored(context)}
+    former = {record.service_id: resource for resource, record in await _stored(context)}
 
     async def write(request: Rebalance) -> None:
         if (resource := former.get(request.service_id)) is not None:
@@ -267,17 +269,17 @@ async def list_rebalances(context: Context, call: RestCall) -> web.StreamRespons
     stored = await _stored(context)
     found = [
         {
-            "ServiceID": each.service_id,
-            "State": each.state.value,
-            "Automatic": each.nodes is not None,
-            "Moved": len(each.moved),
-            "Left": each.left,
-            "Message": each.message,
+            "ServiceID": record.service_id,
+            "State": record.state.value,
+            "Automatic": record.nodes is not None,
+            "Moved": len(record.moved),
+            "Left": record.left,
+            "Message": record.message,
             "UpdatedAt": time_text(resource.meta.updated_at),
         }
-        for resource, each in stored
+        for resource, record in stored
     ]
-    running = any(each.state is RebalanceState.RUNNING for _, each in stored)
+    running = any(record.state is RebalanceState.RUNNING for _, record in stored)
     return call.replies.json({"Rebalances": found, "Warnings": await _warnings(context, running)})
 
 
@@ -289,15 +291,15 @@ async def cancel_rebalance(context: Context, call: RestCall) -> web.StreamRespon
     service = await find(context.control(), SERVICE, call.ident)
     call.subject = subject_of(service)
     context = acting_for(context, call, service)
-    for resource, each in await _stored(context):
-        if each.service_id == service.id and each.state is RebalanceState.RUNNING:
+    for resource, record in await _stored(context):
+        if record.service_id == service.id and record.state is RebalanceState.RUNNING:
             with suppress(NotFound):
                 await context.control().remove_resource(resource_id=resource.id)
             return call.replies.empty(204)
     raise not_found(f"service {call.ident} is not being rebalanced")
 
 
-async def _require_mover(context: Context, what: str, instead: str) -> None:
+async def _require_leader_support(context: Context, what: str, instead: str) -> None:
     if leader := await context.backend.leader_without(REBALANCES.name):
         raise HTTPError(409, _CANNOT.format(leader, what, instead))
 

@@ -86,8 +86,10 @@ async def list_networks(context: Context, call: RestCall) -> web.StreamResponse:
             local = await context.engine.get_json(call.request.raw_path)
         except Unreachable:  # without the engine, the cluster's networks are still shown
             local = []
-        shown = {one["Id"]: one for one in _existing(map(as_original, local or []), cluster)}
-        out += [one for id, one in shown.items() if id not in networks]
+        shown = {
+            network["Id"]: network for network in _existing(map(as_original, local or []), cluster)
+        }
+        out += [network for id, network in shown.items() if id not in networks]
     return call.replies.json(out)
 
 
@@ -133,7 +135,7 @@ async def inspect(context: Context, call: RestCall) -> web.StreamResponse:
     term = call.ident
     on_engine = await _local_networks(context.engine)
     here = [*map(as_original, on_engine)]
-    here += [network_json(one.network, call.version) for one in _attachments(context)]
+    here += [network_json(attachment.network, call.version) for attachment in _attachments(context)]
     local = [network for network in here if not scope or network.get("Scope") == scope]
     local_ids = {network["Id"] for network in local}
     if any(network["Id"] == term for network in on_engine) and term in local_ids:
@@ -188,7 +190,9 @@ async def _local(context: Context, call: RestCall, id: str, on_engine: list[Json
     if context.engine is None:
         raise not_found(f"network {call.ident} not found")
     prefix = f"/v{call.version[0]}.{call.version[1]}"
-    attachment = next((one for one in _attachments(context) if one.network.id == id), None)
+    attachment = next(
+        (attachment for attachment in _attachments(context) if attachment.network.id == id), None
+    )
     if attachment is not None and context.networks is not None:
         containers = await context.engine.get_json(f"{prefix}/containers/json") or []
         for container in containers:
@@ -199,7 +203,7 @@ async def _local(context: Context, call: RestCall, id: str, on_engine: list[Json
             out["Containers"] = entries | balancer_endpoint(attachment)
             out |= await context.networks.gossip(id, verbose=call.checked_flag("verbose"))
         return out
-    own_id = next((one["Id"] for one in on_engine if as_original(one)["Id"] == id), id)
+    own_id = next((network["Id"] for network in on_engine if as_original(network)["Id"] == id), id)
     query = f"?{call.query_text}" if call.query_text and own_id == id else ""
     found = await context.engine.get_json(f"{prefix}/networks/{own_id}{query}")
     return as_original(found)
@@ -242,7 +246,7 @@ async def _report_subnets(context: Context) -> None:
 async def _create_local(engine: EngineClient, call: RestCall, driver: str) -> Any:
     """Let the engine create the network, and return its response.
 
-    If `driver` is a plugin for swarms, the engine says that it is no manager (with status 500 or
+    If `driver` is a plugin for swarms, the engine says that it is not a manager (with status 500 or
     503, by version). Then this raises the error 400 with which a manager refuses the driver.
     """
     head, data = await engine.call(

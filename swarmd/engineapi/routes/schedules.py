@@ -63,7 +63,9 @@ async def prepare(context: Context, spec: api.ServiceSpec) -> list[str]:
 async def list_schedules(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the schedules of all scheduled jobs, sorted by name."""
     services = (await context.control().list_services()).services
-    found = sorted((await schedules_of(context, services)).values(), key=lambda each: each["Name"])
+    found = sorted(
+        (await schedules_of(context, services)).values(), key=lambda schedule: schedule["Name"]
+    )
     leader = await context.backend.leader_without(HISTORIES.name) if found else ""
     warnings = [_PAUSED_WARNING.format(leader)] if leader else []
     return call.replies.json({"Schedules": found, "Warnings": warnings})

@@ -63,7 +63,7 @@ class _StoredRoutes(Struct, frozen=True):
         """Return the secrets or configs that pass the filters."""
         filters = stored_filters(call.filters(), self.filter_keys)
         found = await self.kind.list(context.control(), filters)
-        return call.replies.json([self.show(one) for one in found])
+        return call.replies.json([self.show(stored) for stored in found])
 
     async def _get(self, context: Context, call: RestCall) -> web.StreamResponse:
         return call.replies.json(self.show(await find(context.control(), self.kind, call.ident)))

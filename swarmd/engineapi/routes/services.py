@@ -222,7 +222,7 @@ async def update_service(context: Context, call: RestCall) -> web.StreamResponse
     call.subject = subject_of(service)
     _limit_socket(spec, service.spec)
     _keep_scale(fields, spec, service.spec)
-    warnings = _carry_auth(call, spec, service)
+    warnings = _set_registry_auth(call, spec, service)
     warnings += [*await schedules.prepare(context, spec), *await _pin(context, call, spec)]
     warnings += apply_profile(call, spec, networks)
     rollback = _rollback(call.query.get("rollback", ""))
@@ -260,7 +260,7 @@ def _keep_scale(fields: Fields, spec: api.ServiceSpec, current: api.ServiceSpec)
         spec.replicated.replicas = current.replicated.replicas
 
 
-def _carry_auth(call: RestCall, spec: api.ServiceSpec, service: api.Service) -> list[str]:
+def _set_registry_auth(call: RestCall, spec: api.ServiceSpec, service: api.Service) -> list[str]:
     """Set the registry credentials in `spec`: those of the request, else those of `service`.
 
     The client chooses by `registryAuthFrom` whether these come from the current or the previous
@@ -336,7 +336,7 @@ async def get_task(context: Context, call: RestCall) -> web.StreamResponse:
 async def explain_task(context: Context, call: RestCall) -> web.StreamResponse:
     """Return, for each node, why a task cannot run there. Stock engines do not have this path.
 
-    Raises `HTTPError` if this node is no manager, or the task does not exist.
+    Raises `HTTPError` if this node is not a manager, or the task does not exist.
     """
     local = context.backend.local()
     if not local.is_manager:

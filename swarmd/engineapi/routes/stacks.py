@@ -41,7 +41,7 @@ from swarmd.stackplan.steps import Step
 MESSAGE_CHARACTERS_MAX = 500
 # A revision must fit into one Raft entry, and all those of a stack into one gRPC message.
 REVISION_BYTES_MAX = 512 << 10
-# What only admins may exceed: of a revision, of its specs unpacked, and of the request.
+# Size limits for non-admins: of a revision, of its unpacked specs, and of the request.
 DEPLOYER_REVISION_BYTES_MAX, DEPLOYER_SPECS_BYTES_MAX = 128 << 10, 2 << 20
 DEPLOYER_STEPS_MAX, DEPLOYER_VALUES_MAX = 500, 50_000
 
@@ -50,7 +50,7 @@ Stored = list[tuple[api.Resource, Revision]]
 
 async def list_stacks(context: Context, call: RestCall) -> web.StreamResponse:
     """Return the summary of each stack that has revisions, from this manager's own state."""
-    context.control()  # raises the usual error on a node that is no manager
+    context.control()  # raises the usual error on a node that is not a manager
     return call.replies.json(context.backend.read(_summaries))
 
 
@@ -174,7 +174,7 @@ async def remove_revisions(context: Context, call: RestCall) -> web.StreamRespon
 
 def _own_stack(context: Context, call: RestCall) -> Context:
     """Return a context that may write revisions. Raises `Forbidden` for another's stack."""
-    context.control()  # raises the usual error on a node that is no manager
+    context.control()  # raises the usual error on a node that is not a manager
     stack = call.ident
     call.subject = Subject("stack", name=stack)
     if call.principal.role is not Role.ADMIN and stack not in call.principal.stacks:

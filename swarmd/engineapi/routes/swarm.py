@@ -86,7 +86,7 @@ async def init(context: Context, call: RestCall) -> web.StreamResponse:
         node_id = await context.backend.init(request)
     except SwarmError as error:
         raise plain(error) from error
-    context.events.poke()
+    context.events.wake()
     await _merge(context, call, spec, forced)
     return call.replies.json(node_id)
 
@@ -198,7 +198,7 @@ async def join(context: Context, call: RestCall) -> web.StreamResponse:
     )
     warnings = await context.backend.join(request)
     call.subject = Subject("node", context.backend.local().node_id, context.host.hostname)
-    context.events.poke()
+    context.events.wake()
     return call.replies.json({"Warnings": warnings}) if warnings else call.replies.empty()
 
 
@@ -322,7 +322,7 @@ async def unlock(context: Context, call: RestCall) -> web.StreamResponse:
     """Start a locked manager with its key.
 
     Raises `HTTPError`: 400 for a malformed key, 401 for a wrong one, 409 if the manager is not
-    locked, 503 if the node is no manager.
+    locked, 503 if the node is not a manager.
     """
     text = (await call.fields("swarm.UnlockRequest")).text("UnlockKey")
     local = context.backend.local()
@@ -341,7 +341,7 @@ async def unlock(context: Context, call: RestCall) -> web.StreamResponse:
             raise HTTPError(409, texts.NOT_LOCKED) from error
         text = f"swarm component could not be started: {error.message}"
         raise HTTPError(500, text) from error
-    context.events.poke()
+    context.events.wake()
     return call.replies.empty()
 
 

@@ -53,7 +53,7 @@ async def ping(context: Context, call: RestCall) -> web.StreamResponse:
 
 
 def swarm_status(context: Context) -> str:
-    """Return the state of this node in the words of the ping header."""
+    """Return the `Swarm` header of /_ping, such as "inactive" or "active/manager"."""
     local = context.backend.local()
     if local.state != "active":
         return local.state

@@ -42,7 +42,7 @@ async def task_changes(context: Context, call: RestCall) -> web.StreamResponse:
     """Send one JSON object per change, each on a line, until the client must list all tasks again.
 
     Watching begins before the head of the response is sent. A client that lists the tasks after it
-    got the head misses no change. Raises `HTTPError` if this node is no manager.
+    got the head misses no change. Raises `HTTPError` if this node is not a manager.
     """
     local = context.backend.local()
     if not local.is_manager:

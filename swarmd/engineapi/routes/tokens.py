@@ -65,13 +65,13 @@ async def _permanent_since(context: Context) -> dict[str, str]:
     The result is empty if that is unknown.
     """
 
-    def look(kept: audit.StoredLog) -> dict[str, str]:
+    def last_changes(kept: audit.StoredLog) -> dict[str, str]:
         roles = (admission.MANAGER, admission.WORKER)
         since = {role: audit.unchanged_since(kept, role) for role in roles}
         return {role: time for role, time in since.items() if time}
 
     try:
-        return await context.backend.audit(look)
+        return await context.backend.audit(last_changes)
     except SwarmError:
         return {}
 

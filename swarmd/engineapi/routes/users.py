@@ -98,7 +98,7 @@ async def revoke(context: Context, call: RestCall) -> web.StreamResponse:
     stored = await _find(context, call)
     context.sessions.discard(call.request.protocol)
     await _remove(context, stored)
-    await context.sessions.outlast_leases()
+    await context.sessions.wait_for_lease_expiry()
     return call.replies.empty(204)
 
 
@@ -108,7 +108,7 @@ async def reset(context: Context, call: RestCall) -> web.StreamResponse:
     found = await context.control().resources(USERS).list()
     for stored in (*found, *await context.control().resources(AUTHORITY).list()):
         await _remove(context, stored)
-    await context.sessions.outlast_leases()
+    await context.sessions.wait_for_lease_expiry()
     return call.replies.json({"Revoked": sorted(map(USERS.key_of, found))})
 
 
@@ -122,11 +122,11 @@ async def _issue(context: Context, user: User, fields: Fields) -> tuple[User, Js
     ca = await _authority(context)
     signed = authority.sign_user(ca, user.name, key, context.clock.now(), ttl, context.entropy)
     listeners = context.listeners
-    roots = dict.fromkeys([ca.cert_pem, *(one.server_roots for one in listeners)])
+    roots = dict.fromkeys([ca.cert_pem, *(listener.server_roots for listener in listeners)])
     issued = {
         "Certificate": signed.pem.decode(),
         "CACertificate": b"".join(roots).decode(),
-        "Hosts": [one.url for one in listeners],
+        "Hosts": [listener.url for listener in listeners],
         "Warnings": [] if listeners else [_NO_LISTENER],
     }
     return replace(user, fingerprint=signed.fingerprint, expires=signed.expires), issued
@@ -167,11 +167,11 @@ def _readable(stored: api.Resource) -> User:
 async def _replace(
     context: Context, call: RestCall, resource_id: str, version: int, user: User
 ) -> api.Resource:
-    """Store `user`, and wait until no manager goes by what was stored before."""
+    """Store `user`, and wait until no manager uses the previous record."""
     context.sessions.discard(call.request.protocol)
     users = context.control().resources(USERS)
     updated = await users.update(resource_id, api.Version(index=version), user)
-    await context.sessions.outlast_leases()
+    await context.sessions.wait_for_lease_expiry()
     return updated
 
 

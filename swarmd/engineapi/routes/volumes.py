@@ -87,7 +87,7 @@ async def release_volume(context: Context, call: RestCall) -> web.StreamResponse
 
 
 def _inventory(context: Context) -> dict[str, list[CopyStatus]]:
-    context.control()  # raises the usual error on a node that is no manager
+    context.control()  # raises the usual error on a node that is not a manager
     return context.backend.read(volumes.inventory)
 
 

@@ -17,7 +17,7 @@ from swarmd.base.clock import ManualClock, SystemClock
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import FailedPrecondition
 from swarmd.cluster.store import Store
-from swarmd.daemon.backend import NodeBackend, at_start
+from swarmd.daemon.backend import NodeBackend, settings_at_start
 from swarmd.engineapi.interfaces import Interface, Interfaces
 from swarmd.node.addresschange import check_new_address, disconnected_nodes, follow_address
 from swarmd.node.dependencies import NodeDeps
@@ -50,7 +50,7 @@ def interfaces() -> list[Interface]:
     ],
 )
 def test_the_option_at_a_start(option: str, advertise: str) -> None:
-    found = at_start(option, interfaces, BEFORE)
+    found = settings_at_start(option, interfaces, BEFORE)
     assert found.advertise_addr == advertise
     assert (found.remote_addr, found.data_path_port) == ("10.0.0.2:2377", 4789)
     if advertise == BEFORE.advertise_addr:
@@ -77,7 +77,7 @@ async def test_an_option_that_cannot_be_used_changes_nothing_and_is_told(
     node = SwarmNode(
         state,
         NodeDeps(SystemClock(), SeededEntropy(1), undialled, "host"),
-        partial(at_start, option, found),
+        partial(settings_at_start, option, found),
     )
     async with Tasks() as tasks:
         ready = asyncio.Event()
