@@ -24,7 +24,7 @@ from swarmctl.output import warn
 
 STDIN, STDOUT, STDERR, CONTROL = range(4)  # the first three are file descriptors too
 CHUNK_BYTES = 64 << 10
-# After so many signals that ask for an end, this program ends without the command, as docker does.
+# After this many termination signals, exit without waiting for the command, as docker does.
 INTERRUPTS_MAX = 3
 CONNECTION_LOST = "the connection to the daemon was lost"
 _ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT)

@@ -21,7 +21,7 @@ from swarmctl.execstream import STDIN, ExecStream, terminal_size
 from swarmctl.humanize import natural_key
 from swarmctl.options import Options, complete_from, filter_query, pass_client, pass_options
 
-# The statuses of a node that is stock, or that cannot be reached through the manager.
+# The statuses of a Docker Engine node, or one that cannot be reached through the manager.
 _USE_SSH = (501, 503)
 _HAS_PROCESS = ("running", "starting")
 
@@ -159,7 +159,7 @@ def _ssh_hint(client: Client, task: Task, options: Options, command: Sequence[st
     for flag, name in (("-u", "user"), ("-w", "workdir")):
         docker += [flag, options[name]] if options[name] else []
     docker += [f"{task_name(task, Names(client, resolve=True))}.{task['ID']}", *command]
-    # The shell here takes one level of quotes away, the one on the node another.
+    # The local shell removes one level of quotes, and the node's shell another.
     remote = shlex.join(docker)
     words = docker if remote == " ".join(docker) else [remote]
     ssh = ["ssh", *(["-t"] if options["tty"] else []), *_destination(node), *words]

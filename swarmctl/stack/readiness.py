@@ -128,7 +128,7 @@ class Readiness:
             service["Spec"]["Name"]: _awaited(service, found[service["Spec"]["Name"]].text)
             for service in services
         }
-        # A service that waits does as well as the end of its chain of dependencies.
+        # A waiting service gets the state of the last service in its chain of dependencies.
         for name in awaited:
             chain = [name]
             while (other := awaited.get(chain[-1])) and other not in chain:

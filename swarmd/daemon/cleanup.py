@@ -91,7 +91,7 @@ async def _clean_kernel(config: DaemonConfig) -> None:
     process = ServiceProcess(config.run_dir.resolve())
     if config.network_service == "none" or (missing_programs() and not process.was_there):
         return
-    # Only the service knows what is its own, so it is started for this if it does not run.
+    # Only the network service knows which devices it owns, so it is started if necessary.
     config.run_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
     await process.find_or_start()
     await process.leave()

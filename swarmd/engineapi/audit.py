@@ -33,7 +33,7 @@ from swarmd.engineapi.permissions import rule_of
 from swarmd.http import hijack
 from swarmd.http.relay import RelayedResponse
 
-# For finding an object's name and id. Without them the entry has what was typed.
+# Limit for looking up an object's name and id. If that fails, the entry has the client's text.
 LOOKUP_TIMEOUT_SECONDS = 2.0
 # Changes and execs that one deployer may ask for at once; after these, one per `CHANGE_SECONDS`. So
 # it takes days, not minutes, to push an entry out of the log.

@@ -68,7 +68,7 @@ class FairShare:
     def __init__(self) -> None:
         self._bucket = TokenBucket(BURST_MILLISECONDS, MILLISECONDS_PER_SECOND)
         self._steps = _Turns()
-        # Apart, so that a write that waits for a quorum holds up no read.
+        # Kept separate, so that a write that waits for a quorum does not delay reads.
         self.reads, self.writes = LeaderCalls(), LeaderCalls()
 
     @types.coroutine

@@ -144,7 +144,7 @@ class ListenerTLS:
         context = tls_context(self._listen)
         load_pair(context, pair.cert_pem, pair.key_pem)
         context.load_verify_locations(cadata=ca.cert_pem.decode())
-        # Only users get this far, and each request checks their end. So an expired one is told what
+        # Only users get this far, and each request checks expiry. So an expired user is told what
         # to do, and is in the audit log.
         context.verify_flags |= _NO_CHECK_TIME
         self._context, self._hosts, self._signed_at = context, hosts, now

@@ -16,7 +16,7 @@ from swarmd import api
 
 # Engines store a longer line in pieces of this size.
 PIECE_BYTES = 16 * 1024
-# A line is passed on unfinished at this size, or when all unfinished ones together have the second.
+# Size limits of one unfinished line and of all together. At either, a line is sent unfinished.
 LINE_MAX_BYTES = 1 << 20
 UNFINISHED_MAX_BYTES = 16 << 20
 # Lines beyond this size are sorted on disk, where they take at most a quarter of the free space.

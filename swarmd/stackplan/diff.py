@@ -13,7 +13,7 @@ from swarmd.gocompat.durations import show_duration
 
 Json = dict[str, Any]
 
-# Lists whose order means nothing, and what names an entry of each.
+# Lists whose order is irrelevant, with the fields that identify their entries.
 _NAMED: dict[str, Callable[[Any], str]] = {
     "Env": lambda entry: entry.partition("=")[0],
     "Mounts": lambda mount: posixpath.normpath(mount["Target"]),
@@ -27,7 +27,7 @@ _NAMED: dict[str, Callable[[Any], str]] = {
 }
 _UNORDERED = ("Aliases", "Constraints", "Hosts", "Platforms")
 _MAPS = ("Labels", "Options", "DriverOpts", "Sysctls")
-# Fields in which zero or "empty" says something else than absence.
+# Fields in which a zero or empty value differs in meaning from an absent one.
 _PRESENCE = re.compile(
     r"\.(Init|StopGracePeriod|RestartPolicy\.Delay|SwapBytes|MemorySwappiness|Parallelism)$"
     r"|^Mode\.(Global|GlobalJob|Replicated\.Replicas)$"

@@ -78,7 +78,7 @@ class Sessions:
         self._entropy = entropy
         self._keys: dict[bytes, float] = {}  # hash of the key -> when it was made
         self._tokens: dict[bytes, None] = {}  # hashes of the tokens, oldest first
-        # Told to those with a session, so that they recognize this server when they come back.
+        # Sent to clients with a session, so that they recognize this server when they come back.
         self.identity = self._secret()
 
     def new_key(self, now: float) -> str:

@@ -32,7 +32,7 @@ MONITOR = 5 * SECOND  # monitoring period of a service without its own
 # A slot counts as given up when it has had no successor for so long. A manager may need a moment to
 # begin an update, or to fill a slot again.
 GIVEN_UP_SECONDS = 2.0
-# A global service that has no task for so long fits no node.
+# A global service that has had no task for this long is assumed to fit no node.
 NO_NODE_SECONDS = 10.0
 # The error of a task that a manager took from its node. It is not a failure of the task.
 DISPLACED = "assigned node no longer meets constraints"

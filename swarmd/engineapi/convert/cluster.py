@@ -62,7 +62,7 @@ _DISPATCHER = Table(
 _ENCRYPTION = Table(
     api.EncryptionConfig, Field("AutoLockManagers", "auto_lock_managers", always=True)
 )
-# This table only shows. A request changes a spec instead of replacing it: see `merge_spec`.
+# This table is for output only. A request is merged into the stored spec: see `merge_spec`.
 _SPEC = Table(
     api.ClusterSpec,
     *ANNOTATIONS,

@@ -130,7 +130,7 @@ _MESSAGES = {
 PLAIN_DURATION = Codec(
     lambda value: nanoseconds(value) or None, lambda fields, name: duration(fields.number(name))
 )
-# Bytes that are a text in the JSON, not base64.
+# Bytes that are a plain string in the JSON, not base64.
 PEM = Codec(
     lambda data: data.decode("utf-8", "replace"), lambda fields, name: fields.text(name).encode()
 )

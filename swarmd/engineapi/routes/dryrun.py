@@ -38,7 +38,7 @@ from swarmd.stackplan.steps import Step
 
 # How long a follower waits for its copy of the store to have what the leader has.
 CATCH_UP_ATTEMPTS, CATCH_UP_PAUSE_SECONDS = 100, 0.02
-# Of all secrets and configs of one dry run. Their steps have `DataBytes` in place of `Data`.
+# Size limit of all secrets and configs in a dry run. Their steps have `DataBytes`, not `Data`.
 DATA_BYTES_MAX = 128 << 20
 _FILE_BYTES_MAX = 1 << 20  # more than the manager accepts
 _KINDS = {"service": api.Service, **USABLE}

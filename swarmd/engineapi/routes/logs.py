@@ -126,7 +126,7 @@ async def _stream(
     options = _options(call, streams)
     request = api.SubscribeLogsRequest(selector=selector, options=options)
     if selector.service_ids and not options.follow and options.tail < -1:
-        # Engines count the pieces of a long line. What is too much is dropped after sorting.
+        # Engines count the pieces of a long line. Surplus lines are dropped after sorting.
         request.options.tail = max(options.tail - LINE_MAX_BYTES // PIECE_BYTES, _INT64_MIN)
     messages = context.control().subscribe_logs(request)
     headers = CIMultiDict(call.replies.common)

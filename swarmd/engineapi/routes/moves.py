@@ -39,7 +39,7 @@ from swarmd.engineapi.lookups import NODE, SERVICE, find
 from swarmd.engineapi.routes import Table, volumes
 from swarmd.gocompat.durations import SECOND
 
-# Rebalances are stored so many at a time, so that the leader plans them together.
+# Rebalances are stored in batches of this size, so that the leader plans them together.
 WRITES_AT_ONCE = 64
 
 _CANNOT = (

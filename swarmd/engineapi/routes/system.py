@@ -31,7 +31,7 @@ from swarmd.http.errors import Unreachable
 
 logger = logging.getLogger("engineapi")
 
-# Go's names of machines, for /version.
+# Go's names of CPU architectures, for /version.
 _GO_ARCH = {"x86_64": "amd64", "aarch64": "arm64", "i686": "386", "armv7l": "arm"}
 _SWARM_HEADER_SINCE = (1, 42)
 

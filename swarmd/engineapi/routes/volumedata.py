@@ -87,7 +87,7 @@ async def import_volume(context: Context, call: RestCall) -> web.StreamResponse:
     async def inputs() -> AsyncIterator[api.VolumeInput]:
         operation = api.VolumeOperation(volume=call.ident, node_id=node.id, labels=labels)
         yield api.VolumeInput(operation=operation)
-        # Without the empty last piece, the leader knows that the upload was cut.
+        # Without the empty last piece, the leader knows that the upload was truncated.
         with suppress(OSError, HttpProcessingError, web.RequestPayloadError):
             async for piece in call.request.content.iter_chunked(CHUNK_BYTES):
                 yield api.VolumeInput(data=piece)
