@@ -117,7 +117,7 @@ var Api = class {
   }
 };
 function silence(limit) {
-  const rest = limit === CHANGE_MAX ? " The change may still be made." : " Do more than half of the managers run?";
+  const rest = limit === CHANGE_MAX ? " The change may still be made." : " Are more than half of the managers running?";
   return new Refused(503, `The daemon has not answered for ${limit / 1e3} seconds.${rest}`);
 }
 async function isServer(identity) {
@@ -725,12 +725,12 @@ var ADVICE = [
   [/constraint/i, "Give a node the label that the service asks for, or change the service's constraint."],
   [/resources|reserved/i, "Reserve less for the service, or add a node."],
   [/port .*already|address already/i, "The port is taken on every node. Publish another one, or run fewer tasks than there are nodes."],
-  [/no overlay networks/i, "A node of swarmd lacks something for overlay networks and published ports. Run swarmctl info there."],
+  [/no overlay networks/i, "A swarmd node lacks something for overlay networks and published ports. Run swarmctl info there."],
   [/missing plugin/i, "A node lacks a driver for a network, a volume or the log. If it runs swarmd and the network is an overlay, run swarmctl info there."],
   [/bind source|failed to mount/i, "Create the folder on the nodes, or use a volume."],
   [/out of memory/, "Raise the service's memory limit, or look in its log for why it needs more."],
   [/code 137/, "Look at the log. If memory ran out, raise the service's limit."],
-  [/exit code|non-zero|health check/i, "Its log tells more."],
+  [/exit code|non-zero|health check/i, "See its log for details."],
   [/addresses/, "Its network may have no address left."]
 ];
 function advice(why) {
@@ -1218,7 +1218,7 @@ function aboutNodeCertificates(swarm, now) {
   const [first] = late;
   if (!first) return [];
   const rest = span(Math.min(...late.map((node2) => swarm.certificates.get(node2.id)?.end ?? now)) - now);
-  const text2 = late.length === 1 ? `The certificate of ${first.name} was not renewed. It ends in ${rest}.` : `The certificates of ${names(late)} were not renewed. The first ends in ${rest}.`;
+  const text2 = late.length === 1 ? `The certificate of ${first.name} was not renewed. It expires in ${rest}.` : `The certificates of ${names(late)} were not renewed. The first expires in ${rest}.`;
   return [{ level: "warn", text: text2, href: `#/topology/${first.id}` }];
 }
 function aboutCertificates(swarm, now) {
@@ -1512,7 +1512,7 @@ function show(app) {
     h("h1", null, "Audit and events"),
     search(app),
     (problem || refusal) && h("p.problem", null, problem || refusal),
-    !app.feed.ours && h("p.quiet", null, "Stock engines keep no audit log, so these are their events."),
+    !app.feed.ours && h("p.quiet", null, "Docker Engine keeps no audit log, so these are its events."),
     !isAdmin(app) && h("p.quiet", null, "Only admins read the audit log, so these are the events. Each service shows who changed it."),
     h("p.quiet", { role: "status" }, `${number3} shown.`),
     shown2.length > 0 ? table("Audit and events", columns2, shown2, (entry2) => entry2.key) : empty(all.length > 0 ? "Nothing matches" : "Nothing happened since yesterday", all.length > 0 && "Remove a word from the filter.")
@@ -1818,8 +1818,8 @@ function certificates(app) {
     facts(
       ["Root certificate", end && `valid until ${day(end)}, ${span(end - app.now)} from now`],
       ["Replacement of the root", cluster2.rotating ? state("busy", "in progress") : ""],
-      ["Nodes' certificates", app.feed.ours ? life : `${life}; stock engines do not tell when each ends`],
-      ["The first of them to end", first && `${day(first[1].end)}, of ${all.get(first[0])?.name}`],
+      ["Nodes' certificates", app.feed.ours ? life : `${life}; Docker Engine does not report when each expires`],
+      ["First certificate to expire", first && `${day(first[1].end)}, of ${all.get(first[0])?.name}`],
       ["Older certificates", issued],
       ["Managers after a restart", cluster2.locked ? "need the unlock key" : "start without a key"],
       ["Swarm", h("code", null, cluster2.id)]
@@ -1979,7 +1979,7 @@ var TASK_COST = 0.05;
 var OWED_MAX = 30 * SECOND;
 var PAST_SECONDS = 24 * 3600;
 var LOOKS = 6;
-var GONE = "The page's server does not answer. Has it ended?";
+var GONE = "The page's server does not answer. Is it still running?";
 var isUnknownPath = (error) => error instanceof Refused && [400, 404, 405, 501].includes(error.status);
 var sleep = (duration2) => new Promise((done) => setTimeout(done, duration2));
 var visible = () => new Promise((done) => {
@@ -2286,7 +2286,7 @@ var permanentTokens = {};
 var permanentVersion = -1;
 function show3(app) {
   const { changes: changes2 } = app.api.session;
-  if (!isAdmin(app)) return [h("h1", null, "Join a node"), empty("Only admins can add nodes", "Ask one for the command.")];
+  if (!isAdmin(app)) return [h("h1", null, "Join a node"), empty("Only admins can add nodes", "Ask an admin for the join command.")];
   return [
     h("h1", null, "Join a node"),
     h("p", null, "A machine with Docker or swarmd becomes a node when you run one command on it."),
@@ -2349,12 +2349,12 @@ function permanent(app) {
       h(
         "p.quiet",
         null,
-        "This token never expires. Replace it if strangers may have seen it: ",
+        "This token never expires. Replace it if it may have leaked: ",
         h("code", null, `docker swarm join-token --rotate ${role2}`)
       )
     )
   ]);
-  return [sections, !app.feed.ours && h("p.quiet", null, "This daemon makes no tokens with limits. Managers of swarmd do.")];
+  return [sections, !app.feed.ours && h("p.quiet", null, "Only swarmd managers can create tokens with limits.")];
 }
 function limited(app) {
   if (made) {
@@ -2707,7 +2707,7 @@ function scheduleSection(app, own) {
     facts(
       ["Runs at", when(own)],
       ["Next run", own.next ? `${clock(own.next, now)}, ${nextRun(own, now)}` : ""],
-      ["While a run goes on", OVERLAPS[own.overlap] ?? own.overlap],
+      ["While a run is in progress", OVERLAPS[own.overlap] ?? own.overlap],
       ["Last skipped", own.skipped ? `${clock(own.skipped, now)}: ${own.skipReason}` : ""]
     ),
     own.runs.length > 0 && table("Last runs", columns2, own.runs, (run) => String(run.iteration))
@@ -2771,7 +2771,7 @@ async function updateNow(...[app, path, done, change3, query = {}]) {
     const [before2, after] = [sub(current, "Spec"), change3(sub(current, "Spec"))];
     const isSame = !query["rollback"] && JSON.stringify(before2) === JSON.stringify(after);
     if (!isSame) await app.api.post(`${path}/update`, after, { version: version2, ...query });
-    app.tell(isSame ? "Nothing was changed: it is so already." : done);
+    app.tell(isSame ? "Nothing was changed: this setting is already in effect." : done);
     return true;
   } catch (error) {
     app.tell(`Not changed: ${error instanceof Error ? error.message : String(error)}`);
@@ -2783,7 +2783,7 @@ function fault(typed) {
   if (typed === "") return "Type how many tasks the service should have.";
   const number3 = Number(typed);
   if (number3 < 0) return "A service cannot have fewer than 0 tasks.";
-  return Number.isSafeInteger(number3) ? "" : `${typed} is not a number of whole tasks.`;
+  return Number.isSafeInteger(number3) ? "" : `${typed} is not a whole number.`;
 }
 function doubt(service2, wanted) {
   const { name, replicas } = service2;
@@ -2792,7 +2792,7 @@ function doubt(service2, wanted) {
   if (!isLarge && !further) return "";
   return `Scale ${name} from ${replicas.toLocaleString("en")} to ${wanted.toLocaleString("en")} tasks?${further}`;
 }
-var resumed = ({ update: update3, image: name }) => update3?.state.endsWith("paused") ? ` The update that was paused then goes on, with ${image(name)}.` : "";
+var resumed = ({ update: update3, image: name }) => update3?.state.endsWith("paused") ? ` The paused update then resumes, with ${image(name)}.` : "";
 async function scaleTo(app, service2, input) {
   const { id, name } = service2;
   const [problem3, wanted] = [fault(input.value), Number(input.value)];
@@ -2810,7 +2810,7 @@ async function changeImage(app, service2) {
   if (!wanted) return;
   app.tell(`Asking the registry for ${wanted}.`);
   const pinned = await pin(app, wanted);
-  const question = `No registry tells which image ${wanted} is. Nodes may get different ones, or none.`;
+  const question = `${wanted} could not be resolved in a registry. Nodes may get different images, or none.`;
   if (!pinned && image(service2.image) !== wanted && !await ask2(question, "Use it anyway")) return;
   const change3 = (spec) => {
     const template = sub(spec, "TaskTemplate");
@@ -2833,7 +2833,7 @@ async function pin(app, name) {
   }
 }
 async function restart(app, service2) {
-  if (!await ask2(`Replace all tasks of ${service2.name} by new ones?${resumed(service2)}`, "Restart")) return;
+  if (!await ask2(`Replace all tasks of ${service2.name} with new ones?${resumed(service2)}`, "Restart")) return;
   const change3 = (spec) => {
     const template = sub(spec, "TaskTemplate");
     return { ...spec, TaskTemplate: { ...template, ForceUpdate: Number(template["ForceUpdate"] ?? 0) + 1 } };
@@ -2982,7 +2982,7 @@ function authorsSection(app, service2) {
     "section",
     { key: "authors", "aria-labelledby": "authors" },
     h("h2", { id: "authors" }, "Who changed it"),
-    entries2.length > 0 ? h("ol.moments", null, entries2.map(line)) : h("p.quiet", null, "The audit log names nobody. It lacks changes that were made through a stock manager."),
+    entries2.length > 0 ? h("ol.moments", null, entries2.map(line)) : h("p.quiet", null, "The audit log names nobody. It lacks changes that were made through a Docker Engine."),
     strings(known.response, "Warnings").map((warning) => h("p.quiet", null, warning))
   );
 }
@@ -3348,7 +3348,7 @@ function overview(app) {
       "div.fields",
       { key: "search", role: "search" },
       h("label", null, h("span", null, "Search by name, stack or image"), h("input", input)),
-      h("span.quiet", { role: "status" }, rows.length > 0 ? count(rows.length, "service") : "No service has these words.")
+      h("span.quiet", { role: "status" }, rows.length > 0 ? count(rows.length, "service") : "No service matches the filter.")
     ),
     stacks.map(([name, services2]) => {
       const title = name ? `Stack ${name}` : "Without a stack";
@@ -3515,7 +3515,7 @@ function logView(app, service2) {
     h(
       "div.log",
       { key: "log", role: "log", "aria-live": "off", "aria-label": `Log of ${service2.name}`, tabindex: 0 },
-      lines2.length > 0 ? h("ol", null, lines2.map((line) => lineOf(app, line))) : h("p.quiet", null, filter2 ? "No line has these words." : "No lines yet.")
+      lines2.length > 0 ? h("ol", null, lines2.map((line) => lineOf(app, line))) : h("p.quiet", null, filter2 ? "No line matches the filter." : "No lines yet.")
     )
   ];
 }
@@ -3853,7 +3853,7 @@ var TOPOLOGY = { title: "Topology", show: show6, follow: follow5, leave: leave2 
 var FRESH = 15e3;
 var ASKED_MAX2 = 20;
 var NAMES_MAX = 12;
-var STOCK = "This daemon does not tell why each node refuses a task. Managers of swarmd do.";
+var STOCK = "Only swarmd managers report why each node refuses a task.";
 var verdicts = /* @__PURE__ */ new Map();
 var asking = false;
 function show7(app) {
