@@ -209,7 +209,7 @@ def check_privilege(name: str, value: Any) -> None:
         valid = isinstance(value, list) and all(map(_is_device_request, value))
         expected = "a list of device requests"
     else:
-        valid = isinstance(value, list) and all(isinstance(each, str) for each in value)
+        valid = isinstance(value, list) and all(isinstance(item, str) for item in value)
         expected = "a list of strings"
     if not valid:
         raise ValueError(f"expected {expected}")

@@ -239,7 +239,7 @@ def size_of(change: Change, view: View) -> int:
             held = view.get(kind, id)
             return 0 if held is None else int(held.ByteSize())
         case Together(changes):
-            return sum(size_of(each, view) for each in changes)
+            return sum(size_of(change, view) for change in changes)
 
 
 def make(changes: Iterable[Change], tx: Transaction) -> None:

@@ -109,11 +109,14 @@ class Attachments:
         node = self._nodes.get(name)
         if node is None or node.left:
             return []
-        return [id for id, one in node.networks.items() if one.left_at is None]
+        return [id for id, attachment in node.networks.items() if attachment.left_at is None]
 
     def reap(self, now: float) -> None:
         """Delete attachments that ended so long ago that all members know of it."""
-        for name, network, one in list(self):
-            if one.left_at is not None and now >= one.left_at + limits.LEFT_NETWORK_SECONDS:
+        for name, network, attachment in list(self):
+            if (
+                attachment.left_at is not None
+                and now >= attachment.left_at + limits.LEFT_NETWORK_SECONDS
+            ):
                 del self._nodes[name].networks[network]
                 self._count -= 1

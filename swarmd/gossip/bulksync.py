@@ -47,7 +47,7 @@ class SyncSchedule:
 
     def wake_at(self) -> float:
         """Return when `take_due` must be called next."""
-        due_at = min((one.due_at for one in self._pending.values()), default=float("inf"))
+        due_at = min((sync.due_at for sync in self._pending.values()), default=float("inf"))
         slots = self._busy_slots()
         return max(due_at, min(slots)) if len(slots) >= limits.SYNCS_MAX else due_at
 
@@ -58,12 +58,12 @@ class SyncSchedule:
             (item for item in self._pending.items() if item[1].due_at <= now),
             key=lambda item: item[1].due_at,
         )[: max(0, limits.SYNCS_MAX - len(self._busy_slots()))]
-        for _, one in due:
-            pause = limits.SYNC_RETRY_SECONDS * 2 ** min(one.attempts, 4)
-            one.attempts, one.asked_at, one.due_at = one.attempts + 1, now, now + pause
-        return [(member, sorted(one.networks)) for member, one in due]
+        for _, sync in due:
+            pause = limits.SYNC_RETRY_SECONDS * 2 ** min(sync.attempts, 4)
+            sync.attempts, sync.asked_at, sync.due_at = sync.attempts + 1, now, now + pause
+        return [(member, sorted(sync.networks)) for member, sync in due]
 
     def _busy_slots(self) -> list[float]:
         """Return when each request that is under way stops holding up others."""
-        ends = (one.asked_at + limits.SYNC_SLOT_SECONDS for one in self._pending.values())
+        ends = (sync.asked_at + limits.SYNC_SLOT_SECONDS for sync in self._pending.values())
         return [end for end in ends if end > self._now]

@@ -82,7 +82,7 @@ class GossipCluster:
     def save(self, now: float) -> SavedCluster:
         """Return the state for `restored`."""
         own = self.members.own
-        others = [one.address for one in self.members.others()]
+        others = [member.address for member in self.members.others()]
         tables = self.networkdb.save(now)
         return SavedCluster(own.name, own.address, own.incarnation, others, tables)
 
@@ -128,7 +128,9 @@ class GossipCluster:
     def expect_managers(self, now: float, addresses: Iterable[Address]) -> None:
         """Keep trying these addresses of managers whenever they are no members."""
         own = self.members.own.address
-        self._reconnector.replace_managers(now, (one for one in addresses if one != own))
+        self._reconnector.replace_managers(
+            now, (address for address in addresses if address != own)
+        )
 
     def reconnect(self, now: float, addresses: Iterable[Address]) -> None:
         """Try to reach former members at these addresses, to get back into the cluster."""
@@ -166,7 +168,9 @@ class GossipCluster:
                 new = self._merge(now, message)[: limits.ANNOUNCED_MAX]
                 if new and message.join:
                     only = new[0] if len(new) == 1 else None
-                    self._announce(new, [one for one in self.members.others() if one is not only])
+                    self._announce(
+                        new, [member for member in self.members.others() if member is not only]
+                    )
                 return write(self._push_pull(join=True))
             case User():
                 self.networkdb.receive(now, message.data)
@@ -198,14 +202,14 @@ class GossipCluster:
         for dead in self.members.overdue(now):
             self._receive_membership(now, dead)
         if now >= self._reconnector.wake_at():
-            present = {one.address for one in self.members.others()}
+            present = {member.address for member in self.members.others()}
             self._send_state(self._reconnector.due(now, present), join=True)
         if now >= self._push_pull_at:
             # Less often in a large cluster, where each exchange is also longer.
             rounds = math.ceil(max(0.0, math.log2(len(self.members) / 32))) + 1
             self._push_pull_at = now + limits.PUSH_PULL_SECONDS * rounds
             chosen = pick(self._entropy, self.members.others(), 1)
-            self._send_state([one.address for one in chosen], join=False)
+            self._send_state([member.address for member in chosen], join=False)
         if now >= self._reap_at:
             self._reap_at = now + limits.REAP_SECONDS
             self.members.reap(now)
@@ -280,7 +284,7 @@ class GossipCluster:
 
     def _announce(self, new: list[ClusterMember], to: list[ClusterMember]) -> None:
         """Tell members of new nodes now, instead of in the next rounds of gossip."""
-        parts = [write(one.alive()) for one in new]
+        parts = [write(state.alive()) for state in new]
         sent = 0
         while parts:
             count, budget = 0, _PAYLOAD_MAX_BYTES
@@ -296,7 +300,7 @@ class GossipCluster:
     def _gossip(self) -> None:
         """Send waiting broadcasts to a few members; to dead ones, too, so that they can refute."""
         own = self.members.own
-        everybody = [one for one in self.members if one is not own]
+        everybody = [member for member in self.members if member is not own]
         transmits_max = limits.RETRANSMIT * math.ceil(math.log10(len(self.members) + 1))
         for member in pick(self._entropy, everybody, limits.GOSSIP_NODES):
             parts = self._broadcasts.take(_PAYLOAD_MAX_BYTES, transmits_max)

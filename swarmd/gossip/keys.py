@@ -37,9 +37,9 @@ class KeyRing:
 
     def replace(self, keys: Iterable[api.EncryptionKey]) -> bool:
         """Use the gossip keys among `keys` from now on. Returns True when they have changed."""
-        found = [one for one in keys if one.subsystem == SUBSYSTEM and len(one.key) in (16, 24, 32)]
-        found.sort(key=lambda one: one.lamport_time)
-        chosen = [one.key for one in found[-KEYS_MAX:]]
+        found = [key for key in keys if key.subsystem == SUBSYSTEM and len(key.key) in (16, 24, 32)]
+        found.sort(key=lambda key: key.lamport_time)
+        chosen = [key.key for key in found[-KEYS_MAX:]]
         if len(chosen) > 1:
             chosen.insert(0, chosen.pop(1))
         if chosen == self._keys:

@@ -75,7 +75,9 @@ class Memberlist:
 
     def others(self) -> list[ClusterMember]:
         """Return all living nodes except this one."""
-        return [one for one in self._all.values() if one.is_live and one is not self.own]
+        return [
+            member for member in self._all.values() if member.is_live and member is not self.own
+        ]
 
     def receive(self, now: float, message: Alive | Suspect | Dead) -> Alive | Suspect | Dead | None:
         """Apply a message about a node, and return the one to broadcast, if any.
@@ -148,9 +150,9 @@ class Memberlist:
     def overdue(self, now: float) -> list[Dead]:
         """Return a `Dead` message for each suspect that did not refute in time."""
         return [
-            Dead(one.incarnation, one.name, self.own.name)
-            for one in self._all.values()
-            if one.state == State.SUSPECT and now >= one.since + self._suspicion(one)
+            Dead(member.incarnation, member.name, self.own.name)
+            for member in self._all.values()
+            if member.state == State.SUSPECT and now >= member.since + self._suspicion(member)
         ]
 
     def _confirmations(self) -> int:
@@ -182,9 +184,9 @@ class Memberlist:
     def reap(self, now: float) -> None:
         """Delete nodes that failed or left so long ago that all members know of it."""
         old = [
-            one.name
-            for one in self._all.values()
-            if not one.is_live and now >= one.since + limits.DEAD_SECONDS
+            member.name
+            for member in self._all.values()
+            if not member.is_live and now >= member.since + limits.DEAD_SECONDS
         ]
         for name in old:
             del self._all[name]

@@ -21,7 +21,7 @@ class GossipMetrics(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics."""
         cluster = self._cluster()
-        states = Counter(one.state for one in (cluster.members if cluster else ()))
+        states = Counter(member.state for member in (cluster.members if cluster else ()))
         members = GaugeMetricFamily(
             "swarmd_gossip_members", "Nodes in the gossip cluster by state", labels=["state"]
         )

@@ -101,7 +101,7 @@ class NetworkDB:
     def peers(self, network: str) -> list[ClusterMember]:
         """Return the other live members that are attached to a network."""
         attached = self.attachments.is_attached
-        return [one for one in self._members.others() if attached(one.name, network)]
+        return [member for member in self._members.others() if attached(member.name, network)]
 
     def is_synced(self, now: float, network: str, *, alone: bool) -> bool:
         """Return whether a joined network's entries have arrived, or more waiting is of no use.
@@ -117,7 +117,7 @@ class NetworkDB:
 
     def publish(self, now: float, wanted: Mapping[str, Mapping[EntryKey, EntryValue]]) -> None:
         """Be attached to exactly the networks in `wanted`, and own exactly those entries."""
-        for network in [one for one in self._joined if one not in wanted]:
+        for network in [network_id for network_id in self._joined if network_id not in wanted]:
             self._write(now, network, {})
             del self._joined[network]
             self._tables.drop_network(network)
@@ -217,13 +217,17 @@ class NetworkDB:
             self._syncs.add(name, shared, due_at)
 
     def _shared_with(self, name: str) -> list[str]:
-        return [one for one in self._joined if self.attachments.is_attached(name, one)]
+        return [
+            network_id
+            for network_id in self._joined
+            if self.attachments.is_attached(name, network_id)
+        ]
 
     # Time
 
     def wake_at(self) -> float:
         """Return when `tick` must be called next."""
-        queued = any(one.broadcasts for one in self._joined.values())
+        queued = any(joined.broadcasts for joined in self._joined.values())
         gossip_at = self._gossip_at if queued else math.inf
         return min(gossip_at, self._periodic_sync_at, self._syncs.wake_at(), self._confirm_by)
 
@@ -240,7 +244,7 @@ class NetworkDB:
                     self._syncs.add(peer.name, [network], now)
         for name, networks in self._syncs.take_due(now):
             member, shared = self._members.get(name), set(self._shared_with(name))
-            if gone := [one for one in networks if one not in shared]:
+            if gone := [network_id for network_id in networks if network_id not in shared]:
                 self._syncs.discard(now, name, gone)
             elif member is not None:
                 self._send_bulk_sync(now, member, networks, is_request=True)
@@ -284,7 +288,7 @@ class NetworkDB:
         outer = pb.GossipMessage.FromString(data)
         if outer.type == pb.COMPOUND:
             demand_few_fields(outer.data, events_max)
-            parts = [one.payload for one in pb.CompoundMessage.FromString(outer.data).messages]
+            parts = [part.payload for part in pb.CompoundMessage.FromString(outer.data).messages]
         corrections: dict[str, dict[EntryKey, EntryValue]] = {}
         for part in parts:
             outer = pb.GossipMessage.FromString(part)
@@ -454,11 +458,11 @@ class NetworkDB:
     def local_state(self) -> bytes:
         """Return all attachments, as the user state of a push/pull."""
         state = pb.NetworkPushPull(l_time=self._clock.next(), node_name=self._name)
-        for node, network, one in self.attachments:
+        for node, network, attachment in self.attachments:
             if node not in self._unconfirmed:
-                leaving = one.left_at is not None
+                leaving = attachment.left_at is not None
                 state.networks.add(
-                    network_id=network, l_time=one.time, node_name=node, leaving=leaving
+                    network_id=network, l_time=attachment.time, node_name=node, leaving=leaving
                 )
         return encode_message(pb.PUSH_PULL, state)
 
@@ -476,8 +480,10 @@ class NetworkDB:
         except DecodeError:
             raise BadMessage("no state of NetworkDB, or too many attachments") from None
         self._clock.witness(state.l_time)
-        for one in state.networks:
-            self._receive_attachment(now, one.node_name, one.network_id, one.l_time, one.leaving)
+        for entry in state.networks:
+            self._receive_attachment(
+                now, entry.node_name, entry.network_id, entry.l_time, entry.leaving
+            )
 
     # Restart
 
@@ -487,9 +493,9 @@ class NetworkDB:
             self._clock.time,
             self._table_clock.time,
             [
-                (node, network, one.time)
-                for node, network, one in self.attachments
-                if one.left_at is None and node != self._name and network in self._joined
+                (node, network, attachment.time)
+                for node, network, attachment in self.attachments
+                if attachment.left_at is None and node != self._name and network in self._joined
             ],
             {
                 network: [

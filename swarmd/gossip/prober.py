@@ -86,7 +86,7 @@ class Prober:
             return
         while True:
             if not self._order:
-                self._order = [one.name for one in pick(self._entropy, others, len(others))]
+                self._order = [member.name for member in pick(self._entropy, others, len(others))]
             member = self._members.get(self._order.pop())
             if member is not None and member.is_live:
                 break
@@ -97,7 +97,7 @@ class Prober:
         member = self._members.get(probe.node)
         if member is None:
             return
-        others = [one for one in self._members.others() if one is not member]
+        others = [other for other in self._members.others() if other is not member]
         for helper in pick(self._entropy, others, limits.INDIRECT_NODES):
             request = IndirectPing(probe.sequence, member.name, member.address)
             self._outputs.send(helper.address, request)

@@ -35,7 +35,7 @@ class Reconnector:
     def replace_managers(self, now: float, addresses: Iterable[Address]) -> None:
         """Replace the addresses of the managers. New ones are contacted immediately."""
         known = self._managers
-        self._managers = {one: known.get(one) or _Target(now) for one in addresses}
+        self._managers = {address: known.get(address) or _Target(now) for address in addresses}
         self._look_at = max(self._look_at, now)
 
     def add(self, now: float, address: Address) -> None:
@@ -64,16 +64,16 @@ class Reconnector:
         """
         self._look_at = now + limits.REJOIN_FIRST_SECONDS
         self._nodes = {
-            address: one
-            for address, one in self._nodes.items()
-            if now < one.until and address not in present
+            address: target
+            for address, target in self._nodes.items()
+            if now < target.until and address not in present
         }
         for address in present & self._managers.keys():
             self._managers[address] = _Target(now + limits.REJOIN_FIRST_SECONDS)
         late = [item for item in self._nodes.items() if now >= item[1].try_at]
         late = late[: limits.REJOIN_NODES]
         late += [item for item in self._managers.items() if now >= item[1].try_at]
-        for _, one in late:
-            one.try_at = now + one.pause
-            one.pause = min(2 * one.pause, one.pause_max)
+        for _, target in late:
+            target.try_at = now + target.pause
+            target.pause = min(2 * target.pause, target.pause_max)
         return list(dict.fromkeys(address for address, _ in late))

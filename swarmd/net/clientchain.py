@@ -140,7 +140,7 @@ class ChainCheck:
             if key is None:
                 raise ChainRejected(Fault.EARLY_DATA)
             self._sealed.append((head, body))
-            if key.count or sum(len(one) for _, one in self._sealed) > _HARMLESS_BYTES:
+            if key.count or sum(len(record) for _, record in self._sealed) > _HARMLESS_BYTES:
                 self._read_sealed(key)
 
     def _read_sealed(self, key: _RecordKey) -> None:

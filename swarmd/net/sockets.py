@@ -106,7 +106,7 @@ class ListeningSockets:
         If it is a wildcard that has replaced sockets of single addresses, these are opened again.
         If that fails, the port stays open.
         """
-        for port in [one for one in self._open if one.requested == (host, number)]:
+        for port in [port for port in self._open if port.requested == (host, number)]:
             if not port.covered:
                 self._open.remove(port)
                 port.server.close()
@@ -144,7 +144,7 @@ class ListeningSockets:
         """
         opened = []
         with contextlib.ExitStack() as handles, contextlib.ExitStack() as undo:
-            for sock in [one for port in old for one in port.server.sockets]:
+            for sock in [sock for port in old for sock in port.server.sockets]:
                 held = handles.enter_context(_another(sock))
                 undo.callback(held.listen, BACKLOG)
                 _pause(held)

@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 def unlock_key_of(cluster: api.Cluster) -> KEK:
     """Return the key that locks the managers' key files; empty when autolock is off."""
     key = next(
-        (bytes(one.key) for one in cluster.unlock_keys if one.subsystem == MANAGER_KEYS), b""
+        (bytes(key.key) for key in cluster.unlock_keys if key.subsystem == MANAGER_KEYS), b""
     )
     return KEK(key, cluster.meta.version.index)
 

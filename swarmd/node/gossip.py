@@ -129,18 +129,18 @@ class ManagerGossip:
             node.status.addr: node.description.hostname for node in self._store.view().all(api.Node)
         }
         # After a restart a node has a new name, and its old one is remembered for a while.
-        live = {one.address for one in cluster.members if one.is_live}
+        live = {member.address for member in cluster.members if member.is_live}
         found = [
             GossipNode(
-                hosts.get(one.address.ip, ""),
-                one.address.ip,
-                one.state.name.lower(),
-                tuple(sorted(cluster.networkdb.attachments.networks_of(one.name))),
+                hosts.get(member.address.ip, ""),
+                member.address.ip,
+                member.state.name.lower(),
+                tuple(sorted(cluster.networkdb.attachments.networks_of(member.name))),
             )
-            for one in cluster.members
-            if one.is_live or one.address not in live
+            for member in cluster.members
+            if member.is_live or member.address not in live
         ]
-        return sorted(found, key=lambda one: (one.hostname, one.ip))
+        return sorted(found, key=lambda member: (member.hostname, member.ip))
 
     # Internal
 

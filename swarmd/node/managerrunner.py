@@ -131,11 +131,13 @@ class ManagerRunner:
         """Return the other managers, the best first. Raises `NoRemotes`."""
         weights = self._host.remotes.weights()
         own = (self._certificate.identity.node_id, self.settings.advertise_addr)
-        others = [one for one in weights if one.node_id != own[0] and one.addr != own[1]]
+        others = [
+            remote for remote in weights if remote.node_id != own[0] and remote.addr != own[1]
+        ]
         if not others:
             text = f"{self._state.raft} holds no log, and no other manager is known to get it from"
             raise NoRemotes(text)
-        return sorted(others, key=lambda one: -weights[one])
+        return sorted(others, key=lambda remote: -weights[remote])
 
     def _create_manager(self) -> Manager:
         # The only place that loads the manager's services, so that a worker has no memory in them.

@@ -68,7 +68,7 @@ class MemberLog:
         Raises `SwarmError` if none is known.
         """
         remotes = self._remotes()
-        moved = [self._moved[one.node_id] for one in remotes if one.node_id in self._moved]
+        moved = [self._moved[remote.node_id] for remote in remotes if remote.node_id in self._moved]
         return list(dict.fromkeys([*(remote.addr for remote in remotes), *moved]))
 
     def found_at(self, node_id: str, addr: str) -> None:
@@ -81,7 +81,11 @@ class MemberLog:
 
     async def stored_ids(self) -> Collection[str]:
         """Return the node ids of the managers in the list on disk. Raises `StateError`."""
-        return {one.node_id for one in await self._executor.run(self._state.remotes) if one.node_id}
+        return {
+            remote.node_id
+            for remote in await self._executor.run(self._state.remotes)
+            if remote.node_id
+        }
 
     async def store(self, node_id: str, addr: str) -> None:
         """Add a manager to the known ones, and write them to disk. Raises `StateError`."""

@@ -46,8 +46,8 @@ def nodes_without_overlay(view: View) -> dict[str, str]:
 
 def _find_network(view: View, reference: str) -> api.Network:
     networks = list(view.all(api.Network))
-    found = [one for one in networks if one.spec.annotations.name == reference]
-    found = found or [one for one in networks if one.id.startswith(reference)]
+    found = [network for network in networks if network.spec.annotations.name == reference]
+    found = found or [network for network in networks if network.id.startswith(reference)]
     if len(found) != 1:
         raise NotFound(f"network {reference} not found")
     if not is_overlay(found[0]):
@@ -76,4 +76,7 @@ def _expected(
             if task.status.state == api.TaskState.RUNNING and task.node_id in addresses:
                 for address in attachment.addresses[:1]:
                     found[address.partition("/")[0]] = addresses[task.node_id]
-    return [ExpectedService(id, service.spec.annotations.name, one) for id, one in running.items()]
+    return [
+        ExpectedService(id, service.spec.annotations.name, task_ids)
+        for id, task_ids in running.items()
+    ]

@@ -159,14 +159,14 @@ class NodeNetwork:
         networks = sorted(status.networks.items())
         found = [
             GossipNode(
-                hosts.get(one.address, ""),
-                one.address,
+                hosts.get(member.address, ""),
+                member.address,
                 "alive",
-                tuple(id for id, network in networks if one in network.peers),
+                tuple(id for id, network in networks if member in network.peers),
             )
-            for one in status.members
+            for member in status.members
         ]
-        return sorted(found, key=lambda one: (one.hostname, one.ip))
+        return sorted(found, key=lambda member: (member.hostname, member.ip))
 
     async def check(self, view: View | None, reference: str) -> list[Finding]:
         """Test one network, or with "" all, from this node. `view` is the store of a manager.
@@ -245,7 +245,9 @@ class NodeNetwork:
     def on_managers(self, addresses: Iterable[str]) -> None:
         """Take the managers' addresses, "host:port", through which the gossip is joined."""
         found = {_ipv4(address) for address in addresses}
-        self._managers = tuple(sorted(one for one in found if one and not one.is_loopback))
+        self._managers = tuple(
+            sorted(address for address in found if address and not address.is_loopback)
+        )
         self._changed.set()
 
     def _on_services(self, allocations: Allocations) -> None:
@@ -321,9 +323,11 @@ class NodeNetwork:
         if not node.id or not self._keys or advertise is None:
             return None
         attachments, mtu = [], self._engine.options.overlay_mtu
-        for one in node.attachments:
+        for attachment in node.attachments:
             with suppress(ValueError):  # its tasks are rejected with the reason
-                attachments += [node_attachment(one, mtu)] if is_overlay(one.network) else []
+                attachments += (
+                    [node_attachment(attachment, mtu)] if is_overlay(attachment.network) else []
+                )
         return NodeConfig(
             node_id=node.id,
             advertise_address=advertise,
@@ -333,7 +337,7 @@ class NodeNetwork:
             manager_port=_port(settings.listen_addr) or protocol.DEFAULT_MANAGER_PORT,
             gossip_keys=self._keys_of("networking:gossip"),
             ipsec_keys=self._keys_of("networking:ipsec"),
-            managers=tuple(one for one in self._managers if one != advertise),
+            managers=tuple(address for address in self._managers if address != advertise),
             peers=self._stock_nodes(),
             attachments=tuple(attachments),
             services=self._allocations.services,
@@ -344,8 +348,8 @@ class NodeNetwork:
     def _stock_nodes(self) -> tuple[IPv4Address, ...]:
         """Return, on a manager, the stock engines: they may have come before our port."""
         nodes = self._store.view().all(api.Node) if self._store is not None else ()
-        contacts = contact_addresses(one for one in nodes if not swarmd_version(one))
-        return tuple(sorted({ip for one in contacts if (ip := _ipv4(one.ip))}))
+        contacts = contact_addresses(node for node in nodes if not swarmd_version(node))
+        return tuple(sorted({ip for contact in contacts if (ip := _ipv4(contact.ip))}))
 
     def _keys_of(self, subsystem: str) -> tuple[NetworkKey, ...]:
         keys = (key for key in self._keys if key.subsystem == subsystem)

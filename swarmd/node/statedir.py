@@ -255,7 +255,7 @@ class StateDir:
 
 def remotes_to_json(remotes: Sequence[Remote]) -> bytes:
     """Encode `state.json` as a stock engine writes it, sorted."""
-    entries = [{"node_id": one.node_id, "addr": one.addr} for one in sorted(remotes)]
+    entries = [{"node_id": remote.node_id, "addr": remote.addr} for remote in sorted(remotes)]
     return json.dumps(entries, separators=(",", ":"), ensure_ascii=False).encode()
 
 
@@ -321,7 +321,7 @@ def _overwrite(path: Path, data: bytes) -> None:
 
 def make_durably(path: Path, mode: int) -> None:
     """Create a directory and its parents so that they survive a power cut."""
-    missing = [each for each in (path, *path.parents) if not each.exists()]
+    missing = [directory for directory in (path, *path.parents) if not directory.exists()]
     path.mkdir(mode=mode, parents=True, exist_ok=True)
     for made in reversed(missing):
         with contextlib.suppress(PermissionError):  # a parent that cannot be listed

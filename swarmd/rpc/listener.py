@@ -115,7 +115,9 @@ class TlsListener:
     @property
     def clients(self) -> list[ClientInfo]:
         """The other end of each connection that has passed its handshake."""
-        return [one.client for one in self._connections if one.group is not None]
+        return [
+            connection.client for connection in self._connections if connection.group is not None
+        ]
 
     @asynccontextmanager
     async def running(self, grace_seconds: float) -> AsyncIterator[None]:
@@ -251,7 +253,11 @@ class TlsListener:
 
         Checks those with a manager's certificate, and those of the nodes `removed`.
         """
-        theirs = {one for one in self._connections if one.key in removed} if removed else set()
+        theirs = (
+            {connection for connection in self._connections if connection.key in removed}
+            if removed
+            else set()
+        )
         for connection in self._shown_managers | theirs:
             group = self._groups[self._role_of(connection)]
             if group is connection.group:

@@ -280,7 +280,7 @@ class _Checker:
         own = self._stack_by_name(name)
         if not own:
             yield Need(right, f"the name of {kind} {name} does not begin with {self._stack}_")
-        elif rivals := [each for each in self._claiming(name) if len(each) >= len(own)]:
+        elif rivals := [stack for stack in self._claiming(name) if len(stack) >= len(own)]:
             yield Need(right, f"the name of {kind} {name} belongs to the stack {rivals[0]}")
 
     def _stack_by_name(self, name: str) -> str:
@@ -394,7 +394,9 @@ class _Checker:
         own = self._stack_by_name(name)
         if foreign := list(self.name("volume", name, right)):
             yield from foreign
-        elif rivals := [each for each in self._claiming(name) if self._is_mounted_by(each, name)]:
+        elif rivals := [
+            stack for stack in self._claiming(name) if self._is_mounted_by(stack, name)
+        ]:
             yield Need(right, f"the stack {rivals[0]} uses the volume {name}")
         elif mount.volume_options.labels.get(NAMESPACE_LABEL) != own:
             # With the label, a node checks what an admin or another stack has left under the name.

@@ -244,8 +244,8 @@ def _hosts(text: str) -> tuple[Block, ...]:
 
 def _task_claims(task: api.Task) -> _Claims:
     # A new task has no networks yet, but if it has a node, that node must be attached first.
-    networks = [each.network.id for each in task.networks] or [
-        each.target for each in task.spec.networks
+    networks = [attachment.network.id for attachment in task.networks] or [
+        attachment.target for attachment in task.spec.networks
     ]
     return _Claims(
         addresses=_attached(task.networks),

@@ -78,7 +78,11 @@ def explain_waiting(view: View, node_id: str, errors: Mapping[str, str]) -> Iter
     Its next report replaces the whole status, so the reason never has to be removed.
     """
     for task in filter(may_wait_for_node, view.by(api.Task, "node", node_id)):
-        own = [errors[each.network.id] for each in task.networks if each.network.id in errors]
+        own = [
+            errors[attachment.network.id]
+            for attachment in task.networks
+            if attachment.network.id in errors
+        ]
         reason = f"{'; '.join(own)} for the task's node"
         if own and task.status.err != reason:
             yield refuse(task, reason)

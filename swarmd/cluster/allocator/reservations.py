@@ -178,7 +178,7 @@ class Reservations:
         number: int | None = wanted
         if not wanted:
             number = next_number(
-                PORTS, self._port, lambda each: self._is_port_taken(protocol, each)
+                PORTS, self._port, lambda candidate: self._is_port_taken(protocol, candidate)
             )
             if number is None:
                 raise CannotAllocate(f"no port from {PORTS.first} to {PORTS.last} is left")

@@ -337,7 +337,7 @@ def _check_time(
 
 def _check_link(child: x509.Certificate, parent: x509.Certificate, number: int) -> None:
     if not is_signed_by(child, parent):
-        names = [subject_of(one).node_id for one in (child, parent)]
+        names = [subject_of(certificate).node_id for certificate in (child, parent)]
         raise ChainError(
             f"certificates do not form a chain: ({number - 1} - {names[0]}) "
             f"is not signed by ({number} - {names[1]})"

@@ -102,7 +102,9 @@ class AutoRebalancer(Planner):
         coming: list[float] = []
         for id, wait in services:
             times = {
-                n: at for n, each in nodes.items() if (at := each.settled_at(wait)) is not None
+                n: at
+                for n, presence in nodes.items()
+                if (at := presence.settled_at(wait)) is not None
             }
             settled = {node_id: at for node_id, at in times.items() if at <= uptime}
             coming += (at for at in times.values() if at > uptime)

@@ -63,7 +63,9 @@ class CronController(Planner):
 
     def all_keys(self, view: View) -> Iterable[Key]:
         """Return the ids of scheduled jobs, and of all services with a history or a request."""
-        jobs = {each.id for each in view.all(api.Service) if schedules.is_waiting_job(each)}
+        jobs = {
+            service.id for service in view.all(api.Service) if schedules.is_waiting_job(service)
+        }
         stored = view.by(api.Resource, "kind", HISTORIES.name)
         return sorted(jobs.union(*map(schedules.service_ids, stored)))
 
@@ -241,5 +243,7 @@ def _created_at(obj: api.Task | api.Resource) -> float:
 
 
 def _deletions(*resources: api.Resource | None) -> tuple[Delete, ...]:
-    found = (each for each in resources if each is not None)
-    return tuple(Delete(api.Resource, each.id, each.meta.version.index) for each in found)
+    found = (resource for resource in resources if resource is not None)
+    return tuple(
+        Delete(api.Resource, resource.id, resource.meta.version.index) for resource in found
+    )

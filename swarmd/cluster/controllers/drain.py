@@ -65,7 +65,11 @@ def drains(view: View, now: float) -> list[DrainProgress]:
     """Return the progress of all drains that are not finished, as the mover sees it."""
     plan = MovePlan(view, PlanContext(now, new_id=str))
     found = [advance(plan, node) for node in draining_nodes(view)]
-    return [each for each in found if each.tasks or drain_deadline(each.node) is not None]
+    return [
+        progress
+        for progress in found
+        if progress.tasks or drain_deadline(progress.node) is not None
+    ]
 
 
 def draining_nodes(view: View) -> list[api.Node]:

@@ -68,12 +68,16 @@ class Mover(Planner):
         """Remove the marks of moves that are over, then go on with drains, then with rebalances."""
         plan = MovePlan(view, context)
         rebalances = moves.REBALANCES.all(view)
-        running = {one.service_id for _, one in rebalances if one.state is RebalanceState.RUNNING}
+        running = {
+            rebalance.service_id
+            for _, rebalance in rebalances
+            if rebalance.state is RebalanceState.RUNNING
+        }
         needed = set(running)
         for node in drain.draining_nodes(view):
             left = drain.advance(plan, node).tasks
-            needed.update(each.task.service_id for each in left)
-            if all(each.step is drain.Step.LAST for each in left):
+            needed.update(progress.task.service_id for progress in left)
+            if all(progress.step is drain.Step.LAST for progress in left):
                 _finish(plan, node)
         rebalance.advance(plan, rebalances)
         for id in sorted(self._watched | needed):

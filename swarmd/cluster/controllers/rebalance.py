@@ -49,19 +49,22 @@ def preview(view: View, ids: Iterable[str], now: float, *, force: bool) -> list[
     """Return what rebalancing these services together would do. Unknown ids are left out."""
     plan = MovePlan(view, PlanContext(now, new_id=str))
     services = [found for id in ids if (found := plan.service(id)) is not None]
-    skipped = {each.service.id: _why_skipped(each, force) or _why_held(each) for each in services}
+    skipped = {
+        service_moves.service.id: _why_skipped(service_moves, force) or _why_held(service_moves)
+        for service_moves in services
+    }
     requests = {id: Rebalance(id, now, force) for id, reason in skipped.items() if not reason}
     planned = _plan_together(plan, requests)
     return [
         Preview(
-            each.service,
-            skipped[each.service.id],
+            service_moves.service,
+            skipped[service_moves.service.id],
             [
                 PlannedMove(task, hostname(view, task.node_id), hostname(view, target))
-                for task, target in planned.get(each.service.id, ())
+                for task, target in planned.get(service_moves.service.id, ())
             ],
         )
-        for each in services
+        for service_moves in services
     ]
 
 
@@ -92,7 +95,7 @@ def advance(plan: MovePlan, rebalances: Sequence[tuple[api.Resource, Rebalance]]
         if request.state is RebalanceState.RUNNING and not _why_held(plan.services[id])
     }
     due = (
-        any(_is_due(plan.services[id], each) for id, each in ready.items())
+        any(_is_due(plan.services[id], candidate) for id, candidate in ready.items())
         and not plan.awaits_nodes
     )
     planned = _plan_together(plan, ready) if due else {}
@@ -178,7 +181,7 @@ def _placement(service: ServiceMoves, request: Rebalance) -> Placement | None:
     movable, fixed, example = [], [], None
     tried = set(request.tried)
     for slot, tasks in service.live.items():
-        task = next((each for each in tasks if each.id in service.moves), tasks[0])
+        task = next((other for other in tasks if other.id in service.moves), tasks[0])
         if not uses_node(task):
             continue
         example = task
@@ -201,19 +204,19 @@ def _step(
     """Begin those of the `planned` moves that may, and store how far the rebalance is."""
     begun: list[Relocation] = []
     if planned is not None:
-        for each in planned:
+        for move in planned:
             if len(begun) + 1 >= plan.capacity:
                 plan.wake(plan.now + 0.01)
                 break
-            if not service.may_begin(each.task.slot):
+            if not service.may_begin(move.task.slot):
                 break
-            service.busy.add(each.task.slot)
-            begun.append(each)
+            service.busy.add(move.task.slot)
+            begun.append(move)
         request = replace(request, left=len(planned) + _under_way(service, request))
         if not request.left:
             request = replace(request, state=RebalanceState.COMPLETED, message="")
     if begun:
-        tried = (*request.tried, *(each.task.slot for each in begun))
+        tried = (*request.tried, *(move.task.slot for move in begun))
         request = replace(request, tried=tried, progress_at=plan.now)
     if request.state is RebalanceState.RUNNING and not begun:
         request = replace(request, message=_awaited(service))

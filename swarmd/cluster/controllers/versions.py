@@ -52,7 +52,7 @@ class VersionReaper(Planner):
         if old:
             revisions = (revision for _, revision in REVISIONS.all(view))
             needed = _ids_in(_service_specs(view)) | kept_ids(revisions, view.named)
-            old = [each for each in old if each.id not in needed]
+            old = [payload for payload in old if payload.id not in needed]
         if not old:
             return Plan()
         # After a paused update, tasks can be older than the previous spec.
@@ -60,12 +60,20 @@ class VersionReaper(Planner):
         before = context.memo if isinstance(context.memo, dict) else {}
         since = {e.id: before.get(e.id, context.uptime) for e in old if e.id not in in_tasks}
         left = {id: at + UNUSED_SECONDS - context.uptime for id, at in since.items()}
-        due = [each for each in old if left.get(each.id, UNUSED_SECONDS) <= 0]
-        wait = min((each for each in left.values() if each > 0), default=UNUSED_SECONDS)
+        due = [payload for payload in old if left.get(payload.id, UNUSED_SECONDS) <= 0]
+        wait = min(
+            (seconds_left for seconds_left in left.values() if seconds_left > 0),
+            default=UNUSED_SECONDS,
+        )
         return Plan(
             changes=tuple(
-                Delete(type(each), each.id, each.meta.version.index, partial(_is_unused, each.id))
-                for each in due[:CHANGES_PER_PLAN_MAX]
+                Delete(
+                    type(payload),
+                    payload.id,
+                    payload.meta.version.index,
+                    partial(_is_unused, payload.id),
+                )
+                for payload in due[:CHANGES_PER_PLAN_MAX]
             ),
             wake_at=context.now + wait,
             memo=since,
@@ -80,12 +88,14 @@ def _superseded(stored: Iterable[Payload]) -> Iterator[Payload]:
     name can be given to a new object.
     """
     families: dict[tuple[str, str], list[Payload]] = defaultdict(list)
-    for each in stored:
-        name, labels = each.spec.annotations.name, each.spec.annotations.labels
-        families[labels.get(VERSION_OF_LABEL) or name, labels.get(NAMESPACE_LABEL, "")].append(each)
+    for payload in stored:
+        name, labels = payload.spec.annotations.name, payload.spec.annotations.labels
+        families[labels.get(VERSION_OF_LABEL) or name, labels.get(NAMESPACE_LABEL, "")].append(
+            payload
+        )
     for family in families.values():
-        newest = max(family, key=lambda each: seconds(each.meta.created_at))
-        yield from (each for each in family if _number(each) < _number(newest))
+        newest = max(family, key=lambda payload: seconds(payload.meta.created_at))
+        yield from (payload for payload in family if _number(payload) < _number(newest))
 
 
 def _number(version: Payload) -> int:
@@ -101,8 +111,8 @@ def _service_specs(view: View) -> Iterator[api.TaskSpec]:
 def _ids_in(specs: Iterable[api.TaskSpec]) -> set[str]:
     found: set[str] = set()
     for spec in specs:
-        found.update(each.secret_id for each in spec.container.secrets)
-        found.update(each.config_id for each in spec.container.configs)
+        found.update(reference.secret_id for reference in spec.container.secrets)
+        found.update(reference.config_id for reference in spec.container.configs)
     return found
 
 

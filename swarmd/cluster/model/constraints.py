@@ -49,7 +49,7 @@ def readable(placement: api.Placement) -> list[Constraint]:
 
 
 def _one(expression: str) -> Constraint:
-    operator = next((each for each in ("==", "!=") if each in expression), None)
+    operator = next((symbol for symbol in ("==", "!=") if symbol in expression), None)
     if operator is None:
         raise SwarmError("constraint expected one operator from ==, !=")
     left, _, right = expression.partition(operator)

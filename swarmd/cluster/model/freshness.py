@@ -50,9 +50,18 @@ def missing_dependencies(spec: api.ServiceSpec, get: Callable[[Any, str], object
     """
     container = spec.task.container
     needed = [
-        *((api.Secret, each.secret_id, each.secret_name) for each in container.secrets),
-        *((api.Config, each.config_id, each.config_name) for each in container.configs),
-        *((api.Network, each.target, each.target) for each in spec.task.networks or spec.networks),
+        *(
+            (api.Secret, reference.secret_id, reference.secret_name)
+            for reference in container.secrets
+        ),
+        *(
+            (api.Config, reference.config_id, reference.config_name)
+            for reference in container.configs
+        ),
+        *(
+            (api.Network, attachment.target, attachment.target)
+            for attachment in spec.task.networks or spec.networks
+        ),
     ]
     names = {f"{kind.__name__.lower()} {name}": 0 for kind, id, name in needed if not get(kind, id)}
     return f"the previous spec uses what was removed: {', '.join(names)}" if names else ""

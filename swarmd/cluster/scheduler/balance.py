@@ -94,9 +94,9 @@ class _Balancer:
         key = demands_of(task)._replace(reservations=b"", ports=(), max_replicas=None)
         if key not in self._suitable:
             filters = [
-                each
-                for each in filters_for(task, self.volumes)
-                if each.name not in _CAPACITY_FILTERS
+                node_filter
+                for node_filter in filters_for(task, self.volumes)
+                if node_filter.name not in _CAPACITY_FILTERS
             ]
             self._suitable[key] = {
                 at: None
@@ -116,7 +116,9 @@ class _Service:
         self._nodes = nodes = balancer.suitable(placement.example)
         self._targets = None if placement.targets is None else frozenset(placement.targets)
         filters = filters_for(placement.example, balancer.volumes)
-        self._capacity_filters = [each for each in filters if each.name in _CAPACITY_FILTERS]
+        self._capacity_filters = [
+            node_filter for node_filter in filters if node_filter.name in _CAPACITY_FILTERS
+        ]
         self._reserved: defaultdict[int, list[str]] = defaultdict(list)
         index = balancer.index
         self._fixed = Counter(at for id in placement.fixed if (at := index.get(id, -1)) in nodes)
@@ -203,7 +205,7 @@ class _Service:
         for at in nodes:
             groups[labels[at]].append(at)
         branches = [self._picks(members, levels[1:], ranked) for members in groups.values()]
-        while picks := sorted(pick for each in branches for pick in islice(each, 1)):
+        while picks := sorted(pick for branch in branches for pick in islice(branch, 1)):
             yield from picks
 
     def _reserve(self, at: int, nth: int) -> bool:
@@ -246,7 +248,7 @@ class _Service:
             for nth, task in enumerate(sorted(tasks, key=lambda task: -task.slot))
             if nth < self._has[at] - self._wanted[at]
         ]
-        surplus.sort(key=lambda each: each[:2])  # the fullest nodes first
+        surplus.sort(key=lambda entry: entry[:2])  # the fullest nodes first
         return [Relocation(task, to) for (*_, task), to in zip(surplus, targets, strict=False)]
 
 

@@ -75,7 +75,7 @@ def demands_of(task: api.Task) -> Demands:
         (task.service_id, placement.max_replicas) if placement.max_replicas else None,
         tuple(wanted_plugins(task)),
         tuple(placement.constraints),
-        tuple((each.architecture, each.os) for each in placement.platforms),
+        tuple((platform.architecture, platform.os) for platform in placement.platforms),
         tuple((mount.source, mount.readonly) for mount in cluster_mounts(task)),
         permissions(task),
     )
@@ -105,16 +105,16 @@ def filters_for(task: api.Task, volumes: Volumes) -> list[Filter]:
 
 def first_failing_filter(filters: Sequence[Filter], info: NodeInfo) -> Filter | None:
     """The first of the `filters` that refuses a node; None if the node can run the task."""
-    for each in filters:
-        if not each.accepts(info):
-            return each
+    for node_filter in filters:
+        if not node_filter.accepts(info):
+            return node_filter
     return None
 
 
 def explanation(rejections: Iterable[tuple[Filter, int]]) -> str:
     """Return one text that says how many nodes each filter has refused, the most frequent first."""
     ordered = sorted(rejections, key=lambda item: -item[1])
-    return "; ".join(each.explain(count) for each, count in ordered)
+    return "; ".join(node_filter.explain(count) for node_filter, count in ordered)
 
 
 def _on_nodes(name: str, accepts: Check, text: str) -> Filter:
@@ -152,7 +152,7 @@ def _resources(task: api.Task) -> Filter | None:
 
 def _overlay(task: api.Task) -> Filter | None:
     """Refuse the nodes of swarmd that say why they have no overlay networks."""
-    if not any(is_overlay(each.network) for each in task.networks):
+    if not any(is_overlay(attachment.network) for attachment in task.networks):
         return None
 
     def accepts(info: NodeInfo) -> bool:
@@ -174,7 +174,7 @@ def _plugins(task: api.Task) -> Filter | None:
 def wanted_plugins(task: api.Task) -> list[tuple[str, str]]:
     """Return type and name of each engine plugin that a task needs."""
     wanted = [("Volume", name) for name in _volume_drivers(task)]
-    wanted += [("Network", each.network.driver_state.name) for each in task.networks]
+    wanted += [("Network", attachment.network.driver_state.name) for attachment in task.networks]
     log_driver = task.log_driver.name
     return wanted if log_driver in _NO_LOG_DRIVER else [*wanted, ("Log", log_driver)]
 
@@ -232,7 +232,9 @@ def _constraints(task: api.Task) -> Filter | None:
 
 
 def _platforms(task: api.Task) -> Filter | None:
-    wanted = [(_normal(each.architecture), each.os) for each in task.spec.placement.platforms]
+    wanted = [
+        (_normal(platform.architecture), platform.os) for platform in task.spec.placement.platforms
+    ]
     if not wanted:
         return None
 

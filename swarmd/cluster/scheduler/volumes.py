@@ -111,7 +111,9 @@ class Volumes:
         """The use of each volume, by its id. Tasks of removed nodes do not count."""
         uses: defaultdict[str, _Use] = defaultdict(_Use)
         volumes = self._view.all(api.Volume)
-        for id in sorted({status.node_id for each in volumes for status in each.publish_status}):
+        for id in sorted(
+            {status.node_id for volume in volumes for status in volume.publish_status}
+        ):
             if self._view.get(api.Node, id) is not None:
                 for task in self._view.by(api.Task, "node", id):
                     if task.volumes and not has_ended(task) and task.id != self._without:
@@ -121,8 +123,10 @@ class Volumes:
 
 def _count(uses: defaultdict[str, _Use], task: api.Task) -> None:
     read_only = {mount.target for mount in cluster_mounts(task) if mount.readonly}
-    for each in task.volumes:
-        uses[each.id] = uses[each.id].plus(task.node_id, writes=each.target not in read_only)
+    for attachment in task.volumes:
+        uses[attachment.id] = uses[attachment.id].plus(
+            task.node_id, writes=attachment.target not in read_only
+        )
 
 
 def _unreachable(volume: api.Volume, node: api.Node) -> str:

@@ -53,29 +53,29 @@ class Execs:
         self._counts: Counter[str] = Counter()
 
     @contextmanager
-    def running(self, id: str, one: Exec) -> Iterator[None]:
+    def running(self, id: str, command: Exec) -> Iterator[None]:
         """Register a command in a `with` block, and end it after it. Raises `ResourceExhausted`."""
-        if self._counts[one.node_id] >= EXECS_PER_NODE_MAX:
+        if self._counts[command.node_id] >= EXECS_PER_NODE_MAX:
             raise ResourceExhausted(
                 f"{EXECS_PER_NODE_MAX} commands already run on the task's node: end one of them"
             )
-        self.by_id[id] = one
-        self._counts[one.node_id] += 1
+        self.by_id[id] = command
+        self._counts[command.node_id] += 1
         try:
             yield
         finally:
             del self.by_id[id]
-            self._counts -= Counter([one.node_id])
-            one.output.abandon()
-            one.end()
+            self._counts -= Counter([command.node_id])
+            command.output.abandon()
+            command.end()
 
     def open(self, id: str, stream: Stream, node_id: str) -> Exec:
         """Return the command for which `node_id` opens a stream.
 
         Raises `NotFound` if that stream is not for this node, or was opened before.
         """
-        one = self.by_id.get(id)
-        if one is None or one.unopened.get(stream) != node_id:
+        command = self.by_id.get(id)
+        if command is None or command.unopened.get(stream) != node_id:
             raise NotFound(UNKNOWN_EXEC)
-        del one.unopened[stream]
-        return one
+        del command.unopened[stream]
+        return command

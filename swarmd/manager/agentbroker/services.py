@@ -47,9 +47,9 @@ class _LeaderState:
             if isinstance(node, api.Node) and (
                 event.action is Action.DELETE or node.status.state == api.NodeStatus.State.DOWN
             ):
-                for one in self.execs.by_id.values():
-                    if node.id in (one.node_id, one.caller_id):
-                        one.end(Unavailable(f"node {node_name(node)} is down"))
+                for command in self.execs.by_id.values():
+                    if node.id in (command.node_id, command.caller_id):
+                        command.end(Unavailable(f"node {node_name(node)} is down"))
                 for operation in self.operations.by_id.values():
                     if operation.request.node_id == node.id:
                         operation.end(Unavailable(f"node {node_name(node)} is down"))
@@ -58,8 +58,8 @@ class _LeaderState:
         self.closed.set()
         for operation in self.operations.by_id.values():
             operation.end(Unavailable(NOT_LEADING))
-        for one in self.execs.by_id.values():
-            one.end(Unavailable(NOT_LEADING))
+        for command in self.execs.by_id.values():
+            command.end(Unavailable(NOT_LEADING))
         for agent in self.agents.by_node.values():
             agent.requests.close()
 
@@ -107,27 +107,27 @@ class AgentBroker:
         self, request: api.AcceptExecRequest, peer: Peer
     ) -> AsyncIterator[api.ExecInput]:
         """Stream the spec and the input of a command. Raises `NotFound` for other nodes."""
-        one = self.state.execs.open(request.exec_id, "AcceptExec", peer.node_id)
+        command = self.state.execs.open(request.exec_id, "AcceptExec", peer.node_id)
         try:
-            yield api.ExecInput(spec=one.spec)
-            while (message := await one.input.get()) is not None:
+            yield api.ExecInput(spec=command.spec)
+            while (message := await command.input.get()) is not None:
                 yield message
         finally:
-            one.end(Unavailable(NODE_LOST))
+            command.end(Unavailable(NODE_LOST))
 
     async def publish_exec_output(
         self, requests: AsyncIterator[api.ExecOutput], peer: Peer
     ) -> api.PublishExecOutputResponse:
         """Receive the output of a command. Raises `NotFound` for other nodes."""
         first = await anext(requests, api.ExecOutput())
-        one = self.state.execs.open(first.exec_id, "PublishExecOutput", peer.node_id)
+        command = self.state.execs.open(first.exec_id, "PublishExecOutput", peer.node_id)
         try:
             async for message in requests:
-                if one.output.finished:
+                if command.output.finished:
                     break
-                await one.output.put(message)
+                await command.output.put(message)
         finally:
-            one.end(Unavailable(NODE_LOST))
+            command.end(Unavailable(NODE_LOST))
         return api.PublishExecOutputResponse()
 
     async def accept_volume_operation(
@@ -201,34 +201,34 @@ class TaskControl:
         agent = await state.agents.wait_for(node.id, RECONNECT_TIMEOUT_SECONDS)
         if agent is None:
             raise not_listening(node)
-        id, one = new_id(self._entropy), Exec(request, peer.node_id, node.id)
+        id, command = new_id(self._entropy), Exec(request, peer.node_id, node.id)
         late = Unavailable(f"node {node_name(node)} did not start the command in time")
-        with state.execs.running(id, one):
+        with state.execs.running(id, command):
             agent.requests.put_nowait(api.AgentRequest(exec_id=id))
             yield api.ExecOutput(exec_id=id)
             try:
                 async with asyncio.timeout(START_TIMEOUT_SECONDS):
-                    message = await one.output.get()
+                    message = await command.output.get()
             except TimeoutError:
                 raise late from None
             while message is not None:
                 yield message
                 if message.WhichOneof("output") in ("exit_code", "error"):
                     return
-                message = await one.output.get()
-            raise one.error or Unavailable(NODE_LOST)
+                message = await command.output.get()
+            raise command.error or Unavailable(NODE_LOST)
 
     async def send_exec_input(
         self, requests: AsyncIterator[api.ExecInput], peer: Peer
     ) -> api.SendExecInputResponse:
         """Receive the input of a command. Raises `NotFound` unless the caller has started it."""
         first = await anext(requests, api.ExecInput())
-        one = self._broker.state.execs.open(first.exec_id, "SendExecInput", peer.node_id)
+        command = self._broker.state.execs.open(first.exec_id, "SendExecInput", peer.node_id)
         try:
             async for message in requests:
-                await one.input.put(message)
+                await command.input.put(message)
         finally:
-            one.end(Unavailable("the input of the command was interrupted"))
+            command.end(Unavailable("the input of the command was interrupted"))
         return api.SendExecInputResponse()
 
     async def get_stats(self, request: api.GetStatsRequest, peer: Peer) -> api.GetStatsResponse:

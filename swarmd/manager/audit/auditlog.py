@@ -202,11 +202,13 @@ class AuditLog:
 
     def _make_entries(self) -> None:
         changes, self._pending_changes = self._pending_changes, []
-        for one in changes:
-            if one.batch.restored:
-                self._add_snapshot(one)
-            elif one.index > self._followed:  # otherwise the Raft log is replayed after a restart
-                self._add_changes(one)
+        for change in changes:
+            if change.batch.restored:
+                self._add_snapshot(change)
+            elif (
+                change.index > self._followed
+            ):  # otherwise the Raft log is replayed after a restart
+                self._add_changes(change)
 
     def _add_snapshot(self, change: _StoreChange) -> None:
         """Add what a snapshot tells. The changes that led to it are not known."""

@@ -152,7 +152,7 @@ class AuditFiles:
             is_known = after == last.number and not changes
             excerpt = search(() if is_known else contents, log, query, after, changes)
             if query.verify:
-                lines = (line for one in segments for line in one.read_bytes().splitlines())
+                lines = (line for segment in segments for line in segment.read_bytes().splitlines())
                 problems, gaps = check(self.first, self.last, lines)
                 excerpt.problems.extend(problems)
                 excerpt.gaps.extend(gaps)

@@ -66,8 +66,10 @@ class AuditService:
         query.objects.extend([id for id, name in names.items() if name in query.objects])
         async with self._searches, Tasks() as tasks:
             asked = [
-                tasks.spawn(self._ask(one, names.get(one.node_id) or one.node_id, query), "audit")
-                for one in members
+                tasks.spawn(
+                    self._ask(member, names.get(member.node_id) or member.node_id, query), "audit"
+                )
+                for member in members
             ]
             return [await task for task in asked]
 

@@ -246,10 +246,10 @@ class ContainerAttacher:
 
     async def disconnect_all(self) -> None:
         """Take all containers out of the swarm's networks, which this node has left."""
-        for one in await self._calls().get("/containers/json") or []:
-            for copy, _ in standalone.copies_of(one).values():
-                await self._copies.disconnect(one["Id"], copy)
-            if standalone.copies_of(one) and (info := await self._inspect(one["Id"])):
+        for container in await self._calls().get("/containers/json") or []:
+            for copy, _ in standalone.copies_of(container).values():
+                await self._copies.disconnect(container["Id"], copy)
+            if standalone.copies_of(container) and (info := await self._inspect(container["Id"])):
                 await self._dns.redirect(standalone.key_of(info), info, "")
 
     # Parts
@@ -358,7 +358,7 @@ class ContainerAttacher:
             config = await self._with_engine_settings(config, info)
             result = await self._endpoints.require(config)
             found += await self._copies.overlay_endpoints(config, result)
-        return {(original_of(one.name) or ("", ""))[1]: one for one in found}
+        return {(original_of(endpoint.name) or ("", ""))[1]: endpoint for endpoint in found}
 
     async def _with_engine_settings(self, config: TaskConfig, info: Json | None) -> TaskConfig:
         """Add what decides where the container's look-ups of outside names go."""
@@ -463,7 +463,9 @@ class ContainerAttacher:
     async def _find(self, key: str) -> Json | None:
         filters = {"label": [f"{ATTACHMENT_LABEL}={key}"]}
         found = await self._calls().get("/containers/json", all=True, filters=filters)
-        found = [one for one in found or () if not task_by_name(one)]  # an image can have the label
+        found = [
+            container for container in found or () if not task_by_name(container)
+        ]  # an image can have the label
         # The oldest: the label is copied to containers made from a commit of it.
         return await self._inspect(found[-1]["Id"] if found else key)
 

@@ -88,8 +88,8 @@ def resource_env(resources: Iterable[api.GenericResource]) -> list[str]:
     found: dict[str, list[str]] = {}
     for resource in resources:
         named = resource.WhichOneof("resource") == "named_resource_spec"
-        one = resource.named_resource_spec if named else resource.discrete_resource_spec
-        found.setdefault(one.kind, []).append(str(one.value))
+        resource_spec = resource.named_resource_spec if named else resource.discrete_resource_spec
+        found.setdefault(resource_spec.kind, []).append(str(resource_spec.value))
     return [f"DOCKER_RESOURCE_{kind}".upper() + "=" + ",".join(found[kind]) for kind in found]
 
 

@@ -46,7 +46,7 @@ class NetworkCopies:
     @contextmanager
     def pinned(self, endpoints: Sequence[LocalEndpoint]) -> Iterator[None]:
         """Keep these networks within a `with` block, although they have no container yet."""
-        names = Counter(one.name for one in endpoints)
+        names = Counter(endpoint.name for endpoint in endpoints)
         self._pinned += names
         try:
             yield
@@ -71,11 +71,13 @@ class NetworkCopies:
 
     async def ensure(self, endpoints: Sequence[LocalEndpoint]) -> dict[str, str]:
         """Create those of the networks that the engine lacks. Returns the copies' ids by name."""
-        requests = {one.name: one.create for one in endpoints if one.create is not None}
+        requests = {
+            endpoint.name: endpoint.create for endpoint in endpoints if endpoint.create is not None
+        }
         if not requests:
             return {}
         async with self._lock:
-            known = {one["Name"]: one["Id"] for one in await self._copies()}
+            known = {network["Name"]: network["Id"] for network in await self._copies()}
             if requests.keys() - known.keys():
                 await self._remove_unused()  # a removed network's subnet may be given out again
             for name, request in requests.items():
@@ -87,15 +89,15 @@ class NetworkCopies:
         """Put the container, whose inspection is `info`, in these networks at these addresses."""
         ids = await self.ensure(endpoints)
         present = (info.get("NetworkSettings") or {}).get("Networks") or {}
-        for one in endpoints:
-            found = present.get(one.name)
-            if one.name in present:
-                if _is_current(found or {}, one, ids.get(one.name, "")):
+        for endpoint in endpoints:
+            found = present.get(endpoint.name)
+            if endpoint.name in present:
+                if _is_current(found or {}, endpoint, ids.get(endpoint.name, "")):
                     continue
-                await self.disconnect(info["Id"], one.name)
-            elif one.create is None and one.name == info["HostConfig"].get("NetworkMode"):
+                await self.disconnect(info["Id"], endpoint.name)
+            elif endpoint.create is None and endpoint.name == info["HostConfig"].get("NetworkMode"):
                 continue  # Podman lists `bridge` and `host` under other names, or not at all
-            await self.add(info["Id"], one)
+            await self.add(info["Id"], endpoint)
 
     async def add(self, container_id: str, endpoint: LocalEndpoint) -> None:
         """Connect a container to one more network, which exists."""
@@ -112,7 +114,7 @@ class NetworkCopies:
     ) -> None:
         """Connect a container and call `start`, again if the cause of its failure passes."""
         deadline = asyncio.get_running_loop().time() + ADDRESS_TIMEOUT_SECONDS
-        overlays = [one for one in endpoints if one.interface is not None]
+        overlays = [endpoint for endpoint in endpoints if endpoint.interface is not None]
         renewed = False
         with self.pinned(endpoints):
             while True:
@@ -161,7 +163,11 @@ class NetworkCopies:
             )
             # Ended containers do not hold an overlay network, whose subnet another one may get.
             if _is_overlay_copy(network):
-                holders = [one for one in users or [] if one["State"] not in ("exited", "created")]
+                holders = [
+                    container
+                    for container in users or []
+                    if container["State"] not in ("exited", "created")
+                ]
             else:
                 holders = users
             if not holders and not self._is_wanted(name):
@@ -170,17 +176,17 @@ class NetworkCopies:
     def _is_wanted(self, name: str) -> bool:
         _, network_id = original_of(name) or ("", "")
         return name in self._pinned or any(
-            one.network.id == network_id
+            attachment.network.id == network_id
             for config in self._endpoints.wanted.values()
-            for one in config.connected
+            for attachment in config.connected
         )
 
     async def _remove(self, name: str, users: Sequence[Json]) -> None:
         try:
             if users and (await self._engine.dialect()).ended_containers_hold_networks:
-                for one in users:
-                    if task_of(one.get("Labels") or {}):
-                        await self.disconnect(one["Id"], name)
+                for container in users:
+                    if task_of(container.get("Labels") or {}):
+                        await self.disconnect(container["Id"], name)
             await self._calls().delete(f"/networks/{segment(name)}")
         except Unreachable:
             raise
@@ -192,13 +198,13 @@ class NetworkCopies:
         """Remove copies that the engine lists but cannot use: it started before their devices."""
         log.info("recreating the engine's networks: %s", error.message)
         async with self._lock:
-            for one in overlays:
-                path = f"/networks/{segment(one.name)}"
+            for endpoint in overlays:
+                path = f"/networks/{segment(endpoint.name)}"
                 try:
                     if not (await self._calls().get(path)).get("Containers"):
                         await self._calls().delete(path)
                 except HTTPError as failure:  # another task was quicker
-                    log.debug("%s: %s", one.name, failure.message)
+                    log.debug("%s: %s", endpoint.name, failure.message)
         return True
 
     async def _post(self, path: str, body: Json) -> None:
@@ -210,7 +216,9 @@ class NetworkCopies:
 
     async def _copies(self) -> list[Json]:
         return [
-            one for one in await self._calls().get("/networks") or [] if original_of(one["Name"])
+            network
+            for network in await self._calls().get("/networks") or []
+            if original_of(network["Name"])
         ]
 
     async def _create(self, request: Json) -> str:

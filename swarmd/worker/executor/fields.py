@@ -60,7 +60,9 @@ def _meaningless_fields(task: api.Task) -> Iterator[str]:
         text = mount.tmpfs_options.options
         if text not in ("", "null") and tmpfs_options(text) is None:
             yield f"the options of the tmpfs at {mount.target} cannot be read"
-    networks = [one.network for one in task.networks if is_predefined(one.network)]
+    networks = [
+        attachment.network for attachment in task.networks if is_predefined(attachment.network)
+    ]
     if any(network.spec.annotations.name == "host" for network in networks):
         for port in task.endpoint.ports:
             if port.publish_mode == HOST and port.published_port not in (0, port.target_port):

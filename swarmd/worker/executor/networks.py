@@ -243,8 +243,8 @@ def network_request(network: api.Network) -> Json:
             "Driver": ipam.driver.name,
             "Options": dict(ipam.driver.options),
             "Config": [
-                {"Subnet": one.subnet, "IPRange": one.range, "Gateway": one.gateway}
-                for one in ipam.configs
+                {"Subnet": config.subnet, "IPRange": config.range, "Gateway": config.gateway}
+                for config in ipam.configs
             ],
         }
     return body

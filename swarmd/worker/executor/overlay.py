@@ -39,7 +39,7 @@ _TRANSPORTS: dict[int, protocol.Transport] = {
 
 def has_overlay(task: api.Task) -> bool:
     """True if the task is in an overlay network, the ingress network included."""
-    return any(is_overlay(one.network) for one in task.networks)
+    return any(is_overlay(attachment.network) for attachment in task.networks)
 
 
 def network_of(network: api.Network, default_mtu: int = 0) -> Network:
@@ -49,20 +49,22 @@ def network_of(network: api.Network, default_mtu: int = 0) -> Network:
     Raises `ValueError` if it has no such subnet, or if its MTU is not a number.
     """
     name, options = network.spec.annotations.name, network.driver_state.options
-    configs = [one for one in network.ipam.configs if ip_network(one.subnet, False).version == 4]
+    configs = [
+        config for config in network.ipam.configs if ip_network(config.subnet, False).version == 4
+    ]
     vnis = [int(vni) for vni in options.get(VNI_OPTION, "").split(",") if vni.isdecimal()]
     if not configs or len(vnis) < len(configs):
         raise ValueError(f"the network {name} has no IPv4 subnet with a VXLAN id")
     mtu = options.get(MTU_OPTION, str(default_mtu))
     if not mtu.isdecimal():
         raise ValueError(f"the network {name} has the MTU {mtu!r}, which is not a number")
-    automatic = not any(one.subnet for one in network.spec.ipam.configs)
+    automatic = not any(config.subnet for config in network.spec.ipam.configs)
     found = Network(
         id=network.id,
         name=name,
         subnets=tuple(
-            Subnet(IPv4Network(one.subnet, False), IPv4Address(one.gateway), vni, automatic)
-            for one, vni in zip(configs, vnis, strict=False)
+            Subnet(IPv4Network(config.subnet, False), IPv4Address(config.gateway), vni, automatic)
+            for config, vni in zip(configs, vnis, strict=False)
         ),
         ingress=is_ingress(network),
         internal=network.spec.internal,
@@ -91,7 +93,7 @@ def task_attachment(
     `stack` is that of the task; "" if it is in none.
     """
     network = attachment.network
-    virtual_ip = _ipv4(one.addr for one in virtual_ips if one.network_id == network.id)
+    virtual_ip = _ipv4(vip.addr for vip in virtual_ips if vip.network_id == network.id)
     owner = network.spec.annotations.labels.get(NAMESPACE_LABEL, "")
     rank = 0 if owner == stack else 2 if owner else 1
     return Attachment(
@@ -106,7 +108,7 @@ def task_config(
 
     Host-mode ports are left out until the task starts: its predecessor may still have them.
     """
-    overlays = [one for one in task.networks if is_overlay(one.network)]
+    overlays = [attachment for attachment in task.networks if is_overlay(attachment.network)]
     started = task.status.state >= api.TaskState.STARTING
     label = task.service_annotations.labels.get(CLIENT_ADDRESS_LABEL, "")
     stack = task.service_annotations.labels.get(NAMESPACE_LABEL, "")
@@ -120,7 +122,9 @@ def task_config(
         id=task.id,
         state=state,
         container_name=task_name(task),
-        attachments=tuple(task_attachment(one, virtual_ips, stack) for one in overlays),
+        attachments=tuple(
+            task_attachment(attachment, virtual_ips, stack) for attachment in overlays
+        ),
         service_id=task.service_id,
         service_name=task.service_annotations.name,
         task_aliases=tuple(filter(None, (container_id[:SHORT_ID_LENGTH], spec.hostname))),
@@ -132,7 +136,8 @@ def task_config(
         ),
         dns_servers=tuple(spec.dns_config.nameservers),
         other_egress=any(
-            not (is_overlay(one.network) or one.network.spec.internal) for one in task.networks
+            not (is_overlay(attachment.network) or attachment.network.spec.internal)
+            for attachment in task.networks
         ),
         client_address=wants_address and only_overlays,
         routes_replies=wants_address and has_host_port and not only_overlays,
@@ -156,7 +161,7 @@ def port_status(ports: Iterable[Port]) -> tuple[api.PortConfig, ...]:
 def _port(port: api.PortConfig, address: str | None, reported: Sequence[api.PortConfig]) -> Port:
     """Convert a port. One that this node chose keeps the number that the task has reported."""
     key = (port.protocol, port.target_port)
-    chosen = [one.published_port for one in reported if (one.protocol, one.target_port) == key]
+    chosen = [port.published_port for port in reported if (port.protocol, port.target_port) == key]
     published = port.published_port or (chosen[0] if len(chosen) == 1 else 0)
     mode: Literal["host", "ingress"] = "host" if port.publish_mode == _HOST else "ingress"
     transport = _TRANSPORTS.get(port.protocol, "tcp")

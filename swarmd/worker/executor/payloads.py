@@ -116,11 +116,19 @@ class _Reader:
     # environment.
 
     def _secret(self, name: str) -> str:
-        ids = ((one.file.name, one.secret_id) for one in self._spec.secrets if one.HasField("file"))
+        ids = (
+            (reference.file.name, reference.secret_id)
+            for reference in self._spec.secrets
+            if reference.HasField("file")
+        )
         return _by_target("secret", name, ids, lambda id: self._payloads.secrets[id].spec.data)
 
     def _config(self, name: str) -> str:
-        ids = ((one.file.name, one.config_id) for one in self._spec.configs if one.HasField("file"))
+        ids = (
+            (reference.file.name, reference.config_id)
+            for reference in self._spec.configs
+            if reference.HasField("file")
+        )
         return _by_target("config", name, ids, lambda id: self._payloads.configs[id].spec.data)
 
     def _env(self, name: str) -> str:

@@ -68,7 +68,7 @@ def create_request(
     host = body.get("HostConfig") or {}
     given = (body.get("NetworkingConfig") or {}).get("EndpointsConfig") or {}
     configs = {name: settings for name, settings in given.items() if name not in endpoints}
-    configs |= {one.name: one.settings for one in endpoints.values()}
+    configs |= {endpoint.name: endpoint.settings for endpoint in endpoints.values()}
     requested = {name: host.get(name) for name in ("Dns", "PortBindings")}
     labels = {ATTACHMENT_LABEL: key, REQUESTED_LABEL: json.dumps(requested)}
     mode = host.get("NetworkMode") or ""
@@ -118,10 +118,10 @@ def is_needed(task: api.Task, info: Json) -> bool:
     _, settings = copies_of(info).get(attachment.network.id, ("", None))
     if settings is None:
         return False
-    addresses = ["", *(one.partition("/")[0] for one in attachment.addresses)]
+    addresses = ["", *(address.partition("/")[0] for address in attachment.addresses)]
     if is_overlay(attachment.network) and address_of(settings) not in addresses:
         return False
-    static = any(one.addresses for one in task.spec.networks)
+    static = any(attachment.addresses for attachment in task.spec.networks)
     return static or restart_policy(info) != "no" or info["State"]["Status"] != "exited"
 
 
@@ -147,15 +147,19 @@ def container_config(
         return None
     present = copies_of(info) if info else {}
     attachments = []
-    for one in overlays:
-        _, settings = present.get(one.network.id, ("", {}))
-        mac = macs.get(one.network.id, own_mac(settings))
-        attachments.append(replace(task_attachment(one), mac=mac))
+    for attachment in overlays:
+        _, settings = present.get(attachment.network.id, ("", {}))
+        mac = macs.get(attachment.network.id, own_mac(settings))
+        attachments.append(replace(task_attachment(attachment), mac=mac))
     config = TaskConfig(key, TaskState.PREPARED, key, tuple(attachments))
     if info is None:
         return config
     running = bool(info["State"].get("Running")) and not info["State"].get("Restarting")
-    ours = {present[one.network.id][0] for one in overlays if one.network.id in present}
+    ours = {
+        present[attachment.network.id][0]
+        for attachment in overlays
+        if attachment.network.id in present
+    }
     alone = ours >= set(info["NetworkSettings"].get("Networks") or ())
     aliases = [info["Id"][:SHORT_ID_LENGTH], info["Config"].get("Hostname")]
     requested = _requested(info)
@@ -171,9 +175,10 @@ def container_config(
         container_name=info["Name"].removeprefix("/"),
         attachments=tuple(
             replace(
-                one, aliases=tuple(present.get(one.network.id, ("", {}))[1].get("Aliases") or ())
+                attachment,
+                aliases=tuple(present.get(attachment.network.id, ("", {}))[1].get("Aliases") or ()),
             )
-            for one in attachments
+            for attachment in attachments
         ),
         task_aliases=tuple(dict.fromkeys(filter(None, aliases))),
         ports=ports,
@@ -235,7 +240,7 @@ def _ports(info: Json, requested: Json) -> Iterator[Port]:
         bindings = {name: [{}] for name in info["Config"].get("ExposedPorts") or ()} | bindings
     for name, found in bindings.items():
         target, _, transport = name.partition("/")
-        for one in found or ():
-            address = (one.get("HostIp") or "").strip("[]") or None
-            published = int((one.get("HostPort") or "0").partition("-")[0])
+        for binding in found or ():
+            address = (binding.get("HostIp") or "").strip("[]") or None
+            published = int((binding.get("HostPort") or "0").partition("-")[0])
             yield Port(transport or "tcp", int(target), published, "host", "", address)

@@ -76,7 +76,9 @@ def _health(info: Mapping[str, Any], state: Mapping[str, Any], phase: Phase) -> 
 
 
 def _health_output(state: Mapping[str, Any]) -> str:
-    failures = [one for one in (state.get("Health") or {}).get("Log") or [] if one.get("ExitCode")]
+    failures = [
+        probe for probe in (state.get("Health") or {}).get("Log") or [] if probe.get("ExitCode")
+    ]
     return str(failures[-1].get("Output") or "") if failures else ""
 
 

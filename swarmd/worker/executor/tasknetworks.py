@@ -167,7 +167,7 @@ class TaskNetworks:
         ports = ((port.protocol, port.published_port) for port in task.endpoint.ports)
         if problem := budget_problem(ports, source_ports()):
             raise TaskFailed(problem)
-        found = node_endpoints(one.network for one in task.networks)
+        found = node_endpoints(attachment.network for attachment in task.networks)
         if has_overlay(task):
             config = await self._config(task, spec, TaskState.PREPARED)
             result = await self.endpoints.require(config)

@@ -84,7 +84,7 @@ def misdirected_flows(translated: Set[Translation], wanted: Set[Translation]) ->
 
 def untranslated_flows(flows: Set[Translation], wanted: Set[Translation]) -> set[Translation]:
     """Return the UDP flows to a virtual IP or a published port that lead to no backend of it."""
-    destinations = {(one.destination, one.port) for one in wanted}
+    destinations = {(translation.destination, translation.port) for translation in wanted}
     return {
         flow
         for flow in misdirected_flows(flows, wanted)

@@ -79,10 +79,10 @@ class NetworkCheck:
             [self._gossip(), self._upstreams(), *tunnels],
             limited=False,
         )
-        found += [one for part in parts for one in part]
+        found += [finding for part in parts for finding in part]
         for overlay in overlays:
             found += self._tables(overlay)
-        return sorted(found, key=lambda one: one.network)
+        return sorted(found, key=lambda finding: finding.network)
 
     async def ports(self) -> tuple[list[Finding], bool]:
         """Test gossip with `request.peer`, in both directions, and the ingress network's tunnel.
@@ -145,7 +145,7 @@ class NetworkCheck:
         cluster, keys = self._member.cluster, self._member.keys
         if cluster is None or not keys or self._member.error:
             return []  # among the service's problems
-        members = {one.address for one in cluster.members.others()}
+        members = {member.address for member in cluster.members.others()}
         absent = self._absent(cluster)
         addresses = sorted(members | absent)
         if peer := self._request.peer:
@@ -156,7 +156,7 @@ class NetworkCheck:
 
         async def probe(address: Address) -> list[ProbeResult]:
             both = [diagnosis.probe_tcp(address, keys), diagnosis.probe_udp(address, keys)]
-            return await self._each(lambda one: one, both, limited=False)
+            return await self._each(lambda check: check, both, limited=False)
 
         results = dict(zip(addresses, await self._each(probe, addresses), strict=True))
         found = [
@@ -170,7 +170,7 @@ class NetworkCheck:
 
     def _absent(self, cluster: GossipCluster) -> set[Address]:
         """Return the nodes that should be members and are not."""
-        members = {one.address.ip for one in cluster.members if one.is_live}
+        members = {member.address.ip for member in cluster.members if member.is_live}
         expected = set(self._request.expected_members)
         if not expected and len(members) == 1:
             expected = set(map(str, self._node.managers))
@@ -188,7 +188,9 @@ class NetworkCheck:
                 "then restart swarmd or the Docker Engine there"
             )
             return
-        closed = [name for name, one in (("TCP", tcp), ("UDP", udp)) if one is not ProbeResult.OK]
+        closed = [
+            name for name, result in (("TCP", tcp), ("UDP", udp)) if result is not ProbeResult.OK
+        ]
         if closed:
             ports = " and ".join(f"{port}/{name.lower()}" for name in closed)
             advice = f"allow {ports} between all nodes, in both directions"
@@ -207,12 +209,12 @@ class NetworkCheck:
         """Ask a few members that this node reaches to reach it. One success is enough."""
         keys, own = self._member.keys, cluster.members.own
         asked = [
-            one
-            for one in cluster.members.others()
-            if results.get(one.address) == [ProbeResult.OK, ProbeResult.OK]
+            member
+            for member in cluster.members.others()
+            if results.get(member.address) == [ProbeResult.OK, ProbeResult.OK]
         ][:_ASKED_BACK_MAX]
-        tests = [diagnosis.probe_tcp_back(cluster, one, keys) for one in asked]
-        tests += [diagnosis.probe_udp(one.address, keys, own) for one in asked]
+        tests = [diagnosis.probe_tcp_back(cluster, member, keys) for member in asked]
+        tests += [diagnosis.probe_udp(member.address, keys, own) for member in asked]
         back = await self._each(lambda test: test, tests)
         return [
             Finding(
@@ -234,12 +236,16 @@ class NetworkCheck:
             return []
         try:
             await probes.allow_ping(self._router)
-            texts = await self._each(lambda one: self._tunnel(overlay, *one), balancers.items())
+            texts = await self._each(
+                lambda target: self._tunnel(overlay, *target), balancers.items()
+            )
         except (OSError, KernelError) as error:
             return [Finding("fault", f"no test packet could be sent: {error}", name)]
         size, port = topology.container_mtu(overlay.network), self._node.vxlan_port
         text = f"packets of {size} bytes pass port {port}/udp to {_nodes(len(balancers))} and back"
-        return [Finding("fault", one, name) for one in texts if one] or [Finding("ok", text, name)]
+        return [Finding("fault", text, name) for text in texts if text] or [
+            Finding("ok", text, name)
+        ]
 
     async def _tunnel(self, overlay: Overlay, host: str, addresses: list[IPv4Address]) -> str:
         """Return what is wrong with the tunnel to `host`, or ""."""
@@ -274,20 +280,22 @@ class NetworkCheck:
     def _tables(self, overlay: Overlay) -> list[Finding]:
         network = overlay.network
         records = self._records.get(network.id, NetworkRecords())
-        services = [one for one in self._request.services if one.network_id == network.id]
+        services = [
+            service for service in self._request.services if service.network_id == network.id
+        ]
         texts = self._missing_records(network.id, records, services)
         summary = f"this node has the records of {_nodes(len({p.host for p in records.peers}))}"
         if not network.ingress:
             zone = names.Zone(records)
             services += [
-                ExpectedService(network.id, one.task.service_name, {str(address): ""})
-                for address, one in overlay.local.items()
-                if one.task.service_id and one.task.state is TaskState.SERVING
+                ExpectedService(network.id, local_task.task.service_name, {str(address): ""})
+                for address, local_task in overlay.local.items()
+                if local_task.task.service_id and local_task.task.state is TaskState.SERVING
             ]
-            by_name = {one.name: one for one in reversed(services)}
+            by_name = {service.name: service for service in reversed(services)}
             texts += [
-                _describe_name(one)
-                for name, one in sorted(by_name.items())
+                _describe_name(service)
+                for name, service in sorted(by_name.items())
                 if name.lower() not in zone.addresses
             ]
             summary += ", and the names of its services resolve" if services else ""
@@ -297,13 +305,15 @@ class NetworkCheck:
     def _missing_records(
         self, network_id: str, records: NetworkRecords, services: list[ExpectedService]
     ) -> list[str]:
-        known = {str(one.ip) for one in records.peers} & {str(one.ip) for one in records.endpoints}
+        known = {str(peer.ip) for peer in records.peers} & {
+            str(endpoint.ip) for endpoint in records.endpoints
+        }
         missing: dict[str, set[str]] = {}
         for service in services:
             for address, host in service.tasks.items():
                 if address not in known:
                     missing.setdefault(host, set()).add(service.name)
-        owners = {one.owner for one in records.peers}
+        owners = {peer.owner for peer in records.peers}
         for peer in self._member.members(network_id):
             if peer.name not in owners:
                 missing.setdefault(peer.address, set())
@@ -326,11 +336,13 @@ class NetworkCheck:
                 own = f"--dns of {task.service_name or task.container_name}"
                 users.setdefault(upstreams, own if task.dns_servers else "the engine's option dns")
         query = dns.message.make_query(".", "NS").to_wire()
-        responses = await self._each(lambda one: self._resolver.ask_upstreams(one, query), users)
+        responses = await self._each(
+            lambda scope: self._resolver.ask_upstreams(scope, query), users
+        )
         return [
             Finding(
                 "warning",
-                f"no DNS server in {source} responds ({_some(one.address for one in servers)}), "
+                f"no DNS server in {source} responds ({_some(dns.address for dns in servers)}), "
                 "so containers may resolve only the swarm's own names: name one that does",
             )
             for (servers, source), response in zip(users.items(), responses, strict=True)
@@ -358,7 +370,9 @@ async def check_ports(new_check: Callable[[], NetworkCheck]) -> list[Finding]:
 
 def _balancers(overlay: Overlay) -> dict[str, list[IPv4Address]]:
     """Return by host the addresses that belong to no container. Those respond to ping."""
-    containers = {one.key for one in overlay.endpoints if one.name != _STOCK_INGRESS_BALANCER}
+    containers = {
+        endpoint.key for endpoint in overlay.endpoints if endpoint.name != _STOCK_INGRESS_BALANCER
+    }
     balancers: dict[str, list[IPv4Address]] = {}
     for address, peer in overlay.remote.items():
         if peer.record.key not in containers:

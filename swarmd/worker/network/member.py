@@ -85,8 +85,8 @@ class GossipMember:
         had_keys = bool(self.keys)
         if node.gossip_keys:
             self.keys.replace(
-                api.EncryptionKey(subsystem=SUBSYSTEM, key=one.key, lamport_time=one.lamport_time)
-                for one in node.gossip_keys
+                api.EncryptionKey(subsystem=SUBSYSTEM, key=key.key, lamport_time=key.lamport_time)
+                for key in node.gossip_keys
             )
         address = Address(str(node.advertise_address), node.gossip_port)
         server, listen = self._server, str(node.listen_address)
@@ -143,7 +143,7 @@ class GossipMember:
             return ()
         others = cluster.networkdb.peers(network_id) if network_id else cluster.members.others()
         found: list[ClusterMember] = [cluster.members.own, *others]
-        return tuple(MemberStatus(one.name, one.address.ip) for one in found)
+        return tuple(MemberStatus(member.name, member.address.ip) for member in found)
 
     def leave(self) -> None:
         """Leave the cluster for good: the others drop this node's records at once."""
@@ -202,13 +202,15 @@ class GossipMember:
         """Return all own entries. Only those of changed tasks are encoded again."""
         if self._own_for != (name, node.data_path_address):
             self._own, self._own_for = {}, (name, node.data_path_address)
-        entries = _encode(own_records(node, (), name), [one.network for one in node.attachments])
+        entries = _encode(
+            own_records(node, (), name), [attachment.network for attachment in node.attachments]
+        )
         bare = msgspec.structs.replace(node, attachments=())
         known, self._own = self._own, {}
         for task in tasks:
             cached = known.get(task.id)
             if cached is None or cached[0] != task:
-                networks = [one.network for one in task.attachments]
+                networks = [attachment.network for attachment in task.attachments]
                 cached = task, _encode(own_records(bare, [task], name), networks)
             self._own[task.id] = cached
             for network, values in cached[1].items():
@@ -240,8 +242,8 @@ class GossipMember:
             )
         self._parsed[network] = parsed
         return NetworkRecords(
-            tuple(one for one in parsed.values() if isinstance(one, PeerRecord)),
-            tuple(one for one in parsed.values() if isinstance(one, EndpointRecord)),
+            tuple(record for record in parsed.values() if isinstance(record, PeerRecord)),
+            tuple(record for record in parsed.values() if isinstance(record, EndpointRecord)),
         )
 
     def _collect_changes(self) -> bool:
@@ -301,10 +303,10 @@ def _encode(records: Mapping[str, NetworkRecords], networks: Iterable[Network]) 
         values = entries.setdefault(network.id, {})
         for peer in records[network.id].peers:
             values[EntryKey(PEER_TABLE, peer.key)] = EntryValue(encode_peer(peer, network))
-        for one in records[network.id].endpoints:
+        for endpoint in records[network.id].endpoints:
             # Engine 20.10 takes every update for "disabled", and every creation for "enabled".
-            value = EntryValue(encode_endpoint(one), is_update=one.disabled)
-            values[EntryKey(ENDPOINT_TABLE, one.key)] = value
+            value = EntryValue(encode_endpoint(endpoint), is_update=endpoint.disabled)
+            values[EntryKey(ENDPOINT_TABLE, endpoint.key)] = value
     return entries
 
 

@@ -56,15 +56,15 @@ class Zone:
         self.addresses: dict[str, set[IPv4Address]] = {}
         """By name, in lower case and without a final dot. Empty for a name without tasks."""
         self.containers: dict[IPv4Address, str] = {}
-        for one in records.endpoints:
-            if one.disabled:
+        for endpoint in records.endpoints:
+            if endpoint.disabled:
                 continue
-            self.containers[one.ip] = one.name
-            for name in (one.name, *one.task_aliases):
-                self._add(name, one.ip)
-            for name in (one.service_name, *one.aliases) if one.service_id else ():
-                self._add(name, one.virtual_ip or one.ip)
-                self._add(f"tasks.{name}", one.ip)
+            self.containers[endpoint.ip] = endpoint.name
+            for name in (endpoint.name, *endpoint.task_aliases):
+                self._add(name, endpoint.ip)
+            for name in (endpoint.service_name, *endpoint.aliases) if endpoint.service_id else ():
+                self._add(name, endpoint.virtual_ip or endpoint.ip)
+                self._add(f"tasks.{name}", endpoint.ip)
         # An alias that several services share leads only to those with tasks, if there are any.
         served = set(self.addresses)
         for service in services:
@@ -123,7 +123,7 @@ def scope_of(task: TaskConfig) -> NameScope:
     """Return a task's scope. With only internal networks, no query of it leaves them."""
     # Within one rank in Docker's order.
     ranked = sorted(task.attachments, key=lambda a: (a.rank, a.network.internal, a.network.name))
-    networks = [one.network for one in ranked if not one.network.ingress]
+    networks = [attachment.network for attachment in ranked if not attachment.network.ingress]
     subnets = tuple(subnet.cidr for network in networks for subnet in network.subnets)
     named = tuple((network.id, network.name) for network in networks)
     return NameScope(named, subnets, _upstreams(task, subnets))
@@ -183,7 +183,7 @@ def respond(
     question = query.question[0]
     name = b".".join(question.name.labels[:-1]).decode("latin-1").lower()
     if question.rdclass == RdataClass.IN:
-        if (address := _reversed(name)) and any(address in one for one in scope.subnets):
+        if (address := _reversed(name)) and any(address in subnet for subnet in scope.subnets):
             return _respond_reverse(response, address, scope, zones)
         # The engine's reverse names end with the name of its copy, and programs pass them on.
         plain_name = without_copy_names(name).removesuffix(f".{SEARCH_DOMAIN}")

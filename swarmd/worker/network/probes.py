@@ -41,7 +41,7 @@ async def largest_echo(
         sock.setsockopt(socket.SOL_IP, _IP_MTU_DISCOVER, _PMTUDISC_PROBE)
         sock.bind((str(source), 0))
         for _ in range(ATTEMPTS):
-            for size in (one for one in sizes if one > largest):
+            for size in (size for size in sizes if size > largest):
                 # The kernel fills in the id and the checksum.
                 request = _ICMP_HEADER.pack(_ECHO_REQUEST, 0, 0, 0, size)
                 for target in targets:

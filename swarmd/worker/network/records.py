@@ -109,13 +109,17 @@ def own_records(
     for own in node.attachments:
         add_peer(own.network, node.node_id, own.address, mac_of(own.address), True)
     for task in tasks:
-        for one in task.attachments:
+        for attachment in task.attachments:
             key = add_peer(
-                one.network, task.id, one.address, one.effective_mac, task.client_address
+                attachment.network,
+                task.id,
+                attachment.address,
+                attachment.effective_mac,
+                task.client_address,
             )
             if task.state is not TaskState.PREPARED:
-                record = _own_endpoint(task, one, owner, key)
-                endpoints.setdefault(one.network.id, []).append(record)
+                record = _own_endpoint(task, attachment, owner, key)
+                endpoints.setdefault(attachment.network.id, []).append(record)
     return {
         network: NetworkRecords(tuple(found), tuple(endpoints.get(network, ())))
         for network, found in peers.items()

@@ -135,11 +135,11 @@ class Resolver:
         for task in tasks:
             client = known.get(task.id)
             if client is None or client.task != task:
-                addresses = tuple(str(one.address) for one in task.connected)
+                addresses = tuple(str(attachment.address) for attachment in task.connected)
                 client = _Client(task, names.scope_of(task), addresses)
             self._by_task[task.id] = client
         clients = self._by_task.values()
-        self._by_address = {address: one for one in clients for address in one.addresses}
+        self._by_address = {address: client for client in clients for address in client.addresses}
         self._records = dict(records)
         services: dict[str, list[NamedService]] = {}
         for service in node.services:
@@ -153,9 +153,11 @@ class Resolver:
         if len(zones) != len(self._zones):
             self._zones = zones
             self._cache.clear()
-        networks = {one.network.id: one.network for one in node.attachments}
-        networks |= {a.network.id: a.network for one in clients for a in one.task.attachments}
-        await self._listen({str(s.gateway) for one in networks.values() for s in one.subnets})
+        networks = {attachment.network.id: attachment.network for attachment in node.attachments}
+        networks |= {a.network.id: a.network for client in clients for a in client.task.attachments}
+        await self._listen(
+            {str(s.gateway) for network in networks.values() for s in network.subnets}
+        )
 
     def host_resolvers(self) -> tuple[Upstream, ...]:
         """Return the servers in the host's resolv.conf."""
@@ -183,8 +185,8 @@ class Resolver:
                     sockets[-1].bind((gateway, PORT))
             except OSError as cause:
                 error = f"containers cannot look up names at {gateway}: {cause}"
-                for one in sockets:
-                    one.close()
+                for sock in sockets:
+                    sock.close()
                 continue
             datagrams, stream = sockets
             datagrams.setblocking(False)
@@ -334,7 +336,7 @@ class Resolver:
                     done, asked = await asyncio.wait(
                         asked, timeout=NEXT_UPSTREAM_SECONDS, return_when=asyncio.FIRST_COMPLETED
                     )
-                    for response in (one.result() for one in done):
+                    for response in (attempt.result() for attempt in done):
                         if response and response[3] & 0x0F not in (Rcode.SERVFAIL, Rcode.REFUSED):
                             return response
         return None

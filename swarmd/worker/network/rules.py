@@ -329,12 +329,12 @@ def _translation(layout: Layout, overlays: Sequence[Overlay]) -> dict[str, NftCh
 def _filters(layout: Layout, node: NodeConfig, overlays: Sequence[Overlay]) -> dict[str, NftChain]:
     """Forward only what was translated, what stays in its network, and egress."""
     within_network = [
-        f"{one} . {other}"
+        f"{device} . {other}"
         for overlay in overlays
         if not overlay.network.ingress
-        for one in _gateway_devices([overlay])
+        for device in _gateway_devices([overlay])
         for other in _gateway_devices([overlay])
-        if one != other
+        if device != other
     ]
     gateways = _gateways(overlays)
     containers = _gateway_devices(overlays)

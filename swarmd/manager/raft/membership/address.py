@@ -189,7 +189,7 @@ class OwnAddress:
                 await self._requests.let_another_lead()
             # Any manager forwards the request. Ours may not know the leader, because the others
             # cannot reach it.
-            others.sort(key=lambda one: (not one.leader, not one.reachable))
+            others.sort(key=lambda member: (not member.leader, not member.reachable))
             await self._ask_others([member.addr for member in others], addr)
         elif self._raft.is_leader():
             await self._requests.ask_self(addr, unchecked=unchecked)

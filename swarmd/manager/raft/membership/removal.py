@@ -53,8 +53,8 @@ class OwnRemoval:
         is_new, raft = raft_id not in self._told, self._raft
         self._told.add(raft_id)
         if raft.leaving or raft_id == self._leader or self._gets_no_leader():
-            for one in sorted(self._told):
-                raft.report_removed(one)
+            for reporter in sorted(self._told):
+                raft.report_removed(reporter)
         elif is_new:
             log.warning(
                 "raft member %x says that this manager was removed; its leader %x did not say so",
