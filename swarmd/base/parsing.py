@@ -39,10 +39,10 @@ def parse(kind: type[M], raw: bytes) -> M:
     try:
         return kind.FromString(raw)
     except DecodeError:
-        return kind.FromString(mend(kind, raw))
+        return kind.FromString(repair_utf8(kind, raw))
 
 
-def mend(kind: type[Message], raw: bytes, fields_max: int | None = None) -> bytes:
+def repair_utf8(kind: type[Message], raw: bytes, fields_max: int | None = None) -> bytes:
     """Return the encoded message `raw` with valid strings.
 
     It is returned unchanged if it is broken in another way, or has more than `fields_max` fields.
@@ -53,7 +53,7 @@ def mend(kind: type[Message], raw: bytes, fields_max: int | None = None) -> byte
         return raw
 
 
-def demand_few_fields(raw: bytes, fields_max: int) -> None:
+def check_field_count(raw: bytes, fields_max: int) -> None:
     """Check that an encoded message has at most `fields_max` fields. Raises `DecodeError`.
 
     The items of a list are fields, too. The library takes up to half a second for the millions that
@@ -98,7 +98,7 @@ class _Utf8Repairer:
             field = kind.fields_by_number.get(tag >> 3)
             if field is not None and tag & 7 == _DELIMITED:
                 before = raw[begin:end]
-                after = self._mended(field, before, depth)
+                after = self._repaired(field, before, depth)
                 if after != before:
                     out += (raw[copied:at], varint.encode(len(after)), after)
                     copied = end
@@ -107,7 +107,7 @@ class _Utf8Repairer:
         out.append(raw[copied:])
         return b"".join(out)
 
-    def _mended(self, field: FieldDescriptor, body: bytes, depth: int) -> bytes:
+    def _repaired(self, field: FieldDescriptor, body: bytes, depth: int) -> bytes:
         if field.type == FieldDescriptor.TYPE_STRING:
             return body if body.isascii() else body.decode("utf-8", "replace").encode()
         if field.type == FieldDescriptor.TYPE_MESSAGE:

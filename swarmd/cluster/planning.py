@@ -224,7 +224,7 @@ def _fields(obj: Object) -> dict[str, object]:
     return {field.name: value for field, value in obj.ListFields()}
 
 
-def demand_ownership(planner: Planner, plan: Plan, view: View) -> None:
+def check_ownership(planner: Planner, plan: Plan, view: View) -> None:
     """Raise InvariantViolation when a plan writes fields that are not in `planner.owns`."""
     foreign = written_by(plan.changes, view).difference(planner.owns)
     invariant(not foreign, f"{planner.name} does not own {sorted(foreign)}")
@@ -267,7 +267,7 @@ def make(changes: Iterable[Change], tx: Transaction) -> None:
                 make(several, tx)
 
 
-def make_possible(changes: Iterable[Change], tx: Transaction) -> list[SwarmError]:
+def make_where_possible(changes: Iterable[Change], tx: Transaction) -> list[SwarmError]:
     """Add those `changes` to the transaction `tx` that are still possible.
 
     Returns the others' errors.

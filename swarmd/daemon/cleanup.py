@@ -89,7 +89,7 @@ async def _clean_engine(config: DaemonConfig) -> None:
 
 async def _clean_kernel(config: DaemonConfig) -> None:
     process = ServiceProcess(config.run_dir.resolve())
-    if config.network_service == "none" or (missing_programs() and not process.was_there):
+    if config.network_service == "none" or (missing_programs() and not process.has_run):
         return
     # Only the network service knows which devices it owns, so it is started if necessary.
     config.run_dir.mkdir(mode=0o755, parents=True, exist_ok=True)

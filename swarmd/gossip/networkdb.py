@@ -16,7 +16,7 @@ from msgspec import Struct
 
 from swarmd.api import networkdb as pb
 from swarmd.base.entropy import Entropy, pick
-from swarmd.base.parsing import demand_few_fields
+from swarmd.base.parsing import check_field_count
 from swarmd.gossip import limits
 from swarmd.gossip.attachments import Attachments, AttachmentState, LamportClock
 from swarmd.gossip.broadcasts import BroadcastQueue
@@ -275,7 +275,7 @@ class NetworkDB:
         try:
             outer = pb.GossipMessage.FromString(data)
             if outer.type == pb.BULK_SYNC:
-                demand_few_fields(outer.data, limits.NETWORKS_PER_NODE_MAX + limits.FIELDS_MAX)
+                check_field_count(outer.data, limits.NETWORKS_PER_NODE_MAX + limits.FIELDS_MAX)
                 self._receive_bulk_sync(now, pb.BulkSyncMessage.FromString(outer.data))
             else:
                 self._receive_events(now, data, limits.PACKET_MESSAGES_MAX, gossip=True)
@@ -287,7 +287,7 @@ class NetworkDB:
         parts = [data]
         outer = pb.GossipMessage.FromString(data)
         if outer.type == pb.COMPOUND:
-            demand_few_fields(outer.data, events_max)
+            check_field_count(outer.data, events_max)
             parts = [part.payload for part in pb.CompoundMessage.FromString(outer.data).messages]
         corrections: dict[str, dict[EntryKey, EntryValue]] = {}
         for part in parts:
@@ -475,7 +475,7 @@ class NetworkDB:
             outer = pb.GossipMessage.FromString(data)
             if outer.type != pb.PUSH_PULL:
                 return
-            demand_few_fields(outer.data, limits.ATTACHMENTS_MAX + limits.FIELDS_MAX)
+            check_field_count(outer.data, limits.ATTACHMENTS_MAX + limits.FIELDS_MAX)
             state = pb.NetworkPushPull.FromString(outer.data)
         except DecodeError:
             raise BadMessage("no state of NetworkDB, or too many attachments") from None

@@ -27,7 +27,7 @@ class Reconnector:
     def __init__(self) -> None:
         self._managers: dict[Address, _Target] = {}
         self._nodes: dict[Address, _Target] = {}
-        self._look_at = float("-inf")
+        self._check_at = float("-inf")
 
     def __bool__(self) -> bool:
         return bool(self._managers or self._nodes)
@@ -36,7 +36,7 @@ class Reconnector:
         """Replace the addresses of the managers. New ones are contacted immediately."""
         known = self._managers
         self._managers = {address: known.get(address) or _Target(now) for address in addresses}
-        self._look_at = max(self._look_at, now)
+        self._check_at = max(self._check_at, now)
 
     def add(self, now: float, address: Address) -> None:
         """Add the address of a lost node, to contact it again.
@@ -46,7 +46,7 @@ class Reconnector:
         if len(self._nodes) >= limits.LOST_MAX:
             del self._nodes[next(iter(self._nodes))]
         self._nodes[address] = _Target(now, limits.LOST_PAUSE_SECONDS, now + limits.LOST_SECONDS)
-        self._look_at = max(self._look_at, now)
+        self._check_at = max(self._check_at, now)
 
     def forget(self, address: Address) -> bool:
         """Remove the address of a node that is live. Returns True if it was lost."""
@@ -54,7 +54,7 @@ class Reconnector:
 
     def wake_at(self) -> float:
         """Return when `due` must be called next; infinity while no address is known."""
-        return self._look_at if self else float("inf")
+        return self._check_at if self else float("inf")
 
     def due(self, now: float, present: Set[Address]) -> list[Address]:
         """Return the addresses to contact now; `present` are those of the cluster's members.
@@ -62,7 +62,7 @@ class Reconnector:
         The pause before each further attempt doubles. Only a few lost nodes are returned at a time,
         because one that answers tells of all others.
         """
-        self._look_at = now + limits.REJOIN_FIRST_SECONDS
+        self._check_at = now + limits.REJOIN_FIRST_SECONDS
         self._nodes = {
             address: target
             for address, target in self._nodes.items()

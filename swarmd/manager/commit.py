@@ -231,7 +231,7 @@ class Committer:
         else:
             self._batch = None
             self._respond_to_unwritten(batch.calls)
-            self._go_on()
+            self._schedule_if_queued()
 
     def _respond_to_unwritten(self, calls: Sequence[_Call]) -> None:
         """Answer calls that wrote nothing, once a quorum confirms that this member leads.
@@ -297,20 +297,20 @@ class Committer:
         batch, self._batch = self._batch, None
         for call in batch.calls if batch is not None else ():
             call.fail(error)
-        self._go_on()
+        self._schedule_if_queued()
 
     def _finish(self, calls: Sequence[_Call]) -> None:
         self._batch = None
         self._expected = sum(not call.of_loop for call in calls) + len(self._queue)
         took = self._clock.monotonic() - self._begun
         asyncio.get_running_loop().call_soon(_count, calls, self._took, took)  # after the callers
-        self._go_on()
+        self._schedule_if_queued()
 
     def _settle(self, calls: Sequence[_Call]) -> None:
         for call in calls:
             call.settle()
 
-    def _go_on(self) -> None:
+    def _schedule_if_queued(self) -> None:
         if self._queue or self._loop_queue:
             self._schedule(asyncio.get_running_loop())
 

@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 
 # Retry interval in seconds while the leader is known but unreachable. A change of leader wakes us
 # immediately.
-LOOK_SECONDS = 0.25
+RECHECK_SECONDS = 0.25
 WAIT_SECONDS = 10.0
 # Maximum seconds for calls in progress at a leader that was replaced. Then they fail and are
 # repeated on the new one.
@@ -47,7 +47,7 @@ class RaftLeadership:
         """True when this manager leads, so that it answers calls instead of forwarding them."""
         return self._raft.is_leader()
 
-    def is_certain(self) -> bool:
+    def is_sole_leader(self) -> bool:
         """True when this manager is the only one and leads: nobody has to confirm that."""
         return self._raft.alone
 
@@ -80,7 +80,7 @@ class RaftLeadership:
                     return client
                 if loop.time() >= end:
                     raise error
-                await until(changed, LOOK_SECONDS)
+                await until(changed, RECHECK_SECONDS)
 
     def lost_leader(self) -> str:
         """Return the last leader's address while neither it nor a new one is reachable; else ""."""

@@ -517,7 +517,7 @@ class Manager:
                 tasks.spawn(group.run(self.leading), "leader")
                 while self.raft.is_leader():
                     # Roles depend on Raft's members, and on which of them can be reached.
-                    reconciler.look_again(RoleManager.name)
+                    reconciler.replan(RoleManager.name)
                     changed.clear()
                     await changed.wait()
         except* NotLeader:
@@ -541,7 +541,7 @@ class Manager:
                 SignExternally: ExternalSigner(self._cas, self.committer),
                 RemoveRaftMember: roles.remove,
                 TransferLeadership: roles.transfer,
-                AskNodes: self._volumes.carry_out,
+                AskNodes: self._volumes.run_phases,
             },
             contain_failures=True,
         )

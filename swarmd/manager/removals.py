@@ -64,11 +64,11 @@ class Removals:
             self._server.regroup()
 
     def _end(self, node_id: str, reason: str, wanted: Callable[[Method], bool]) -> None:
-        def is_its(method: Method, peer: Peer) -> bool:
+        def is_from_node(method: Method, peer: Peer) -> bool:
             return peer.node_id == node_id and wanted(method)
 
         error = PermissionDenied(f"Permission denied: node {node_id} {reason}")
-        self._server.end_streams(is_its, error)
+        self._server.end_streams(is_from_node, error)
         # A manager can claim to forward for any node, so these streams end, too. They get no
         # rejection: a node that really is behind one must try another manager.
         self._server.end_streams(lambda method, peer: peer.forwarded_by == node_id)

@@ -145,7 +145,7 @@ class ListeningSockets:
         opened = []
         with contextlib.ExitStack() as handles, contextlib.ExitStack() as undo:
             for sock in [sock for port in old for sock in port.server.sockets]:
-                held = handles.enter_context(_another(sock))
+                held = handles.enter_context(_duplicate(sock))
                 undo.callback(held.listen, BACKLOG)
                 _pause(held)
             for name in new:
@@ -171,7 +171,7 @@ def seconds_since_data(transport: asyncio.BaseTransport) -> float:
     return int(_LAST_DATA_RECEIVED.unpack(info)[0]) / 1000
 
 
-def _another(sock: socket.socket) -> socket.socket:
+def _duplicate(sock: socket.socket) -> socket.socket:
     """Return a second handle of the same socket: event loops do not let their own be changed."""
     return socket.socket(fileno=os.dup(sock.fileno()))
 

@@ -235,7 +235,7 @@ class TlsConnection(TransportConnection, abc.ABC):
     def begin(self) -> None:
         """Start the handshake. A server need not call this: the client speaks first."""
         if not self.tls.server_side:
-            self._shake()
+            self._continue_handshake()
 
     def attach(self, handler: TlsHandler) -> None:
         """Start to read, and pass decrypted data to `handler`.
@@ -272,7 +272,7 @@ class TlsConnection(TransportConnection, abc.ABC):
             if self._taken > HANDSHAKE_BYTES_MAX:
                 self.fail(ssl.SSLError(1, f"a handshake of more than {HANDSHAKE_BYTES_MAX} bytes"))
             else:
-                self._shake(bytes(piece))
+                self._continue_handshake(bytes(piece))
 
     def eof_received(self) -> bool:
         """Close the connection, because the peer has stopped sending (called by the event loop)."""
@@ -316,7 +316,7 @@ class TlsConnection(TransportConnection, abc.ABC):
             self._flush()
         super().finish()
 
-    def _shake(self, received: bytes = b"") -> None:
+    def _continue_handshake(self, received: bytes = b"") -> None:
         try:
             self._step(received)
         except ssl.SSLWantReadError:

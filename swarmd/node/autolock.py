@@ -61,7 +61,7 @@ class AutolockKeeper:
         self._executor = executor
         self._entropy = entropy
         self._renew = renew
-        self._stir = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._rotated = False
         self._rotating = False
 
@@ -71,12 +71,12 @@ class AutolockKeeper:
             await self._rotate_if_pending()  # a change of key that a crash interrupted
             while True:
                 await self._follow()
-                await self._stir.wait()
-                self._stir.clear()
+                await self._wakeup.wait()
+                self._wakeup.clear()
 
     def _on_events(self, batch: Batch) -> None:
         if batch.restored or api.Cluster in batch.kinds:
-            self._stir.set()
+            self._wakeup.set()
 
     async def _follow(self) -> None:
         if self._rotated:
@@ -123,4 +123,4 @@ class AutolockKeeper:
 
     def _finished(self) -> None:
         self._rotated = True
-        self._stir.set()
+        self._wakeup.set()

@@ -13,7 +13,7 @@ from contextlib import aclosing
 
 from swarmd import api
 from swarmd.base.errors import DeadlineExceeded, SwarmError, Unavailable
-from swarmd.manager.raft.membership.join import AGAIN_SECONDS, CannotJoin, is_final
+from swarmd.manager.raft.membership.join import RETRY_SECONDS, CannotJoin, is_final
 from swarmd.rpc.streams import as_generator
 from swarmd.worker.agent.agent import Connect, Describe
 from swarmd.worker.agent.session import CALL_SECONDS, INITIATION_TIMED_OUT, STREAM_ENDED
@@ -29,7 +29,7 @@ async def fetch_managers(
     `required`: this node knows no manager's id yet. Then the attempt is repeated, and the last
     failure raises `CannotJoin`. A rejection is not repeated: the request to join reports it.
     """
-    pauses = list(AGAIN_SECONDS)
+    pauses = list(RETRY_SECONDS)
     while True:
         try:
             return (await _first_message(connect, describe)).managers

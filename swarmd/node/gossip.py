@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 # Seconds between two attempts to open a port that another program uses.
 RETRY_SECONDS = 5.0
 # Seconds between two checks whether another manager takes part, while this one does not.
-LOOK_SECONDS = 60.0
+RECHECK_SECONDS = 60.0
 PORT_TAKEN = "port 7946 is used by another program"
 OFF = "--gossip-listen none"
 ONLY_HERE = "other hosts cannot reach this manager's address {}"
@@ -107,7 +107,7 @@ class ManagerGossip:
                 own = self._own()
                 addresses = [*self._others(), *([own] if own is not None else [])]
                 self._others_respond = await is_reachable(addresses, self._keys)
-                pause = LOOK_SECONDS
+                pause = RECHECK_SECONDS
             await asyncio.sleep(pause)
 
     # What is shown

@@ -35,7 +35,7 @@ class ServiceProcess:
         self._child: subprocess.Popen[bytes] | None = None
 
     @property
-    def was_there(self) -> bool:
+    def has_run(self) -> bool:
         """True if a service has run since the host booted, or its unit is about to start one."""
         return protocol.service_directory(self._run_dir).exists()
 

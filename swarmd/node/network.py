@@ -105,7 +105,7 @@ class NodeNetwork:
         self._settings: Callable[[], NodeSettings] = NodeSettings
         self._has_engine: bool | None = None  # None until the node has described itself
         self._failure = ""
-        self._patient_until = 0.0
+        self._grace_until = 0.0
         self._sent: NodeConfig | None = None
         self._changed = asyncio.Event()
         self._decided = asyncio.Event()  # whether the service is used may have changed
@@ -117,7 +117,7 @@ class NodeNetwork:
         host = _host(self._settings().advertise_addr or self._settings().local_addr)
         if ":" in host:
             return NEEDS_IPV4
-        return self._failure if asyncio.get_running_loop().time() >= self._patient_until else ""
+        return self._failure if asyncio.get_running_loop().time() >= self._grace_until else ""
 
     @property
     def uses_service(self) -> bool:
@@ -259,8 +259,8 @@ class NodeNetwork:
         agent.run_in_sessions(partial(follow_services, self._on_services))
         self._settings, self._sent, self._agent = settings, None, agent
         self._failure = "; ".join(requirements.missing_requirements())
-        if not self._failure or self._process.was_there:
-            self._be_patient()
+        if not self._failure or self._process.has_run:
+            self._start_grace_period()
         if self._obstacle().startswith(TURNED_OFF):  # since the last run
             await self._end_service()
         async with Tasks() as tasks:
@@ -282,7 +282,7 @@ class NodeNetwork:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(STATUS_INTERVAL_SECONDS):
                         await race(self._process.ended(), self._changed)
-                self._be_patient()
+                self._start_grace_period()
             else:
                 await until(self._changed, RETRY_SECONDS if usable else STATUS_INTERVAL_SECONDS)
 
@@ -312,8 +312,8 @@ class NodeNetwork:
                 log.warning("%s", failure)
             self.status, self._failure = None, failure
 
-    def _be_patient(self) -> None:
-        self._patient_until = asyncio.get_running_loop().time() + GRACE_SECONDS
+    def _start_grace_period(self) -> None:
+        self._grace_until = asyncio.get_running_loop().time() + GRACE_SECONDS
 
     def _config(self) -> NodeConfig | None:
         """Return what the service must know; None until a manager has told all of it."""
@@ -401,7 +401,7 @@ class NodeNetwork:
         try:
             if self.status is not None or self._sent is not None:
                 await self._process.find_or_start()
-            elif not self._process.was_there or not (await self.client.status()).node_id:
+            elif not self._process.has_run or not (await self.client.status()).node_id:
                 return
             await self._process.leave()
         except Unavailable as error:

@@ -33,10 +33,10 @@ UNREADABLE_SECONDS = 300.0
 RETRY = Backoff(base_seconds=5.0, cap_seconds=3600.0, factor=2.0, step_seconds=5.0)
 # Maximum seconds until the wall clock is read again. Timers use the monotonic clock, which does not
 # show when the wall clock is set.
-LOOK_AGAIN_SECONDS = 1800.0
+RECHECK_SECONDS = 1800.0
 # Minimum seconds between two renewals. A CA whose clock is far behind ours issues certificates that
 # seem to be due already.
-APART_SECONDS = 60.0
+INTERVAL_SECONDS_MIN = 60.0
 WAIT_SECONDS_MIN = 0.01  # rounding must not cause a busy loop
 
 
@@ -111,11 +111,11 @@ class Renewer:
         """Wait until a renewal is due. True if it was requested, False if it was planned."""
         due, before = self._due(), self._clock.now()
         while due > (now := self._clock.now()):
-            if now < before - APART_SECONDS:  # the clock was set back
+            if now < before - INTERVAL_SECONDS_MIN:  # the clock was set back
                 due, before = self._due(), now
                 continue
             before = now
-            pause = max(min(due - now, LOOK_AGAIN_SECONDS), WAIT_SECONDS_MIN)
+            pause = max(min(due - now, RECHECK_SECONDS), WAIT_SECONDS_MIN)
             if await until(self._wanted, pause):
                 break
         wanted = self._wanted.is_set()
@@ -129,7 +129,7 @@ class Renewer:
             self._report(RenewalResult(None, SwarmError("failed to read certificate expiration")))
             return now + UNREADABLE_SECONDS
         # After the clock was set back, `_earliest` is in the far future.
-        earliest = min(self._earliest, now + APART_SECONDS)
+        earliest = min(self._earliest, now + INTERVAL_SECONDS_MIN)
         if not identity.not_before <= now < identity.not_after or self._forced:
             if not self._failures:
                 return now if self._forced else max(now, earliest)
@@ -159,5 +159,5 @@ class Renewer:
                 self._report(RenewalResult(identity))
             return
         self._forced, self._failures = False, 0
-        self._earliest = self._clock.now() + APART_SECONDS
+        self._earliest = self._clock.now() + INTERVAL_SECONDS_MIN
         self._report(RenewalResult(identity))

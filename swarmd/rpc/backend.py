@@ -25,7 +25,7 @@ from swarmd.net.relay import PrivateSocket, Relay
 from swarmd.net.tlsconnection import TlsConnection
 from swarmd.rpc.handlers import Handlers
 from swarmd.rpc.identity import CertificateSubject
-from swarmd.rpc.leaderproxy import told
+from swarmd.rpc.leaderproxy import caller_metadata
 from swarmd.rpc.limits import RoleLimits
 from swarmd.rpc.memory import Account
 from swarmd.rpc.methods import Bound
@@ -172,7 +172,7 @@ class _Call:
         self._context = context
         self.subject, self.remote_addr = client.subject, client.remote_addr
         self.account = client.account
-        self.metadata: Metadata = told(context.invocation_metadata() or ())
+        self.metadata: Metadata = caller_metadata(context.invocation_metadata() or ())
 
     def time_remaining(self) -> float | None:
         seconds: float | None = self._context.time_remaining()

@@ -220,7 +220,7 @@ class Handlers:
             async with nullcontext() if peer.node_id else self._anonymous_forwards:
                 response = await proxy.unary(method, request, _origin(call), local)
         else:
-            await proxy.be_certain(method)
+            await proxy.confirm_read(method)
             response = await local()
         return bytes(response.SerializeToString())
 
@@ -263,7 +263,7 @@ def _decode(kind: type[Message], peer: Peer, raw: bytes) -> Any:
         if peer.node_id:
             with suppress(DecodeError):
                 return kind.FromString(raw)
-            raw = parsing.mend(kind, raw, parsing.FIELDS_MAX)
+            raw = parsing.repair_utf8(kind, raw, parsing.FIELDS_MAX)
         return kind.FromString(raw)
     except DecodeError as error:
         # The code and the start of the text are those of grpc-go.

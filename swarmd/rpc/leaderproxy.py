@@ -71,7 +71,7 @@ class Origin(Struct, frozen=True):
     own: bool = False
     """True for this manager's own calls, which are forwarded under its own certificate."""
 
-    def onward(self) -> list[tuple[str, str]]:
+    def forwarding_metadata(self) -> list[tuple[str, str]]:
         """Return the metadata with which the call is forwarded to the leader.
 
         Raises `ResourceExhausted` if the call was forwarded before.
@@ -104,17 +104,17 @@ class LeaderProxy:
 
     def responds_at_once(self, method: Method) -> bool:
         """True when calls of `method` can be answered without asking other managers first."""
-        if self._leadership is None or self._leadership.is_certain():
+        if self._leadership is None or self._leadership.is_sole_leader():
             return True
         return not method.reads and self._leadership.is_leader()
 
-    async def be_certain(self, method: Method) -> None:
+    async def confirm_read(self, method: Method) -> None:
         """Make sure that this manager's state is current, before it answers a call that only reads.
 
         Raises `Unavailable` when another manager may lead by now. A stock manager that forwarded
         the call to us recognises the text of that error, and asks the next leader.
         """
-        if method.reads and self._leadership is not None and not self._leadership.is_certain():
+        if method.reads and self._leadership is not None and not self._leadership.is_sole_leader():
             try:
                 await self._leadership.confirm()
             except NotLeader as error:
@@ -166,10 +166,10 @@ class LeaderProxy:
         Raises `Unavailable` if the manager that was asked does not lead any more.
         """
         if leader is None:
-            await self.be_certain(method)
+            await self.confirm_read(method)
             return await local()
         return await leader.unary(
-            method.short, request, timeout=origin.remaining(), metadata=origin.onward()
+            method.short, request, timeout=origin.remaining(), metadata=origin.forwarding_metadata()
         )
 
     async def server_stream(
@@ -190,7 +190,10 @@ class LeaderProxy:
             stream = local()
         else:
             stream = leader.server_stream(
-                method.short, request, timeout=origin.remaining(), metadata=origin.onward()
+                method.short,
+                request,
+                timeout=origin.remaining(),
+                metadata=origin.forwarding_metadata(),
             )
         async with aclosing(as_generator(stream)) as responses:
             async for response in responses:
@@ -211,7 +214,10 @@ class LeaderProxy:
         if leader is None:
             return await local()
         return await leader.client_stream(
-            method.short, requests, timeout=origin.remaining(), metadata=origin.onward()
+            method.short,
+            requests,
+            timeout=origin.remaining(),
+            metadata=origin.forwarding_metadata(),
         )
 
     async def _leader(self) -> RpcClient | None:
@@ -266,15 +272,15 @@ class LeaderProxy:
                 return leader
 
 
-def told(metadata: Iterable[tuple[str, Any]]) -> list[tuple[str, str]]:
+def caller_metadata(metadata: Iterable[tuple[str, Any]]) -> list[tuple[str, str]]:
     """Return the metadata that the caller itself has set, without that of its gRPC library.
 
     Binary values are left out, and so is whatever gRPC would refuse to forward.
     """
-    return [(key, value) for key, value in metadata if _is_told(key) and _is_text(value)]
+    return [(key, value) for key, value in metadata if _is_caller_key(key) and _is_text(value)]
 
 
-def _is_told(key: str) -> bool:
+def _is_caller_key(key: str) -> bool:
     return key not in _RESERVED and not key.startswith("grpc-") and bool(_KEY.fullmatch(key))
 
 

@@ -159,7 +159,7 @@ class TlsListener:
         return ThrottledProtocol(connection, partial(self._throttle_of, connection), self._buffer)
 
     def _throttle_of(self, connection: _Connection) -> tuple[Throttle, str] | None:
-        if not connection.has_spoken:  # the queue passes these bytes to the throttle
+        if not connection.has_sent_data:  # the queue passes these bytes to the throttle
             return None
         group = connection.group
         throttle = self._unauthenticated if group is None else group.throttle
@@ -354,7 +354,7 @@ class _Connection(TlsConnection):
         self._waiting: asyncio.TimerHandle | None = None
 
     @property
-    def has_spoken(self) -> bool:
+    def has_sent_data(self) -> bool:
         return self._received_bytes > 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -364,7 +364,7 @@ class _Connection(TlsConnection):
         self._listener.connected(self)
 
     def data_received(self, data: bytes) -> None:
-        is_first = not self.has_spoken
+        is_first = not self.has_sent_data
         self._received_bytes += len(data)
         most = self.group.limits.connection_bytes_max if self.group else None
         if most is not None and self._received_bytes > most:

@@ -146,7 +146,7 @@ class Leadership(Protocol):
         """True when this manager answers the calls that only the leader can respond."""
         ...
 
-    def is_certain(self) -> bool:
+    def is_sole_leader(self) -> bool:
         """True when this manager leads and `confirm` would return without asking other members."""
         ...
 

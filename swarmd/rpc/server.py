@@ -49,7 +49,7 @@ class Server:
         self._listener: TlsListener | None = None
         accounts = Accounts(self._limits.worker_memory_bytes_max)
         self._handlers = Handlers(
-            services, authorizer, leadership, self._clock, self._broke, accounts
+            services, authorizer, leadership, self._clock, self._report_bug, accounts
         )
         self.addresses: list[str] = []
         """Each "ip:port" that is bound, in the order of `listen`."""
@@ -160,7 +160,7 @@ class Server:
         if self._listener is not None:
             self._listener.regroup(removed)
 
-    def _broke(self, error: InvariantViolation) -> None:
+    def _report_bug(self, error: InvariantViolation) -> None:
         """Let `run` raise `error`, because a handler found a bug."""
         if self._broken is not None and not self._broken.done():
             self._broken.set_exception(error)

@@ -119,18 +119,20 @@ def promoted(
     return [
         candidate.public_bytes(Encoding.PEM)
         for candidate in intermediates
-        if _is_vouched(candidate, roots, now)
+        if _is_signed_by_root(candidate, roots, now)
     ]
 
 
-def _is_vouched(candidate: x509.Certificate, roots: list[x509.Certificate], now: float) -> bool:
+def _is_signed_by_root(
+    candidate: x509.Certificate, roots: list[x509.Certificate], now: float
+) -> bool:
     """Whether one of `roots` has signed `candidate` directly, and it may sign node certificates.
 
     It may come from an unknown peer. False if it cannot be parsed or does not name its key usage.
     """
     try:
         candidate.extensions.get_extension_for_class(x509.KeyUsage)
-        return any(chains.vouches(root, candidate, now) for root in roots)
+        return any(chains.has_signed_intermediate(root, candidate, now) for root in roots)
     except (*chains.PARSE_ERRORS, x509.ExtensionNotFound):
         return False
 

@@ -92,7 +92,7 @@ class World:
 
     def send(self) -> None:
         for task_id in self.listener.tasks:
-            self.told.look_at_task(self.store.view(), task_id)
+            self.told.refresh_task(self.store.view(), task_id)
         self.listener.tasks.clear()
         self.node.apply(self.told.take())
 

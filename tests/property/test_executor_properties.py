@@ -69,8 +69,8 @@ async def run_and_leave(
         secret = api.Secret(id="x", spec=api.SecretSpec(data=b"\xff{{"))
         place.assign(task, api.Assignment(secret=secret), api.Assignment(config=config))
         place.worker.sweep("n1")
-        await eventually(lambda: place.book.tasks[task.id].status.state >= S.RUNNING)
-        error = place.book.tasks[task.id].status.err
+        await eventually(lambda: place.assigned.tasks[task.id].status.state >= S.RUNNING)
+        error = place.assigned.tasks[task.id].status.err
         assert error.isprintable() and len(error.encode()) <= 1024
 
         place.remove(task)

@@ -12,7 +12,15 @@ from swarmd import api
 from swarmd.base.aio import Tasks
 from swarmd.base.entropy import SeededEntropy
 from swarmd.base.errors import Unavailable
-from swarmd.cluster.planning import Effect, Key, Plan, PlanContext, Planner, Update, make_possible
+from swarmd.cluster.planning import (
+    Effect,
+    Key,
+    Plan,
+    PlanContext,
+    Planner,
+    Update,
+    make_where_possible,
+)
 from swarmd.cluster.store import Event, Store, View, edit
 from swarmd.manager.leader import reconciler
 from tests.harness.raft.checks import Broken, first_failure
@@ -138,13 +146,13 @@ def pause_all_keys(self, queue, key, entry, *rule, back_off=reconciler.Reconcile
 
 
 def share_the_limit(self, queue, tasks, plan_due=reconciler.Reconciler._plan_due):
-    if sum(one.flying for one in self._queues) >= reconciler.PLANS_IN_FLIGHT_MAX:
+    if sum(one.in_flight for one in self._queues) >= reconciler.PLANS_IN_FLIGHT_MAX:
         queue.due = self._now() + 1
     plan_due(self, queue, tasks)
 
 
 def all_or_nothing(changes, tx):
-    if refused := make_possible(changes, tx):
+    if refused := make_where_possible(changes, tx):
         raise refused[0]
     return []
 
@@ -153,7 +161,7 @@ PLANTED = {
     "PLANS_IN_FLIGHT_MAX": 1,
     "Reconciler._back_off": pause_all_keys,
     "Reconciler._plan_due": share_the_limit,
-    "make_possible": all_or_nothing,
+    "make_where_possible": all_or_nothing,
 }
 
 

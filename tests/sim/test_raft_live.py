@@ -130,7 +130,9 @@ FAULTS = (
     Fault("removal unchecked", rule, "can_remove", lambda members, node_id: True, "no leader"),
     Fault("removed member stops", activity.RemovalGrace, "removed", stop_at_once, "no leader", 2),
     Fault("told member stops", activity.RemovalGrace, "observe", stop_when_told, "no leader", 3),
-    Fault("votes tell no commits", commits, "learn", lambda raft, message: None, "no leader", 3),
+    Fault(
+        "votes tell no commits", commits, "adopt_commit", lambda raft, message: None, "no leader", 3
+    ),
     Fault("half is a quorum", quorum, "majority", lambda count: max(1, count // 2), ""),
     Fault("old logs win", log.RaftLog, "is_up_to_date", lambda self, index, term: True, "lacks"),
     Fault("sent before written", node.RawNode, "_count_early", send_before_writing, "", 1),

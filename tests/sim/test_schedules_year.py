@@ -21,7 +21,7 @@ from swarmd.base.schedule import TIMEZONE_LABEL
 from swarmd.cluster.controllers.cron import CronController
 from swarmd.cluster.model import schedules
 from swarmd.cluster.orchestrator import Orchestrator
-from swarmd.cluster.planning import Delete, Plan, PlanContext, Update, make_possible
+from swarmd.cluster.planning import Delete, Plan, PlanContext, Update, make_where_possible
 from swarmd.cluster.store import Store, edit
 
 HOUR, DAY = 3600, 86400
@@ -62,7 +62,7 @@ class Year:
 
     def commit(self, plan: Plan) -> None:
         tx = self._store.begin(next(self._numbers), self.now)
-        make_possible(plan.changes, tx)
+        make_where_possible(plan.changes, tx)
         if any(isinstance(event.object, api.Service) for event in tx.events):
             run = schedules.history_of(tx, "job").runs[0]
             assert run.scheduled_at is not None

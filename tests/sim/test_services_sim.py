@@ -70,7 +70,7 @@ PLANTED: dict[str, tuple[Any, str, Callable[..., Any]]] = {
         "_is_port_taken",
         lambda self, protocol, number: False,
     ),
-    "resources of ended tasks stay taken": (nodes.Free, "give_back", lambda self, task: None),
+    "resources of ended tasks stay taken": (nodes.Free, "release", lambda self, task: None),
     "the limit of replicas per node is ignored": (filters, "_replicas", lambda task: None),
     "constraints are ignored": (filters, "_constraints", lambda task: None),
     "replacements are never released": (planner, "_release", lambda *_: None),

@@ -10,7 +10,7 @@ import pytest
 
 from swarmd import api
 from swarmd.cluster.orchestrator.planner import Orchestrator
-from swarmd.cluster.planning import make_possible
+from swarmd.cluster.planning import make_where_possible
 from swarmd.cluster.store import Transaction, edit
 from tests.harness.services import simswarm
 from tests.harness.services.planners import a_context, store_of
@@ -349,7 +349,7 @@ def test_a_slot_whose_replacement_was_refused_is_updated_later() -> None:
                 draft = edit(tx.get(api.Task, task.id) or task)
                 draft.status.message = "still runs"
                 tx.update(draft)
-        make_possible(plan.changes, tx)
+        make_where_possible(plan.changes, tx)
         for task in list(tx.all(api.Task)):  # new tasks start at once
             if task.spec_version.index == 2 and task.status.state != _State.RUNNING:
                 draft = edit(task)

@@ -60,7 +60,7 @@ class Follower:
     def is_leader(self) -> bool:
         return self.leads
 
-    def is_certain(self) -> bool:
+    def is_sole_leader(self) -> bool:
         return self.leads and self.alone
 
     async def confirm(self) -> None:

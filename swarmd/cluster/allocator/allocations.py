@@ -109,7 +109,7 @@ class Allocations:
             self._claims[key] = claims
         return not set(before.addresses).issubset(claims.addresses)
 
-    def strike(self, obj: Object) -> bool:
+    def release(self, obj: Object) -> bool:
         """Free the addresses, ids and ports that a deleted object used.
 
         Returns True if it had an address.

@@ -54,7 +54,7 @@ class Allocator(Planner):
     """Gives addresses to networks, services, tasks and nodes, and then moves new tasks to PENDING.
 
     Between plans it keeps data derived from the stored objects: the allocations, the networks that
-    have no addresses yet, and the nodes and services that may need something (`_suspects` and
+    have no addresses yet, and the nodes and services that may need something (`_affected_nodes` and
     `_services`, which may contain too many, never too few). Nodes that found a network full wait in
     `_starved` until an address is freed: the usual ingress network has room for only 253. Events
     keep this data up to date; it is built again when the store has changed without them. Its
@@ -76,7 +76,7 @@ class Allocator(Planner):
     def __init__(self) -> None:
         self._stamp: object = None
         self._allocations = Allocations()
-        self._suspects: dict[str, None] = {}
+        self._affected_nodes: dict[str, None] = {}
         self._starved: dict[str, str] = {}  # node id -> the reason
         self._services: dict[str, None] = {}
         self._waiting: set[str] = set()  # ids of networks without addresses
@@ -96,25 +96,25 @@ class Allocator(Planner):
             return self.all_keys(view)
         self._stamp = view.stamp
         obj = event.object
-        if not _matters(event):
+        if not _needs_plan(event):
             # The tasks of a node that lacks an address must say why they wait.
             if not (self._starved and isinstance(obj, api.Task) and obj.node_id in self._starved):
                 return []
             if not may_wait_for_node(obj) or obj.status.err:
                 return []
-            self._suspects[obj.node_id] = None
+            self._affected_nodes[obj.node_id] = None
             return [KEY]
         if event.action is Action.DELETE:
-            freed = self._allocations.strike(obj)
+            freed = self._allocations.release(obj)
         else:
             freed = self._allocations.enter(obj)
         if not (freed or self._waiting) and _keeps_attachments(event):
             return []  # as when a node registers; its own address only matters to new networks
         if freed or isinstance(obj, api.Network):
-            self._suspects.update(dict.fromkeys(self._starved))
+            self._affected_nodes.update(dict.fromkeys(self._starved))
         if isinstance(obj, api.Network):
             self._note_network(obj, event.action is not Action.DELETE)
-        self._suspect(event, view)
+        self._mark_affected(event, view)
         return [KEY]
 
     def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
@@ -152,7 +152,9 @@ class Allocator(Planner):
     ) -> list[Change]:
         pools = pools_of(view.cluster(), view.all(api.Node) if self._waiting else ())
         changes: list[Change] = []
-        for network in allocation_order(_found(view, self._waiting), self._ingress_of(view)):
+        for network in allocation_order(
+            _existing_networks(view, self._waiting), self._ingress_of(view)
+        ):
             if len(changes) == CHANGES_PER_PLAN_MAX:
                 break
             try:
@@ -219,13 +221,13 @@ class Allocator(Planner):
     ) -> list[Change]:
         changes: list[Change] = []
         ingress = self._ingress_of(view)
-        for id in sorted(self._suspects):
+        for id in sorted(self._affected_nodes):
             if len(changes) == CHANGES_PER_PLAN_MAX:
                 break
             node = view.get(api.Node, id)
             self._starved.pop(id, None)
             if node is None:
-                del self._suspects[id]
+                del self._affected_nodes[id]
                 continue
             used = self._allocations.networks_used_on(id)
             try:
@@ -248,12 +250,12 @@ class Allocator(Planner):
             # What this plan takes or writes may never be stored. Then the node is looked at again.
             provisional = bool(changes) or reservations.mark() > 0
             if not (errors and provisional):
-                del self._suspects[id]
+                del self._affected_nodes[id]
         failures.update(self._starved)
         return changes
 
     def _ingress_of(self, view: View) -> api.Network | None:
-        return first_ingress(_found(view, self._ingress))
+        return first_ingress(_existing_networks(view, self._ingress))
 
     def _note_network(self, network: api.Network, there: bool) -> None:
         for ids, fits in (
@@ -265,7 +267,7 @@ class Allocator(Planner):
             else:
                 ids.discard(network.id)
 
-    def _suspect(self, event: Event, view: View) -> None:
+    def _mark_affected(self, event: Event, view: View) -> None:
         """Remember the nodes and services that may need other addresses because of an event."""
         obj = event.object
         ids: list[str] = []
@@ -286,11 +288,11 @@ class Allocator(Planner):
             on_it = view.by(api.Service, "network", obj.id)
             using = view.all(api.Service) if is_ingress(obj) else on_it
             self._services.update((service.id, None) for service in using)
-        self._suspects.update((id, None) for id in ids if id)
+        self._affected_nodes.update((id, None) for id in ids if id)
 
     def _rebuild(self, view: View) -> None:
         self._allocations = Allocations.of(view)
-        self._suspects = {node.id: None for node in view.all(api.Node)}
+        self._affected_nodes = {node.id: None for node in view.all(api.Node)}
         self._starved = {}
         self._services = {service.id: None for service in view.all(api.Service)}
         self._waiting, self._ingress = set(), set()
@@ -326,7 +328,7 @@ def _reason(error: CannotAllocate, failures: Mapping[str, str]) -> str:
     return f"{error}: {cause}" if cause else str(error)
 
 
-def _found(view: View, ids: set[str]) -> list[api.Network]:
+def _existing_networks(view: View, ids: set[str]) -> list[api.Network]:
     """Return the networks with these ids that still exist, sorted by id."""
     found = (view.get(api.Network, id) for id in sorted(ids))
     return [network for network in found if network is not None]
@@ -346,7 +348,7 @@ def _checked(draft: api.Network | api.Service | api.Task | api.Node) -> Update:
 _CONCERNED = (api.Network, api.Node, api.Task, api.Service)
 
 
-def _matters(event: Event) -> bool:
+def _needs_plan(event: Event) -> bool:
     """True when an event changes the addresses that an object has or needs.
 
     A wrong True costs time, a wrong False loses an address.

@@ -259,7 +259,7 @@ def is_signed_by(certificate: x509.Certificate, signer: x509.Certificate) -> boo
     return True
 
 
-def vouches(root: x509.Certificate, other: x509.Certificate, now: float) -> bool:
+def has_signed_intermediate(root: x509.Certificate, other: x509.Certificate, now: float) -> bool:
     """True when `root` signed `other` directly, and `other` may sign node certificates now."""
     return (
         is_signed_by(other, root)

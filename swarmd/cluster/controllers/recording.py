@@ -30,7 +30,7 @@ class Recorder:
         self.adopted: list[Revision] = []
         live = model.recorded_specs(self._before.values(), stack, view.get)
         if not model.is_recorded(live, history):
-            reason = self._flaw(live, history)
+            reason = self._problem(live, history)
             outcome = Outcome.FAILED if reason else Outcome.FOUND
             self.adopted = [replace(self._snapshot(view), outcome=outcome, reason=reason)]
             self._number += 1
@@ -49,7 +49,7 @@ class Recorder:
             snapshot, action="deploy", changed=dict(sorted(changed.items())), locked=True
         )
 
-    def _flaw(self, live: Specs, history: Sequence[Revision]) -> str:
+    def _problem(self, live: Specs, history: Sequence[Revision]) -> str:
         if model.is_mixed(model.numbers_of(live, history)):
             return "its services were on different revisions"
         paused = [name for name, old in self._before.items() if old.update_status.state in PAUSED]

@@ -63,7 +63,7 @@ class RevisionKeeper(Planner):
             # Each renewal of the lock, and each change of the outcome, is a new version.
             wait = resource.id, resource.meta.version.index
             memo = {wait: memo.get(wait, context.uptime)}
-            left = memo[wait] + _patience(view, newest) - context.uptime
+            left = memo[wait] + _timeout_seconds(view, newest) - context.uptime
             if left > 0 and (newest.locked or newest.outcome is not Outcome.DEPLOYING):
                 return Plan(wake_at=context.now + left, memo=memo)
             if left <= 0 and not newest.locked:
@@ -83,7 +83,7 @@ class RevisionKeeper(Planner):
         return Plan(changes=tuple(changes), wake_at=wake_at)
 
 
-def _patience(view: View, newest: Revision) -> float:
+def _timeout_seconds(view: View, newest: Revision) -> float:
     """Return the seconds until a lock ends, or until a stack without services counts as removed.
 
     `docker stack rm` leaves nothing of a stack. A deploy that was cut short may have removed the

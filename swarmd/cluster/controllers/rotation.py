@@ -30,7 +30,7 @@ BLACKLIST_GRACE_SECONDS = 7 * 24 * 3600.0
 _KEY = "root"
 _BLACKLIST_KEY = "blacklist"
 _State = api.IssuanceStatus.State
-_ON_THEIR_WAY = (_State.RENEW, _State.PENDING, _State.ROTATE)
+_ISSUANCE_IN_PROGRESS = (_State.RENEW, _State.PENDING, _State.ROTATE)
 
 
 class Round(Struct, frozen=True):
@@ -86,7 +86,9 @@ class RootRotation(Planner):
 
 
 def _next_round(outside: list[api.Node], context: PlanContext) -> Plan:
-    waiting = [node for node in outside if node.certificate.status.state not in _ON_THEIR_WAY]
+    waiting = [
+        node for node in outside if node.certificate.status.state not in _ISSUANCE_IN_PROGRESS
+    ]
     last = context.memo
     if not waiting:
         return Plan(memo=last)
@@ -94,14 +96,14 @@ def _next_round(outside: list[api.Node], context: PlanContext) -> Plan:
         return Plan(wake_at=last.at + ROUND_SECONDS, memo=last)
     chosen = waiting[:NODES_PER_ROUND_MAX]
     return Plan(
-        changes=tuple(Update(_told(node)) for node in chosen),
+        changes=tuple(Update(_marked_for_rotation(node)) for node in chosen),
         wake_at=context.now + ROUND_SECONDS if len(waiting) > len(chosen) else None,
         memo=Round(context.now),
         reason=f"{len(chosen)} of {len(outside)} nodes told to renew",
     )
 
 
-def _told(node: api.Node) -> api.Node:
+def _marked_for_rotation(node: api.Node) -> api.Node:
     draft = edit(node)
     draft.certificate.status.state = _State.ROTATE
     return draft

@@ -150,7 +150,7 @@ class Signer(Planner):
         """
         if isinstance(event.object, api.Node):
             return [event.object.id] if needs_signing(event.object) else []
-        if isinstance(event.object, api.Cluster) and _signs_otherwise(event):
+        if isinstance(event.object, api.Cluster) and _signing_changed(event):
             return self.all_keys(view)
         return []
 
@@ -166,7 +166,7 @@ class Signer(Planner):
         except CAError as error:
             return Plan(changes=(Update(failed(node, error.message)),), reason=error.message)
         if urls:
-            return _ask_outside(node, cluster, subject, urls, context)
+            return _ask_external_ca(node, cluster, subject, urls, context)
         return self._sign_here(node, cluster, context)
 
     def sign_new(
@@ -222,7 +222,7 @@ def _signed(
     return issued(node, chain)
 
 
-def _ask_outside(
+def _ask_external_ca(
     node: api.Node,
     cluster: api.Cluster,
     subject: chains.Subject,
@@ -261,7 +261,7 @@ def _later(context: PlanContext, reason: str) -> Plan:
     return Plan(wake_at=context.now + RETRY_SECONDS, reason=reason)
 
 
-def _signs_otherwise(event: Event) -> bool:
+def _signing_changed(event: Event) -> bool:
     new, old = event.object, event.old
     if not isinstance(new, api.Cluster) or not isinstance(old, api.Cluster):
         return True

@@ -34,7 +34,7 @@ class Constraint(Struct, frozen=True):
 
 def parse(expressions: Iterable[str]) -> list[Constraint]:
     """Parse a placement's constraints. Raises SwarmError (code UNKNOWN, as stock)."""
-    return [_one(expression) for expression in expressions]
+    return [_parse_expression(expression) for expression in expressions]
 
 
 def readable(placement: api.Placement) -> list[Constraint]:
@@ -48,7 +48,7 @@ def readable(placement: api.Placement) -> list[Constraint]:
         return []
 
 
-def _one(expression: str) -> Constraint:
+def _parse_expression(expression: str) -> Constraint:
     operator = next((symbol for symbol in ("==", "!=") if symbol in expression), None)
     if operator is None:
         raise SwarmError("constraint expected one operator from ==, !=")

@@ -51,7 +51,7 @@ class Free:
         """Subtract what a task on this node has reserved."""
         self._count(task, -1)
 
-    def give_back(self, task: api.Task) -> None:
+    def release(self, task: api.Task) -> None:
         """Add what a task on this node had reserved, because the task no longer needs it."""
         self._count(task, +1)
 

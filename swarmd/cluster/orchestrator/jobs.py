@@ -31,7 +31,7 @@ def reconcile_replicated(changes: ServiceChanges, tasks: Sequence[api.Task]) -> 
     total = job_size(spec).total
     needless = (task for task in former if not has_ended(task) or task.slot >= total)
     changes.desire(needless, _State.REMOVE)
-    changes.desire(_overtaken(present), _State.REMOVE)
+    changes.desire(_superseded(present), _State.REMOVE)
     by_slot = defaultdict(list)
     for task in former:
         by_slot[task.slot].append(task)
@@ -41,7 +41,7 @@ def reconcile_replicated(changes: ServiceChanges, tasks: Sequence[api.Task]) -> 
         fill(changes, by_slot[slot], slot=slot)
 
 
-def _overtaken(tasks: Sequence[api.Task]) -> list[api.Task]:
+def _superseded(tasks: Sequence[api.Task]) -> list[api.Task]:
     """Return the tasks that were given up with their node, once their replacements have completed.
 
     Clients would wait for them, or count their slots twice if the node returns.

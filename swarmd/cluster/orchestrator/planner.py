@@ -77,7 +77,7 @@ class Orchestrator(Planner):
         if isinstance(obj, api.Service):
             return [obj.id]
         if isinstance(obj, api.Task):
-            return [obj.service_id] if obj.service_id and _matters(event, obj, view) else []
+            return [obj.service_id] if obj.service_id and _needs_plan(event, obj, view) else []
         if isinstance(obj, api.Node) and view.count(api.Service):
             return _concerned_by_node(event, obj, view)
         if isinstance(obj, api.Resource):
@@ -152,13 +152,13 @@ def _release_waiting(changes: ServiceChanges, tasks: Iterable[api.Task]) -> None
 
 def _replace_ended(changes: ServiceChanges, tasks: Iterable[api.Task]) -> None:
     """Replace tasks that ended or lost their node."""
-    for task in _over(changes, tasks):
+    for task in _ended_or_lost(changes, tasks):
         if not changes.has_capacity():
             break
         _restart(changes, task)
 
 
-def _over(changes: ServiceChanges, tasks: Iterable[api.Task]) -> list[api.Task]:
+def _ended_or_lost(changes: ServiceChanges, tasks: Iterable[api.Task]) -> list[api.Task]:
     """Return those `tasks` that should still run, but ended too early or lost their node."""
     lost, running = changes.lost, _State.RUNNING
     wanted = [task for task in tasks if task.desired_state >= running]
@@ -266,7 +266,7 @@ def _node_takes_another(changes: ServiceChanges, node_id: str) -> bool:
     return constraints.node_matches(accepted, node)
 
 
-def _matters(event: Event, task: api.Task, view: View) -> bool:
+def _needs_plan(event: Event, task: api.Task, view: View) -> bool:
     """True when the service must be planned again after this change of a task."""
     old = event.old
     if event.action is Action.DELETE:
@@ -296,7 +296,7 @@ def _concerned_by_node(event: Event, node: api.Node, view: View) -> Iterable[Key
     These are the services with tasks on a node that was lost, and the global services and jobs.
     """
     old = event.old if event.action is Action.UPDATE else None
-    if isinstance(old, api.Node) and _stands_as_before(old, node):
+    if isinstance(old, api.Node) and _accepts_same_tasks(old, node):
         return []
     keys = {service.id: None for service in view.all(api.Service) if is_global(service)}
     if event.action is Action.DELETE or is_lost(node):
@@ -307,7 +307,7 @@ def _concerned_by_node(event: Event, node: api.Node, view: View) -> Iterable[Key
     return list(keys)
 
 
-def _stands_as_before(old: api.Node, new: api.Node) -> bool:
+def _accepts_same_tasks(old: api.Node, new: api.Node) -> bool:
     """True if a change of a node has no influence on which tasks it may run.
 
     After a change of leader every node goes from UNKNOWN to READY, which has none. Large swarms

@@ -51,7 +51,7 @@ class TaskReaper(Planner):
         if not isinstance(task, api.Task) or event.action is Action.DELETE:
             return []
         stopped = has_ended(task) and not is_wanted(task)
-        matters = event.action is Action.CREATE or stopped or _may_go(task)
+        matters = event.action is Action.CREATE or stopped or _is_deletable(task)
         return [task.service_id if matters else NO_SERVICE]
 
     def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
@@ -61,7 +61,7 @@ class TaskReaper(Planner):
         """
         tasks = view.by(api.Task, "service", key)
         service = view.get(api.Service, key) if key else None
-        found = [task for task in tasks if _may_go(task)]
+        found = [task for task in tasks if _is_deletable(task)]
         if service is not None and (limit := _history_max(service, view.cluster())) >= 0:
             runs = running_iterations(view, key) if is_job(service) else set()
             found += _surplus(service, tasks, limit, runs)
@@ -75,7 +75,7 @@ class TaskReaper(Planner):
         )
 
 
-def _may_go(task: api.Task) -> bool:
+def _is_deletable(task: api.Task) -> bool:
     """True for tasks that are marked for removal and no longer run on a node.
 
     A task without a service can be deleted when it is ORPHANED.

@@ -21,7 +21,7 @@ from swarmd.cluster.scheduler.bindings import Bindings
 # there is none for others, and each costs memory on every manager.
 UNASSIGNED_MAX = 10_000
 # Seconds until a service with so many is looked at again.
-LOOK_SECONDS = 5.0
+RECHECK_SECONDS = 5.0
 
 _State = api.TaskState
 Slots: TypeAlias = dict[int, Sequence[api.Task]]
@@ -97,7 +97,7 @@ def _due(changes: ServiceChanges, live: Slots, missing: int) -> int:
     assigned = _State.ASSIGNED
     unassigned = sum(task.status.state < assigned for held in live.values() for task in held)
     if unassigned + missing > UNASSIGNED_MAX:
-        changes.wake(changes.now + LOOK_SECONDS)
+        changes.wake(changes.now + RECHECK_SECONDS)
     return min(missing, UNASSIGNED_MAX - unassigned)
 
 

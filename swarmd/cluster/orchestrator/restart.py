@@ -44,7 +44,7 @@ AHEAD_SECONDS = 1.0
 
 _Condition = api.RestartPolicy.RestartCondition
 _Update = api.UpdateStatus.UpdateState
-_BACK = (_Update.ROLLBACK_STARTED, _Update.ROLLBACK_PAUSED, _Update.ROLLBACK_COMPLETED)
+_ROLLBACK_STATES = (_Update.ROLLBACK_STARTED, _Update.ROLLBACK_PAUSED, _Update.ROLLBACK_COMPLETED)
 
 
 def should_restart(service: api.Service, task: api.Task, tasks_there: Sequence[api.Task]) -> bool:
@@ -144,7 +144,8 @@ def _delay(service: api.Service, task: api.Task, others: Sequence[api.Task], vie
     if node is not None and node.spec.availability == api.NodeSpec.Availability.DRAIN:
         return 0.0
     if last.spec_version != task.spec_version and (
-        service.update_status.state in _BACK or _gave_way(service, last, others, view)
+        service.update_status.state in _ROLLBACK_STATES
+        or _was_replaced_by_update(service, last, others, view)
     ):
         return 0.0
     policy = last.spec.restart
@@ -155,7 +156,9 @@ def _ended_before(old: api.Task, new: api.Task) -> bool:
     return has_ended(old) and reported_at(old) <= created_at(new)
 
 
-def _gave_way(service: api.Service, task: api.Task, others: Sequence[api.Task], view: View) -> bool:
+def _was_replaced_by_update(
+    service: api.Service, task: api.Task, others: Sequence[api.Task], view: View
+) -> bool:
     """Return True if an update replaced `task`, and False if its restart policy did.
 
     `others` are the former tasks of the slot or node.

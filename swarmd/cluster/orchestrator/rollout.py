@@ -145,7 +145,7 @@ def _begin(changes: ServiceChanges, slots: TasksBySlot) -> Rollout | None:
     if not changes.service.HasField("update_status"):
         updatestatus.start(changes)
         return None  # The rollout begins in the next plan, after this status is stored.
-    queue.sort(key=lambda slot: _turn(slots[slot]))
+    queue.sort(key=lambda slot: _queue_position(slots[slot]))
     for slot, tasks in slots.items():
         if len(tasks) == 1 and _is_inherited(changes, tasks[0]):
             active[slot] = SlotUpdate(Phase.STARTING, tasks[0].id)
@@ -173,7 +173,7 @@ def _is_dirty(changes: ServiceChanges, tasks: Sequence[api.Task]) -> bool:
     return not changes.is_of_present_spec(max(changes.tasks_there(tasks[0]), key=created_at))
 
 
-def _turn(tasks: Sequence[api.Task]) -> int:
+def _queue_position(tasks: Sequence[api.Task]) -> int:
     """Return the position of a slot in the queue: the lowest number goes first."""
     if all(map(is_unplaced, tasks)):
         return 0  # Otherwise its old task would take the room that other slots give up.

@@ -20,7 +20,7 @@ def hup(raft: Raft, *, transfer: bool = False) -> None:
     if raft.role is Role.LEADER or not raft.can_campaign():
         return
     if raft.log.has_unapplied_conf_change():
-        raft.say("stands once a configuration change is applied")
+        raft.write_trace("stands once a configuration change is applied")
         raft.postponed = Postponed.TRANSFER if transfer else Postponed.ELECTION
         return
     if raft.config.pre_vote and not transfer:
@@ -58,7 +58,7 @@ def _campaign(raft: Raft, *, pre: bool, context: bytes) -> None:
             log_term=raft.log.last_term(),
             context=context,
         )
-        commits.tell(raft, message)
+        commits.attach_commit(raft, message)
         raft.send(message)
 
 
@@ -73,9 +73,9 @@ def count_vote(raft: Raft, id: int, granted: bool) -> None:
         if raft.role is Role.PRE_CANDIDATE:
             _campaign(raft, pre=False, context=b"")
         else:
-            leader.take_office(raft)
+            leader.start_leading(raft)
     elif result is VoteResult.LOST:
-        raft.say("lost the election")
+        raft.write_trace("lost the election")
         raft.become_follower(raft.term, NONE)
 
 

@@ -18,13 +18,13 @@ from swarmd.cluster.raft.core import Raft
 from swarmd.cluster.raft.types import NONE, Role
 
 
-def tell(raft: Raft, message: raftpb.Message) -> None:
+def attach_commit(raft: Raft, message: raftpb.Message) -> None:
     """Add this member's commit index, and the term of that entry, to a vote or vote request."""
     message.commit = raft.log.committed
     message.rejectHint = raft.log.term(raft.log.committed) or 0
 
 
-def learn(raft: Raft, message: raftpb.Message) -> None:
+def adopt_commit(raft: Raft, message: raftpb.Message) -> None:
     """Commit what the sender of a vote or vote request has committed, if this log has that too.
 
     If that commits a configuration change, a running election counts the wrong voters and is given
@@ -37,7 +37,7 @@ def learn(raft: Raft, message: raftpb.Message) -> None:
     if not log.matches(index, term):
         return
     log.commit_to(index)
-    raft.say(f"learns of commit {index}")
+    raft.write_trace(f"learns of commit {index}")
     if raft.role is not Role.FOLLOWER and log.has_unapplied_conf_change():
         raft.become_follower(raft.term, NONE)
         raft.draw_retry()

@@ -101,7 +101,7 @@ class Raft:
         if applied > log.applied:
             log.applied_to(applied)
 
-    def say(self, text: str) -> None:
+    def write_trace(self, text: str) -> None:
         """Write a line to the trace, if there is one. For rare events such as elections."""
         if self.trace is not None:
             self.trace(f"{self.id:x} term {self.term} {self.role.name.lower()}: {text}")
@@ -160,7 +160,7 @@ class Raft:
         self.leader = leader
         self.role = Role.FOLLOWER
         if changed:
-            self.say(f"follows {leader:x}")
+            self.write_trace(f"follows {leader:x}")
 
     def become_candidate(self) -> None:
         """Start the next term as its candidate, with this member's own vote (paper, 5.2).
@@ -173,7 +173,7 @@ class Raft:
         self.vote = self.id
         self.role = Role.CANDIDATE
         self.draw_retry()
-        self.say("stands for election")
+        self.write_trace("stands for election")
 
     def become_pre_candidate(self) -> None:
         """Ask whether an election could be won; term and vote stay (thesis 9.6).
@@ -187,7 +187,7 @@ class Raft:
         self.role = Role.PRE_CANDIDATE
         self.elections += 1
         self.draw_retry()
-        self.say("asks for pre-votes")
+        self.write_trace("asks for pre-votes")
 
     def become_leader(self) -> None:
         """Become leader of the current term. The caller appends the term's first entry.
@@ -206,7 +206,7 @@ class Raft:
         # The tail may hold an unapplied configuration change; waiting for all of it is cheaper than
         # searching.
         self.pending_conf_index = self.log.last_index()
-        self.say("leads")
+        self.write_trace("leads")
 
     def soft_state(self) -> SoftState:
         """Return the present leader and role."""

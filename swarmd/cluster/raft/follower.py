@@ -54,7 +54,7 @@ def on_snapshot(raft: Raft, message: raftpb.Message) -> None:
     """Replace the log by the leader's snapshot, unless the log already contains its entries."""
     _note_leader(raft, message)
     if restore(raft, message.snapshot):
-        raft.say(f"restores snapshot {message.snapshot.metadata.index}")
+        raft.write_trace(f"restores snapshot {message.snapshot.metadata.index}")
         raft.reply(raftpb.MsgAppResp, sender(message), raft.log.last_index())
     else:
         raft.reply(raftpb.MsgAppResp, sender(message), raft.log.committed)
@@ -71,7 +71,7 @@ def restore(raft: Raft, snapshot: raftpb.Snapshot) -> bool:
     try:
         membership = confchange.restore(snapshot.metadata.conf_state)
     except InvalidArgument as error:
-        raft.say(f"ignores snapshot {index}: {error.message}")
+        raft.write_trace(f"ignores snapshot {index}: {error.message}")
         return False
     # It need not name this member: leaders of 20.10 send a newcomer the configuration as it was
     # at the snapshot, and the entry that adds it follows. Until then it cannot stand.
@@ -87,7 +87,7 @@ def restore(raft: Raft, snapshot: raftpb.Snapshot) -> bool:
 
 def on_timeout_now(raft: Raft, message: raftpb.Message) -> None:
     """Start an election at once, because the leader hands leadership to this member."""
-    raft.say(f"was asked to take over by {sender(message):x}")
+    raft.write_trace(f"was asked to take over by {sender(message):x}")
     candidate.hup(raft, transfer=True)
 
 

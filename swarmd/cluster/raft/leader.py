@@ -14,7 +14,7 @@ from swarmd.cluster.raft.types import NONE, ConfChangeInFlight, ProposalDropped,
 # -- taking over ---------------------------------------------------------------------------
 
 
-def take_office(raft: Raft) -> None:
+def start_leading(raft: Raft) -> None:
     """Become leader and append an empty entry.
 
     A leader commits earlier entries only together with one of its own term (paper, 5.4.2).
@@ -121,7 +121,7 @@ def send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
     message = new_message(raftpb.MsgSnap, to)
     message.snapshot.CopyFrom(snapshot)
     raft.send(message)
-    raft.say(f"sends snapshot {index} to {to:x}")
+    raft.write_trace(f"sends snapshot {index} to {to:x}")
     return True
 
 
@@ -206,7 +206,7 @@ def _check_quorum(raft: Raft) -> bool:
         raft.membership.voters, lambda id: id == raft.id or progress[id].recent_active
     )
     if not active:
-        raft.say("lost its quorum")
+        raft.write_trace("lost its quorum")
         raft.become_follower(raft.term, NONE)
     for id, other in raft.progress.items():
         if id != raft.id:
@@ -245,7 +245,7 @@ def _on_rejected(raft: Raft, id: int, progress: Progress, message: raftpb.Messag
 def _on_accepted(raft: Raft, id: int, progress: Progress, index: int) -> None:
     if index > raft.log.last_index():
         # No honest member holds more than its leader in the leader's term.
-        raft.say(f"ignores an impossible acknowledgement of {index} by {id:x}")
+        raft.write_trace(f"ignores an impossible acknowledgement of {index} by {id:x}")
         return
     advanced = progress.maybe_update(index)
     # An acknowledged probe proves a match even where it brings no new index.
@@ -321,7 +321,7 @@ def transfer(raft: Raft, to: int) -> None:
         return
     raft.election_elapsed = 0
     raft.transferee = to
-    raft.say(f"hands over to {to:x}")
+    raft.write_trace(f"hands over to {to:x}")
     if progress.match == raft.log.last_index():
         send_timeout_now(raft, to)
     else:

@@ -21,7 +21,7 @@ def step(raft: Raft, message: raftpb.Message) -> None:
     """Process a message from another member. Term 0 means that it belongs to no term."""
     term, kind = message.term, message.type
     if kind in _OF_ELECTION:
-        commits.learn(raft, message)
+        commits.adopt_commit(raft, message)
     if term > raft.term:
         if not _on_higher_term(raft, message):
             return
@@ -43,7 +43,7 @@ def _on_higher_term(raft: Raft, message: raftpb.Message) -> bool:
     """
     kind = message.type
     if kind in _ASKS_VOTE and message.context != CAMPAIGN_TRANSFER and _in_lease(raft):
-        raft.say(f"ignores a vote request of {sender(message):x}: the leader was heard")
+        raft.write_trace(f"ignores a vote request of {sender(message):x}: the leader was heard")
         return False
     if kind == raftpb.MsgPreVote:
         # A pre-candidate asks for the next term, without being in it yet.
@@ -86,7 +86,7 @@ def _on_lower_term(raft: Raft, message: raftpb.Message) -> None:
     elif kind == raftpb.MsgPreVote:
         response = new_message(raftpb.MsgPreVoteResp, sender(message), term=raft.term)
         response.reject = True
-        commits.tell(raft, response)
+        commits.attach_commit(raft, response)
         raft.send(response)
 
 
@@ -109,9 +109,11 @@ def _on_vote_request(raft: Raft, message: raftpb.Message) -> None:
     # response would be ignored. A rejection carries this member's own term.
     response = new_message(response_type, id, term=message.term if granted else raft.term)
     response.reject = not granted
-    commits.tell(raft, response)
+    commits.attach_commit(raft, response)
     raft.send(response)
-    raft.say(f"{'grants' if granted else 'refuses'} {'pre-vote' if pre else 'vote'} to {id:x}")
+    raft.write_trace(
+        f"{'grants' if granted else 'refuses'} {'pre-vote' if pre else 'vote'} to {id:x}"
+    )
     if granted and not pre:
         raft.election_elapsed = 0
         raft.vote = id

@@ -118,7 +118,7 @@ class NodeInfo:
     def _count(self, task: api.Task, by: int) -> None:
         uses, wanted = _weight(task)
         if uses:
-            (self.free.take if by > 0 else self.free.give_back)(task)
+            (self.free.take if by > 0 else self.free.release)(task)
             for port in host_ports(task):
                 self.ports[port] += by
         if wanted:

@@ -183,7 +183,7 @@ class _Group:
                 continue
             self._draft.assign(self.waiting.popleft(), info)
             if self._check_again(info):
-                spread.restore_backup(info)
+                spread.reinsert(info)
 
     def _check_again(self, info: NodeInfo) -> bool:
         """Return True if a node still passes the filters. If not, count it in `filled`."""

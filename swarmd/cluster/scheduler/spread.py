@@ -77,7 +77,7 @@ class Spread:
     def pick(self) -> NodeInfo | None:
         """Remove and return the node for the next task; None if there is none.
 
-        If the node can take another task after that, `restore_backup` adds it again.
+        If the node can take another task after that, `reinsert` adds it again.
         """
         if self._heap:
             return heappop(self._heap)[1]
@@ -92,13 +92,13 @@ class Spread:
             heappush(self._branches, item)
         return found
 
-    def restore_backup(self, info: NodeInfo) -> None:
+    def reinsert(self, info: NodeInfo) -> None:
         """Add a node again that `pick` has returned, because it can take another task."""
         if not self._levels:
             heappush(self._heap, (self._ranker(info), info))
             return
         label = label_of(info.node, self._levels[0])
-        next(branch for _, name, branch in self._branches if name == label).restore_backup(info)
+        next(branch for _, name, branch in self._branches if name == label).reinsert(info)
 
 
 def label_of(node: api.Node, descriptor: str) -> str:

@@ -80,7 +80,7 @@ class Successors:
             else:
                 continue
             del waiting[task.id]
-            spread.restore_backup(info)
+            spread.reinsert(info)
         if waiting:
             draft.explain(waiting.values(), no_node(filters, draft.check_nodes(filters)[1]))
 

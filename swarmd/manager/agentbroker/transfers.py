@@ -174,7 +174,7 @@ class VolumeControl:
         await self._writer.update(lambda tx: transfers.unbind(tx, volume, node_id, self._new_id))
         return api.RemoveVolumeCopyResponse()
 
-    async def carry_out(self, effect: AskNodes) -> None:
+    async def run_phases(self, effect: AskNodes) -> None:
         """Do a transfer's phase, after COPYING also the next ones, and store how each has ended."""
         run = _Run(self, effect.transfer, self._uploads.get(effect.transfer.id))
         while True:

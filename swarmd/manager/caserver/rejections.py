@@ -46,7 +46,7 @@ class RejectedJoins:
     async def take(self, error: JoinRefused, address: str) -> None:
         """Record a refused join, and wait before the response if `address` guesses tokens."""
         now = asyncio.get_running_loop().time()
-        self._write_down(error.reason, f"{error.reason} {error.token}".rstrip(), address)
+        self._record(error.reason, f"{error.reason} {error.token}".rstrip(), address)
         if error.reason != WRONG:
             return
         too_many = not self._guesses.take(now, network_of(address))
@@ -61,9 +61,9 @@ class RejectedJoins:
         """Record a node that got a certificate, but may not register under its host name."""
         token = node.spec.annotations.labels.get(TOKEN_LABEL, "")
         detail = f"{OTHER_HOST} {hostname} {token}".rstrip()
-        self._write_down(OTHER_HOST, detail, address, node.id)
+        self._record(OTHER_HOST, detail, address, node.id)
 
-    def _write_down(self, reason: str, detail: str, address: str, node_id: str = "") -> None:
+    def _record(self, reason: str, detail: str, address: str, node_id: str = "") -> None:
         _joins.labels("refused", reason).inc()
         # Unauthenticated clients cannot use up the budget of nodes that had a valid token.
         kind, now = "node" if node_id else "unauthenticated", asyncio.get_running_loop().time()

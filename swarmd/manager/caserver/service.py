@@ -118,14 +118,14 @@ class CAServer:
             if not self._waiting[node_id]:
                 del self._waiting[node_id]
 
-    def demand_running(self) -> None:
+    def require_running(self) -> None:
         """Raise `Aborted` if this manager does not sign certificates now."""
         if not self._running:
             raise Aborted("CA signer is stopped")
 
     def cluster(self) -> api.Cluster:
         """Return the cluster object. Raises `Aborted` while there is none."""
-        self.demand_running()
+        self.require_running()
         cluster = self.store.view().cluster()
         if cluster is None:
             raise Aborted("CA signer is still starting")
@@ -307,7 +307,7 @@ class NodeCA:
         """Return the state of a node's certificate if it is final already, otherwise None."""
         if not request.node_id:
             raise InvalidArgument("InvalidArgument")
-        self._server.demand_running()
+        self._server.require_running()
         if request.node_id == PROBE_NODE_ID:
             return api.NodeCertificateStatusResponse()
         node = self._server.store.view().get(api.Node, request.node_id)

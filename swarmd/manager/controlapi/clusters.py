@@ -12,7 +12,7 @@ from swarmd.cluster.model.names import MANAGER_KEYS
 from swarmd.cluster.store import Transaction, edit
 from swarmd.manager.controlapi import redact
 from swarmd.manager.controlapi.interfaces import ControlDeps
-from swarmd.manager.controlapi.objects import ObjectCalls, demand, find
+from swarmd.manager.controlapi.objects import ObjectCalls, find, require_fields
 from swarmd.manager.controlapi.validate_cluster import check_cluster_spec
 
 UNLOCK_KEY_BYTES = 32
@@ -30,13 +30,13 @@ class ClusterCalls(ObjectCalls):
 
     def __init__(self, needs: ControlDeps) -> None:
         super().__init__(needs)
-        self._sound = RootCheck()
+        self._root_check = RootCheck()
 
     async def get_cluster(
         self, request: api.GetClusterRequest, peer: object
     ) -> api.GetClusterResponse:
         """Return one cluster without its keys."""
-        demand(request, "cluster_id")
+        require_fields(request, "cluster_id")
         response = api.GetClusterResponse()
         redact.copy_cluster(self.find(api.Cluster, request.cluster_id), response.cluster)
         return response
@@ -59,7 +59,7 @@ class ClusterCalls(ObjectCalls):
         asked. The transaction checks that the cluster has not changed since, and raises `Conflict`
         otherwise.
         """
-        demand(request, "cluster_id", "cluster_version", "spec")
+        require_fields(request, "cluster_id", "cluster_version", "spec")
         check_cluster_spec(request.spec)
         for _ in range(ATTEMPTS_MAX):
             cluster = self.find(api.Cluster, request.cluster_id)
@@ -84,7 +84,7 @@ class ClusterCalls(ObjectCalls):
     async def _root_ca(self, cluster: api.Cluster, spec: api.ClusterSpec) -> api.RootCA:
         now = self.needs.clock.now()
         try:
-            self._sound.check(cluster.root_ca, now)
+            self._root_check.check(cluster.root_ca, now)
         except CAError as error:
             raise Internal("error loading cluster rootCA for update") from error
         return await start_root_rotation(

@@ -6,7 +6,12 @@ from swarmd import api
 from swarmd.base.errors import AlreadyExists
 from swarmd.cluster.store import Transaction
 from swarmd.manager.controlapi.filters import matches_any_name
-from swarmd.manager.controlapi.objects import COULD_NOT_FIND, ObjectCalls, demand, replace_labels
+from swarmd.manager.controlapi.objects import (
+    COULD_NOT_FIND,
+    ObjectCalls,
+    replace_labels,
+    require_fields,
+)
 from swarmd.manager.controlapi.secrets import check_unused
 from swarmd.manager.controlapi.validate_payload import check_config_spec, check_labels_only
 
@@ -20,7 +25,7 @@ class ConfigCalls(ObjectCalls):
         self, request: api.CreateConfigRequest, peer: object
     ) -> api.CreateConfigResponse:
         """Store a new config."""
-        demand(request, "spec")
+        require_fields(request, "spec")
         check_config_spec(request.spec)
         taken = AlreadyExists(f"config {request.spec.annotations.name} already exists")
         config = await self._create(api.Config(id=self.new_id(), spec=request.spec), taken)
@@ -30,7 +35,7 @@ class ConfigCalls(ObjectCalls):
         self, request: api.GetConfigRequest, peer: object
     ) -> api.GetConfigResponse:
         """Return one config with its data."""
-        demand(request, "config_id", otherwise=NO_ID)
+        require_fields(request, "config_id", otherwise=NO_ID)
         return api.GetConfigResponse(config=self.find(api.Config, request.config_id))
 
     async def list_configs(
@@ -44,7 +49,7 @@ class ConfigCalls(ObjectCalls):
         self, request: api.UpdateConfigRequest, peer: object
     ) -> api.UpdateConfigResponse:
         """Replace a config's labels. Nothing else can be changed."""
-        demand(request, "config_id", "config_version", "spec")
+        require_fields(request, "config_id", "config_version", "spec")
 
         def revise(tx: Transaction, config: api.Config) -> None:
             check_labels_only(config.spec, request.spec)
@@ -57,6 +62,6 @@ class ConfigCalls(ObjectCalls):
         self, request: api.RemoveConfigRequest, peer: object
     ) -> api.RemoveConfigResponse:
         """Delete a config that no service uses."""
-        demand(request, "config_id", otherwise=NO_ID)
+        require_fields(request, "config_id", otherwise=NO_ID)
         await self._remove(api.Config, request.config_id, check_unused, COULD_NOT_FIND)
         return api.RemoveConfigResponse()

@@ -6,7 +6,7 @@ from swarmd import api
 from swarmd.base.errors import AlreadyExists, InvalidArgument
 from swarmd.cluster.store import Transaction
 from swarmd.manager.controlapi.interfaces import listed
-from swarmd.manager.controlapi.objects import COULD_NOT_FIND, ObjectCalls, demand
+from swarmd.manager.controlapi.objects import COULD_NOT_FIND, ObjectCalls, require_fields
 
 NO_ID = "extension ID must be provided"
 RESOURCES_NAMED_MAX = 10
@@ -32,14 +32,14 @@ class ExtensionCalls(ObjectCalls):
         self, request: api.GetExtensionRequest, peer: object
     ) -> api.GetExtensionResponse:
         """Return one extension, by id."""
-        demand(request, "extension_id", otherwise=NO_ID)
+        require_fields(request, "extension_id", otherwise=NO_ID)
         return api.GetExtensionResponse(extension=self.find(api.Extension, request.extension_id))
 
     async def remove_extension(
         self, request: api.RemoveExtensionRequest, peer: object
     ) -> api.RemoveExtensionResponse:
         """Delete an extension that has no objects."""
-        demand(request, "extension_id", otherwise=NO_ID)
+        require_fields(request, "extension_id", otherwise=NO_ID)
         await self._remove(api.Extension, request.extension_id, _check_unused, COULD_NOT_FIND)
         return api.RemoveExtensionResponse()
 

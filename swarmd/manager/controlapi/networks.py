@@ -7,7 +7,7 @@ from swarmd.base.errors import AlreadyExists, FailedPrecondition
 from swarmd.cluster.model.networks import is_ingress, is_predefined, needs_ingress
 from swarmd.cluster.store import Transaction
 from swarmd.manager.controlapi.interfaces import NameTaken
-from swarmd.manager.controlapi.objects import ObjectCalls, demand
+from swarmd.manager.controlapi.objects import ObjectCalls, require_fields
 from swarmd.manager.controlapi.validate_network import check_hosts, check_network_spec
 
 
@@ -21,7 +21,7 @@ class NetworkCalls(ObjectCalls):
         self, request: api.CreateNetworkRequest, peer: object
     ) -> api.CreateNetworkResponse:
         """Store a new network; a control loop gives it subnets and a VXLAN id later."""
-        demand(request, "spec")
+        require_fields(request, "spec")
         check_network_spec(request.spec)
 
         def check(tx: Transaction) -> None:
@@ -39,7 +39,7 @@ class NetworkCalls(ObjectCalls):
         self, request: api.GetNetworkRequest, peer: object
     ) -> api.GetNetworkResponse:
         """Return one network, by id."""
-        demand(request, "network_id")
+        require_fields(request, "network_id")
         return api.GetNetworkResponse(network=self.find(api.Network, request.network_id))
 
     async def list_networks(
@@ -52,7 +52,7 @@ class NetworkCalls(ObjectCalls):
         self, request: api.RemoveNetworkRequest, peer: object
     ) -> api.RemoveNetworkResponse:
         """Delete a network that no service or task uses. Tasks that are to stop do not count."""
-        demand(request, "network_id")
+        require_fields(request, "network_id")
         await self._remove(api.Network, request.network_id, _check_removable)
         return api.RemoveNetworkResponse()
 

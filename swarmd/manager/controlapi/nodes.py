@@ -11,7 +11,7 @@ from swarmd.cluster.model.quorum import can_remove, is_needed
 from swarmd.cluster.store import Transaction, number
 from swarmd.manager.controlapi.filters import matches_node
 from swarmd.manager.controlapi.members import manager_status, member_of
-from swarmd.manager.controlapi.objects import ObjectCalls, demand, find
+from swarmd.manager.controlapi.objects import ObjectCalls, find, require_fields
 
 _MANAGER, _WORKER = api.NodeRole.MANAGER, api.NodeRole.WORKER
 
@@ -21,7 +21,7 @@ class NodeCalls(ObjectCalls):
 
     async def get_node(self, request: api.GetNodeRequest, peer: object) -> api.GetNodeResponse:
         """Return one node. That of a manager includes its Raft status, as this manager sees it."""
-        demand(request, "node_id")
+        require_fields(request, "node_id")
         node = self.find(api.Node, request.node_id)
         response = api.GetNodeResponse(node=node)
         member = member_of(self.needs.members(), node.id)
@@ -48,7 +48,7 @@ class NodeCalls(ObjectCalls):
         self, request: api.UpdateNodeRequest, peer: object
     ) -> api.UpdateNodeResponse:
         """Replace a node's spec. A demotion is refused if the managers would lose their quorum."""
-        demand(request, "node_id", "node_version", "spec")
+        require_fields(request, "node_id", "node_version", "spec")
         id, spec = request.node_id, request.spec
         if DRAIN_LABEL in spec.annotations.labels:
             spec = _with_valid_drain(spec)
@@ -82,7 +82,7 @@ class NodeCalls(ObjectCalls):
         self, request: api.RemoveNodeRequest, peer: object
     ) -> api.RemoveNodeResponse:
         """Delete a node and blacklist its certificate. A control loop ends its tasks later."""
-        demand(request, "node_id")
+        require_fields(request, "node_id")
 
         def check(tx: Transaction, node: api.Node) -> None:
             self._check_removal(node, request.force)

@@ -18,7 +18,7 @@ NOT_FOUND = "{} {} not found"
 COULD_NOT_FIND = "could not find {} {}"
 
 
-def demand(request: Message, *fields: str, otherwise: str = "invalid argument") -> None:
+def require_fields(request: Message, *fields: str, otherwise: str = "invalid argument") -> None:
     """Raise `InvalidArgument(otherwise)` if one of `fields` is missing or empty in the request."""
     known = request.DESCRIPTOR.fields_by_name
     for name in fields:

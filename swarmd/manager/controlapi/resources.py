@@ -6,7 +6,7 @@ from swarmd import api
 from swarmd.base.errors import AlreadyExists, Conflict, InvalidArgument
 from swarmd.cluster.store import Transaction, UnknownKind, edit
 from swarmd.manager.controlapi.filters import matches_any_name
-from swarmd.manager.controlapi.objects import ObjectCalls, demand, find
+from swarmd.manager.controlapi.objects import ObjectCalls, find, require_fields
 
 NO_ID = "resource ID must be present"
 
@@ -40,7 +40,7 @@ class ResourceCalls(ObjectCalls):
         self, request: api.GetResourceRequest, peer: object
     ) -> api.GetResourceResponse:
         """Return one resource, by id."""
-        demand(request, "resource_id", otherwise=NO_ID)
+        require_fields(request, "resource_id", otherwise=NO_ID)
         return api.GetResourceResponse(resource=self.find(api.Resource, request.resource_id))
 
     async def list_resources(
@@ -63,7 +63,9 @@ class ResourceCalls(ObjectCalls):
         self, request: api.UpdateResourceRequest, peer: object
     ) -> api.UpdateResourceResponse:
         """Replace a resource's annotations and payload, each only if given. The name must stay."""
-        demand(request, "resource_id", "resource_version", otherwise="must include ID and version")
+        require_fields(
+            request, "resource_id", "resource_version", otherwise="must include ID and version"
+        )
 
         def change(tx: Transaction) -> api.Resource:
             resource = edit(find(tx, api.Resource, request.resource_id))
@@ -85,7 +87,7 @@ class ResourceCalls(ObjectCalls):
         self, request: api.RemoveResourceRequest, peer: object
     ) -> api.RemoveResourceResponse:
         """Delete the resource with the requested id."""
-        demand(request, "resource_id", otherwise=NO_ID)
+        require_fields(request, "resource_id", otherwise=NO_ID)
         with self.needs.asking(request.resource_id, peer):
             await self._remove(api.Resource, request.resource_id)
         return api.RemoveResourceResponse()

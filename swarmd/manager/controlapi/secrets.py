@@ -8,7 +8,12 @@ from swarmd.cluster.store import Transaction
 from swarmd.manager.controlapi import redact
 from swarmd.manager.controlapi.filters import matches_any_name
 from swarmd.manager.controlapi.interfaces import listed
-from swarmd.manager.controlapi.objects import COULD_NOT_FIND, ObjectCalls, demand, replace_labels
+from swarmd.manager.controlapi.objects import (
+    COULD_NOT_FIND,
+    ObjectCalls,
+    replace_labels,
+    require_fields,
+)
 from swarmd.manager.controlapi.validate_payload import check_labels_only, check_secret_spec
 
 NO_ID = "secret ID must be provided"
@@ -21,7 +26,7 @@ class SecretCalls(ObjectCalls):
         self, request: api.CreateSecretRequest, peer: object
     ) -> api.CreateSecretResponse:
         """Store a new secret. Raises `SwarmError` if it has a driver: managers run no plugins."""
-        demand(request, "spec")
+        require_fields(request, "spec")
         check_secret_spec(request.spec)
         driver = request.spec.driver.name
         if driver:
@@ -34,7 +39,7 @@ class SecretCalls(ObjectCalls):
         self, request: api.GetSecretRequest, peer: object
     ) -> api.GetSecretResponse:
         """Return one secret without its data."""
-        demand(request, "secret_id", otherwise=NO_ID)
+        require_fields(request, "secret_id", otherwise=NO_ID)
         secret = self.find(api.Secret, request.secret_id)
         return api.GetSecretResponse(secret=redact.secret(secret))
 
@@ -50,7 +55,7 @@ class SecretCalls(ObjectCalls):
         self, request: api.UpdateSecretRequest, peer: object
     ) -> api.UpdateSecretResponse:
         """Replace a secret's labels. Nothing else can be changed."""
-        demand(request, "secret_id", "secret_version", "spec")
+        require_fields(request, "secret_id", "secret_version", "spec")
 
         def revise(tx: Transaction, secret: api.Secret) -> None:
             check_labels_only(secret.spec, request.spec)
@@ -63,7 +68,7 @@ class SecretCalls(ObjectCalls):
         self, request: api.RemoveSecretRequest, peer: object
     ) -> api.RemoveSecretResponse:
         """Delete a secret that no service uses."""
-        demand(request, "secret_id", otherwise=NO_ID)
+        require_fields(request, "secret_id", otherwise=NO_ID)
         await self._remove(api.Secret, request.secret_id, check_unused, COULD_NOT_FIND)
         return api.RemoveSecretResponse()
 

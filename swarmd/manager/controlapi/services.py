@@ -16,7 +16,7 @@ from swarmd.manager.controlapi import validate_service as validate
 from swarmd.manager.controlapi.defaults import with_defaults
 from swarmd.manager.controlapi.filters import matches_service
 from swarmd.manager.controlapi.interfaces import NAME_CONFLICT
-from swarmd.manager.controlapi.objects import ObjectCalls, demand, find
+from swarmd.manager.controlapi.objects import ObjectCalls, find, require_fields
 
 _PREVIOUS = api.UpdateServiceRequest.Rollback.PREVIOUS
 _Update = api.UpdateStatus.UpdateState
@@ -29,7 +29,7 @@ class ServiceCalls(ObjectCalls):
         self, request: api.CreateServiceRequest, peer: object
     ) -> api.CreateServiceResponse:
         """Store a new service with spec version zero."""
-        demand(request, "spec")
+        require_fields(request, "spec")
         spec = request.spec
         skips_run = _pop_skip_run(spec)
         validate.check_service_spec(spec)
@@ -62,7 +62,7 @@ class ServiceCalls(ObjectCalls):
         self, request: api.GetServiceRequest, peer: object
     ) -> api.GetServiceResponse:
         """Return one service; with `insert_defaults`, missing values in its spec are filled in."""
-        demand(request, "service_id")
+        require_fields(request, "service_id")
         service = self.find(api.Service, request.service_id)
         response = api.GetServiceResponse(service=service)
         if request.insert_defaults:
@@ -107,7 +107,7 @@ class ServiceCalls(ObjectCalls):
         most a new registry login is no update. Raises `Conflict` if the spec has changed since the
         caller read the service.
         """
-        demand(request, "service_id", "service_version", "spec")
+        require_fields(request, "service_id", "service_version", "spec")
         skips_run = _pop_skip_run(request.spec)
         validate.check_service_spec(request.spec)
 
@@ -168,7 +168,7 @@ class ServiceCalls(ObjectCalls):
         self, request: api.RemoveServiceRequest, peer: object
     ) -> api.RemoveServiceResponse:
         """Delete a service immediately; the orchestrator removes its tasks afterwards."""
-        demand(request, "service_id")
+        require_fields(request, "service_id")
         await self._remove(api.Service, request.service_id)
         return api.RemoveServiceResponse()
 

@@ -8,7 +8,7 @@ from swarmd import api
 from swarmd.cluster.model.freshness import is_up_to_date
 from swarmd.cluster.store import View
 from swarmd.manager.controlapi.filters import matching_tasks, unique
-from swarmd.manager.controlapi.objects import ObjectCalls, demand
+from swarmd.manager.controlapi.objects import ObjectCalls, require_fields
 
 
 class TaskCalls(ObjectCalls):
@@ -16,7 +16,7 @@ class TaskCalls(ObjectCalls):
 
     async def get_task(self, request: api.GetTaskRequest, peer: object) -> api.GetTaskResponse:
         """Return one task, by id."""
-        demand(request, "task_id")
+        require_fields(request, "task_id")
         return api.GetTaskResponse(task=self.find(api.Task, request.task_id))
 
     async def list_tasks(
@@ -33,7 +33,7 @@ class TaskCalls(ObjectCalls):
         self, request: api.RemoveTaskRequest, peer: object
     ) -> api.RemoveTaskResponse:
         """Delete a task from the store, whatever its state."""
-        demand(request, "task_id")
+        require_fields(request, "task_id")
         await self._remove(api.Task, request.task_id)
         return api.RemoveTaskResponse()
 

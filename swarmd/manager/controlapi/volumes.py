@@ -16,7 +16,7 @@ from swarmd.base.errors import FailedPrecondition, InvalidArgument
 from swarmd.cluster.store import Transaction, View, edit
 from swarmd.manager.controlapi.filters import matches_volume
 from swarmd.manager.controlapi.interfaces import NameTaken, listed
-from swarmd.manager.controlapi.objects import ObjectCalls, demand, find, replace_labels
+from swarmd.manager.controlapi.objects import ObjectCalls, find, replace_labels, require_fields
 
 ENGINE_MAJOR_MIN = 23
 _FIXED_MESSAGES = (
@@ -35,7 +35,7 @@ class VolumeCalls(ObjectCalls):
         self, request: api.CreateVolumeRequest, peer: object
     ) -> api.CreateVolumeResponse:
         """Store a new volume."""
-        demand(request, "spec", otherwise="spec must not be nil")
+        require_fields(request, "spec", otherwise="spec must not be nil")
         _check_volume_spec(request.spec)
 
         def check(tx: Transaction) -> None:
@@ -68,9 +68,9 @@ class VolumeCalls(ObjectCalls):
         self, request: api.UpdateVolumeRequest, peer: object
     ) -> api.UpdateVolumeResponse:
         """Change labels and availability. Nothing else can be changed."""
-        demand(request, "volume_id", otherwise="VolumeID must not be empty")
-        demand(request, "spec", otherwise="Spec must not be empty")
-        demand(request, "volume_version", otherwise="VolumeVersion must not be empty")
+        require_fields(request, "volume_id", otherwise="VolumeID must not be empty")
+        require_fields(request, "spec", otherwise="Spec must not be empty")
+        require_fields(request, "volume_version", otherwise="VolumeVersion must not be empty")
 
         def change(tx: Transaction) -> api.Volume:
             self._check_managers(tx)

@@ -1,7 +1,7 @@
 """Computes which changes of its assignments a node has not been told yet. Pure.
 
 An `AssignmentSet` holds what a node was sent: tasks, the secrets and configs they use, and CSI
-volumes. `look_at_task` and `look_at_volume` compare one object of the store with that; `take`
+volumes. `refresh_task` and `refresh_volume` compare one object of the store with that; `take`
 returns the changes collected so far. The rules are those of a stock manager.
 
 See docs/reference/protocol.md#assignments.
@@ -110,10 +110,10 @@ class AssignmentSet:
     def load(self, view: View) -> None:
         """Compare all tasks and volumes of this node in the store with what the node was told."""
         for task in view.by(api.Task, "node", self.node_id):
-            self.look_at_task(view, task.id)
+            self.refresh_task(view, task.id)
         for volume in view.all(api.Volume):
             if self._publication(volume) is not None:
-                self.look_at_volume(view, volume.id)
+                self.refresh_volume(view, volume.id)
 
     def tasks(self, view: View) -> list[api.Task]:
         """Return the tasks that the node should know, sorted by id."""
@@ -135,7 +135,7 @@ class AssignmentSet:
         self._changes.clear()
         return changes
 
-    def look_at_task(self, view: View, task_id: str) -> bool:
+    def refresh_task(self, view: View, task_id: str) -> bool:
         """Compare one task with what the node was told; True if there is a change to send."""
         task = view.get(api.Task, task_id)
         if task is None or task.node_id != self.node_id:
@@ -148,16 +148,16 @@ class AssignmentSet:
         if known is None:
             if state <= RUNNING:
                 self._use_for_task(view, task)
-            self._tell_task(task)
+            self._queue_task(task)
             return True
         released = state > RUNNING and self._release(task_id)
         # States up to ASSIGNED are set by managers, so the node has not seen them yet.
         told = differs(known, task) or (state <= ASSIGNED and known != task)
         if told or Key(TASK, task_id) in self._changes:
-            self._tell_task(task)
+            self._queue_task(task)
         return told or released
 
-    def look_at_volume(self, view: View, volume_id: str) -> bool:
+    def refresh_volume(self, view: View, volume_id: str) -> bool:
         """Compare one CSI volume with what the node was told; True if there is a change to send."""
         volume = view.get(api.Volume, volume_id)
         status = self._publication(volume) if volume is not None else None
@@ -174,7 +174,7 @@ class AssignmentSet:
         if known is None:
             self._use_for_volume(view, volume)
         self._volumes[volume_id] = status.state
-        self._tell_volume(volume, status)
+        self._queue_volume(volume, status)
         return True
 
     def _publication(self, volume: api.Volume) -> api.VolumePublishStatus | None:
@@ -183,12 +183,12 @@ class AssignmentSet:
                 return status
         return None
 
-    def _tell_task(self, task: api.Task) -> None:
+    def _queue_task(self, task: api.Task) -> None:
         change = api.AssignmentChange(action=api.AssignmentChange.UPDATE)
         change.assignment.task.CopyFrom(task)
         self._changes[Key(TASK, task.id)] = change
 
-    def _tell_volume(self, volume: api.Volume, status: api.VolumePublishStatus) -> None:
+    def _queue_volume(self, volume: api.Volume, status: api.VolumePublishStatus) -> None:
         leaving = status.state == PENDING_NODE_UNPUBLISH
         assignment = api.VolumeAssignment(
             id=volume.id,

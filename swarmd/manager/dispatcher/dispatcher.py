@@ -149,7 +149,7 @@ class Dispatcher:
         session_id = await self._enter(leader_state, request, peer)
         with (
             leader_state.hub.sessions.listen(node_id) as listener,
-            self._noting_the_end(leader_state, session_id, peer),
+            self._tracking_stream_end(leader_state, session_id, peer),
         ):
             # An engine names its previous session for as long as its process lives.
             restarted = not request.session_id
@@ -167,11 +167,11 @@ class Dispatcher:
                     if not leader_state.closed and leader_state.table.is_current(
                         node_id, session_id
                     ):
-                        leader_state.send_away(node_id)
+                        leader_state.disconnect_node(node_id)
                     raise Aborted(MUST_DISCONNECT)
 
     @contextmanager
-    def _noting_the_end(
+    def _tracking_stream_end(
         self, leader_state: LeaderState, session_id: str, peer: Peer
     ) -> Iterator[None]:
         """If the node's connection ends within the `with` block, let the node expire sooner.
@@ -243,24 +243,24 @@ class Dispatcher:
         leader_state = self._require()
         node_id, session_id = peer.node_id, request.session_id
         leader_state.table.check(node_id, session_id)
-        told = AssignmentSet(node_id)
+        assignment_set = AssignmentSet(node_id)
         with leader_state.hub.assignments.listen(node_id) as listener:
-            told.load(self._store.view())
+            assignment_set.load(self._store.view())
             yield api.AssignmentsMessage(
-                type=api.AssignmentsMessage.COMPLETE, results_in="1", changes=told.take()
+                type=api.AssignmentsMessage.COMPLETE, results_in="1", changes=assignment_set.take()
             )
             sequence = 1
             while True:
-                await self._gather(leader_state, told, listener, session_id)
-                if leader_state.table.is_crowded and told.task_updates:
+                await self._gather(leader_state, assignment_set, listener, session_id)
+                if leader_state.table.is_crowded and assignment_set.task_updates:
                     await leader_state.wait_to_send()
-                    self._look(leader_state, told, listener, session_id)
-                    leader_state.note_sent(told.task_updates)
+                    self._refresh_assignments(leader_state, assignment_set, listener, session_id)
+                    leader_state.note_sent(assignment_set.task_updates)
                 yield api.AssignmentsMessage(
                     type=api.AssignmentsMessage.INCREMENTAL,
                     applies_to=str(sequence),
                     results_in=str(sequence + 1),
-                    changes=told.take(),
+                    changes=assignment_set.take(),
                 )
                 sequence += 1
 
@@ -269,13 +269,13 @@ class Dispatcher:
         leader_state = self._require()
         node_id, session_id = peer.node_id, request.session_id
         leader_state.table.check(node_id, session_id)
-        told = AssignmentSet(node_id)
+        assignment_set = AssignmentSet(node_id)
         with leader_state.hub.assignments.listen(node_id) as listener:
-            told.load(self._store.view())
+            assignment_set.load(self._store.view())
             while True:
-                told.take()
-                yield api.TasksMessage(tasks=told.tasks(self._store.view()))
-                await self._gather(leader_state, told, listener, session_id)
+                assignment_set.take()
+                yield api.TasksMessage(tasks=assignment_set.tasks(self._store.view()))
+                await self._gather(leader_state, assignment_set, listener, session_id)
 
     # Internal ---------------------------------------------------------------------
 
@@ -322,7 +322,11 @@ class Dispatcher:
             self._leader_state.hub.sessions.wake_all()
 
     async def _gather(
-        self, leader_state: LeaderState, told: AssignmentSet, listener: Listener, session_id: str
+        self,
+        leader_state: LeaderState,
+        assignment_set: AssignmentSet,
+        listener: Listener,
+        session_id: str,
     ) -> None:
         """Wait until the node's assignments have changed, and no more changes come for a moment.
 
@@ -334,21 +338,27 @@ class Dispatcher:
         while modified < MODIFICATIONS_MAX:
             if not await listener.wait(None if quiet_at is None else quiet_at - loop.time()):
                 break
-            if fresh := self._look(leader_state, told, listener, session_id):
+            if fresh := self._refresh_assignments(
+                leader_state, assignment_set, listener, session_id
+            ):
                 modified += fresh
                 quiet_at = loop.time() + QUIET_SECONDS
 
-    def _look(
-        self, leader_state: LeaderState, told: AssignmentSet, listener: Listener, session_id: str
+    def _refresh_assignments(
+        self,
+        leader_state: LeaderState,
+        assignment_set: AssignmentSet,
+        listener: Listener,
+        session_id: str,
     ) -> int:
         """Compare what has changed with what the node was told; return the number of changes.
 
         Raises Aborted, NotFound or InvalidArgument when the session has ended.
         """
         leader_state.require_open()
-        leader_state.table.check(told.node_id, session_id)
+        leader_state.table.check(assignment_set.node_id, session_id)
         view = self._store.view()
         tasks, listener.tasks = listener.tasks, {}
         volumes, listener.volumes = listener.volumes, {}
-        fresh = sum(told.look_at_task(view, task_id) for task_id in tasks)
-        return fresh + sum(told.look_at_volume(view, volume_id) for volume_id in volumes)
+        fresh = sum(assignment_set.refresh_task(view, task_id) for task_id in tasks)
+        return fresh + sum(assignment_set.refresh_volume(view, volume_id) for volume_id in volumes)

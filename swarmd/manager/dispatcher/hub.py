@@ -35,11 +35,11 @@ class Listener:
     Only one coroutine may wait for it.
     """
 
-    __slots__ = ("_later", "_replaced", "_told_at", "_wake", "tasks", "volumes")
+    __slots__ = ("_later", "_notified_at", "_replaced", "_wake", "tasks", "volumes")
 
     def __init__(self) -> None:
         self._wake = asyncio.Event()
-        self._told_at = -math.inf
+        self._notified_at = -math.inf
         self._later: asyncio.TimerHandle | None = None
         self._replaced = False
         self.tasks: dict[str, None] = {}  # ids, in the order they changed
@@ -59,7 +59,7 @@ class Listener:
         if self._later is not None or self._wake.is_set():
             return
         loop = asyncio.get_running_loop()
-        left = self._told_at + IDLE_UPDATE_SECONDS - loop.time()
+        left = self._notified_at + IDLE_UPDATE_SECONDS - loop.time()
         if left > 0:
             self._later = loop.call_later(left, self._wake.set)
         else:
@@ -75,7 +75,7 @@ class Listener:
         elif not await until(self._wake, seconds):
             return False
         self._wake.clear()
-        self._told_at = asyncio.get_running_loop().time()
+        self._notified_at = asyncio.get_running_loop().time()
         self.end()
         if self._replaced:
             raise InvalidArgument(SESSION_INVALID)
@@ -196,7 +196,7 @@ class Hub:
         listeners = self.sessions.of(node.id)
         if not listeners:
             return
-        idle = _only_named_anew(event, node)
+        idle = _only_annotations_changed(event, node)
         for listener in listeners:
             if idle:
                 listener.wake_in_time()
@@ -213,7 +213,7 @@ class Hub:
                 listener.wake()
 
 
-def _only_named_anew(event: Event, new: api.Node) -> bool:
+def _only_annotations_changed(event: Event, new: api.Node) -> bool:
     """Whether only labels or the name of a node have changed, which the node itself ignores."""
     old = event.old
     if not isinstance(old, api.Node):

@@ -267,7 +267,7 @@ class LeaderState:
             self._on_refused(node, description.hostname, addr)
         raise PermissionDenied(reason + GIVE_UP)
 
-    def send_away(self, node_id: str) -> None:
+    def disconnect_node(self, node_id: str) -> None:
         """End the session of a node that was told to connect to another manager."""
         self._lose(node_id, writes.DISCONNECTED, writes.FINDING_MANAGER)
 
@@ -445,7 +445,7 @@ class LeaderState:
                 continue
             if task.node_id in spent:
                 waiting.append(task_id)
-            elif writes.says_more(task, status):
+            elif writes.has_new_information(task, status):
                 if self._bytes.take(now, task.node_id, task.ByteSize() + status.ByteSize()):
                     fresh.append(task_id)
                     weights[task.node_id] += (

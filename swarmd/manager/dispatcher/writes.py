@@ -214,7 +214,7 @@ def shortened(status: api.TaskStatus) -> api.TaskStatus:
     return short
 
 
-def says_more(task: api.Task, status: api.TaskStatus) -> bool:
+def has_new_information(task: api.Task, status: api.TaskStatus) -> bool:
     """Whether a report tells something new about a task. An earlier state is nothing new."""
     if task.status.state != status.state:
         return bool(task.status.state < status.state)
@@ -238,7 +238,7 @@ def set_statuses(
     begun, applied_at = [], timestamp(now)
     for task_id, status in statuses:
         task = tx.get(api.Task, task_id)
-        if task is None or not says_more(task, status):
+        if task is None or not has_new_information(task, status):
             continue
         if task.status.state < status.state == api.TaskState.RUNNING:
             begun.append(seconds(task.meta.created_at))

@@ -46,7 +46,7 @@ class LeaderGroup:
 
         Sets `ready` when all parts are ready. Raises `NotLeader` if leadership was lost meanwhile.
         """
-        await self._committer.update(self._make_sure_of_objects)
+        await self._committer.update(self._ensure_default_objects)
         async with Tasks() as tasks:
             for name, run in self._parts:
                 part_ready = asyncio.Event()
@@ -55,7 +55,7 @@ class LeaderGroup:
             ready.set()
             await asyncio.Event().wait()
 
-    def _make_sure_of_objects(self, tx: Transaction) -> None:
+    def _ensure_default_objects(self, tx: Transaction) -> None:
         """Create the objects that every stock cluster has, if they are missing."""
         make_id = partial(new_id, self._entropy)
         if self._start is not None:

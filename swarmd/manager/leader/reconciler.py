@@ -51,8 +51,8 @@ from swarmd.cluster.planning import (
     Plan,
     PlanContext,
     Planner,
-    demand_ownership,
-    make_possible,
+    check_ownership,
+    make_where_possible,
     raise_failure,
     size_of,
 )
@@ -62,7 +62,7 @@ from swarmd.manager.interfaces import StoreWriter
 
 log = logging.getLogger(__name__)
 
-Doer: TypeAlias = Callable[[Any], Awaitable[None]]
+EffectHandler: TypeAlias = Callable[[Any], Awaitable[None]]
 
 # Maximum plans of one planner that are being carried out. At the limit its other keys wait.
 PLANS_IN_FLIGHT_MAX = 256
@@ -102,13 +102,13 @@ class _Entry(Struct):
     timer: int = 0  # number of the only valid timer; 0 if none
     not_before: float = 0.0  # loop seconds; not planned earlier after an error
     failures: int = 0
-    flying: bool = False  # its plan is being committed or carried out
+    in_flight: bool = False  # its plan is being committed or carried out
     again: bool = False  # became dirty while flying
 
     @property
     def blank(self) -> bool:
         return self.memo is None and not (
-            self.flying or self.failures or self.effects or self.timer
+            self.in_flight or self.failures or self.effects or self.timer
         )
 
 
@@ -125,7 +125,7 @@ class _PlannerQueue:
         self.dirty: OrderedDict[Key, None] = OrderedDict()
         self.exceptions: dict[Key, int] = {}  # unexpected ones in a row
         self.left_out: dict[Key, set[str]] = {}  # ids of the objects that failed in the last plan
-        self.flying = 0  # number of plans in progress
+        self.in_flight = 0  # number of plans in progress
         self.changes = TokenBucket(CHANGES_BURST, CHANGES_PER_SECOND)
         self.first = 0.0  # loop seconds: when the oldest dirty key was marked
         self.due = 0.0  # loop seconds: when the dirty keys are planned
@@ -154,7 +154,7 @@ class _PlannerQueue:
         """Return the state of a key; create it if it is missing."""
         return self.entries.setdefault(key, _Entry())
 
-    def tidy(self, key: Key) -> None:
+    def prune(self, key: Key) -> None:
         """Delete the state of a key if nothing in it must be remembered."""
         entry = self.entries.get(key)
         if entry is not None and entry.blank:
@@ -181,7 +181,7 @@ class Reconciler:
         committer: StoreWriter,
         clock: Clock,
         entropy: Entropy,
-        effects: Mapping[type[Effect], Doer] | None = None,
+        effects: Mapping[type[Effect], EffectHandler] | None = None,
         *,
         contain_failures: bool = False,
     ) -> None:
@@ -201,13 +201,13 @@ class Reconciler:
         self._timers: list[Timer] = []  # loop seconds
         self._numbers = count(1)
         self._ahead = 0.0  # seconds the wall clock is ahead of the loop's
-        self._stir = asyncio.Event()
+        self._wakeup = asyncio.Event()
 
     def failing(self) -> list[str]:
         """Return the names of the control loops that keep failing with unexpected exceptions."""
         return [queue.planner.name for queue in self._running if queue.is_failing]
 
-    def look_again(self, name: str, key: Key | None = None) -> None:
+    def replan(self, name: str, key: Key | None = None) -> None:
         """After a change outside the store, let the planner `name` plan `key` again.
 
         If `key` is None, it plans all its keys. Raises `InvariantViolation` for an unknown `name`.
@@ -219,7 +219,7 @@ class Reconciler:
             self._mark_all(queue)
         else:
             queue.mark(key, self._now(), urgent=False)
-        self._stir.set()
+        self._wakeup.set()
 
     async def run(self, ready: asyncio.Event) -> None:
         """Plan until cancelled; set `ready` after everything was planned once.
@@ -239,7 +239,7 @@ class Reconciler:
                             self._plan_due(queue, tasks)
                     if self._pause() > 0:
                         ready.set()
-                    await self._rest()
+                    await self._wait_for_work()
                     self._take_batches()
                     self._take_timers()
         finally:
@@ -275,7 +275,7 @@ class Reconciler:
             self._queued = 0
         elif not self._lost:
             self._batches.append(batch)
-        self._stir.set()
+        self._wakeup.set()
 
     def _take_batches(self) -> None:
         if self._lost:
@@ -329,14 +329,14 @@ class Reconciler:
                 entry.wake_at, entry.timer = None, 0
                 queue.mark(key, now, urgent=True)
 
-    async def _rest(self) -> None:
+    async def _wait_for_work(self) -> None:
         """Wait for something to do: an event, a finished plan, or the next timer."""
         pause = self._pause()
         if pause > 0:
-            await until(self._stir, pause)
+            await until(self._wakeup, pause)
         else:
             await asyncio.sleep(0)
-        self._stir.clear()
+        self._wakeup.clear()
 
     def _pause(self) -> float:
         now = self._now()
@@ -344,7 +344,7 @@ class Reconciler:
         pauses += [
             queue.due - now
             for queue in self._queues
-            if queue.dirty and queue.flying < PLANS_IN_FLIGHT_MAX
+            if queue.dirty and queue.in_flight < PLANS_IN_FLIGHT_MAX
         ]
         if self._timers:
             pauses.append(self._timers[0][0] - now)
@@ -356,14 +356,14 @@ class Reconciler:
         if queue.due > now:
             return
         for _ in range(min(len(queue.dirty), KEYS_PER_ITERATION_MAX)):
-            if queue.flying >= PLANS_IN_FLIGHT_MAX:
+            if queue.in_flight >= PLANS_IN_FLIGHT_MAX:
                 return  # the end of a plan wakes us
             if wait := queue.changes.wait_seconds(now):
                 queue.due = now + wait + WAKE_SECONDS_LATE
                 return
             key, _ = queue.dirty.popitem(last=False)
             entry = queue.entry(key)
-            if entry.flying:
+            if entry.in_flight:
                 entry.again = True  # marked again when its plan ends
             elif entry.not_before <= now:  # otherwise its timer marks it again
                 self._plan(queue, key, entry, tasks)
@@ -389,7 +389,7 @@ class Reconciler:
             view = self._store.view()
             plan = queue.planner.plan(view, key, context)
             if view.strict:
-                demand_ownership(queue.planner, plan, view)
+                check_ownership(queue.planner, plan, view)
         except InvariantViolation:
             raise
         except Exception:
@@ -405,19 +405,19 @@ class Reconciler:
         if plan.reason:
             log.debug("%s %s: %s", queue.planner.name, key, plan.reason)
         queue.changes.take(self._now(), amount=len(plan.changes))
-        entry.flying = True
+        entry.in_flight = True
         entry.again = len(plan.changes) == CHANGES_PER_PLAN_MAX  # there may be more to do
-        queue.flying += 1
-        tasks.spawn(self._carry_out(queue, key, entry, plan), f"{queue.planner.name}-{key}")
+        queue.in_flight += 1
+        tasks.spawn(self._execute(queue, key, entry, plan), f"{queue.planner.name}-{key}")
 
-    async def _carry_out(self, queue: _PlannerQueue, key: Key, entry: _Entry, plan: Plan) -> None:
+    async def _execute(self, queue: _PlannerQueue, key: Key, entry: _Entry, plan: Plan) -> None:
         """Commit a plan, then run its effects. The key is not planned meanwhile."""
         try:
             complete = await self._commit(plan.changes)
             self._settle(queue, key, entry, plan)
             if complete:
                 for effect in plan.effects:
-                    await self._doer(effect)(effect)
+                    await self._handler_for(effect)(effect)
             else:
                 entry.again = True
         except InvariantViolation:
@@ -447,13 +447,13 @@ class Reconciler:
                     entry.again = True  # something has changed: plan the next step
                 entry.effects = plan.effects
         finally:
-            entry.flying = False
-            queue.flying -= 1
+            entry.in_flight = False
+            queue.in_flight -= 1
             if entry.again:
                 entry.again = False
                 queue.mark(key, self._now(), urgent=True)
-            queue.tidy(key)
-            self._stir.set()
+            queue.prune(key)
+            self._wakeup.set()
 
     async def _commit(self, changes: Sequence[Change]) -> bool:
         """Commit the changes that are still possible, in as many entries as their size requires.
@@ -464,7 +464,7 @@ class Reconciler:
         refused: list[SwarmError] = []
         for batch in batched([(change, size_of(change, view)) for change in changes]):
             try:
-                refused += await self._committer.update(partial(make_possible, batch))
+                refused += await self._committer.update(partial(make_where_possible, batch))
             except NotLeader:
                 raise
             except SwarmError as error:  # for example, one change that is too large for an entry
@@ -473,11 +473,11 @@ class Reconciler:
             raise refused[0]
         return not refused
 
-    def _doer(self, effect: Effect) -> Doer:
-        doer = self._effects.get(type(effect))
-        if doer is None:
+    def _handler_for(self, effect: Effect) -> EffectHandler:
+        handler = self._effects.get(type(effect))
+        if handler is None:
             raise InvariantViolation(f"nobody does {type(effect).__name__}")
-        return doer
+        return handler
 
     def _settle(self, queue: _PlannerQueue, key: Key, entry: _Entry, plan: Plan) -> None:
         entry.memo = plan.memo
@@ -487,7 +487,7 @@ class Reconciler:
             delay = plan.wake_at - self._clock.now() + WAKE_SECONDS_LATE
             self._arm(queue, key, entry, max(delay, WAKE_SECONDS_MIN))
             entry.wake_at = plan.wake_at
-        queue.tidy(key)
+        queue.prune(key)
 
     def _arm(self, queue: _PlannerQueue, key: Key, entry: _Entry, delay: float) -> None:
         """Plan a key after `delay` seconds; this replaces its earlier timer."""

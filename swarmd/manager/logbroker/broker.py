@@ -70,7 +70,7 @@ class _Term:
         self.feeds: dict[str, dict[int, Feed]] = {}
         self.closed = False
 
-    def tell(self, node_id: str, subscription: Subscription) -> None:
+    def notify(self, node_id: str, subscription: Subscription) -> None:
         for feed in self.feeds.get(node_id, {}).values():
             feed.offer(subscription)
 
@@ -88,7 +88,7 @@ class _Term:
                 continue
             if isinstance(changed, api.Task):
                 for subscription in self.routing.on_task(changed):
-                    self.tell(changed.node_id, subscription)
+                    self.notify(changed.node_id, subscription)
             elif isinstance(changed, api.Node) and _went_down(changed, event.old):
                 for subscription in self.routing.lose(changed.id):
                     self.settle(subscription)
@@ -168,7 +168,7 @@ class Logs:
         term.outboxes[subscription.id] = outbox
         try:
             for node_id in list(subscription.nodes):
-                term.tell(node_id, subscription)
+                term.notify(node_id, subscription)
             term.settle(subscription)
             while (item := await outbox.get()) is not None:
                 yield item
@@ -180,7 +180,7 @@ class Logs:
             del term.outboxes[subscription.id]
             outbox.abandon()
             for node_id in term.routing.close(subscription):
-                term.tell(node_id, subscription)
+                term.notify(node_id, subscription)
 
 
 class LogBroker:
@@ -231,7 +231,7 @@ class LogBroker:
                 if request.close:
                     break
                 _check_lines(request, peer.node_id)
-                _drop_countless_details(request)
+                _drop_excess_details(request)
                 outbox = term.outboxes.get(subscription.id)
                 if outbox is not None:
                     await outbox.put(api.SubscribeLogsMessage(messages=request.messages))
@@ -279,7 +279,7 @@ def _check_lines(request: api.PublishLogsMessage, node_id: str) -> None:
             raise PermissionDenied(f"invalid NodeID: expected={node_id};received={received}")
 
 
-def _drop_countless_details(request: api.PublishLogsMessage) -> None:
+def _drop_excess_details(request: api.PublishLogsMessage) -> None:
     """An empty detail takes two bytes, and each copy of the message takes time for it."""
     count = 0
     for message in request.messages:

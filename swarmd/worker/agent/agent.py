@@ -114,13 +114,13 @@ class Agent:
         self._root = trusted_root
         self._node: api.Node | None = None
         self._keys: list[api.EncryptionKey] = []
-        self._book = AssignedTasks()
+        self._assigned = AssignedTasks()
         self._swept = False
         self._reported: dict[str, api.TaskStatus] = {}  # sent in this session
         self._report_due = asyncio.Event()
         self._recheck = asyncio.Event()
         self._worker = Worker(
-            self._book,
+            self._assigned,
             executor or NoExecutor(),
             clock,
             entropy,
@@ -139,9 +139,9 @@ class Agent:
         self._error = ""  # error text of the last session; empty after a session was opened
 
     @property
-    def book(self) -> AssignedTasks:
+    def assigned(self) -> AssignedTasks:
         """The tasks, secrets and configs assigned to this node."""
-        return self._book
+        return self._assigned
 
     def tls_changed(self, trusted_root: bytes) -> None:
         """Called when the node's certificate or the roots that it trusts have changed.
@@ -177,7 +177,7 @@ class Agent:
 
     def remove_tasks(self, node_id: str) -> None:
         """Remove all tasks, because this node, `node_id`, was removed from the swarm."""
-        self._book.assign([])
+        self._assigned.assign([])
         self._worker.sync()
         self._sweep(node_id)
 
@@ -195,7 +195,7 @@ class Agent:
         A swarmd leader then keeps the tasks here for the time of a restart. Does nothing on a node
         without tasks, and gives up after `ANNOUNCE_SECONDS`.
         """
-        if all(has_ended(task) for task in self._book.tasks.values()):
+        if all(has_ended(task) for task in self._assigned.tasks.values()):
             return
         self._stopping = True
         self.reopen()
@@ -318,7 +318,7 @@ class Agent:
         while True:
             await self._report_due.wait()
             self._report_due.clear()
-            statuses = self._book.statuses()
+            statuses = self._assigned.statuses()
             for task_id in sorted(self._reported.keys() - statuses.keys()):
                 del self._reported[task_id]
             fresh = [
@@ -328,7 +328,7 @@ class Agent:
             ]
             await session.report(fresh)
             self._reported.update(fresh)
-            unpublished = self._book.take_unpublished()
+            unpublished = self._assigned.take_unpublished()
             if unpublished:
                 await session.report_unpublished(unpublished)
 
@@ -352,9 +352,9 @@ class Agent:
     async def on_assignments(self, message: api.AssignmentsMessage) -> None:
         """Handle new assignments: store them and let the worker act on them."""
         if message.type == api.AssignmentsMessage.COMPLETE:
-            self._book.assign(message.changes)
+            self._assigned.assign(message.changes)
         else:
-            self._book.update(message.changes)
+            self._assigned.update(message.changes)
         self._worker.sync()
         self._report_due.set()
         if self._node is not None:

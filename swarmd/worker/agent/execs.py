@@ -108,7 +108,7 @@ class _Command:
 
     async def run(self, spec: api.ExecSpec) -> None:
         try:
-            task = self._worker.book.tasks.get(spec.task_id)
+            task = self._worker.assigned.tasks.get(spec.task_id)
             if task is None:
                 raise NotFound(f"task {spec.task_id} is not assigned to this node")
             process = self._process = await self._worker.executor.exec(task, spec)

@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 
 # Maximum batches of lines that wait to be sent, per client. When full, reading waits.
 BATCHES_WAITING_MAX = 4
-LOOK_SECONDS = 1.0
+RECHECK_SECONDS = 1.0
 
 
 class LogBatcher:
@@ -60,7 +60,7 @@ async def collect(
         async with Tasks() as tasks:
             while True:
                 changed.clear()
-                for task in list(worker.book.tasks.values()):
+                for task in list(worker.assigned.tasks.values()):
                     if task.id not in begun and chosen(task, subscription.selector):
                         copy = _copy(worker, task, subscription.options, batcher)
                         begun[task.id] = tasks.spawn(copy, f"logs-{task.id}")
@@ -88,9 +88,9 @@ async def _copy(
 
 async def _until_started(worker: Worker, task: api.Task) -> None:
     with worker.watched() as changed:
-        while task.id in worker.book.tasks:
+        while task.id in worker.assigned.tasks:
             changed.clear()
             seen = await worker.executor.inspect(task)
             if seen is not None and seen.phase is not Phase.CREATED:
                 return
-            await until(changed, LOOK_SECONDS)
+            await until(changed, RECHECK_SECONDS)

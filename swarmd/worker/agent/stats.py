@@ -38,7 +38,9 @@ class StatsCollector:
     async def report(self) -> api.ReportStatsRequest:
         """Return the use of the host, and of each task that has a running container."""
         states = (api.TaskState.STARTING, api.TaskState.RUNNING)
-        tasks = [task for task in self._worker.book.tasks.values() if task.status.state in states]
+        tasks = [
+            task for task in self._worker.assigned.tasks.values() if task.status.state in states
+        ]
         clock, before = self._worker.clock, self._samples
         if clock.monotonic() - self._sampled_at > SAMPLE_AGE_MAX_SECONDS:
             before = {}

@@ -30,35 +30,35 @@ log = logging.getLogger(__name__)
 
 RETRY = Backoff(base_seconds=0.5, cap_seconds=10.0)
 # Seconds after which a container is inspected again without an event.
-LOOK_SECONDS = 30.0
+RECHECK_SECONDS = 30.0
 # Seconds to wait before the executor is asked to repeat the same step.
 REPEAT_SECONDS = 1.0
 # Seconds without a response of the container engine, after which a task has failed. Managers then
 # replace it on another node, as they do when a stock engine is away.
 ENGINE_SECONDS_MAX = 30.0
-ENGINE_AWAY = "the container engine of this node does not answer"
+ENGINE_UNAVAILABLE = "the container engine of this node does not answer"
 # A sweep also finds what an engine has created after its client had given up.
 SWEEP_INTERVAL_SECONDS = 60.0
 WORK = (Action.PREPARE, Action.START, Action.STOP)
 
 
 class Worker:
-    """Runs the tasks of this node. Call `run` once, and `sync` after each change of `book`."""
+    """Runs the tasks of this node. Call `run` once, and `sync` after each change of `assigned`."""
 
     def __init__(
         self,
-        book: AssignedTasks,
+        assigned: AssignedTasks,
         executor: Executor,
         clock: Clock,
         entropy: Entropy,
         reported: Callable[[], None],
         engine_changed: Callable[[], None] = lambda: None,
     ) -> None:
-        """`book`: the assigned tasks. `reported` is called when a task there has a new status.
+        """`assigned`: the assigned tasks. `reported` is called when a task there has a new status.
 
         `engine_changed` is called when the container engine may have come or gone.
         """
-        self.book = book
+        self.assigned = assigned
         self.executor = executor
         self.clock = clock
         self.entropy = entropy
@@ -82,25 +82,25 @@ class Worker:
 
     def sync(self) -> None:
         """Adapt to changed assignments: start runners for new tasks, and notify all others."""
-        for task_id in self.book.tasks:
+        for task_id in self.assigned.tasks:
             self._start(task_id)
         for runner in list(self._runners.values()):
             runner.on_assignment()
-        self._tell()
+        self._notify_watchers()
 
     def sweep(self, node_id: str) -> None:
         """From now on, remove containers whose tasks are not assigned to this node.
 
-        Call it once, when `book` has the complete list of tasks.
+        Call it once, when `assigned` has the complete list of tasks.
         """
         if self._tasks is not None:
             self._tasks.spawn(self._sweep(node_id), "worker-sweep")
 
     def report(self, task_id: str, status: api.TaskStatus) -> None:
         """Store a task's new status, and tell the agent that there is one to send."""
-        self.book.report(task_id, status)
+        self.assigned.report(task_id, status)
         self._reported()
-        self._tell()
+        self._notify_watchers()
 
     @contextmanager
     def watched(self) -> Iterator[asyncio.Event]:
@@ -112,7 +112,7 @@ class Worker:
         finally:
             del self._watchers[id(event)]
 
-    def _tell(self) -> None:
+    def _notify_watchers(self) -> None:
         for event in self._watchers.values():
             event.set()
 
@@ -189,7 +189,7 @@ class Runner:
 
     def on_assignment(self) -> None:
         """Called when assignments have changed. Wakes the runner if its task is among them."""
-        task = self._worker.book.tasks.get(self.id)
+        task = self._worker.assigned.tasks.get(self.id)
         if task is not None and task.desired_state == self._desired:
             return
         self.changed.set()
@@ -206,7 +206,7 @@ class Runner:
         while True:
             self.changed.clear()
             self._ended.clear()
-            task = self._worker.book.tasks.get(self.id)
+            task = self._worker.assigned.tasks.get(self.id)
             try:
                 if task is not None:
                     await self._advance(task)
@@ -223,7 +223,7 @@ class Runner:
                 now = self._worker.clock.monotonic()
                 away_since = now if away_since is None else away_since
                 if now - away_since >= ENGINE_SECONDS_MAX:
-                    failure = TaskFailed(ENGINE_AWAY)
+                    failure = TaskFailed(ENGINE_UNAVAILABLE)
             ended = task is None or task.status.state > api.TaskState.RUNNING
             if task is not None and not ended and isinstance(failure, TaskFailed):
                 await self._fail(task, failure)
@@ -240,13 +240,13 @@ class Runner:
         Returns False if the task was assigned again meanwhile.
         """
         await self._executor.remove(self.id)
-        return self.id not in self._worker.book.tasks
+        return self.id not in self._worker.assigned.tasks
 
     async def _advance(self, task: api.Task) -> None:
         self._desired = task.desired_state
         if task.status.state < api.TaskState.ACCEPTED and self._desired < api.TaskState.SHUTDOWN:
             await self._executor.check(task)
-        seen = await self._look(task)
+        seen = await self._inspect(task)
         step = decide(task, seen)
         if step.act is self._last and step.act in WORK:
             await until(self.changed, REPEAT_SECONDS)  # done, but not visible yet
@@ -255,14 +255,16 @@ class Runner:
             case Action.REPORT:
                 self._report(task, step, seen)
             case Action.PREPARE:
-                await self._unless_ended(self._executor.prepare(task, self._worker.book.payloads))
+                await self._unless_ended(
+                    self._executor.prepare(task, self._worker.assigned.payloads)
+                )
             case Action.START:
                 if not await self._is_volume_held(task):
                     await self._executor.start(task)
             case Action.STOP:
                 await self._executor.stop(task)
             case Action.WATCH:
-                await until(self.changed, LOOK_SECONDS)
+                await until(self.changed, RECHECK_SECONDS)
             case Action.REST:
                 if task.status.state > api.TaskState.RUNNING:
                     self._executor.erase_secrets(self.id)
@@ -275,13 +277,13 @@ class Runner:
         """
         for volume in labelled_volumes(task, EXCLUSIVE_VOLUMES_LABEL):
             for task_id in await self._executor.tasks_using(volume):
-                other = self._worker.book.tasks.get(task_id)
+                other = self._worker.assigned.tasks.get(task_id)
                 if other is None or not is_wanted(other) or has_ended(other):
                     log.debug("task %s waits: task %s still has %s", self.id, task_id, volume)
                     return True
         return False
 
-    async def _look(self, task: api.Task) -> Container | None:
+    async def _inspect(self, task: api.Task) -> Container | None:
         """Return the state of the task's container.
 
         If the container was unhealthy when it ended, it still counts as unhealthy. Engines do not
@@ -300,7 +302,7 @@ class Runner:
         """Report that the task has failed. Raises nothing, whatever the text or the engine says."""
         step = failed(task.status.state, error.message)
         log.warning("task %s failed: %s", self.id, step.error)
-        if self._last is Action.START and error.message != ENGINE_AWAY:
+        if self._last is Action.START and error.message != ENGINE_UNAVAILABLE:
             with suppress(Exception):  # the engine has given the container an exit code
                 self._report(task, step, await self._executor.inspect(task))
                 return

@@ -206,7 +206,8 @@ class VolumeData:
             elif action not in (_Action.VERIFY, _Action.KEEP):
                 raise TaskFailed("this version of swarmd does not know the operation")
             elif (
-                name not in self._written or _maker(await self._find(name)) != operation.transfer_id
+                name not in self._written
+                or _transfer_id_of(await self._find(name)) != operation.transfer_id
             ):
                 raise TaskFailed(f"the new copy of volume {name} was lost, as by a restart")
             elif action == _Action.KEEP:
@@ -226,7 +227,7 @@ class VolumeData:
             await self._set_mark(name, is_unfinished=True)
             labels = {**operation.labels, TRANSFER_LABEL: transfer_id}
             create = self._calls().post("/volumes/create", {"Name": name, "Labels": labels})
-            if _maker(await uninterrupted(create, REMOVE_GRACE_SECONDS)) != transfer_id:
+            if _transfer_id_of(await uninterrupted(create, REMOVE_GRACE_SECONDS)) != transfer_id:
                 raise exists
             self._written[name] = await self._archives.write(name, data)
         except BaseException:
@@ -254,7 +255,7 @@ class VolumeData:
 
     async def _discard(self, name: str, transfer_id: str) -> None:
         """Remove a volume if it is unfinished, or if the transfer with this id has created it."""
-        is_unfinished, maker = self._is_unfinished(name), _maker(await self._find(name))
+        is_unfinished, maker = self._is_unfinished(name), _transfer_id_of(await self._find(name))
         if maker and (is_unfinished or maker == transfer_id):
             # The container of a task shows that a finished copy was used, so it stays.
             await self._remove(name, with_tasks=is_unfinished)
@@ -296,7 +297,7 @@ def _flush(directory: Path) -> None:
         os.close(descriptor)
 
 
-def _maker(volume: Json | None) -> str:
+def _transfer_id_of(volume: Json | None) -> str:
     """Return the id of the transfer that has created a volume, or ""."""
     return str(((volume or {}).get("Labels") or {}).get(TRANSFER_LABEL, ""))
 

@@ -74,7 +74,7 @@ class NetworkCheck:
         """
         overlays, found = self._chosen()
         tunnels = [self._tunnels(overlay, _balancers(overlay)) for overlay in overlays]
-        parts = await self._each(
+        parts = await self._probe_all(
             lambda test: test,
             [self._gossip(), self._upstreams(), *tunnels],
             limited=False,
@@ -96,7 +96,7 @@ class NetworkCheck:
             if overlay.network.ingress
             for host, addresses in sorted(_balancers(overlay).items())[:_ASKED_BACK_MAX]
         ]
-        gossip, *tested = await self._each(
+        gossip, *tested = await self._probe_all(
             lambda test: test, [self._gossip(), *tunnels], limited=False
         )
         faults = [finding for finding in gossip if finding.level == "fault"]
@@ -123,7 +123,7 @@ class NetworkCheck:
         ingress = [overlay for overlay in self._overlays if overlay.network.ingress]
         return ingress, [Finding("warning", text, self._request.network_name)]
 
-    async def _each(
+    async def _probe_all(
         self, probe: Callable[[T], Awaitable[R]], items: Iterable[T], *, limited: bool = True
     ) -> list[R]:
         async def run(item: T) -> R:
@@ -156,9 +156,9 @@ class NetworkCheck:
 
         async def probe(address: Address) -> list[ProbeResult]:
             both = [diagnosis.probe_tcp(address, keys), diagnosis.probe_udp(address, keys)]
-            return await self._each(lambda check: check, both, limited=False)
+            return await self._probe_all(lambda check: check, both, limited=False)
 
-        results = dict(zip(addresses, await self._each(probe, addresses), strict=True))
+        results = dict(zip(addresses, await self._probe_all(probe, addresses), strict=True))
         found = [
             Finding("fault", text)
             for address, (tcp, udp) in results.items()
@@ -215,7 +215,7 @@ class NetworkCheck:
         ][:_ASKED_BACK_MAX]
         tests = [diagnosis.probe_tcp_back(cluster, member, keys) for member in asked]
         tests += [diagnosis.probe_udp(member.address, keys, own) for member in asked]
-        back = await self._each(lambda test: test, tests)
+        back = await self._probe_all(lambda test: test, tests)
         return [
             Finding(
                 "fault",
@@ -236,7 +236,7 @@ class NetworkCheck:
             return []
         try:
             await probes.allow_ping(self._router)
-            texts = await self._each(
+            texts = await self._probe_all(
                 lambda target: self._tunnel(overlay, *target), balancers.items()
             )
         except (OSError, KernelError) as error:
@@ -319,7 +319,7 @@ class NetworkCheck:
                 missing.setdefault(peer.address, set())
         return [
             f"no records have come from {self._host(host)}"
-            + (f" for its tasks of {_some(services)}" if services else "")
+            + (f" for its tasks of {_listed(services)}" if services else "")
             + ", so its containers cannot be reached from here: fix the faults of port "
             f"{self._node.gossip_port} first; if there are none, see that node's log"
             for host, services in sorted(missing.items())
@@ -336,13 +336,13 @@ class NetworkCheck:
                 own = f"--dns of {task.service_name or task.container_name}"
                 users.setdefault(upstreams, own if task.dns_servers else "the engine's option dns")
         query = dns.message.make_query(".", "NS").to_wire()
-        responses = await self._each(
+        responses = await self._probe_all(
             lambda scope: self._resolver.ask_upstreams(scope, query), users
         )
         return [
             Finding(
                 "warning",
-                f"no DNS server in {source} responds ({_some(dns.address for dns in servers)}), "
+                f"no DNS server in {source} responds ({_listed(dns.address for dns in servers)}), "
                 "so containers may resolve only the swarm's own names: name one that does",
             )
             for (servers, source), response in zip(users.items(), responses, strict=True)
@@ -393,7 +393,7 @@ def _nodes(count: int) -> str:
     return "1 node" if count == 1 else f"{count} nodes"
 
 
-def _some(names: Iterable[str]) -> str:
+def _listed(names: Iterable[str]) -> str:
     listed = sorted(names)
     more = f" and {len(listed) - _LISTED_MAX} more" if len(listed) > _LISTED_MAX else ""
     return ", ".join(listed[:_LISTED_MAX]) + more

@@ -82,7 +82,7 @@ class World(logging.Handler):
                 ca, numbers[csr]
             ),
             # Certificates age by a jump of the clock, which is otherwise seen after half an hour.
-            "swarmd.node.renewer.LOOK_AGAIN_SECONDS": 5.0,
+            "swarmd.node.renewer.RECHECK_SECONDS": 5.0,
         }
         with ExitStack() as stack:
             for name, value in replaced.items():

@@ -10,7 +10,7 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from swarmd.base.entropy import SeededEntropy, new_id
-from swarmd.cluster.planning import Key, Plan, PlanContext, Planner, demand_ownership, make
+from swarmd.cluster.planning import Key, Plan, PlanContext, Planner, check_ownership, make
 from swarmd.cluster.store import Object, Store, Transaction
 
 T = TypeVar("T")
@@ -77,7 +77,7 @@ def plan_twice(planner: Planner, store: Store, key: Key, context: PlanContext) -
     first = planner.plan(store.view(), key, seeded)
     again = planner.plan(store.view(), key, replace(a_context(context.now), memo=context.memo))
     assert first == again, "planning twice on the same view gave two plans"
-    demand_ownership(planner, first, store.view())
+    check_ownership(planner, first, store.view())
     store.verify()
     return first
 

@@ -18,7 +18,7 @@ from swarmd.cluster.model.transfers import TRANSFERS, Phase, Transfer
 from swarmd.cluster.planning import Effect
 from swarmd.cluster.scheduler.mounts import mounted_volumes
 from swarmd.manager.agentbroker import AgentBroker, VolumeControl
-from swarmd.manager.leader.reconciler import Doer, Reconciler
+from swarmd.manager.leader.reconciler import EffectHandler, Reconciler
 from swarmd.rpc.inprocess import InProcess
 from swarmd.rpc.peer import Peer
 from swarmd.worker.agent.requests import Requests
@@ -163,7 +163,7 @@ class TransferSwarm:
 
     async def _lead(self) -> None:
         swarm = self.swarm
-        effects: dict[type[Effect], Doer] = {AskNodes: self.control.carry_out}
+        effects: dict[type[Effect], EffectHandler] = {AskNodes: self.control.run_phases}
         parts = swarm.store, swarm.committer, swarm.clock, swarm.entropy
         async with Tasks() as tasks:
             tasks.spawn(self.broker.run(ready := asyncio.Event()), "broker")

@@ -8,7 +8,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from swarmd.base.errors import InvariantViolation
-from swarmd.cluster.planning import Key, Plan, PlanContext, Planner, demand_ownership
+from swarmd.cluster.planning import Key, Plan, PlanContext, Planner, check_ownership
 from swarmd.cluster.store import Event, View
 
 
@@ -37,7 +37,7 @@ class Watched(Planner):
     def plan(self, view: View, key: Key, context: PlanContext) -> Plan:
         """Return the wrapped planner's plan for `key`, after checking which fields it changes."""
         plan = self._planner.plan(view, key, context)
-        demand_ownership(self, plan, view)
+        check_ownership(self, plan, view)
         return plan
 
 

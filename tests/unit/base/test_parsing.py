@@ -66,8 +66,8 @@ def test_the_work_for_an_anonymous_client_is_bounded() -> None:
     for number in range(3 * parsing.FIELDS_MAX):
         request.updates.add(task_id=f"{number}{MARK}")
     raw = go_bytes(request)
-    assert parsing.mend(type(request), raw, parsing.FIELDS_MAX) == raw
-    assert parsing.mend(type(request), raw) != raw
+    assert parsing.repair_utf8(type(request), raw, parsing.FIELDS_MAX) == raw
+    assert parsing.repair_utf8(type(request), raw) != raw
 
 
 @pytest.mark.parametrize(
@@ -77,8 +77,8 @@ def test_the_work_for_an_anonymous_client_is_bounded() -> None:
 )
 def test_fields_that_take_longer_count_more(field: bytes, count: int) -> None:
     raw = field * count + b"\x0a\x01\xff"
-    assert parsing.mend(api.HeartbeatRequest, raw, 100) != raw
-    assert parsing.mend(api.HeartbeatRequest, field + raw, 100) == field + raw
+    assert parsing.repair_utf8(api.HeartbeatRequest, raw, 100) != raw
+    assert parsing.repair_utf8(api.HeartbeatRequest, field + raw, 100) == field + raw
 
 
 def test_a_response_that_names_such_a_node_is_read() -> None:

@@ -24,7 +24,7 @@ def test_named_resources_are_given_in_their_order_and_come_back() -> None:
     assert task.assigned_generic_resources == [named("gpu", "a"), named("gpu", "b")]
     free.take(task)
     assert not free.fits(wanted("gpu", 2))
-    free.give_back(task)
+    free.release(task)
     assert free.pick(wanted("gpu", 3)) == [named("gpu", name) for name in "abc"]
 
 

@@ -118,9 +118,9 @@ class World(LocalWorld):
         self.services = [self.broker, TaskControl(self.broker, SeededEntropy(1))]
         self.put(node("m"), node("a"), node("b"), node("s", stock=True))
         self.put(*map(task, ("a1", "a2", "a4", "b1", "s1")), task("a3", S.FAILED))
-        self.containers, book = Containers(), AssignedTasks()
-        book.tasks.update({id: task(id) for id in ("a1", "a2")})
-        worker = Worker(book, self.containers, LoopClock(), SeededEntropy(2), lambda: None)
+        self.containers, assigned = Containers(), AssignedTasks()
+        assigned.tasks.update({id: task(id) for id in ("a1", "a2")})
+        worker = Worker(assigned, self.containers, LoopClock(), SeededEntropy(2), lambda: None)
         self.leading = tasks.spawn(self.broker.run(asyncio.Event()), "broker")
         tasks.spawn(Requests(worker, tasks).listen(self.client("a")), "agent")
 

@@ -281,14 +281,14 @@ class TestLooking:
 
         async def script(rig: Rig) -> None:
             planner.looks.clear()
-            rig.reconciler.look_again("test", "b")
+            rig.reconciler.replan("test", "b")
             await wait(0.1)
             assert [key for _, key in planner.looks] == ["b"]
-            rig.reconciler.look_again("test")
+            rig.reconciler.replan("test")
             await wait(0.1)
             assert [key for _, key in planner.looks] == ["b", "a", "b"]
             with pytest.raises(InvariantViolation):
-                rig.reconciler.look_again("nobody")
+                rig.reconciler.replan("nobody")
 
         with_rig([planner], script, nodes="ab")
 

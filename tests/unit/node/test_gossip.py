@@ -15,7 +15,7 @@ from swarmd.base.entropy import SeededEntropy
 from swarmd.cluster.store import Store
 from swarmd.gossip import Address
 from swarmd.gossip.memberlist import ClusterMember, State
-from swarmd.node.gossip import LOOK_SECONDS, ManagerGossip, contact_addresses
+from swarmd.node.gossip import RECHECK_SECONDS, ManagerGossip, contact_addresses
 from tests.harness.manager.localstore import LocalCommitter
 from tests.harness.virtual import run_virtual
 
@@ -36,7 +36,7 @@ def test_an_overlay_between_managers_on_loopback_is_warned_of(address: str) -> N
     async def scenario() -> None:
         async with Tasks() as tasks:
             running = tasks.spawn(gossip.run(), "gossip")
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(RECHECK_SECONDS)
             assert gossip.warning() == "", "no overlay network is used"
             network = api.Network(id="n")
             network.driver_state.name = "overlay"

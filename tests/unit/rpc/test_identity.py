@@ -16,7 +16,7 @@ from swarmd.base.errors import InvalidArgument, ResourceExhausted
 from swarmd.cluster.ca import chains
 from swarmd.rpc import address, identity
 from swarmd.rpc.identity import CertificateSubject, Forwarded
-from swarmd.rpc.leaderproxy import Origin, told
+from swarmd.rpc.leaderproxy import Origin, caller_metadata
 
 END = datetime.datetime(2030, 1, 2, 3, 4, 5, tzinfo=datetime.UTC)
 
@@ -85,12 +85,12 @@ SUBJECTS = st.builds(
 @given(SUBJECTS)
 def test_what_a_follower_sends_is_what_the_leader_reads(subject: CertificateSubject) -> None:
     origin = Origin((), subject, "192.0.2.1:7", lambda: None)
-    sent = origin.onward()
+    sent = origin.forwarding_metadata()
     claims = identity.forwarded(sent)
     assert claims == Forwarded(subject.node_id, subject.organization, subject.roles, "192.0.2.1:7")
     assert claims.complete == bool(subject.node_id and subject.organization and subject.roles)
     with pytest.raises(ResourceExhausted):
-        Origin(sent, subject, "192.0.2.2:8", lambda: None).onward()
+        Origin(sent, subject, "192.0.2.2:8", lambda: None).forwarding_metadata()
 
 
 def test_a_client_cannot_smuggle_an_identity_past_a_follower() -> None:
@@ -101,7 +101,9 @@ def test_a_client_cannot_smuggle_an_identity_past_a_follower() -> None:
         ("forwarded_cert_ou", "swarm-manager"),
         ("remote_addr", "192.0.2.9:9"),
     ]
-    claims = identity.forwarded(Origin(forged, None, "192.0.2.1:7", lambda: None).onward())
+    claims = identity.forwarded(
+        Origin(forged, None, "192.0.2.1:7", lambda: None).forwarding_metadata()
+    )
     assert claims == Forwarded("", "", (), "192.0.2.1:7")
 
 
@@ -114,7 +116,7 @@ def test_told_drops_what_grpc_added() -> None:
         ("redirect", "@"),
         ("redirect", ""),
     ]
-    assert told(metadata) == [("redirect", "@"), ("redirect", "")]
+    assert caller_metadata(metadata) == [("redirect", "@"), ("redirect", "")]
 
 
 @pytest.mark.parametrize(

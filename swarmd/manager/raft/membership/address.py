@@ -30,7 +30,7 @@ MOVE_SECONDS = 40.0
 # Maximum seconds until a change that the leader has accepted arrives at this member. Then it is
 # requested again.
 CATCH_UP_SECONDS = 5.0
-AGAIN_SECONDS = 0.5
+RETRY_SECONDS = 0.5
 RETRY = Backoff(base_seconds=1.0, cap_seconds=60.0)
 
 
@@ -64,9 +64,9 @@ class OwnAddress:
         self._wanted = wanted
         self.error = ""
         """Why the member list does not have the wanted address; empty when it has."""
-        self._look = asyncio.Event()  # members or the wanted address have changed
+        self._wakeup = asyncio.Event()  # members or the wanted address have changed
         # Held during requests to the leader, which all have a time limit.
-        self._one = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     @property
     def wanted(self) -> str:
@@ -87,19 +87,19 @@ class OwnAddress:
     async def run(self) -> None:
         """Whenever the member list has another address than the wanted one, request the change."""
         attempt = 0
-        with subscribed(self._raft.subscribe, self._look.set):
+        with subscribed(self._raft.subscribe, self._wakeup.set):
             while True:
-                self._look.clear()
+                self._wakeup.clear()
                 if self.settled:
                     attempt, self.error = 0, ""
-                    await self._look.wait()
+                    await self._wakeup.wait()
                     continue
                 if error := await self._try():
-                    self._complain(error, loud=attempt > 0)
+                    self._warn(error, loud=attempt > 0)
                     await asyncio.sleep(RETRY.delay(attempt, self._entropy))
                     attempt += 1
 
-    def _complain(self, reason: str, *, loud: bool) -> None:
+    def _warn(self, reason: str, *, loud: bool) -> None:
         text = f"this manager is still known as {self.known}, not as {self._wanted}: {reason}"
         if not loud:  # just started: there may be no leader yet
             log.info("%s", text)
@@ -113,7 +113,7 @@ class OwnAddress:
 
         If `move` is changing the address at the moment, wait for its end.
         """
-        async with self._one:
+        async with self._lock:
             if self.settled:
                 return ""
             addr, before = self._wanted, self.known
@@ -133,19 +133,19 @@ class OwnAddress:
         (it cannot dial `addr`, or another member has it), or why it could not be asked in time.
         `unchecked` lets a sole manager have an address that it cannot dial itself.
         """
-        async with self._one:
+        async with self._lock:
             before = self._wanted or self.known
-            self._demand_free(addr)
+            self._require_unused(addr)
             self._wanted = addr
             try:
-                await self._insist(addr, unchecked=unchecked)
+                await self._request_with_retries(addr, unchecked=unchecked)
             except BaseException:
                 self._wanted = before
-                self._look.set()
+                self._wakeup.set()
                 raise
         log.info("this manager's address is now %s, no longer %s", addr, before)
 
-    async def _insist(self, addr: str, *, unchecked: bool) -> None:
+    async def _request_with_retries(self, addr: str, *, unchecked: bool) -> None:
         failure: SwarmError = Unavailable("the leader could not be asked in time")
         try:
             async with asyncio.timeout(MOVE_SECONDS):
@@ -159,7 +159,7 @@ class OwnAddress:
                             raise
                         log.info("could not change the address to %s: %s", addr, error)
                         failure = error
-                    await asyncio.sleep(AGAIN_SECONDS)
+                    await asyncio.sleep(RETRY_SECONDS)
         except TimeoutError:
             if self.known != addr:
                 raise failure from None
@@ -167,7 +167,7 @@ class OwnAddress:
     def _knows_leader(self) -> bool:
         return any(member.leader for member in self._raft.members())
 
-    def _demand_free(self, addr: str) -> None:
+    def _require_unused(self, addr: str) -> None:
         """Refuse an address that another member has.
 
         Not called when a manager starts: its host then really has the address.
@@ -186,7 +186,7 @@ class OwnAddress:
             if self._raft.is_leader():
                 # As the leader we would dial ourselves, which proves nothing: others must reach the
                 # address.
-                await self._requests.let_another_lead()
+                await self._requests.transfer_leadership()
             # Any manager forwards the request. Ours may not know the leader, because the others
             # cannot reach it.
             others.sort(key=lambda member: (not member.leader, not member.reachable))

@@ -70,7 +70,7 @@ class AddressRequests:
         else:
             await self._joining.join(api.JoinRequest(addr=addr), peer)
 
-    async def let_another_lead(self) -> None:
+    async def transfer_leadership(self) -> None:
         """Hand leadership to another manager. Raises `SwarmError`; the caller may try again."""
         try:
             # A member that has not applied a change of members yet does not start an election.

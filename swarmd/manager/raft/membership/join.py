@@ -22,7 +22,7 @@ JOIN_SECONDS = 25.0
 # Pauses in seconds between attempts; together longer than an election among swarmd managers. After
 # the last one, a node whose request has reached no manager gives up. Others continue with the last
 # pause.
-AGAIN_SECONDS = (0.5, 1.0, 2.0)
+RETRY_SECONDS = (0.5, 1.0, 2.0)
 # Errors with these codes stay the same when the request is repeated.
 _FINAL = (
     Code.INVALID_ARGUMENT,
@@ -141,11 +141,11 @@ async def join_group(
                 failure = error
             finally:
                 await client.close()
-        if not unsure and attempt >= len(AGAIN_SECONDS):
+        if not unsure and attempt >= len(RETRY_SECONDS):
             raise CannotJoin(failure) from failure
-        level = logging.WARNING if attempt == len(AGAIN_SECONDS) else logging.INFO
+        level = logging.WARNING if attempt == len(RETRY_SECONDS) else logging.INFO
         log.log(level, "this manager has not joined the others yet: %s", failure.message)
-        await asyncio.sleep(AGAIN_SECONDS[min(attempt, len(AGAIN_SECONDS) - 1)])
+        await asyncio.sleep(RETRY_SECONDS[min(attempt, len(RETRY_SECONDS) - 1)])
         attempt += 1
 
 
@@ -162,16 +162,16 @@ def _ends(error: SwarmError, unsure: bool) -> bool:
 async def _join(
     client: RpcClient, addr: str, lost: Collection[int], stored: StoredManagers | None
 ) -> api.JoinResponse:
-    response = await _ask_and_learn(client, addr, stored)
+    response = await _ask_with_stored_managers(client, addr, stored)
     if response.raft_id in lost:
         await _give_up(client, response.raft_id)
-        response = await _ask_and_learn(client, addr, stored)
+        response = await _ask_with_stored_managers(client, addr, stored)
         if response.raft_id in lost:
             raise Unavailable(f"an old member list still has raft member {response.raft_id:x}")
     return response
 
 
-async def _ask_and_learn(
+async def _ask_with_stored_managers(
     client: RpcClient, addr: str, stored: StoredManagers | None
 ) -> api.JoinResponse:
     """Ask to join and name the stored managers. If the leader names another, store it and retry."""
@@ -220,7 +220,7 @@ async def _give_up(client: RpcClient, raft_id: int) -> None:
     """
     log.warning("the log of raft member %x, which this node was, is lost: it starts over", raft_id)
     request = api.LeaveRequest(node=api.RaftMember(raft_id=raft_id))
-    for pause in (*AGAIN_SECONDS, 0.0):
+    for pause in (*RETRY_SECONDS, 0.0):
         try:
             await client.unary("RaftMembership/Leave", request, timeout=JOIN_SECONDS)
         except SwarmError as error:

@@ -19,7 +19,7 @@ from swarmd.rpc.peer import RpcClient
 
 log = logging.getLogger(__name__)
 
-LOOK_SECONDS = 5.0  # between two looks at the roles of all members
+RECHECK_SECONDS = 5.0  # between two looks at the roles of all members
 LEAVE_SECONDS = 25.0  # for the leader's response, as for a join
 
 
@@ -34,7 +34,7 @@ class OwnRemoval:
     def __init__(self, raft: RaftNode) -> None:
         self._raft = raft
         self._leader = 0  # raft id of the last known leader
-        self._told: set[int] = set()  # raft ids of the members that have said so
+        self._reported_by: set[int] = set()  # raft ids of the members that have said so
 
     def follow(self) -> Callable[[], None]:
         """Remember from now on who led last. Returns a function that ends this."""
@@ -50,10 +50,10 @@ class OwnRemoval:
         If the report can be believed, the member leaves; see
         docs/decisions/0036-after-a-removal.md.
         """
-        is_new, raft = raft_id not in self._told, self._raft
-        self._told.add(raft_id)
+        is_new, raft = raft_id not in self._reported_by, self._raft
+        self._reported_by.add(raft_id)
         if raft.leaving or raft_id == self._leader or self._gets_no_leader():
-            for reporter in sorted(self._told):
+            for reporter in sorted(self._reported_by):
                 raft.report_removed(reporter)
         elif is_new:
             log.warning(
@@ -67,7 +67,7 @@ class OwnRemoval:
         if self._raft.leader() is not None:
             return False
         members = self._raft.membership.known_ids()
-        too_few = len(members - self._told) < majority(len(members))
+        too_few = len(members - self._reported_by) < majority(len(members))
         return too_few or self._raft.leaderless_ticks() >= LEADER_WAIT_TICKS_MAX
 
 
@@ -79,7 +79,7 @@ async def remove_demoted(raft: RaftNode, leader: Callable[[], Awaitable[RpcClien
     that and never removes the member again; swarmd leaders do.
     """
     while True:
-        await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(RECHECK_SECONDS)
         for member in raft.membership.all():
             node = raft.store.view().get(api.Node, member.node_id)
             if raft.is_leader() or node is None:

@@ -65,7 +65,7 @@ class RemovalGrace:
 
     def __init__(self) -> None:
         self._ticks: int | None = None
-        self._told: set[int] = set()
+        self._reported_by: set[int] = set()
         self.over = False
         """True once the member may stop."""
 
@@ -82,8 +82,8 @@ class RemovalGrace:
     def observe(self, peer: int, others: Collection[int]) -> None:
         """Note that `peer` knows of this member's removal. `others`: all other members."""
         self.removed()
-        self._told.add(peer)
-        self.over |= len(self._told & set(others)) >= majority(len(others))
+        self._reported_by.add(peer)
+        self.over |= len(self._reported_by & set(others)) >= majority(len(others))
 
     def tick(self) -> None:
         """Count one tick of the Raft core's clock."""

@@ -21,7 +21,7 @@ from swarmd.base.errors import FailedPrecondition
 from swarmd.base.parsing import parse
 from swarmd.cluster.ca.envelope import Decryptor, Encryptor
 from swarmd.cluster.raft import MemoryStorage
-from swarmd.manager.raft.node.forcenew import Log, force_alone
+from swarmd.manager.raft.node.forcenew import Log, force_new_cluster
 from swarmd.manager.raft.node.members import Members, raft_member
 from swarmd.manager.raft.wal.disk import LoadedState, RaftDisk
 from swarmd.manager.raft.wal.errors import DiskDamaged
@@ -92,7 +92,7 @@ def _open(member_files: MemberFiles, entropy: Entropy) -> tuple[OpenedState, Seq
         )
         try:
             if member_files.alone:
-                loaded = _alone(member_files, loaded, entropy)
+                loaded = _remove_other_members(member_files, loaded, entropy)
             return _resume(member_files, loaded), loaded.damage
         except BaseException:
             loaded.disk.close()
@@ -180,7 +180,9 @@ def _resume(member_files: MemberFiles, loaded: LoadedState) -> OpenedState:
     )
 
 
-def _alone(member_files: MemberFiles, loaded: LoadedState, entropy: Entropy) -> LoadedState:
+def _remove_other_members(
+    member_files: MemberFiles, loaded: LoadedState, entropy: Entropy
+) -> LoadedState:
     """Remove all other members from a loaded state, and write the result to disk."""
     own = raft_member(loaded.member.raft_id, member_files.node_id, member_files.addr)
     at_snapshot = api.ClusterSnapshot()
@@ -189,7 +191,7 @@ def _alone(member_files: MemberFiles, loaded: LoadedState, entropy: Entropy) -> 
         at_snapshot = decode_snapshot(loaded.snapshot.data, str(member_files.directory)).membership
         voters = tuple(loaded.snapshot.metadata.conf_state.voters)
     before = Log(at_snapshot, loaded.hard_state, loaded.entries, voters)
-    forced = force_alone(before, own, new_raft_id(entropy))
+    forced = force_new_cluster(before, own, new_raft_id(entropy))
     if forced.losses:  # none after a restore, which removed the others already
         log.warning("forced to be the only member: %s", forced.losses)
     now = replace(

@@ -16,7 +16,7 @@ from swarmd.manager.raft.node.bootstrap import (
     encode_snapshot,
     new_raft_id,
 )
-from swarmd.manager.raft.node.forcenew import Log, force_alone
+from swarmd.manager.raft.node.forcenew import Log, force_new_cluster
 from swarmd.manager.raft.node.members import raft_member
 from swarmd.manager.raft.wal.disk import RaftDisk
 from swarmd.manager.raft.wal.errors import DiskDamaged
@@ -81,7 +81,7 @@ def write_log(
     state = raftpb.HardState(term=metadata.term, vote=0, commit=metadata.index)
     voters = tuple(metadata.conf_state.voters)
     before = Log(restored.state.membership, state, (), voters)
-    forced = force_alone(before, own, new_raft_id(entropy))
+    forced = force_new_cluster(before, own, new_raft_id(entropy))
     disk = RaftDisk.create(
         member_files.directory,
         forced.member,

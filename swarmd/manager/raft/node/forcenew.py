@@ -59,7 +59,7 @@ class ForcedLog(Struct, frozen=True):
         return f"{removed} other members removed, {dropped} uncommitted entries dropped"
 
 
-def force_alone(log: Log, own: api.RaftMember, new_id: int) -> ForcedLog:
+def force_new_cluster(log: Log, own: api.RaftMember, new_id: int) -> ForcedLog:
     """Compute the changes that leave `own` as the only member, under the raft id `new_id`.
 
     Raises `FailedPrecondition` when `own` was removed before, or the log holds no cluster.

@@ -36,7 +36,7 @@ class MemberChanges:
         self._node = node
         self._entropy = entropy
         # Held until the change is applied: the core would drop a second one before that.
-        self._one = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def add(self, node_id: str, addr: str, admit: Callable[[], None]) -> int:
         """Make a node a member, or change its address; return its raft id.
@@ -46,7 +46,7 @@ class MemberChanges:
         this node there. `admit` is called just before a new member is proposed, and may refuse it
         with an error. Raises `NotLeader`.
         """
-        async with self._one:
+        async with self._lock:
             known = self._node.membership.of_node(node_id)
             if known is None:
                 admit()
@@ -67,7 +67,7 @@ class MemberChanges:
         cannot know whether the others reach each other. It hands leadership over, and the next
         leader removes it.
         """
-        async with self._one:
+        async with self._lock:
             member = self._node.membership.get(raft_id)
             if member is None:
                 raise ChangeRefused("raft: node doesn't exist")
@@ -102,7 +102,7 @@ class MemberChanges:
         """
         if not self._node.is_leader():
             raise NotLeader
-        heirs = [m.raft_id for m in self._node.members() if self._can_inherit(m)]
+        heirs = [m.raft_id for m in self._node.members() if self._can_take_over(m)]
         target = to if to is not None else next(iter(heirs), None)
         if target is None:
             raise DeadlineExceeded("raft: no other member can take over leadership")
@@ -117,7 +117,7 @@ class MemberChanges:
         leader = self._node.leader()
         return leader if leader is not None and leader.raft_id != self._node.id else None
 
-    def _can_inherit(self, member: Member) -> bool:
+    def _can_take_over(self, member: Member) -> bool:
         """Whether another member can take over: it is reachable, and not about to be demoted."""
         if not member.reachable or member.raft_id == self._node.id:
             return False

@@ -66,7 +66,7 @@ class RaftTimers:
         self._eager = 0  # as leader: for so many ticks it sends fast heartbeats
         # The last message of a leader was marked "fast". True at first: when a whole group starts,
         # there is no leader to wait for. When there is one, its members refuse the pre-vote.
-        self._told = allowed
+        self._leader_allows_fast = allowed
         self._greeted = False  # the last message of a leader had any mark
         self._leaderless = 0
         self._since_heartbeat: int | None = None  # None until this leader's first heartbeat
@@ -77,13 +77,13 @@ class RaftTimers:
     @property
     def fast(self) -> bool:
         """Whether this member uses the shorter timeout or, as leader, tells the others to."""
-        return self._enough if self._role is Role.LEADER else self._told
+        return self._enough if self._role is Role.LEADER else self._leader_allows_fast
 
     def now(self) -> Timing:
         """Return the timeouts that the Raft core should use in its current role."""
         if self._role is Role.LEADER:
             return QUICK_LEADER if self._eager > 0 else STOCK
-        return FAST_FOLLOWER if self._told else STOCK
+        return FAST_FOLLOWER if self._leader_allows_fast else STOCK
 
     def misses_leader(self, raw: RawNode | None) -> bool:
         """True if the follower `raw` has not heard from its leader for too long.
@@ -101,7 +101,7 @@ class RaftTimers:
             self._since_heartbeat += 1
         self._leaderless = self._leaderless + 1 if self._leader == NONE else 0
         if self._leaderless > LEADERLESS_TICKS_MAX:
-            self._told = False
+            self._leader_allows_fast = False
 
     def on_state(self, role: Role, leader: int) -> None:
         """Note a change of role or leader."""
@@ -133,7 +133,7 @@ class RaftTimers:
         """
         kind = message.type
         if kind in _FROM_A_LEADER and message.term >= term:
-            self._told = self._allowed and message.rejectHint == FAST
+            self._leader_allows_fast = self._allowed and message.rejectHint == FAST
             self._greeted = message.rejectHint in (FAST, HELLO)
             if kind == raftpb.MsgHeartbeat:
                 if self._since_heartbeat:  # heartbeats that arrive together count as one

@@ -108,7 +108,7 @@ class RaftMembershipService:
         else:
             raft_id = known.raft_id
         log.info("manager %s at %s is raft member %x", peer.node_id, addr, raft_id)
-        members = [self._as_told(member) for member in self._node.membership.all()]
+        members = [self._with_current_address(member) for member in self._node.membership.all()]
         return api.JoinResponse(raft_id=raft_id, members=members)
 
     def _admit(self, peer: Peer) -> None:
@@ -134,7 +134,7 @@ class RaftMembershipService:
         except SwarmError as error:
             raise SwarmError(f"{CANNOT_DIAL_BACK}: {error.status_text}") from error
 
-    def _as_told(self, member: api.RaftMember) -> api.RaftMember:
+    def _with_current_address(self, member: api.RaftMember) -> api.RaftMember:
         addr = self._peers.address(member)
         return api.RaftMember(raft_id=member.raft_id, node_id=member.node_id, addr=addr)
 

@@ -114,7 +114,7 @@ class PeerConnection:
         try:
             async with Tasks() as tasks:
                 await self.probe()
-                while await self._something():
+                while await self._wait_for_message():
                     message = self._queue.take()
                     if message.type == raftpb.MsgSnap:
                         tasks.spawn(self._deliver(message), f"raft-snapshot-{self.raft_id:x}")
@@ -127,7 +127,7 @@ class PeerConnection:
             self._lose_all()
             await self._drop()
 
-    async def _something(self) -> bool:
+    async def _wait_for_message(self) -> bool:
         """Wait for a message to send; False when `retire` was called and none is left."""
         while not self._queue:
             if self._retired:
@@ -147,10 +147,10 @@ class PeerConnection:
         try:
             await self.check()
         except SwarmError as error:
-            self._silent(error)
+            self._mark_inactive(error)
             await self._drop()
         else:
-            self._worked()
+            self._mark_active()
 
     async def _recover(self) -> None:
         """After a failure, drop the waiting messages, which are outdated; pause before dialling."""
@@ -167,7 +167,7 @@ class PeerConnection:
         except (SwarmError, TimeoutError) as error:
             await self._failed(message, error)
             return False
-        self._worked()
+        self._mark_active()
         _sent.inc()
         if snapshot:
             self._reports.snapshot(self.raft_id, True)
@@ -201,15 +201,15 @@ class PeerConnection:
             self._failures += 1
             await self._drop()
         if not isinstance(error, ClosedLocally):  # after `refresh`: it says nothing about the peer
-            self._silent(error)
+            self._mark_inactive(error)
         self._lose(message)
 
-    def _silent(self, error: SwarmError | TimeoutError) -> None:
+    def _mark_inactive(self, error: SwarmError | TimeoutError) -> None:
         if self.active and not self._retired:
             log.warning("raft peer %x at %s is unreachable: %r", self.raft_id, self.addr, error)
         self.active = False
 
-    def _worked(self) -> None:
+    def _mark_active(self) -> None:
         if not self.active:
             log.info("raft peer %x at %s is reachable", self.raft_id, self.addr)
         self.active = True

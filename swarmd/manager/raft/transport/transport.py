@@ -54,7 +54,7 @@ class Peers:
         self._reports = PeerCallbacks(self._report_unreachable, self._report_snapshot, removed)
         self._connections: dict[int, PeerConnection] = {}
         self._unknown_peers: set[int] = set()
-        self._sought: set[int] = set()
+        self._searching: set[int] = set()
         self._found: dict[int, _MovedPeer] = {}
         self._node: RaftNode | None = None
         self._tasks: Tasks | None = None
@@ -114,19 +114,21 @@ class Peers:
         It may have moved while this manager was away. The entry with its new address then arrives
         only after this manager has answered it, or voted for it.
         """
-        if self.active(member.raft_id) or member.raft_id in self._sought or self._tasks is None:
+        if self.active(member.raft_id) or member.raft_id in self._searching or self._tasks is None:
             return
-        self._sought.add(member.raft_id)
-        self._tasks.spawn(self._seek(member, remote_addr), f"raft-seek-{member.raft_id:x}")
+        self._searching.add(member.raft_id)
+        self._tasks.spawn(
+            self._search_address(member, remote_addr), f"raft-seek-{member.raft_id:x}"
+        )
 
-    async def _seek(self, member: api.RaftMember, remote_addr: str) -> None:
+    async def _search_address(self, member: api.RaftMember, remote_addr: str) -> None:
         await asyncio.sleep(IDLE_SECONDS)  # the connection tries the known address first
         with suppress(SwarmError):
             addr = join(split(remote_addr)[0], split(member.addr)[1])
             if not self.active(member.raft_id) and addr != self.address(member):
                 await (await self._dial(addr, member.node_id)).close()
                 self.found_at(member, addr)
-        self._sought.discard(member.raft_id)
+        self._searching.discard(member.raft_id)
 
     def _new_connection(self, raft_id: int, addr: str, node_id: str) -> PeerConnection:
         """Create the connection to a member. Only the node `node_id` may respond at its address.

@@ -289,14 +289,14 @@ class _Scan:
             # own fields confirm the length: when a process is killed, whole pages of the write may
             # be left in a file that was not extended yet. If only the header had been changed,
             # nothing else would confirm its length.
-            return self._size - self._end < SECTOR_BYTES or self._says_length(start, length)
+            return self._size - self._end < SECTOR_BYTES or self._confirms_length(start, length)
         boundary = (stop - 1) // SECTOR_BYTES * SECTOR_BYTES
         missing = stop - self._end
         if missing >= HEADER_BYTES or (missing > 0 and self._end <= boundary and boundary > start):
             return True
         return self._has_empty_sector(start, stop)
 
-    def _says_length(self, start: int, length: int) -> bool:
+    def _confirms_length(self, start: int, length: int) -> bool:
         """True if the fields of the record at `start` confirm the length in its header."""
         fields = self._fields(start)
         return fields is not None and fields[1] + fields[0][0x1A] == start + length

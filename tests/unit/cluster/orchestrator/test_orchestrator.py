@@ -45,7 +45,7 @@ def test_further_tasks_are_created_when_the_first_have_a_node(
     first = store.view().by(api.Task, "service", "web")
     waits = planner.plan(store.view(), "web", a_context())
     assert (len(first), waits.changes) == (3, ())
-    assert waits.wake_at == a_context().now + replicated.LOOK_SECONDS
+    assert waits.wake_at == a_context().now + replicated.RECHECK_SECONDS
     for task in first:
         assigned = edit(task)
         assigned.status.state = api.TaskState.ASSIGNED

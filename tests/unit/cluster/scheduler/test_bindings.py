@@ -27,7 +27,7 @@ from swarmd.cluster.model.volumes import (
     SHARED_VOLUMES_LABEL,
     labelled_volumes,
 )
-from swarmd.cluster.planning import Plan, make_possible
+from swarmd.cluster.planning import Plan, make_where_possible
 from swarmd.cluster.scheduler import Scheduler
 from swarmd.cluster.scheduler.bindingchanges import store_binding
 from swarmd.cluster.scheduler.mounts import bound_volumes
@@ -116,7 +116,7 @@ class Swarm:
         self.committer.now(lambda tx: (tx.update if obj.HasField("meta") else tx.create)(obj))
 
     def commit(self, plan: Plan) -> None:
-        assert not self.committer.now(lambda tx: make_possible(plan.changes, tx))
+        assert not self.committer.now(lambda tx: make_where_possible(plan.changes, tx))
 
     def settle(self) -> None:
         """Let the scheduler plan when an event or a plan asks for it, and then the binder."""

@@ -42,11 +42,11 @@ class World:
 
     def look(self, *task_ids: str) -> tuple[bool, list[str]]:
         view = self.store.view()
-        modified = [self.told.look_at_task(view, id) for id in task_ids]
+        modified = [self.told.refresh_task(view, id) for id in task_ids]
         return any(modified), lines(self.told.take())
 
     def look_volume(self, id: str) -> tuple[bool, list[str]]:
-        modified = self.told.look_at_volume(self.store.view(), id)
+        modified = self.told.refresh_volume(self.store.view(), id)
         return modified, lines(self.told.take())
 
     def load(self) -> list[str]:
@@ -163,9 +163,9 @@ def test_a_desired_state_is_sent_at_any_time(world: World) -> None:
 
 def test_a_waiting_change_carries_the_newest_task(world: World) -> None:
     world.put(a_task("t1"))
-    assert world.told.look_at_task(world.store.view(), "t1")
+    assert world.told.refresh_task(world.store.view(), "t1")
     world.put(a_task("t1", state=S.ACCEPTED))
-    assert not world.told.look_at_task(world.store.view(), "t1")
+    assert not world.told.refresh_task(world.store.view(), "t1")
     [change] = world.told.take()
     assert change.assignment.task.status.state == S.ACCEPTED
 
@@ -174,7 +174,7 @@ def test_a_deleted_task_is_named_by_id_only(world: World) -> None:
     world.put(a_secret("s1"), a_task("t1", secrets=["s1"]))
     world.load()
     world.drop(api.Task, "t1")
-    assert world.told.look_at_task(world.store.view(), "t1")
+    assert world.told.refresh_task(world.store.view(), "t1")
     changes = world.told.take()
     assert lines(changes) == ["-secret s1", "-task t1"]
     assert changes[0].assignment.secret == api.Secret(id="s1")
@@ -245,11 +245,11 @@ def test_a_driver_backed_secret_is_left_out_and_logged(
 
 def test_several_changes_before_a_message_come_down_to_the_last(world: World) -> None:
     world.put(a_secret("s1"), a_task("t1", secrets=["s1"]))
-    assert world.told.look_at_task(world.store.view(), "t1")
+    assert world.told.refresh_task(world.store.view(), "t1")
     world.drop(api.Task, "t1")
     world.put(a_task("t2", secrets=["s1"]))
-    assert world.told.look_at_task(world.store.view(), "t1")
-    assert world.told.look_at_task(world.store.view(), "t2")
+    assert world.told.refresh_task(world.store.view(), "t1")
+    assert world.told.refresh_task(world.store.view(), "t2")
     assert lines(world.told.take()) == ["+secret s1", "-task t1", "+task t2"]
 
 
@@ -257,7 +257,7 @@ def test_volumes_are_assigned_while_published(world: World) -> None:
     world.put(a_secret("s1"), a_volume("v1", Publish.PENDING_PUBLISH, secrets=["s1"]))
     assert world.load() == []
     world.put(a_volume("v1", Publish.PUBLISHED, secrets=["s1"]))
-    world.told.look_at_volume(world.store.view(), "v1")
+    world.told.refresh_volume(world.store.view(), "v1")
     changes = world.told.take()
     assert lines(changes) == ["+secret s1", "+volume v1"]
     volume = changes[1].assignment.volume

@@ -87,7 +87,7 @@ class FakeWays:
     async def ask_self(self, addr: str, *, unchecked: bool) -> None:
         await self._answer("unchecked" if unchecked else "self", addr)
 
-    async def let_another_lead(self) -> None:
+    async def transfer_leadership(self) -> None:
         self.asked.append(("hand over", ""))
         self.raft.lead = 3
 
@@ -353,7 +353,7 @@ class GroupWays:
     async def ask_self(self, addr: str, *, unchecked: bool) -> None:
         await self.one.membership.add(f"node-{self.one.name}", addr, lambda: None)
 
-    async def let_another_lead(self) -> None:
+    async def transfer_leadership(self) -> None:
         try:
             async with asyncio.timeout(0.5):
                 await self.one.membership.transfer()

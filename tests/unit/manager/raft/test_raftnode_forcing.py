@@ -20,7 +20,7 @@ from swarmd.cluster.ca.envelope import decryptor, secretbox
 from swarmd.manager.raft.node import MemberFiles
 from swarmd.manager.raft.node.bootstrap import open_member_files
 from swarmd.manager.raft.node.checkpoint import decode, write_log
-from swarmd.manager.raft.node.forcenew import Log, force_alone
+from swarmd.manager.raft.node.forcenew import Log, force_new_cluster
 from swarmd.manager.raft.node.members import raft_member
 from swarmd.manager.raft.wal import RaftDisk
 from tests.harness.raft.raftnodes import KEY, Group, One, Quick
@@ -80,7 +80,9 @@ def gone(index: int, *raft_ids: int) -> list[tuple[int, int, int, int]]:
 
 
 def test_others_are_removed_and_what_is_not_committed_is_dropped() -> None:
-    forced = force_alone(log(4, add(1, 1), add(2, 2), add(3, 3), normal(4), normal(5)), OWN, NEW)
+    forced = force_new_cluster(
+        log(4, add(1, 1), add(2, 2), add(3, 3), normal(4), normal(5)), OWN, NEW
+    )
     assert [entry.Index for entry in forced.kept] == [1, 2, 3, 4]
     assert forced.dropped == 1
     assert changes(forced.changes) == [(5, 3, raftpb.ConfChangeAddNode, NEW), *gone(6, 1, 2, 3)]
@@ -91,35 +93,37 @@ def test_others_are_removed_and_what_is_not_committed_is_dropped() -> None:
 
 def test_members_of_the_snapshot_count() -> None:
     removal = conf(11, raftpb.ConfChangeRemoveNode, 3)
-    forced = force_alone(log(11, removal, voters=(1, 2, 3)), OWN, NEW)
+    forced = force_new_cluster(log(11, removal, voters=(1, 2, 3)), OWN, NEW)
     assert changes(forced.changes)[1:] == gone(13, 1, 2)
 
 
 def test_a_snapshot_may_come_with_a_configuration_newer_than_its_members() -> None:
     base = log(11, normal(11), voters=(1, 2))
-    forced = force_alone(Log(base.members, base.hard_state, base.entries, (1, 2, 3)), OWN, NEW)
+    forced = force_new_cluster(
+        Log(base.members, base.hard_state, base.entries, (1, 2, 3)), OWN, NEW
+    )
     assert changes(forced.changes)[1:] == gone(13, 1, 2, 3)
 
 
 def test_a_member_that_does_not_know_itself_comes_in_before_the_others_go() -> None:
-    forced = force_alone(log(5, normal(5), voters=(2,)), OWN, NEW)
+    forced = force_new_cluster(log(5, normal(5), voters=(2,)), OWN, NEW)
     assert changes(forced.changes) == [(6, 3, raftpb.ConfChangeAddNode, NEW), *gone(7, 2)]
 
 
 def test_a_new_address_is_taken_over() -> None:
-    forced = force_alone(log(2, add(1, 1, "10.0.0.7:2377"), normal(2)), OWN, NEW)
+    forced = force_new_cluster(log(2, add(1, 1, "10.0.0.7:2377"), normal(2)), OWN, NEW)
     change = raftpb.ConfChange.FromString(forced.changes[0].Data)
     assert api.RaftMember.FromString(change.context).addr == OWN.addr
 
 
 def test_a_sole_voter_has_committed_all_it_wrote() -> None:
-    forced = force_alone(log(1, add(1, 1), normal(2), normal(3)), OWN, NEW)
+    forced = force_new_cluster(log(1, add(1, 1), normal(2), normal(3)), OWN, NEW)
     assert (len(forced.kept), forced.dropped, forced.removed) == (3, 0, ())
     assert forced.hard_state.commit == 5
 
 
 def test_a_sole_voter_that_admitted_another_needs_it_from_there_on() -> None:
-    forced = force_alone(log(1, add(1, 1), normal(2), add(3, 2), normal(4)), OWN, NEW)
+    forced = force_new_cluster(log(1, add(1, 1), normal(2), add(3, 2), normal(4)), OWN, NEW)
     assert [entry.Index for entry in forced.kept] == [1, 2, 3]
     assert changes(forced.changes)[1:] == gone(5, 1, 2)
 
@@ -133,7 +137,7 @@ def test_a_sole_voter_that_admitted_another_needs_it_from_there_on() -> None:
 )
 def test_what_cannot_be_forced_is_refused(state: Log, reason: str) -> None:
     with pytest.raises(FailedPrecondition, match=reason):
-        force_alone(state, OWN, NEW)
+        force_new_cluster(state, OWN, NEW)
 
 
 # On disk

@@ -55,7 +55,7 @@ def assign(worker: Worker, id: str, service: str) -> None:
     task = api.Task(id=id, service_id=service, node_id="n", desired_state=S.RUNNING)
     task.status.state = S.RUNNING
     item = api.Assignment(task=task)
-    worker.book.update([api.AssignmentChange(assignment=item)])
+    worker.assigned.update([api.AssignmentChange(assignment=item)])
     worker.sync()
 
 

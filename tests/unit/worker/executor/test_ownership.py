@@ -68,7 +68,7 @@ async def test_a_leftover_is_found_by_its_record_or_its_name(tmp_path: Path, los
     async with a_place(tmp_path) as place:
         task = a_task()
         task.id = ID
-        await place.executor.prepare(task, place.book.payloads)
+        await place.executor.prepare(task, place.assigned.payloads)
         if lost == "name":
             place.engine.container(f"web.1.{ID}")["Name"] = "/other"
         else:
@@ -227,7 +227,7 @@ async def test_a_broken_template_does_not_hold_up_other_tasks(tmp_path: Path) ->
 
 async def test_a_container_that_cannot_be_inspected_is_removed(tmp_path: Path) -> None:
     async with a_place(tmp_path) as place:
-        await place.executor.prepare(a_task(), place.book.payloads)
+        await place.executor.prepare(a_task(), place.assigned.payloads)
         place.engine.container(NAME)["Config"] = "nonsense"
         await place.executor.remove("t1")
         assert not place.engine.containers
@@ -235,7 +235,7 @@ async def test_a_container_that_cannot_be_inspected_is_removed(tmp_path: Path) -
 
 async def test_a_sweep_deletes_secrets_while_the_engine_is_away(tmp_path: Path) -> None:
     async with a_place(tmp_path) as place:
-        await place.executor.prepare(a_task(), place.book.payloads)
+        await place.executor.prepare(a_task(), place.assigned.payloads)
         MemoryFiles([place.memory]).write("t1", [File("/word", b"hush")])
         await place.engine.stop()
         place.worker.sweep("n1")

@@ -44,7 +44,7 @@ class Place:
         self.engine.images.append({"RepoTags": ["box:latest", "docker.io/library/box:latest"]})
         self.memory = Path(tempfile.mkdtemp(dir="/dev/shm"))
         self.found: str | None = self.engine.socket
-        self.book = AssignedTasks()
+        self.assigned = AssignedTasks()
         self.states: list[int] = []
         files = MemoryFiles([self.memory])
         self.executor = EngineExecutor(
@@ -56,28 +56,28 @@ class Place:
             allowed_privileges=allowed,
         )
         self.worker = Worker(
-            self.book, self.executor, SystemClock(), SeededEntropy(1), self._on_status
+            self.assigned, self.executor, SystemClock(), SeededEntropy(1), self._on_status
         )
 
     def _on_status(self) -> None:
-        self.states.extend(task.status.state for task in self.book.tasks.values())
+        self.states.extend(task.status.state for task in self.assigned.tasks.values())
 
     def assign(self, task: api.Task, *others: api.Assignment) -> None:
         changes = [api.AssignmentChange(assignment=api.Assignment(task=task))]
         changes += [api.AssignmentChange(assignment=other) for other in others]
-        self.book.update(changes)
+        self.assigned.update(changes)
         self.worker.sync()
 
     def remove(self, task: api.Task) -> None:
         change = api.AssignmentChange(
             assignment=api.Assignment(task=task), action=api.AssignmentChange.REMOVE
         )
-        self.book.update([change])
+        self.assigned.update([change])
         self.worker.sync()
 
     async def reaches(self, state: int, task_id: str = "t1") -> api.TaskStatus:
-        await eventually(lambda: self.book.tasks[task_id].status.state == state)
-        return self.book.tasks[task_id].status
+        await eventually(lambda: self.assigned.tasks[task_id].status.state == state)
+        return self.assigned.tasks[task_id].status
 
 
 @asynccontextmanager
@@ -166,7 +166,7 @@ async def test_an_unhealthy_container_is_stopped_and_its_task_fails(tmp_path: Pa
             lambda: any(one["State"]["Pid"] for one in place.engine.containers.values())
         )
         await eventually(lambda: place.engine.listeners == 1)
-        assert place.book.tasks["t1"].status.state == S.STARTING
+        assert place.assigned.tasks["t1"].status.state == S.STARTING
         await place.engine.becomes(NAME, "health_status: healthy", Health={"Status": "healthy"})
         await place.reaches(S.RUNNING)
         await place.engine.becomes(NAME, "health_status: unhealthy", Health={"Status": "unhealthy"})
@@ -316,7 +316,7 @@ async def test_an_engine_that_is_away_for_a_while_fails_no_task(tmp_path: Path) 
         await place.engine.stop()
         place.assign(a_task(S.SHUTDOWN))
         await asyncio.sleep(0.1)
-        assert place.book.tasks["t1"].status.state == S.RUNNING
+        assert place.assigned.tasks["t1"].status.state == S.RUNNING
         await place.engine.start()
         await place.reaches(S.SHUTDOWN)
 
@@ -373,7 +373,7 @@ async def test_a_task_that_the_manager_gave_up_is_stopped(tmp_path: Path, restar
         task = a_task(S.SHUTDOWN)
         task.status.state = S.REJECTED
         if restarted:
-            place.book.tasks.clear()
+            place.assigned.tasks.clear()
         place.assign(task)
         await eventually(lambda: place.engine.container(NAME)["State"]["Status"] == "exited")
 
@@ -500,7 +500,7 @@ async def test_a_worker_that_dies_at_any_moment_leaves_one_container(
                 for _ in range(turns):
                     await asyncio.sleep(0)
             if not lags:
-                known = again.book.tasks["t1"]
+                known = again.assigned.tasks["t1"]
         place.assign(known)
         await place.reaches(S.RUNNING)
         assert [one["State"]["Status"] for one in place.engine.containers.values()] == ["running"]
